@@ -14,7 +14,7 @@ from crawlee.http_clients import HttpClient, HttpResponse
 from crawlee.sessions import Session
 from yarl import URL
 
-from ._pool.login import LOGIN_HEADERS
+from ._pool import LOGIN_HEADERS
 from ._responses.outcome import REDIRECTS
 
 BODY_HEADERS = ("content-encoding", "content-language", "content-length", "content-location", "content-type")

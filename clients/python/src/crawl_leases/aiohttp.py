@@ -21,12 +21,12 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from ._adapter.adapter import Adapter, Library, Options
+from ._adapter.adapter import Adapter, Options
+from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
 from ._lease.exit import Exit
-from ._page.crawl import SAFE_METHODS
-from ._pool.login import LOGIN_HEADERS
-from ._pool.site import Use
+from ._page.case import SAFE_METHODS
+from ._pool import LOGIN_HEADERS, Ticket
 from ._private import aiohttp as private
 from ._responses.meter import Meter, content_length
 from ._responses.outcome import REDIRECTS
@@ -50,9 +50,9 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         self._reads_body = options.get("rule") is not None
         private.check(has_rule=self._reads_body)
 
-    def open(self, use: Use) -> _Transport:
+    def open(self, ticket: Ticket) -> _Transport:
         # aiohttp keeps connections apart by the URL of the proxy, and does not send the fragment.
-        return URL(use.exit.server).with_fragment(uuid.uuid4().hex), use.exit, WeakSet()
+        return URL(ticket.exit.server).with_fragment(uuid.uuid4().hex), ticket.exit, WeakSet()
 
     async def close(self, transport: _Transport) -> None:
         """The session owns the connections, and drops the idle ones that are closed here."""

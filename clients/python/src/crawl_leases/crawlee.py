@@ -22,12 +22,13 @@ from crawlee.errors import ProxyError
 from crawlee.http_clients import HttpClient, HttpCrawlingResult, HttpResponse, ImpitHttpClient
 from crawlee.proxy_configuration import ProxyInfo
 
-from ._adapter.adapter import Adapter, Library, Options
+from ._adapter.adapter import Adapter, Options
+from ._adapter.library import Library
 from ._crawlee_request import Hop
 from ._crawlee_robots import except_robots_txt, obey_robots_txt
 from ._lease.exit import Secret
-from ._page.crawl import IDEMPOTENT
-from ._pool.site import Use
+from ._page.case import IDEMPOTENT
+from ._pool import Ticket
 from ._responses.meter import Meter, content_length
 from .errors import ConfigurationError
 
@@ -52,10 +53,10 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
     def __init__(self, arguments: dict[str, Any]) -> None:
         self._arguments = arguments
 
-    def open(self, use: Use) -> _Transport:
-        url = urlsplit(use.exit.url)
+    def open(self, ticket: Ticket) -> _Transport:
+        url = urlsplit(ticket.exit.url)
         proxy = ProxyInfo(
-            url=Secret(use.exit.url),
+            url=Secret(ticket.exit.url),
             scheme=url.scheme,
             hostname=url.hostname or "",
             port=url.port or 0,

@@ -35,6 +35,7 @@ class ApiError(LeaseError):
         *,
         causes: Mapping[str, str] | None = None,
         fields: Collection[str] = (),
+        retry_after: float = 0.0,
     ) -> None:
         super().__init__(message)
         #: HTTP status code.
@@ -46,15 +47,14 @@ class ApiError(LeaseError):
         #: The fields of the lease that the server has refused, such as `spec.target`.
         self.fields = frozenset(fields)
         #: Seconds after which another attempt may succeed, or 0 if the server has not said so.
-        self.retry_after = 0.0
+        self.retry_after = retry_after
 
 
 class NoProxyAvailable(ApiError):
     """No proxy is free that the lease may use."""
 
     def __init__(self, message: str, causes: Mapping[str, str], retry_after: float) -> None:
-        super().__init__(409, "NoProxyAvailable", message, causes=causes)
-        self.retry_after = retry_after
+        super().__init__(409, "NoProxyAvailable", message, causes=causes, retry_after=retry_after)
 
 
 class PageRefused(LeaseError):

@@ -18,12 +18,12 @@ _versions.require("httpx")
 
 import httpx
 
-from ._adapter.adapter import Adapter, Library, Options, run_blocking, twin_of
+from ._adapter.adapter import Adapter, Options, run_blocking
+from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._blocks.known import decompress
-from ._page.crawl import SAFE_METHODS
-from ._pool.login import LOGIN_HEADERS
-from ._pool.site import Use
+from ._page.case import SAFE_METHODS
+from ._pool import LOGIN_HEADERS, Ticket
 from ._private import httpx as private
 from ._responses.meter import Meter
 from ._responses.proxy_errors import TunnelFailure, record_failure
@@ -180,8 +180,8 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
 class _Blocking(_Httpx[httpx.HTTPTransport]):
     blocks = True
 
-    def open(self, use: Use) -> httpx.HTTPTransport:
-        return httpx.HTTPTransport(proxy=use.exit.url, **self._arguments)
+    def open(self, ticket: Ticket) -> httpx.HTTPTransport:
+        return httpx.HTTPTransport(proxy=ticket.exit.url, **self._arguments)
 
     async def close(self, transport: httpx.HTTPTransport) -> None:
         transport.close()
@@ -205,8 +205,8 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
 
 
 class _Async(_Httpx[httpx.AsyncHTTPTransport]):
-    def open(self, use: Use) -> httpx.AsyncHTTPTransport:
-        return httpx.AsyncHTTPTransport(proxy=use.exit.url, **self._arguments)
+    def open(self, ticket: Ticket) -> httpx.AsyncHTTPTransport:
+        return httpx.AsyncHTTPTransport(proxy=ticket.exit.url, **self._arguments)
 
     async def close(self, transport: httpx.AsyncHTTPTransport) -> None:
         await transport.aclose()

@@ -19,12 +19,12 @@ import urllib3
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
-from ._adapter.adapter import Adapter, Library, Options, run_blocking, twin_of
+from ._adapter.adapter import Adapter, Options, run_blocking
+from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._lease.exit import Exit
-from ._page.crawl import SAFE_METHODS
-from ._pool.login import LOGIN_HEADERS
-from ._pool.site import Use
+from ._page.case import SAFE_METHODS
+from ._pool import LOGIN_HEADERS, Ticket
 from ._requests_connections import ExitAdapter
 from ._responses.meter import Meter
 from .errors import ConfigurationError
@@ -94,8 +94,8 @@ class _Requests(Library[_Request, Response, _Transport]):
         #: The responses whose body we have not read, each with that of http.client.
         self._unread: WeakKeyDictionary[Response, HTTPResponse | None] = WeakKeyDictionary()
 
-    def open(self, use: Use) -> _Transport:
-        return ExitAdapter(), use.exit
+    def open(self, ticket: Ticket) -> _Transport:
+        return ExitAdapter(), ticket.exit
 
     async def close(self, transport: _Transport) -> None:
         transport[0].close()

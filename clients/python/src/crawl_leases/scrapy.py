@@ -15,6 +15,7 @@ import uuid
 from collections import OrderedDict
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import Self, TypeVar
 
@@ -36,17 +37,27 @@ from twisted.internet.defer import Deferred
 from . import _background
 from ._lease.exit import hide_password
 from ._lease.lease import Client
-from ._lease.wanted import Source, Wanted, session_name, source_of
+from ._lease.wanted import Source, Wanted, at_least, session_name, source_of
 from ._log.crawl_log import CrawlLog
-from ._page.challenges import ChallengeCheck
-from ._page.crawl import IDEMPOTENT, Crawl, at_least
+from ._page.acquire import Acquire
+from ._page.case import IDEMPOTENT, Sent
+from ._page.crawl import Crawl
 from ._page.page import Page
-from ._pool.login import LoginSign
-from ._pool.pool import LeaseManager
-from ._pool.rotation import Policy
-from ._pool.site import Use
+from ._page.steps import (
+    AnonymousControl,
+    Check,
+    CloseIdleConnections,
+    Confirm,
+    Control,
+    Cursor,
+    Done,
+    Final,
+    Send,
+    Wait,
+)
+from ._pool import LoginSign, Policy, Pool, Ticket
 from ._private import scrapy as private
-from ._responses.outcome import REFUSALS, Evidence, Outcome, Result
+from ._responses.outcome import REFUSALS, Outcome, Result
 from ._scrapy import scheduling
 from ._scrapy.advice import Advice
 from ._scrapy.browser import is_navigation_error, without_actions
@@ -101,23 +112,23 @@ class LeaseMiddleware:
         self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
         self._is_offline = settings.getbool("HTTPCACHE_IGNORE_MISSING")
         self._client = Client()
-        self._crawl: Crawl[Request] | None = None
+        self._crawl: Crawl | None = None
         self._pace = pace = _switch(crawler, "CRAWL_LEASES_PACE")
         has_setting = settings.get("CRAWL_LEASES_KNOWN_BLOCKS") is not None
         self._downloads = Downloads(
             crawler,
-            lambda use, size: self._leases.count_soon(use, bytes=size),
+            lambda: self._pool,
             pace=pace,
             known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_setting else None,
         )
         self._log = CrawlLog()
-        self._advice = Advice(crawler, self._log.settings)
+        self._advice = Advice(crawler, self._log)
         self._targets = Targets(self._downloads.handlers, self._ttl, pace=pace)
         self._rotation = self._rotation_policy()
         self._redirects = Redirects(crawler, self._reschedule, self._retry_times if pace else 0)
         self._waiting = Waiting(crawler)
         self._refused_pages = RefusedPages(crawler)
-        self._scheduled: OrderedDict[str, Page[Request]] = OrderedDict()
+        self._scheduled: OrderedDict[str, Page] = OrderedDict()
         self._built_in_retries = BuiltInRetries(crawler)
         scheduling.connect(crawler)
         crawler.signals.connect(self._add_steps, signal=signals.spider_opened)
@@ -163,24 +174,25 @@ class LeaseMiddleware:
         place = self._place(request)
         try:
             page = self._page(request, self._targets.wanted(request, source, account))
-            use = await self._take_suitable(request, page)
+            cursor, ticket = await self._take_suitable(request, page)
             # The spider may have yielded one object twice.
-            if use is not None and request not in self._downloads.active:
-                self._downloads.start(request, use, page, place)
-                self._advice.observe(request, use)
+            if ticket is not None and request not in self._downloads.active:
+                cursor.answer(ticket)
+                self._downloads.start(request, Download(ticket, place, page, cursor))
+                self._advice.observe(request, ticket)
                 return None
         except BaseException as error:
             if not isinstance(error, LeaseError) or source != self._source or _is_about_one_request(error):
                 raise
             self._close_spider(error)
             return self._stop.turn_back(request)
-        if use is not None:
-            page.abandon(use)
+        if ticket is not None:
+            page.abandon(ticket)
         elif self._stop.gives_up(request):
             return self._stop.turn_back(request)
         again = self._reschedule(request, page)
         # The pages that need no fallback pool go first.
-        scheduling.set_priority(again, request.priority - 1 if page.fallback.pools else scheduled_priority)
+        scheduling.set_priority(again, request.priority - 1 if page.is_in_fallback else scheduled_priority)
         return again
 
     def process_response(self, request: Request, response: Response) -> Request | Response:
@@ -193,45 +205,37 @@ class LeaseMiddleware:
         if not isinstance(outcome, Outcome) or outcome.result == Result.OK:
             self._stop.note_progress()
         if not isinstance(outcome, Outcome):
-            page.abandon(download.use, was_sent=download.was_sent)
+            page.abandon(download.ticket, was_sent=download.was_sent)
             if outcome is not None:
                 raise outcome
-            return self._check_cached(request, response, page, download.use) or self._downloads.decompress(
+            return self._check_cached(request, response, page, download.ticket) or self._downloads.decompress(
                 request, response
             )
         if outcome.result in REFUSALS:
             self._count(outcome.result)
         if outcome.block:
             self._count(f"block/{outcome.block}")
-        page.remember(request.method, outcome, lambda: _control_request(request))
-        evidence, control = download.evidence, download.control
-        if evidence is None or evidence.outcome != outcome:
-            # The response was changed after the download, so it is too late for a control request. An account has no
-            # second exit that could show a ban either, so its repeated refusal counts as one.
-            evidence, unsent = self._observe(request, download.use, page, outcome)
-            control = outcome if unsent is not None and page.wanted.session is not None else None
-            page.lacks_control = unsent is not None and control is None
-        return self._decide(request, download, evidence, control) or self._downloads.decompress(request, response)
+        return self._decide(request, download, outcome) or self._downloads.decompress(request, response)
 
     def process_exception(self, request: Request, exception: Exception) -> Request | None:
         if (download := self._downloads.finish(request)) is None:
             return None
-        hide_password(exception, download.use.exit)
+        hide_password(exception, download.ticket.exit)
         if (page := download.page) is None:
             return None
         if not download.was_sent or isinstance(exception, IgnoreRequest):
-            page.abandon(download.use, was_sent=download.was_sent)
+            page.abandon(download.ticket, was_sent=download.was_sent)
             return None
-        if (evidence := download.evidence) is None and self._is_network_error(exception):
-            evidence, _ = self._observe(request, download.use, page, self._downloads.read_error(download, exception))
-        elif evidence is None:
-            outcome = Outcome(Result.ERROR, answer=f"no response ({type(exception).__name__})")
-            evidence, _ = page.observe(download.use, request.method, outcome, may_retry=False)
-        return self._decide(request, download, evidence, download.control)
+        if download.cursor is not None and isinstance(step := download.cursor.step, Confirm) and step.outcome:
+            return self._decide(request, download, step.outcome)
+        if self._is_network_error(exception):
+            return self._decide(request, download, self._downloads.read_error(download, exception))
+        outcome = Outcome(Result.ERROR, answer=f"no response ({type(exception).__name__})")
+        return self._decide(request, download, outcome, may_repeat=False)
 
     async def spider_closed(self) -> None:
         if self._crawl is not None:
-            await _without_blocking(_background.submit(self._crawl.leases.close()))
+            await _without_blocking(self._pool.close())
 
     # --- Before the download -------------------------------------------------------------------
 
@@ -254,10 +258,10 @@ class LeaseMiddleware:
     def _place(self, request: Request) -> Place:
         return self._downloads.slots.place_of(request, urlparse_cached(request).hostname or "")
 
-    def _page(self, request: Request, wanted: Wanted) -> Page[Request]:
+    def _page(self, request: Request, wanted: Wanted) -> Page:
         if self._crawl is None:
             slots = self._downloads.slots
-            leases = LeaseManager(
+            pool = Pool(
                 self._client.api(),
                 self._max_leases,
                 self._requests_per_lease,
@@ -266,7 +270,7 @@ class LeaseMiddleware:
                 self._log.wait,
             )
             self._crawl = Crawl(
-                leases,
+                pool,
                 self._log,
                 lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
                 "CRAWL_LEASES_BANNED_STATUS",
@@ -282,18 +286,18 @@ class LeaseMiddleware:
         page = Page(self._crawl, wanted, request.url, request.meta.get(RETRIES, 0) if is_retry else 0, by_host=True)
         return self._redirects.page_of(request, page)
 
-    async def _take_suitable(self, request: Request, page: Page[Request]) -> Use | None:
+    async def _take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
         while True:
-            wanted = page.wanted
+            wanted, cursor = page.wanted, Cursor(page.attempt())
             try:
-                use = await self._take(request, page)
+                ticket = await self._take(request, page, cursor.expect(Acquire))
             except LeaseError as error:
                 if not self._has_other_way(request, wanted, error):
                     raise
             else:
-                if use is None or self._targets.accepts(request, wanted, use.exit):
-                    return use
-                page.abandon(use)
+                if ticket is None or self._targets.accepts(request, wanted, ticket.exit):
+                    return cursor, ticket
+                page.abandon(ticket)
             page.move(self._targets.wanted(request, wanted.source, wanted.session))
 
     def _has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
@@ -303,7 +307,7 @@ class LeaseMiddleware:
             self._count("gave_up")
             raise
 
-    async def _take(self, request: Request, page: Page[Request]) -> Use | None:
+    async def _take(self, request: Request, page: Page, step: Acquire) -> Ticket | None:
         if self._stop.gives_up(request):
             return None
         started = monotonic()
@@ -314,36 +318,36 @@ class LeaseMiddleware:
                 taken_or_held.set_result(None)
 
         def gives_up() -> bool:
-            if not taken_or_held.done() and self._is_held_back(page):
+            if not taken_or_held.done() and self._is_held_back(step):
                 wake()
             if not self._stop.has_begun:
                 return monotonic() - started > PATIENCE
             patience = CLOSING_PATIENCE if taken_or_held.done() else PATIENCE
             return self._stop.gives_up(request) or (monotonic() - started > patience and self._stop.may_save(request))
 
-        taken = page.take(gives_up)
+        taken = step.start(gives_up)
         taken.add_done_callback(wake)
         try:
             await _without_blocking(taken_or_held)
             if taken.done():
                 return taken.result()
-            with self._waiting.without_counting(request, is_retry=bool(page.failures)):
+            with self._waiting.without_counting(request, is_retry=bool(page.progress.failures)):
                 return await _without_blocking(taken)
         except BaseException:
-            page.cancel(taken)
+            self._pool.cancel(taken)
             raise
 
-    def _is_held_back(self, page: Page[Request]) -> bool:
+    def _is_held_back(self, step: Acquire) -> bool:
         """Whether other pages could be fetched meanwhile. If the proxies are just busy, they would wait too."""
-        if page.is_held_back or page.fallback.pools or self._leases.is_held_back(page.wanted):
+        if step.is_fallback or step.is_held_back:
             return True
-        obstacle = self._leases.obstacle(page.wanted)
+        obstacle = self._pool.obstacle(step.wanted)
         return obstacle is not None and "AtCapacity" not in getattr(obstacle, "causes", ())
 
     @property
-    def _leases(self) -> LeaseManager:
+    def _pool(self) -> Pool:
         assert self._crawl is not None
-        return self._crawl.leases
+        return self._crawl.pool
 
     def _put_back_lost_leases(self) -> None:
         """If a later middleware replaces a request or rejects its response, Scrapy does not call this one again."""
@@ -351,7 +355,7 @@ class LeaseMiddleware:
             download = self._downloads.active[request]
             if download.page is not None:
                 self._downloads.finish(request)
-                download.page.abandon(download.use, was_sent=download.was_sent)
+                download.page.abandon(download.ticket, was_sent=download.was_sent)
 
     # --- After the download --------------------------------------------------------------------
 
@@ -368,49 +372,52 @@ class LeaseMiddleware:
     async def _collect_evidence(self, request: Request, response: Response) -> Response:
         """Sends a control request if the verdict on this response needs one."""
         download = self._downloads.active.get(request)
-        if download is not None and download.page is not None and isinstance(download.outcome, Outcome):
-            download.outcome = await self._investigate(request, download, download.page, download.outcome)
+        if download is not None and isinstance(download.outcome, Outcome):
+            await self._investigate(request, download, download.outcome)
         return response
 
     async def _collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
         """A site may refuse an exit by dropping its connections."""
         download = self._downloads.active.get(request)
         if download and download.page and download.was_sent and self._is_network_error(exception):
-            await self._investigate(request, download, download.page, self._downloads.read_error(download, exception))
+            await self._investigate(request, download, self._downloads.read_error(download, exception))
 
-    async def _investigate(
-        self, request: Request, download: Download, page: Page[Request], outcome: Outcome
-    ) -> Outcome:
-        if outcome.result == Result.ERROR:
-            outcome = await _without_blocking(page.check_proxy(download.use, outcome))
-        if outcome.is_proxy_at_fault or (outcome.no_tunnel and download.use.member.backoff.is_failing):
-            self._downloads.connections.close_unused()
-        page.in_browser = download.browser is not None
-        check = ChallengeCheck(page, download.use, request, request.method, _without_blocking, self._send_anonymously)
-        page.retries_challenge = await check.is_retried(outcome, may_repeat=self._may_repeat(request, outcome))
-        download.evidence, control = self._observe(request, download.use, page, outcome)
-        if control is not None:
-            with self._downloads.contexts.without_counting(download.browser, request):
-                download.control = await self._send_control(control, download)
-        return outcome
+    async def _investigate(self, request: Request, download: Download, outcome: Outcome) -> None:
+        if (cursor := download.cursor) is not None and isinstance(cursor.step, Send):
+            cursor.answer(self._sent(request, download, outcome))
+            await cursor.run_checks(partial(self._check, request, download))
+
+    async def _check(self, failed: Request, download: Download, step: Check) -> object:
+        match step:
+            case Wait(future):
+                return await _without_blocking(future)
+            case CloseIdleConnections():
+                self._downloads.connections.close_unused()
+                return None
+            case Control(ticket, request):
+                with self._downloads.contexts.without_counting(download.browser, failed):
+                    turn = self._pool.wait_turn(ticket, lambda: self._stop.gives_up(request))
+                    return await self._download_control(request, ticket) if await _without_blocking(turn) else None
+            case AnonymousControl(ticket, request):
+                anonymous = _control_request(request)
+                anonymous.meta["dont_merge_cookies"] = True
+                return await self._download_control(anonymous, ticket, is_anonymous=True)
 
     def _is_network_error(self, exception: Exception) -> bool:
         return isinstance(exception, self._network_errors) or is_navigation_error(exception)
 
-    def _observe(
-        self, request: Request, use: Use, page: Page[Request], outcome: Outcome
-    ) -> tuple[Evidence, Request | None]:
-        may_retry, may_repeat = self._may_retry(request, page, outcome), self._may_repeat(request, outcome)
-        return page.observe(use, request.method, outcome, may_retry=may_retry, may_repeat=may_repeat)
+    def _sent(self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True) -> Sent:
+        may_repeat = may_repeat and self._may_repeat(request, outcome)
+        return Sent(request, request.method, outcome, may_repeat, in_browser=download.browser is not None)
 
-    def _check_cached(self, request: Request, response: Response, page: Page[Request], use: Use) -> Request | None:
+    def _check_cached(self, request: Request, response: Response, page: Page, ticket: Ticket) -> Request | None:
         """The response says nothing about the exit. Returns a retry for a ban page from an earlier crawl."""
         if "cached" not in response.flags or request.meta.get(REFRESH):
             return None
         if self._is_offline:
-            self._mark_block(request, page, self._downloads.read(request, response, use.exit))
+            self._mark_block(request, page, self._downloads.read(request, response, ticket.exit))
             return None
-        outcome = self._downloads.read(request, response, use.exit)
+        outcome = self._downloads.read(request, response, ticket.exit)
         if outcome.result == Result.OK:
             if outcome.redirect:
                 self._redirects.follow(
@@ -422,7 +429,7 @@ class LeaseMiddleware:
         request.meta[REFRESH] = True
         return self._reschedule(request, page)
 
-    def _mark_block(self, request: Request, page: Page[Request], outcome: Outcome) -> None:
+    def _mark_block(self, request: Request, page: Page, outcome: Outcome) -> None:
         """If the last response to this request is a known block page, marks it or raises PageRefused."""
         if outcome.block:
             request.meta[BLOCK] = outcome.block
@@ -430,10 +437,10 @@ class LeaseMiddleware:
                 # Many pages are redirected to the same block page, and the spider must hear of each one.
                 scheduling.allow_redirects(request, [outcome.redirect])
             if self._refused_pages.raises_for_block(request, outcome):
-                raise _IgnoredPage(page.url, outcome.status or 0, outcome.block)
+                raise _IgnoredPage(page.address.url, outcome.status or 0, outcome.block)
 
-    def _may_retry(self, request: Request, page: Page[Request], outcome: Outcome) -> bool:
-        return page.retries < self._retry_times and self._may_repeat(request, outcome)
+    def _may_retry(self, request: Request, page: Page, outcome: Outcome) -> bool:
+        return page.progress.retries < self._retry_times and self._may_repeat(request, outcome)
 
     def _may_repeat(self, request: Request, outcome: Outcome) -> bool:
         if self._retry_times == 0 or request.meta.get("dont_retry") or self._may_have_effect(request, outcome):
@@ -448,21 +455,10 @@ class LeaseMiddleware:
             return False
         return outcome.result != Result.OK and not outcome.was_turned_away
 
-    async def _send_control(self, request: Request, refused: Download) -> Outcome | None:
+    async def _download_control(self, request: Request, ticket: Ticket, *, is_anonymous: bool = False) -> Outcome:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
-        turn = self._leases.wait_turn(refused.use, lambda: self._stop.gives_up(request))
-        if not await _without_blocking(_background.submit(turn)):
-            return None
-        return await self._download_control(request, refused.use)
-
-    async def _send_anonymously(self, request: Request, use: Use) -> Outcome:
-        anonymous = _control_request(request)
-        anonymous.meta["dont_merge_cookies"] = True
-        return await self._download_control(anonymous, use, is_anonymous=True)
-
-    async def _download_control(self, request: Request, use: Use, *, is_anonymous: bool = False) -> Outcome:
-        download = self._downloads.start(request, use, None, self._place(request))
-        download.is_anonymous = is_anonymous
+        download = Download(ticket, self._place(request), is_anonymous=is_anonymous)
+        self._downloads.start(request, download)
         self._count("control_requests")
         with suppress(Exception):
             await self._crawler.engine.download_async(request)
@@ -470,56 +466,64 @@ class LeaseMiddleware:
         return download.outcome if isinstance(download.outcome, Outcome) else Outcome(Result.ERROR)
 
     def _decide(
-        self, request: Request, download: Download, evidence: Evidence, control: Outcome | None
+        self, request: Request, download: Download, outcome: Outcome, *, may_repeat: bool = True
     ) -> Request | None:
-        """Returns the retry, if there is one."""
-        page, outcome = download.page, evidence.outcome
-        assert page is not None
-        page.in_browser = download.browser is not None
+        """Ends the attempt with its final outcome. Returns the retry, if there is one."""
+        page, cursor = download.page, download.cursor
+        assert page is not None and cursor is not None
+        if isinstance(cursor.step, Send):
+            cursor.answer(None)
+        checked, changed = cursor.expect(Confirm).outcome, None
+        if outcome is not checked and outcome != checked:
+            changed = self._sent(request, download, outcome, may_repeat=may_repeat)
         sign = LoginSign.of(request.method, request.headers, download.response.headers if download.response else {})
-        if page.decide(download.use, evidence, control, sign):
+        cursor.answer(Final(sign, partial(_control_request, request), changed))
+        outcome, control, tries_again, returns_challenge = cursor.expect(Done)
+        if tries_again:
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
-            if first := self._redirects.restart(request, outcome):
-                return first
-            retry = self._reschedule(request, page)
-            retry.meta[RETRIES] = page.retries
-            if outcome.redirect:
-                # The cache has stored the redirect, which looked OK.
-                retry.meta[REFRESH] = True
-            adjustment = 1 if page.is_urgent else max(1, page.retries) * self._retry_priority
-            scheduling.set_priority(retry, request.priority + adjustment)
-            return retry
+            return self._redirects.restart(request, outcome) or self._retry(request, page, outcome)
         request.meta.pop(REFRESH, None)
-        may_restart = not (page.returns_challenge or outcome.is_block_url)
         if outcome.result == Result.OK and outcome.redirect:
             exit_works = control is not None and control.result == Result.OK and not control.redirect
             may_retry = self._may_retry(request, page, outcome) and (self._pace or not exit_works)
-            self._redirects.follow(request, page, download.use, outcome.redirect, may_retry=may_retry)
-        elif origin := self._redirects.end(request, outcome, may_retry=may_restart):
-            return origin
-        if outcome.result == Result.OK:
-            return None
+            self._redirects.follow(request, page, download.ticket, outcome.redirect, may_retry=may_retry)
+        elif first := self._redirects.end(request, outcome, may_retry=not (returns_challenge or outcome.is_block_url)):
+            return first
+        elif outcome.result != Result.OK:
+            self._give_up(request, page, outcome)
+        return None
+
+    def _retry(self, request: Request, page: Page, outcome: Outcome) -> Request:
+        retry, progress = self._reschedule(request, page), page.progress
+        retry.meta[RETRIES] = progress.retries
+        if outcome.redirect:
+            # The cache has stored the redirect, which looked OK.
+            retry.meta[REFRESH] = True
+        adjustment = 1 if progress.is_urgent else max(1, progress.retries) * self._retry_priority
+        scheduling.set_priority(retry, request.priority + adjustment)
+        return retry
+
+    def _give_up(self, request: Request, page: Page, outcome: Outcome) -> None:
         self._count("gave_up")
         self._mark_block(request, page, outcome)
         if outcome.looks_like_success:
             if outcome.block:
-                return None
+                return
             if self._refused_pages.raises_for(request):
-                raise _IgnoredPage(page.url, outcome.status or 0)
+                raise _IgnoredPage(page.address.url, outcome.status or 0)
             message = "the spider gets the refused page %s. To call the errback instead, set %s"
-            log.warning(message, page.url, OWN_BANS_SETTING)
+            log.warning(message, page.address.url, OWN_BANS_SETTING)
         if self._may_have_effect(request, outcome):
-            return None
+            return
         if outcome.result == Result.ERROR and not (outcome.is_proxy_failure or outcome.no_tunnel):
             # It is the site's own error, so a RETRY_TIMES above the default or above our own retries applies.
             usual = min(default_settings.RETRY_TIMES, self._retry_times)
-            self._built_in_retries.count_as_used(request, max(page.retries, usual))
+            self._built_in_retries.count_as_used(request, max(page.progress.retries, usual))
         else:
             self._built_in_retries.forbid(request)
-        return None
 
-    def _reschedule(self, request: Request, page: Page[Request]) -> Request:
+    def _reschedule(self, request: Request, page: Page) -> Request:
         again = request.copy()
         scheduling.skip_filter(again)
         again.headers.pop("Proxy-Authorization", None)
@@ -539,7 +543,7 @@ class LeaseMiddleware:
 
     def _close_spider(self, error: LeaseError) -> None:
         if not self._stop.has_failed:
-            self._stop.has_failed = True
+            self._stop.fail()
             name = "CRAWL_LEASES_SELECTOR" if isinstance(self._source, tuple) else "CRAWL_LEASES_POOL"
             value = self._crawler.settings.get(name)
             log.error("the spider is closed, because it cannot lease proxies (%s=%r): %s", name, value, error)

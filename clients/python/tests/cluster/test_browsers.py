@@ -26,7 +26,7 @@ from test_forwarder import installed_chromium, with_installed_chromium
 from test_nodejs import CRAWLEE, launch_options, requests_for, run
 
 from crawl_leases import ConfigurationError, PageRefused, lease
-from crawl_leases._pool import pool as lease_manager
+from crawl_leases._pool import slots
 from crawl_leases.playwright import alease_context, lease_context
 
 #: For the figure in docs/benchmarks.md, this variable is 200, and the pages load only one script.
@@ -206,7 +206,7 @@ def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, sc
 
 
 def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(web, browser, shop, monkeypatch):
-    monkeypatch.setattr(lease_manager, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
     require_login(shop)
     other = web.site()
     with lease_context(browser, "one") as context:

@@ -67,13 +67,13 @@ def gateway_with(web: Web, slots: int = 10) -> Iterator[Gateway]:
 @pytest.fixture
 def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     """Shortens the minute, and gets an item when a test of a peer has ended."""
-    ended, test = [], dead_peer._test
+    ended, test = [], dead_peer.PeerWatch._test
 
     async def counted(*arguments: object) -> None:
         ended.append(await test(*arguments))
 
     monkeypatch.setattr(dead_peer, "TEST_SECONDS", 0.5)
-    monkeypatch.setattr(dead_peer, "_test", counted)
+    monkeypatch.setattr(dead_peer.PeerWatch, "_test", counted)
     return ended
 
 

@@ -14,8 +14,7 @@ from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
-from crawl_leases._pool import login, rotation
-from crawl_leases._pool import pool as lease_manager
+from crawl_leases._pool import login, rotation, slots
 from crawl_leases.requests import LeaseSession
 
 
@@ -45,7 +44,7 @@ class Mail:
 
 def members(session):
     (crawl,) = session.get_adapter("http://")._adapter._crawls.values()
-    return [member for leases in crawl.leases._sets.values() for member in leases.members]
+    return [member for site in crawl.pool._sites.values() for member in site.supply.members]
 
 
 @pytest.mark.parametrize(
@@ -211,7 +210,7 @@ def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):
     def sites_with_lease():
         return {lease["spec"]["target"] for lease in objects("proxyleases")}
 
-    monkeypatch.setattr(lease_manager, "IDLE_SECONDS", 0.1)
+    monkeypatch.setattr(slots, "IDLE_SECONDS", 0.1)
     Mail(shop)
     other = web.site()
     with LeaseSession("rotating") as anonymous, LeaseSession("six") as session:

@@ -10,9 +10,8 @@ from crawling.system import cooldowns, objects, pools, wait_for
 from crawling.web import FORBIDDEN, WORKER
 
 from crawl_leases import ConfigurationError
-from crawl_leases._adapter import adapter
-from crawl_leases._pool import rotation, speed
-from crawl_leases._pool import site as lease_set
+from crawl_leases._adapter import adapter, routes
+from crawl_leases._pool import rotation, speed, surplus
 from crawl_leases.requests import LeaseSession
 
 POOL = "turning"
@@ -69,7 +68,7 @@ def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_
         assert pools_by_exit.setdefault(response.text, response.raw._pool) is response.raw._pool
         return len(pools_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
 
-    monkeypatch.setattr(adapter, "MAX_ROUTES", 0)
+    monkeypatch.setattr(routes, "MAX_ROUTES", 0)
     pools_by_exit = {}
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
         wait_for("the first exit again", returns_to_exit)
@@ -108,7 +107,7 @@ def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     with LeaseSession(POOL) as session:
         wait_for("extra leases", lambda: fetch(session, shop.http, 16) and len(objects("proxyleases")) >= 6)
-        monkeypatch.setattr(lease_set, "UNNEEDED_SECONDS", 1)
+        monkeypatch.setattr(surplus, "UNNEEDED_SECONDS", 1)
         shop.delay = 0.3
         wait_for("their release", lambda: fetch(session, shop.http) and len(objects("proxyleases")) <= 2)
 

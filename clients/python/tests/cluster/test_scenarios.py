@@ -13,9 +13,9 @@ from crawling.system import killed, kubectl, objects, pools, wait_for
 from crawling.web import EXITS
 from test_forwarder import Forwarder
 
-from crawl_leases import ApiError, Client, NoProxyAvailable, _background, lease
+from crawl_leases import ApiError, Client, NoProxyAvailable, lease
 from crawl_leases._lease.wanted import Wanted
-from crawl_leases._pool.pool import LeaseManager
+from crawl_leases._pool import Pool
 
 #: Seconds that a request waits for a proxy. This is the forwarder's default, and an idle lease is kept for longer.
 WAIT = 20
@@ -50,8 +50,8 @@ def forwarder_client(web, folder, site, wait, ttl):
 
 @contextmanager
 def python_client(web, folder, site, wait, ttl):
-    """Scrapy and all adapters get their leases from a `LeaseManager`. A program that does not wait calls `lease`."""
-    manager = LeaseManager(Client().api(), max_leases=4, requests_per_lease=1)
+    """Scrapy and all adapters get their leases from a `Pool`. A program that does not wait calls `lease`."""
+    manager = Pool(Client().api(), max_leases=4, requests_per_lease=1)
 
     def get(pool, session):
         if wait == 0:
@@ -62,18 +62,18 @@ def python_client(web, folder, site, wait, ttl):
                 raise Refused(" ".join(denial.causes)) from denial
         wanted = Wanted(pool, site.host, None, ("http",), ttl, 60, None, session)
         deadline = time.monotonic() + wait
-        use = manager.take_soon(wanted, None, lambda: time.monotonic() > deadline).result()
+        use = manager.acquire(wanted, None, lambda: time.monotonic() > deadline).result()
         if use is None:
             raise Refused(manager.obstacle(wanted))
         try:
             return visit(site, use.exit.url)
         finally:
-            manager.put_back_soon(use)
+            manager.finish(use)
 
     try:
         yield get
     finally:
-        _background.submit(manager.close()).result()
+        manager.close().result()
 
 
 @pytest.fixture(params=[forwarder_client, python_client], ids=["forwarder", "python"])

@@ -3,8 +3,8 @@
 import pytest
 
 from crawl_leases._lease.exit import Exit
-from crawl_leases._page.unpaced import classify, needs_control
-from crawl_leases._responses.outcome import Evidence, StatusCodes
+from crawl_leases._responses.outcome import StatusCodes
+from crawl_leases._rule.unpaced import Evidence, classify, needs_control
 
 CODES = StatusCodes([403], [429])
 AGAIN = {"attempt": 2, "page_was_refused": True}

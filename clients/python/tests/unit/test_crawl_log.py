@@ -16,7 +16,7 @@ from crawl_leases._log import crawl_log
 from crawl_leases._log.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
 from crawl_leases._log.crawl_log import CrawlLog
 from crawl_leases._log.site_log import Failure
-from crawl_leases._page.page import Page
+from crawl_leases._page.known_pages import GoodPages
 from crawl_leases._responses.outcome import Outcome, Result
 from crawl_leases._rule.attempt import Kind
 
@@ -85,7 +85,7 @@ def test_a_site_that_fails_during_a_crawl_is_named(simulate, caplog, failure, ve
 
 
 def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(Page, "remember", lambda *_: None)
+    monkeypatch.setattr(GoodPages, "add", lambda *_: None)
     simulate(lambda it, *_: it.requests.total() >= 200 and it.now < 60 and 403).run(pages(216))
     assert "refuses every request" in caplog.text
 

@@ -6,7 +6,8 @@ import pytest
 from test_pacing import Server, short_pauses  # noqa: F401
 
 from crawl_leases import ApiError
-from crawl_leases._adapter.adapter import Adapter, Library, run_blocking
+from crawl_leases._adapter.adapter import Adapter, run_blocking
+from crawl_leases._adapter.library import Library
 
 
 class Pools(Server):

@@ -11,9 +11,8 @@ from fake_server import SingleRequests
 from crawl_leases import ApiError, LeaseError, NoProxyAvailable, _background
 from crawl_leases._kube.api import Lease
 from crawl_leases._lease.wanted import Wanted
-from crawl_leases._pool import pool as _lease_manager
-from crawl_leases._pool.pool import LeaseManager
-from crawl_leases._pool.site import HANDOVER_SECONDS, Tried
+from crawl_leases._pool import HANDOVER_SECONDS, Pool, Tried, slots
+from crawl_leases._pool.ticket import use_of
 
 WANTED = Wanted(None, "shop.example.com", None, ("http",), 300, 60, None)
 QUOTA = ApiError(403, "Forbidden", "exceeded quota")
@@ -41,15 +40,15 @@ class FakeApi(SingleRequests):
 
 
 def take(leases, wanted=WANTED, gives_up=lambda: False):
-    return asyncio.wait_for(asyncio.wrap_future(leases.take_soon(wanted, None, gives_up)), 20)
+    return asyncio.wait_for(asyncio.wrap_future(leases.acquire(wanted, None, gives_up)), 20)
 
 
 def run(crawl, api, max_leases=16, requests_per_lease=1):
     async def main():
         proxies = len(api.free)
-        leases = LeaseManager(api, max_leases, requests_per_lease)
+        leases = Pool(api, max_leases, requests_per_lease)
         await crawl(leases)
-        await leases.close()
+        await asyncio.wrap_future(leases.close())
         assert len(api.free) == proxies
 
     _background.submit(main()).result(60)
@@ -61,7 +60,7 @@ def test_as_many_requests_run_as_there_are_places(max_leases, requests_per_lease
         uses = [await take(leases) for _ in range(places)]
         assert len({use.exit for use in uses}) == exits
         assert await take(leases, gives_up=lambda: True) is None
-        leases.put_back_soon(uses[0])
+        leases.finish(uses[0])
         assert (await take(leases)).exit == uses[0].exit
 
     run(crawl, FakeApi(), max_leases, requests_per_lease)
@@ -71,8 +70,8 @@ def test_a_request_shares_the_lease_that_has_had_the_latest_response():
     async def crawl(leases):
         uses = {use.exit: use for use in [await take(leases) for _ in range(4)]}
         for use in uses.values():
-            leases.put_back_soon(use)
-            while use.member.requests > 1:
+            leases.finish(use)
+            while use_of(use).member.requests > 1:
                 await asyncio.sleep(0.001)
         assert len(uses) == 2 and (await take(leases)).exit == use.exit
 
@@ -94,7 +93,7 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
         second = asyncio.ensure_future(take(leases, replace(WANTED, target=target)))
         await asyncio.sleep(0.01)
         assert not second.done()
-        leases.put_back_soon(first)
+        leases.finish(first)
         assert (await second).exit == first.exit
 
     run(crawl, FakeApi(1, QUOTA))
@@ -104,15 +103,15 @@ def test_requests_share_the_leases_that_a_quota_allows(target):
 def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(other_exit_works):
     async def crawl(leases):
         other_site = replace(WANTED, target="other.test")
-        leases.put_back_soon(await take(leases, other_site), "OK" if other_exit_works else None)
+        leases.finish(await take(leases, other_site), "OK" if other_exit_works else None)
         other, broken = await take(leases, other_site), await take(leases)
-        leases.put_back_soon(broken)
+        leases.finish(broken)
         tried = Tried({broken.exit.name}, {broken.exit.name}, monotonic() - HANDOVER_SECONDS, 0)
-        retry = asyncio.wrap_future(leases.take_soon(WANTED, tried, lambda: False))
+        retry = asyncio.wrap_future(leases.acquire(WANTED, tried, lambda: False))
         while not retry.done() and leases.obstacle(WANTED) is None:
             await asyncio.sleep(0.01)
-        leases.update_now()
-        leases.put_back_soon(other)
+        leases._update()
+        leases.finish(other)
         assert (await retry).exit == (other if other_exit_works else broken).exit
 
     run(crawl, FakeApi(2, QUOTA))
@@ -120,12 +119,12 @@ def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(oth
 
 def test_idle_leases_are_released(monkeypatch):
     async def crawl(leases):
-        leases.put_back_soon(await take(leases))
+        leases.finish(await take(leases))
         async with asyncio.timeout(20):
-            while len(leases.api.free) < 3:
+            while len(leases._api.free) < 3:
                 await asyncio.sleep(0.01)
 
-    monkeypatch.setattr(_lease_manager, "IDLE_SECONDS", 0)
+    monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
     run(crawl, FakeApi())
 
 
@@ -135,8 +134,7 @@ def test_a_program_may_clear_the_frames_of_an_error_as_scrapy_does():
     async def crawl(leases):
         with pytest.raises(ApiError, match="no such pool") as raised:
             await take(leases)
-        [lease_set] = leases._sets.values()
-        _, growing = lease_set._growing
+        [(_, growing)] = leases._leasing._creating.values()
         traceback.clear_frames(raised.tb)
         await asyncio.wait([growing])
         assert growing.cancelled() or growing.exception() is None

@@ -16,8 +16,8 @@ from crawl_leases._kube.api import Lease
 from crawl_leases._lease import lease as _lease
 from crawl_leases._lease.pace import Refusal, Timekeeper
 from crawl_leases._lease.wanted import Wanted
-from crawl_leases._pool import site as _lease_set
-from crawl_leases._pool.pool import LeaseManager
+from crawl_leases._pool import Pool, Tried, surplus
+from crawl_leases._pool.ticket import use_of
 
 _numbers = itertools.count()
 
@@ -222,17 +222,17 @@ def test_wrong_arguments_are_refused_by_name():
 
 class Crawler:
     def __init__(self, server, max_leases, requests_per_lease):
-        self.leases = LeaseManager(server, max_leases, requests_per_lease)
+        self.leases = Pool(server, max_leases, requests_per_lease)
         self.wanted = Wanted(None, server.site, None, ("http",), 300, 60, None, pace=True)
 
     def ask(self, gives_up=lambda: False):
-        return self.leases.take_soon(self.wanted, None, gives_up)
+        return self.leases.acquire(self.wanted, None, gives_up)
 
     def take_all(self):
         """Takes places until a request has to wait. Each exit counts as one that has worked."""
         uses = []
         while use := self.ask(lambda: True).result(20):
-            use.history.has_worked = True
+            use_of(use).visit.succeed()
             uses.append(use)
         return uses
 
@@ -241,8 +241,8 @@ class Crawler:
 
         def end(taken):
             if taken.exception() is None:
-                taken.result().history.has_worked = True
-                self.leases.put_back_soon(taken.result(), "OK")
+                use_of(taken.result()).visit.succeed()
+                self.leases.finish(taken.result(), "OK")
                 self.ask().add_done_callback(end)
 
         for _ in range(requests):
@@ -255,7 +255,7 @@ def crawler_of(server, max_leases=16, requests_per_lease=None):
     try:
         yield crawler
     finally:
-        _background.submit(crawler.leases.close()).result(20)
+        crawler.leases.close().result(20)
     assert server.leases == {}
 
 
@@ -284,7 +284,8 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
         running.add(use.exit)
         sleep(0)
         running.remove(use.exit)
-        crawler.leases.put_back_soon(use, "OK", bytes=1)
+        crawler.leases.reports.count(use, bytes=1)
+        crawler.leases.finish(use, "OK")
 
     with crawler_of(server, requests_per_lease=1) as crawler:
         for count in (1, 3, 8):
@@ -295,12 +296,12 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
 
 
 def give_back(crawler, taken):
-    crawler.leases.put_back_soon(taken.result(20), "OK")
+    crawler.leases.finish(taken.result(20), "OK")
 
 
 def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
-        crawler.ask().result(20).history.has_worked = True
+        use_of(crawler.ask().result(20)).visit.succeed()
         assert all(taken.result(20) for taken in [crawler.ask() for _ in range(4)])
     assert shortest_gap(turns) >= 0.0099
 
@@ -308,40 +309,40 @@ def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
 def test_requests_stop_overlapping_when_the_site_has_refused_that():
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
         slow = crawler.ask().result(20)
-        slow.history.has_worked = True
+        use_of(slow).visit.succeed()
         refused = crawler.ask().result(20)
-        crawler.leases.pause_soon(refused, Refusal(refused.started, monotonic(), 503))
-        crawler.leases.put_back_soon(refused)
+        crawler.leases.reports.pause(refused, Refusal(refused.started, monotonic(), 503))
+        crawler.leases.finish(refused)
         following = crawler.ask()
-        wait_for("the end of the pause", lambda: slow.member.has_paused and not slow.is_pausing)
-        assert crawler.leases.take_soon(slow.leases.wanted, None, lambda: True).result(20) is None
+        wait_for("the end of the pause", lambda: use_of(slow).member.has_paused and not slow.is_pausing)
+        assert crawler.leases.acquire(slow.wanted, None, lambda: True).result(20) is None
         assert not following.done()
-        crawler.leases.put_back_soon(slow)
+        crawler.leases.finish(slow)
         assert following.result(20)
 
 
 def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_ready():
     with crawler_of(Server(pace(0.001), proxies=2)) as crawler:
         proven, new = crawler.ask().result(20), crawler.ask().result(20)
-        proven.history.has_worked = True
-        new.pacer.keeper._last_turn -= 1000
+        use_of(proven).visit.succeed()
+        use_of(new).pacer.keeper._last_turn -= 1000
         for use in (proven, new):
-            crawler.leases.put_back_soon(use)
-        tried = _lease_set.Tried({"an exit that was left"}, (), monotonic(), 0)
-        assert crawler.leases.take_soon(new.leases.wanted, tried, lambda: False).result(20).exit == new.exit
+            crawler.leases.finish(use)
+        tried = Tried({"an exit that was left"}, (), monotonic(), 0)
+        assert crawler.leases.acquire(new.wanted, tried, lambda: False).result(20).exit == new.exit
 
 
 def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_have_failed():
     with crawler_of(Server(proxies=3), max_leases=3) as crawler:
         busy, *refused = [crawler.ask().result(20) for _ in range(3)]
         for use in refused:
-            use.history.has_failed = True
-            crawler.leases.put_back_soon(use)
-        tried = _lease_set.Tried({refused[0].exit.name}, (), monotonic(), 0)
-        assert crawler.leases.take_soon(crawler.wanted, tried, lambda: True).result(20) is None
-        retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False)
-        busy.history.has_worked = True
-        crawler.leases.put_back_soon(busy, "OK")
+            crawler.leases.feedback.suspect(use)
+            crawler.leases.finish(use)
+        tried = Tried({refused[0].exit.name}, (), monotonic(), 0)
+        assert crawler.leases.acquire(crawler.wanted, tried, lambda: True).result(20) is None
+        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False)
+        use_of(busy).visit.succeed()
+        crawler.leases.finish(busy, "OK")
         assert retry.result(20).exit == busy.exit
 
 
@@ -349,28 +350,29 @@ def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_ha
 def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_work(others, pause, waits):
     with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:
         paused, *working = [crawler.ask().result(20) for _ in range(others + 1)]
-        crawler.leases.pause_soon(paused, Refusal(paused.started, monotonic(), 429, pause))
+        crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, pause))
         for use in (paused, *working):
-            use.history.has_worked = True
-            crawler.leases.put_back_soon(use)
-        wait_for("the pause", lambda: paused.member.has_paused)
-        tried = _lease_set.Tried({use.exit.name for use in working}, (), monotonic(), 0)
-        retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False).result(20)
+            use_of(use).visit.succeed()
+            crawler.leases.finish(use)
+        wait_for("the pause", lambda: use_of(paused).member.has_paused)
+        tried = Tried({use.exit.name for use in working}, (), monotonic(), 0)
+        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
         assert (retry.exit == paused.exit) == waits
 
 
 def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
     with crawler_of(Server(proxies=4), max_leases=4) as crawler:
         broken, paused, *working = [crawler.ask().result(20) for _ in range(4)]
-        crawler.leases.pause_soon(paused, Refusal(paused.started, monotonic(), 429, 100))
+        crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, 100))
         for _ in range(3):
-            broken.member.backoff.fail(monotonic())
+            crawler.leases.feedback.set_backoff(broken, broken.backoff.after_failure(monotonic()))
         for use in (broken, paused, *working):
-            use.history.has_worked = use is not broken
-            crawler.leases.put_back_soon(use)
-        wait_for("the pause", lambda: paused.member.has_paused)
-        tried = _lease_set.Tried({use.exit.name for use in working}, (), monotonic(), 0)
-        retry = crawler.leases.take_soon(crawler.wanted, tried, lambda: False).result(20)
+            if use is not broken:
+                use_of(use).visit.succeed()
+            crawler.leases.finish(use)
+        wait_for("the pause", lambda: use_of(paused).member.has_paused)
+        tried = Tried({use.exit.name for use in working}, (), monotonic(), 0)
+        retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
         assert retry.exit in [use.exit for use in working]
 
 
@@ -384,9 +386,9 @@ def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplo
 def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
         use = crawler.ask().result(20)
-        use.history.has_worked = True
+        use_of(use).visit.succeed()
         crawler.keep_busy(4)
-        assert _background.submit(crawler.leases.wait_turn(use)).result(20)
+        assert crawler.leases.wait_turn(use).result(20)
     assert shortest_gap(turns) >= 0.0099
 
 
@@ -395,16 +397,16 @@ def test_one_refusal_gives_all_leases_of_the_site_a_pace():
     with crawler_of(server, max_leases=3) as crawler:
         uses = crawler.take_all()
         server.pace = pace(5)
-        crawler.leases.pause_soon(uses[0], Refusal(uses[0].started, monotonic(), 429))
-        wait_for("all paces", lambda: all(use.member.rate == 5 for use in uses))
+        crawler.leases.reports.pause(uses[0], Refusal(uses[0].started, monotonic(), 429))
+        wait_for("all paces", lambda: all(use_of(use).member.rate == 5 for use in uses))
         server.pace = None
-        wait_for("the end of the limit", lambda: all(use.member.pace is None for use in uses))
+        wait_for("the end of the limit", lambda: all(use_of(use).member.pace is None for use in uses))
     assert len(server.refusals()) == 1
 
 
 @pytest.mark.parametrize("limit", ["Ceiling", "SiteTotal"])
 def test_a_crawler_has_many_leases_only_while_more_exits_help(limit, turns, monkeypatch, caplog):
-    monkeypatch.setattr(_lease_set, "SURPLUS_SECONDS", 0.2)
+    monkeypatch.setattr(surplus, "SURPLUS_SECONDS", 0.2)
     server = Server(pace(100))
     with crawler_of(server) as crawler:
         crawler.keep_busy(8)
@@ -442,7 +444,7 @@ def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down
     crawler = Crawler(server, 1, None)
     crawler.ask().result(20)
     server.delete, server.outage = delete, ApiError(503, "ServiceUnavailable", "down") if is_down else None
-    _background.submit(crawler.leases.close()).result(20)
+    crawler.leases.close().result(20)
     assert bool(server.leases) == is_down
     _background.call(may_answer.set)
     wait_for("the release", lambda: not server.leases)

@@ -16,7 +16,7 @@ from crawl_leases._rule.backoff import LeaseBackoff
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
 RULE = SimpleNamespace(**{**vars(attempt), **vars(host), **vars(retry)})
 FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
-FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo")
+FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost")
 STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
 
 
@@ -27,10 +27,11 @@ def snake(name):
 def run(case, rule=RULE):
     site, now = rule.Host(case.get("patience", rule.RETRY_DEADLINE)), 0.0
     site.has_worked = case.get("hostHasWorked", False)
-    pages, leases = {}, defaultdict(LeaseBackoff)
+    pages, of_page, leases = {}, {}, defaultdict(LeaseBackoff)
 
     def request(step, exit, kind, started, ended, status):
         facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
+        facts["backoff"] = leases[step.get("lease", exit)]
         return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
 
     for number, given in enumerate(case["steps"]):
@@ -39,9 +40,9 @@ def run(case, rule=RULE):
             name, exit = (step.get(key, "").replace("#", str(turn)) for key in ("page", "exit"))
             if name not in pages:
                 options = case.get("retries", rule.DEFAULT_RETRIES), step.get("usedRetries", 0)
-                page = pages[name] = rule.Retries(*options, is_robots_txt=name == "robots.txt")
-                page.was_redirected, page.is_idempotent = step.get("wasRedirected", False), not step.get("isPost")
-            page, lease = pages[name], leases[step.get("lease", exit)]
+                pages[name] = rule.Retries(*options, is_robots_txt=name == "robots.txt")
+                of_page[name] = {key: step.get(key, False) for key in ("wasRedirected", "isPost")}
+            page, lease, step = pages[name], step.get("lease", exit), step | of_page[name]
             now += step.get("after", 0.125)
             seen = {}
             if "fallback" in step:
@@ -52,7 +53,8 @@ def run(case, rule=RULE):
                 started, now = now, now + step.get("seconds", 0.125)
                 sent = request(step, exit, step["kind"], started, now, step.get("status"))
                 if step["kind"] == "Ok":
-                    seen["blamed"] = [strike.exit for strike in page.succeed(site, lease, sent)]
+                    seen["blamed"] = [strike.exit for strike in page.succeed(site, sent)]
+                    del leases[lease]
                 else:
                     seen["needsControlConnect"] = page.needs_control_connect(site, sent)
                     seen["needsControl"] = page.needs_control(site, sent)
@@ -60,11 +62,12 @@ def run(case, rule=RULE):
                     if seen["needsControl"] and step.get("control"):
                         control = request(step, exit, step["control"], now + 0.125, now + 0.25, None)
                         now += 0.25
-                    decision = page.fail(site, lease, sent, control)
+                    decision = page.fail(site, sent, control)
+                    leases[lease] = decision.backoff
                     seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
                     seen["repeatsHop"] = decision.repeats_hop
                     seen |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
-                    seen["leaseDelay"] = max(0, lease.until - sent.ended)
+                    seen["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
             seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallback_attempts(now)}
         expected = step.get("expect", {})
         actual = {key: round(seen[key], 6) if isinstance(seen[key], float) else seen[key] for key in expected}

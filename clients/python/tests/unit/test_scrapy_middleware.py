@@ -14,8 +14,6 @@ from scrapy.utils.test import get_crawler
 
 from crawl_leases import ConfigurationError, _versions, errors
 from crawl_leases._lease.exit import Exit
-from crawl_leases._pool.member import ExitHistory
-from crawl_leases._pool.site import Use
 from crawl_leases._responses.outcome import Outcome
 from crawl_leases._scrapy.refused import RefusedPages
 from crawl_leases._scrapy.slots import Slots
@@ -167,17 +165,17 @@ def test_the_slot_of_the_next_exit_goes_on_with_the_delay_of_the_last_one(monkey
     crawler.spider = Spider("shop")
     monkeypatch.setattr(Downloader, "_start_slot_gc", lambda _: None)
     crawler.engine = SimpleNamespace(downloader=Downloader(crawler))
-    slots, leases = Slots(crawler), SimpleNamespace(wanted=SimpleNamespace(target="example.com"))
+    slots, wanted = Slots(crawler), SimpleNamespace(target="example.com")
 
-    def slot_of(exit, history):
-        request = Request(URL)
-        slots.assign(request, slots.place_of(request, "shop.example.com"), Use(leases, None, exit, history))
+    def slot_of(exit, previous):
+        request, ticket = Request(URL), SimpleNamespace(wanted=wanted, exit=exit, previous_exit=previous)
+        slots.assign(request, slots.place_of(request, "shop.example.com"), ticket)
         return crawler.engine.downloader._get_slot(request)[1]
 
     first, second = (Exit("http://proxy:3128", f"192.0.2.{number}", str(number), 1) for number in (1, 2))
-    earlier, visit = slot_of(first, ExitHistory()), ExitHistory(previous=first)
+    earlier = slot_of(first, None)
     earlier.delay, earlier.lastseen = 7, 1000
-    slot = slot_of(second, visit)
+    slot = slot_of(second, first)
     assert slot is not earlier and (slot.delay, slot.lastseen) == (7, 1000)
     slot.delay = 3
-    assert slot_of(second, visit).delay == 3
+    assert slot_of(second, first).delay == 3

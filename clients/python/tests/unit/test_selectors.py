@@ -1,6 +1,5 @@
 """Labels in the place of a pool."""
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,9 +8,7 @@ from test_scrapy_middleware import URL, middleware
 
 from crawl_leases import ConfigurationError, lease
 from crawl_leases._lease import request_ids
-from crawl_leases._lease.wanted import Wanted, source_of
-from crawl_leases._page.crawl import wanted_for
-from crawl_leases._pool.pool import _compete
+from crawl_leases._lease.wanted import Wanted, source_of, wanted_for
 from crawl_leases.requests import LeaseSession
 
 EU, US = {"geo": "eu"}, {"geo": "us"}
@@ -71,8 +68,7 @@ def test_the_order_of_labels_does_not_matter() -> None:
 
 @pytest.mark.parametrize(("other", "expected"), [(US, False), (EU, True), ({"tier": "gold"}, True), ({}, True)])
 def test_no_lease_is_released_for_labels_that_its_proxy_cannot_have(other: dict[str, str], expected: bool) -> None:
-    sets: list[Any] = [SimpleNamespace(wanted=wanted(it), denial=None) for it in (EU, other)]
-    assert _compete(*sets) == expected
+    assert wanted(EU).may_share_proxies(wanted(other)) == expected
 
 
 def test_a_denied_request_id_is_repeated_only_for_the_same_labels() -> None:

@@ -4,6 +4,7 @@ import heapq
 import itertools
 import random
 from collections import Counter
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -11,34 +12,51 @@ import pytest
 from crawl_leases._lease.exit import Exit
 from crawl_leases._lease.pace import MAX_PAUSE, Gate, Timekeeper
 from crawl_leases._lease.turns import Turns
+from crawl_leases._lease.wanted import wanted_for
 from crawl_leases._log import block_news, crawl_log
-from crawl_leases._page import crawl, fallback, paced, page, unpaced
-from crawl_leases._page.crawl import Crawl, wanted_for
+from crawl_leases._page import acquire, crawl, fallback, host_memory, judge, paced, page, unpaced
+from crawl_leases._page.case import Sent
+from crawl_leases._page.crawl import Crawl
 from crawl_leases._page.page import Page
-from crawl_leases._pool.login import Login, LoginSign
-from crawl_leases._pool.site import ExitHistory, Use
-from crawl_leases._pool.speed import PageTimes
+from crawl_leases._page.steps import Check, Control, Cursor, Final
+from crawl_leases._pool import LoginSign, feedback
+from crawl_leases._pool.capacity import Capacity
+from crawl_leases._pool.member import Member
+from crawl_leases._pool.site import Site, Use
+from crawl_leases._pool.ticket import ticket_for, use_of
 from crawl_leases._responses.outcome import Outcome, StatusCodes
-from crawl_leases._rule.backoff import LeaseBackoff
 
 SITE = "https://shop.example.com"
 LATENCY = 0.1
 
 
 class Simulation:
-    """Workers fetch pages as an adapter does. It is also their LeaseManager, and holds a lease on every exit."""
+    """Workers fetch pages as an adapter does. It is also their pool, and holds a lease on every exit."""
 
     is_closed = False
 
     def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
         """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
         an Outcome."""
-        for module in (block_news, crawl, crawl_log, fallback, paced, page, unpaced):
+        for module in (
+            acquire,
+            block_news,
+            crawl,
+            crawl_log,
+            fallback,
+            feedback,
+            host_memory,
+            judge,
+            paced,
+            page,
+            unpaced,
+        ):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
         self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self.log = crawl_log.CrawlLog()
+        self.reports, self.feedback = self, feedback.Feedback(nullcontext(), None)
         self._crawl = Crawl(self, self.log)
         self._members = [self._member(number) for number in range(exits)]
         self._codes = StatusCodes([403], [429], pace)
@@ -49,9 +67,9 @@ class Simulation:
         pacer = SimpleNamespace(
             can_pause=not self._is_gateway, turns=Turns(keeper), is_pausing=lambda _: self.now < keeper.paused_until
         )
-        facts = {"history": ExitHistory(), "free_at": 0, "is_busy": False, "began": None, "witnessed": False}
-        facts |= {"pace": None, "backoff": LeaseBackoff(), "holding": SimpleNamespace()}
-        return SimpleNamespace(number=number, keeper=keeper, pacer=self._pace and pacer or None, **facts)
+        member = Member(SimpleNamespace(note_last_failure=len), None, pacer=pacer if self._pace else None)
+        vars(member).update(number=number, keeper=keeper, free_at=0, is_busy=False, began=None, witnessed=False)
+        return member
 
     def run(self, paths, workers=16):
         paths, order = iter(paths), itertools.count()
@@ -64,21 +82,27 @@ class Simulation:
 
     def _work(self, paths):
         for path in paths:
-            page, tries_again = Page(self._crawl, self._wanted, SITE + path), True
-            while tries_again:
-                while seconds := page._delay():
-                    yield min(seconds, 1)
-                while not (use := self._take(page._tried())):
-                    members = (member for member in self._members if member.number not in self.resting)
-                    yield max(LATENCY, min(member.free_at for member in members) - self.now)
-                outcome = yield from self._send(use, path)
-                page.remember("GET", outcome, lambda path=path: path)
-                evidence, control_path = page.observe(use, "GET", outcome, may_retry=page.retries < 5, may_repeat=True)
-                control = (yield from self._send(use, control_path)) if control_path else None
-                self._path = path
-                tries_again = page.decide(use, evidence, control, LoginSign.NONE)
-            if outcome.status != 200:
+            page = Page(self._crawl, self._wanted, SITE + path)
+            while (done := (yield from self.attempt(page, path))).tries_again:
+                pass
+            if done.outcome.status != 200:
                 self.lost.add(path)
+
+    def attempt(self, page, path):
+        cursor = Cursor(page.attempt())
+        while seconds := cursor.step.take_turn():
+            yield min(seconds, 1)
+        while not (use := cursor.step.ask_pool(None)):
+            members = (member for member in self._members if member.number not in self.resting)
+            yield max(LATENCY, min(member.free_at for member in members) - self.now)
+        cursor.answer(ticket_for(use))
+        cursor.answer(Sent(path, "GET", (yield from self._send(use, path)), may_repeat=True))
+        while isinstance(step := cursor.step, Check):
+            cursor.answer((yield from self._send(use, step.request)) if isinstance(step, Control) else None)
+        self._path = path
+        cursor.answer(Final(LoginSign.NONE, lambda: path))
+        self.last = cursor.step
+        return self.last
 
     def _send(self, use, path):
         response = self._site(self, use.member.number, path) or 200
@@ -91,35 +115,35 @@ class Simulation:
             return self._codes.read(SITE + path, status, retry_after)  # This is quicker.
         return self._codes.read_response(SITE + path, status, {"retry-after": retry_after}, None, use.exit)
 
-    def _take(self, tried):
+    def acquire(self, wanted, tried, *_):
         members = [member for member in self._members if member.number not in self.resting]
         if tried:
             members = [member for member in members if str(member.number) not in tried.exits] or members
-            proven = [member for member in members if member.history.has_worked]
-            members = [member for member in proven if not member.history.has_failed] or proven or members
+            proven = [member for member in members if member.visit.standing.has_worked]
+            members = [member for member in proven if not member.visit.standing.has_failed] or proven or members
         if not (free := [member for member in members if not member.is_busy and member.free_at <= self.now]):
             return None
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
         exit = Exit("", None if self._is_gateway else str(member.number), "", member.number)
-        leases = SimpleNamespace(wanted=self._wanted, login=Login(), kept=None, page_times=PageTimes())
-        return Use(leases, member, exit, member.history, member.pacer, self.now)
+        return Use(Site(wanted, Capacity(1, 1, True)), member, exit, member.visit, member.pacer, self.now, None, False)
 
-    def put_back_soon(self, use, result, **_):
+    def finish(self, ticket, result, **_):
+        use = use_of(ticket)
         use.member.is_busy, use.member.free_at = False, max(use.member.free_at, self.now, use.member.backoff.until)
         if result == "OK":
             use.member.keeper.succeed(use.started, self.now)
             use.member.began, use.member.witnessed = None, False
 
-    def count_soon(self, use, **counts):
+    def count(self, ticket, **counts):
         pass
 
-    def report_soon(self, use, report):
+    def send(self, ticket, report):
         pass
 
-    def pause_soon(self, use, refusal):
+    def pause(self, ticket, refusal):
         """The server bans an exit whose pauses run out, if another one has worked since its refusals began."""
-        member = use.member
+        member = use_of(ticket).member
         if member.keeper.refuse(refusal, self.now):
             self.reported_paths.append(self._path)
             member.began, member.free_at = member.began or self.now, member.keeper.paused_until
@@ -127,9 +151,9 @@ class Simulation:
                 self.resting.add(member.number)
             member.witnessed |= member.keeper.report(self.now)["pace"]["evidence"]["otherExitWorked"]
 
-    def replace_soon(self, use, report):
+    def replace_exit(self, ticket, report):
         if report["result"] in ("Banned", "RateLimited"):
-            self.resting.add(use.member.number)
+            self.resting.add(use_of(ticket).member.number)
 
 
 @pytest.fixture
@@ -263,14 +287,13 @@ def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulat
 
 
 def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
-    crawl = simulate(lambda *_: 200, 1)
+    crawl = simulate(lambda crawl, *_: 403 if crawl.now >= 10 else 200, 1)
     page = Page(crawl._crawl, crawl._wanted, f"{SITE}/late")
     crawl.run(pages(20), workers=1)
     for now in (10.0, 1000.0):
-        crawl.now, crawl._path = now, "/late"
-        use, refused = crawl._take(None), crawl._codes.read(SITE, 403, None)
-        evidence, _ = page.observe(use, "GET", refused, may_retry=True, may_repeat=True)
-        assert page.decide(use, evidence, refused, LoginSign.NONE)
+        crawl.now = now
+        list(crawl.attempt(page, "/late"))
+        assert crawl.last.tries_again
 
 
 def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):

@@ -10,11 +10,13 @@ from typing import Any
 from urllib.parse import urldefrag, urljoin, urlsplit
 
 from .. import _background
-from .._adapter.adapter import Adapter, Options, run_blocking
-from .._lease.wanted import session_name
-from .._page.crawl import Crawl, wanted_for
+from .._adapter.adapter import Adapter, Attempted, Options, run_blocking
+from .._lease.wanted import session_name, wanted_for
+from .._page.acquire import Acquire
+from .._page.crawl import Crawl
 from .._page.page import Page
-from .._pool.site import MAX_PACED, Use
+from .._page.steps import Cursor
+from .._pool import MAX_PACED, Ticket
 from .._private.playwright import connection_of
 from .._responses.outcome import Outcome, Result
 from ..errors import ConfigurationError
@@ -45,7 +47,7 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
         self._retries_challenges = self._may_search and bool(options["raise_refused"])
         options["session"] = session_name(options.get("session")) or f"browser-{uuid.uuid4()}"
-        self._relay = Relay(self._lease_for, lambda use, size: self._crawl().leases.count_soon(use, bytes=size))
+        self._relay = Relay(self._lease_for, lambda: self._crawl().pool)
         kind = BlockingBrowser if blocks else Browser
         super().__init__(kind(self._relay.failures, has_rule=options.get("rule") is not None), pool, **options)
         #: The number of tabs that are loading a page, and the route that they share.
@@ -118,32 +120,31 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
                         await result_of(goto("about:blank"))
         return response.original
 
-    async def _attempt(
-        self, crawl: Crawl[Navigation], page: Page[Navigation], call: Any
-    ) -> tuple[Use, SiteResponse | Exception, Outcome, bool]:
+    async def _attempt(self, page: Page, call: Any, resumed: Navigation | None) -> Attempted:
         """The rule for failures would let a session wait two minutes for a broken proxy."""
-        use, response, outcome, tries_again = await super()._attempt(crawl, page, call)
-        self._may_search &= outcome.result != Result.OK
-        if self._may_search and outcome.is_proxy_at_fault:
-            crawl.leases.replace_soon(use, {"result": "OK"})
-        return use, response, outcome, tries_again
+        attempted = await super()._attempt(page, call, resumed)
+        self._may_search &= attempted.outcome.result != Result.OK
+        if self._may_search and attempted.outcome.is_proxy_at_fault:
+            page.crawl.pool.reports.replace_exit(attempted.ticket, {"result": "OK"})
+        return attempted
 
     async def _send(
-        self, crawl: Crawl[Navigation], use: Use, request: Navigation, url: str, *_: Any, **__: Any
+        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str, *_: Any, **__: Any
     ) -> tuple[SiteResponse | Exception, Outcome]:
         page = running_tab.get().page
-        use.member.holding.warns_of_move &= not self._may_search
+        if self._may_search:
+            crawl.pool.feedback.expect_move(ticket)
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
-        while self._loading and self._route != use.route:
+        while self._loading and self._route != ticket.route:
             await result_of(page.wait_for_timeout(POLL_MILLISECONDS))
-        self._loading, self._route = self._loading + 1, use.route
+        self._loading, self._route = self._loading + 1, ticket.route
         # A retry or a control request from the cache would say nothing about the exit.
         skips_cache = request.was_sent
         try:
-            await self._result(_background.submit(self._relay.switch(use)))
+            await self._result(_background.submit(self._relay.switch(ticket)))
             if skips_cache:
                 await result_of(page.route(*WITHOUT_CACHE))
-            response, outcome = await self._send_and_follow(crawl, use, request, url)
+            response, outcome = await self._send_and_follow(crawl, ticket, request, url)
         finally:
             self._loading -= 1
             if skips_cache:
@@ -152,32 +153,32 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         return response, replace(outcome, is_challenge=False) if self._retries_challenges else outcome
 
     async def _send_and_follow(
-        self, crawl: Crawl[Navigation], use: Use, request: Navigation, url: str
+        self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str
     ) -> tuple[SiteResponse | Exception, Outcome]:
         """If a refused page reloads itself, the response that follows counts."""
         tab = running_tab.get()
-        tab.reloaded = None
+        tab.note_reload(None)
         for reloads in range(MAX_RELOADS + 1):
-            response, outcome = await super()._send(crawl, use, request, url, use.route)
+            response, outcome = await super()._send(crawl, ticket, request, url, ticket.route)
             if isinstance(response, Exception) or reloads == MAX_RELOADS:
                 break
             if not (response.is_gone or may_pass(outcome)):
                 break
             if (reloaded := await tab.documents.next(response.original)) is None:
                 break
-            tab.reloaded = reloaded
+            tab.note_reload(reloaded)
         return response, outcome
 
-    async def _lease_for(self, host: str) -> Use:
+    async def _lease_for(self, host: str) -> Ticket:
         """Serves requests from outside of `goto`, which take no turn of their own. It runs in the background loop."""
         wanted = wanted_for(self._source, host.strip("[]"), self._session, self._ttl, self._pace)
         page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
-        taken = page.take(lambda: False)
+        taken = Cursor(page.attempt()).expect(Acquire).start(lambda: False)
         try:
-            use = await asyncio.wrap_future(taken)
+            ticket = await asyncio.wrap_future(taken)
         except BaseException:
-            page.cancel(taken)
+            page.crawl.pool.cancel(taken)
             raise
-        assert use is not None
-        page.abandon(use)
-        return use
+        assert ticket is not None
+        page.abandon(ticket)
+        return ticket

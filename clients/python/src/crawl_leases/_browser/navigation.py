@@ -9,9 +9,9 @@ from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
 
-from .._adapter.adapter import Library
+from .._adapter.library import Library
 from .._blocks.known import needs_body
-from .._pool.site import Use
+from .._pool import Ticket
 from .._responses.meter import Meter
 from ..errors import ConfigurationError, LeaseError
 from .documents import POLL_MILLISECONDS, Documents, result_of
@@ -70,6 +70,9 @@ class Tab:
     #: If this is set, the page has reloaded itself, and `send` only reads the new document.
     reloaded: Any = None
 
+    def note_reload(self, document: Any) -> None:
+        self.reloaded = document
+
 
 running_tab: ContextVar[Tab] = ContextVar("running_tab")
 
@@ -82,7 +85,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         """`failures` are those of the relay."""
         self._failures, self._has_rule = failures, has_rule
 
-    def open(self, use: Use) -> None:
+    def open(self, ticket: Ticket) -> None:
         """The relay has the connections."""
 
     async def close(self, transport: None) -> None:

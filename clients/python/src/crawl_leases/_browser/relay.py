@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
-from .._pool.site import Use
+from .._pool import Pool, Ticket
 from .._responses.proxy_errors import TunnelFailure
 from .._responses.tunnel import connect_to_proxy
 from ..errors import LeaseError
@@ -31,10 +31,10 @@ BROKEN = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
 
 
 class Relay:
-    def __init__(self, lease_for: Callable[[str], Awaitable[Use]], count: Callable[[Use, int], None]) -> None:
+    def __init__(self, lease_for: Callable[[str], Awaitable[Ticket]], pool: Callable[[], Pool]) -> None:
         """`lease_for` finds an exit for a host if the browser connects while the relay has none."""
-        self._lease_for, self._count = lease_for, count
-        self._use: Use | None = None
+        self._lease_for, self._pool = lease_for, pool
+        self._ticket: Ticket | None = None
         self._connections: dict[StreamWriter, asyncio.Task[None]] = {}
         #: By host: how far the last connection has got, unless it has passed the proxy.
         self.failures: dict[str | None, TunnelFailure] = {}
@@ -43,17 +43,17 @@ class Relay:
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, limit=MAX_HEAD_BYTES)
         return f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
-    async def switch(self, use: Use) -> None:
+    async def switch(self, ticket: Ticket) -> None:
         """From now on, nothing goes through an earlier exit."""
-        if self._use is not None and self._use.route != use.route:
+        if self._ticket is not None and self._ticket.route != ticket.route:
             await self._disconnect()
-        self._hold(use)
+        self._hold(ticket)
         self.failures.clear()
 
     def let_go(self) -> None:
         """The next attempt may be for another host or session, which may need the slot of the present lease."""
-        if self._use is not None:
-            self._use.member.is_held = False
+        if self._ticket is not None:
+            self._pool().feedback.keep_for_browser(self._ticket, False)
 
     async def close(self) -> None:
         self._server.close()
@@ -80,10 +80,10 @@ class Relay:
         if not (line := REQUEST_LINE.match(head)):
             return
         host = urlsplit(f"//{(line[1] or line[2]).decode()}").hostname or ""
-        if (use := await self._exit_for(host)) is None:
+        if (ticket := await self._exit_for(host)) is None:
             return
         self.failures[host] = TunnelFailure(None)
-        exit = use.member.holding.exit  # Its password may be newer.
+        exit = ticket.present_exit or ticket.exit  # Its password may be newer.
         from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
         is_tunnel = line[1] is not None
         if is_tunnel:
@@ -91,7 +91,7 @@ class Relay:
         else:
             self.failures.pop(host, None)
         with closing(proxy):
-            upload = asyncio.create_task(self._upload(use, exit.authorization, head, from_browser, proxy))
+            upload = asyncio.create_task(self._upload(ticket, exit.authorization, head, from_browser, proxy))
             try:
                 answer = await from_proxy.readuntil(END_OF_HEAD)
                 status = answer.partition(b" ")[2]
@@ -101,47 +101,48 @@ class Relay:
                     browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD if is_tunnel else b"")
                     return
                 self.failures.pop(host, None)
-                await self._send(use, answer, browser)
+                await self._send(ticket, answer, browser)
                 while chunk := await from_proxy.read(CHUNK_BYTES):
-                    await self._send(use, chunk, browser)
+                    await self._send(ticket, chunk, browser)
             finally:
                 upload.cancel()
 
-    async def _exit_for(self, host: str) -> Use | None:
-        while (use := self._use) is None or not use.member.holding.has_exit(use.exit):
+    async def _exit_for(self, host: str) -> Ticket | None:
+        while (ticket := self._ticket) is None or ticket.present_exit is None:
             try:
-                new = await self._lease_for(use.leases.wanted.target or host if use else host)
+                new = await self._lease_for(ticket.wanted.target or host if ticket else host)
             except LeaseError as error:
                 log.warning("the browser cannot connect to %s: %s", host, error)
                 return None
-            if self._use is use:
+            if self._ticket is ticket:
                 self._hold(new)
-        return use
+        return ticket
 
-    def _hold(self, use: Use) -> None:
+    def _hold(self, ticket: Ticket) -> None:
         self.let_go()
-        self._use, use.member.is_held = use, True
+        self._ticket = ticket
+        self._pool().feedback.keep_for_browser(ticket, True)
 
     async def _upload(
-        self, use: Use, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
+        self, ticket: Ticket, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
     ) -> None:
         """Over plain HTTP, each request of a connection needs the proxy's password."""
         login = f"\r\nProxy-Authorization: {authorization}".encode() if authorization else b""
         with closing(proxy), suppress(*BROKEN):
             while (line := REQUEST_LINE.match(head)) is not None:
-                await self._send(use, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
+                await self._send(ticket, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
                 if line[1] or OPEN_ENDED.search(head):
                     while chunk := await from_browser.read(CHUNK_BYTES):
-                        await self._send(use, chunk, proxy)
+                        await self._send(ticket, chunk, proxy)
                     return
                 length = int(found[1]) if (found := CONTENT_LENGTH.search(head)) else 0
                 for sent in range(0, length, CHUNK_BYTES):
-                    await self._send(use, await from_browser.readexactly(min(CHUNK_BYTES, length - sent)), proxy)
+                    await self._send(ticket, await from_browser.readexactly(min(CHUNK_BYTES, length - sent)), proxy)
                 head = await from_browser.readuntil(END_OF_HEAD)
 
-    async def _send(self, use: Use, data: bytes, writer: StreamWriter) -> None:
-        if not use.member.holding.has_exit(use.exit):
+    async def _send(self, ticket: Ticket, data: bytes, writer: StreamWriter) -> None:
+        if ticket.present_exit is None:
             raise ConnectionAbortedError("the lease has left this exit")
-        self._count(use, len(data))
+        self._pool().reports.count(ticket, bytes=len(data))
         writer.write(data)
         await writer.drain()

@@ -13,9 +13,9 @@ from weakref import WeakSet
 from curl_cffi import AsyncCurl, AsyncSession, Curl, CurlECode, CurlInfo, CurlOpt, CurlShare, Response, Session
 from curl_cffi.requests import exceptions
 
-from .._adapter.adapter import Library, twin_of
+from .._adapter.library import Library, twin_of
 from .._lease.exit import Exit
-from .._pool.site import Use
+from .._pool import Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
 from .._responses.proxy_errors import is_unsent_by_curl
 from .request import Request
@@ -153,8 +153,8 @@ class Blocking(CurlLibrary[_Caches]):
         """`thread` is the argument with which curl_cffi lets other greenlets run."""
         self._thread = thread
 
-    def open(self, use: Use) -> _Caches:
-        return _Caches(use.exit)
+    def open(self, ticket: Ticket) -> _Caches:
+        return _Caches(ticket.exit)
 
     async def close(self, transport: _Caches) -> None:
         transport.close()
@@ -178,8 +178,8 @@ class _Connections(NamedTuple):
 
 
 class Async(CurlLibrary[_Connections]):
-    def open(self, use: Use) -> _Connections:
-        return _Connections(use.exit, AsyncCurl(), WeakSet())
+    def open(self, ticket: Ticket) -> _Connections:
+        return _Connections(ticket.exit, AsyncCurl(), WeakSet())
 
     async def close(self, transport: Any) -> None:
         for session in list(transport.sessions):

@@ -17,7 +17,7 @@ from curl_cffi.requests.session import BaseSession
 from curl_cffi.requests.utils import update_url_params
 
 from .._adapter.uploads import position_in
-from .._pool.login import LOGIN_HEADERS
+from .._pool import LOGIN_HEADERS
 from ..errors import ConfigurationError
 
 #: The attributes that hold a session's settings. Its connections are in other attributes.

@@ -323,9 +323,8 @@ def refusal(response: Response) -> ApiError:
     causes = {cause.get("reason", ""): cause.get("message", "") for cause in listed}
     if reason != "NoProxyAvailable":
         fields = [cause["field"] for cause in listed if cause.get("field")]
-        error = ApiError(response.status, reason, message, causes=causes, fields=fields)
-        error.retry_after = seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
-        return error
+        retry_after = seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
+        return ApiError(response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after)
     return NoProxyAvailable(message, causes, seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
 
 

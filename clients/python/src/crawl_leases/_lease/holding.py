@@ -141,7 +141,7 @@ class Holding:
         #: Whether that lease belongs to a crawl, and its server can rotate it.
         self.rotates = False
         #: Whether the next move of its session causes a warning, and what the last request has got if it has failed.
-        self.warns_of_move, self.last_failure = True, ""
+        self._warns_of_move, self._last_failure = True, ""
         self._created: Create | None = None
         self._outbox = Outbox.of(api)
         #: The reports and deletes that a delete or a create waits for. A report comes with its sender.
@@ -291,7 +291,7 @@ class Holding:
             following = self._adopt(lease, lease.status["proxyURL"])
             following.has_rotated = True
             if following.pacer and bound.pacer:
-                following.pacer.keeper.granted = bound.pacer.keeper.last_start
+                following.pacer.keeper.take_over(bound.pacer.keeper)
                 # The first success needs no report of its own if this process has had the exit before.
                 following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
             self._enter(following, self._keep(following))
@@ -330,7 +330,7 @@ class Holding:
         bound.sender.add({"bytes": size})
         if result is None:
             return None
-        self.warns_of_move |= result == "OK"
+        self._warns_of_move |= result == "OK"
         if result == "OK" and bound.pacer is not None:
             bound.pacer.succeed(host, started, ended)
         # If the exit pauses because of its errors, the server decides when the lease gets another one.
@@ -515,15 +515,22 @@ class Holding:
             bound.pacer = Pacer(bound.sender, self, bound.exit, site, Pace.of(lease.status))
         return bound
 
+    def note_last_failure(self, answer: str) -> None:
+        """The warning about a move quotes this. It is empty if the last request has worked."""
+        self._last_failure = answer
+
+    def expect_move(self) -> None:
+        self._warns_of_move = False
+
     def _tell_of_move(self, message: str) -> None:
         """While the retries of a page search for an exit that works, only the first move is worth a warning."""
-        cause = f". Its last request had failed: {self.last_failure}" if self.last_failure else ""
+        cause = f". Its last request had failed: {self._last_failure}" if self._last_failure else ""
         text = f"SessionMoved: {message} ({self._wanted.target or 'no site'}){cause}"
-        if self.warns_of_move:
+        if self._warns_of_move:
             _warn_once(text, monotonic() // REPEAT_WARNING_SECONDS)
         else:
             log.debug("%s", text)
-        self.warns_of_move = not self.last_failure
+        self._warns_of_move = not self._last_failure
 
     # --- Bound ---------------------------------------------------------------------------------
 

@@ -244,7 +244,7 @@ class _Lease:
         caller.turn, caller.reads = monotonic(), []
         self._open_turns.release()
         if pacer := self._held().pacer:
-            pacer.keeper.last_sent = caller.turn
+            pacer.keeper.note_sent(caller.turn)
 
     def _after_report(self, had_turn: bool) -> None:
         self._caller().reported = monotonic()

@@ -74,7 +74,7 @@ class Outbox:
         if not batch:
             return
         for _, message in batch:
-            message.attempts += 1
+            message.count_attempt()
         items = [Item(by.lease_name, None if it.is_renewal else by.report_of(it), it.dry_run) for by, it in batch]
         # Random, so that many clients do not come back at the same moment.
         part = random.uniform(0.5, 1)
@@ -95,11 +95,13 @@ class Outbox:
                 failed[sender] = answer
             if message.is_offer and message.attempts == 1 and was_not_served(answer):
                 # Nothing has to be recovered, so the lease can use its exit again.
-                message.attempts, message.expires = 0, -math.inf
+                message.expire_unsent()
             sender.settle(message, answer, is_temporary=is_temporary)
         for sender in {sender for sender, _ in batch}:
-            sender.failures = sender.failures + 1 if sender in failed else 0
-            sender.not_before = _next_attempt(sender.failures, part, failed[sender]) if sender in failed else -math.inf
+            if sender in failed:
+                sender.back_off(_next_attempt(sender.failures + 1, part, failed[sender]))
+            else:
+                sender.end_backoff()
 
 
 def _next_attempt(failures: int, part: float, failure: Answer) -> float:

@@ -6,7 +6,7 @@ that this client and the one in Rust must pass.
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 #: No pause lasts longer than so many seconds. If a site asks for more, only a cooldown can follow.
@@ -89,6 +89,10 @@ class Pace:
             fields.get("waitMilliseconds", 0) / 1000,
             fields.get("heldBy"),
         )
+
+    @property
+    def has_ceiling(self) -> bool:
+        return self.under_ceiling or self.limited_by == "CeilingPerExit"
 
     @property
     def is_share_of_total(self) -> bool:
@@ -191,6 +195,18 @@ class Timekeeper:
         self._last_turn = now
         if self.pace is not None and self.pace.under_ceiling:
             self._gate.start(now)
+
+    def note_sent(self, now: float) -> None:
+        self.last_sent = now
+
+    def take_over(self, previous: "Timekeeper") -> None:
+        """The lease has rotated. Under a ceiling, its first turn follows its last one on the previous exit."""
+        self.granted = previous.last_start
+
+    def suspend_share(self) -> None:
+        """Under a ceiling, the lease sends nothing until it adopts its next pace."""
+        if self.pace is not None and self.pace.has_ceiling:
+            self.pace = replace(self.pace, rate=0)
 
     def hold_back(self, now: float) -> None:
         """A request waits for its turn."""

@@ -159,8 +159,7 @@ class Pacer:
 
     def doubt_share(self) -> None:
         """Without an answer to its offer, others may have the lease's share of a ceiling. The next report tells."""
-        if (pace := self.keeper.pace) and (pace.under_ceiling or pace.limited_by == "CeilingPerExit"):
-            self.keeper.pace = replace(pace, rate=0)
+        self.keeper.suspend_share()
 
     def stop(self) -> None:
         self._has_stopped = True

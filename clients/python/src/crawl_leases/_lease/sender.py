@@ -62,6 +62,13 @@ class Message(asyncio.Future[Answer]):
         """Whether the lease leaves its exit after this report."""
         return self.is_last or self.spec.get("then") == "Replace"
 
+    def count_attempt(self) -> None:
+        self.attempts += 1
+
+    def expire_unsent(self) -> None:
+        """It has certainly not reached the server, and is not repeated."""
+        self.attempts, self.expires = 0, -math.inf
+
     async def status(self) -> Mapping[str, Any]:
         if isinstance(answer := await self, LeaseError):
             raise answer
@@ -157,6 +164,19 @@ class Sender:
         sender = {"id": self._id, "sequence": message.sequence, "totals": dict(message.totals)}
         sender |= {"last": True} if message.is_last else {}
         return {**message.spec, "binding": self.binding} | ({} if message.dry_run else {"sender": sender})
+
+    def back_off(self, until: float) -> None:
+        self.failures, self.not_before = self.failures + 1, until
+
+    def end_backoff(self) -> None:
+        self.failures, self.not_before = 0, -math.inf
+
+    def subtract(self, counts: Counter[str]) -> None:
+        """The server has got these counts as increments."""
+        self.totals -= counts
+
+    def note_understood(self) -> None:
+        self.is_understood = True
 
     def is_needless(self, message: Message) -> bool:
         """Whether it is a report on counts that the server has already."""

@@ -91,7 +91,7 @@ async def renew_if_late(api: Api, lease_name: str, renewal: Message, due: float,
 async def _renew(api: Api, sender: Sender) -> Mapping[str, Any]:
     counts = sender.totals - sender.confirmed
     status = await api.renew(sender.lease_name, counts)
-    sender.totals -= counts
+    sender.subtract(counts)
     return status
 
 
@@ -115,9 +115,9 @@ async def _report(api: Api, sender: Sender, message: Message) -> Mapping[str, An
         spec["traffic"] = dict(counts)
     status = await api.report(sender.lease_name, spec)
     if "sequence" in status:
-        sender.is_understood = True
+        sender.note_understood()
     elif "traffic" in spec or (message.is_offer and _has_counted_offer(message, status)):
-        sender.totals -= counts
+        sender.subtract(counts)
     return status
 
 

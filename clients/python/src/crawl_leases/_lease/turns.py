@@ -54,6 +54,10 @@ class Turns:
         for keeper in self.binding(host):
             keeper.start(now, counts_pages=counts_pages)
 
+    def note_sent(self, host: str | None, now: float) -> None:
+        self.own.note_sent(now)
+        self.of(host).note_sent(now)
+
     def hold_back(self, host: str | None, now: float) -> None:
         for keeper in {self.own, self.of(host)}:
             keeper.hold_back(now)

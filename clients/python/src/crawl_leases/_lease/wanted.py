@@ -2,7 +2,8 @@
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import Any
 from uuid import UUID
 
@@ -37,6 +38,22 @@ class Wanted:
     @property
     def source(self) -> Source:
         return self.pool or self.selector
+
+    @property
+    def pool_name(self) -> str:
+        """The name of the pool without its namespace."""
+        return (self.pool or "").rpartition("/")[2]
+
+    def in_pool(self, name: str) -> "Wanted":
+        """Returns the same wish for another pool of the same namespace."""
+        namespace, slash, _ = (self.pool or "").rpartition("/")
+        return replace(self, pool=namespace + slash + name)
+
+    def may_share_proxies(self, other: "Wanted") -> bool:
+        if self.pool and other.pool:
+            return self.pool == other.pool or self.pool_name == other.pool_name
+        labels = dict(self.selector or ())
+        return all(labels.get(key, value) == value for key, value in other.selector or ())
 
     def spec(self) -> dict[str, Any]:
         spec: dict[str, Any] = {
@@ -98,3 +115,15 @@ def whole_seconds(name: str, seconds: float) -> int:
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise ConfigurationError(f"{name} must be a finite number of seconds, 0 or more, not {seconds!r}")
     return math.ceil(seconds)
+
+
+@lru_cache(1000)
+def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+    pool, labels = split_source(source)
+    return Wanted(pool, f"[{site}]" if ":" in site else site, labels, ("http", "https"), ttl, 60, None, session, pace)
+
+
+def at_least(minimum: int, name: str, value: int) -> int:
+    if not isinstance(value, int) or value < minimum:
+        raise ConfigurationError(f"{name} must be an integer of at least {minimum}, not {value!r}")
+    return value

@@ -37,8 +37,7 @@ class CrawlLog:
         #: The open adapters, and the number of requests before the first of them.
         self._users = self._earlier_requests = 0
         self._needs_summary = True
-        #: The setting of Scrapy that holds back each host. None stands for all other hosts.
-        self.settings: dict[str | None, str] = {}
+        self._settings: dict[str | None, str] = {}
         self._reset()
 
     def _reset(self) -> None:
@@ -94,14 +93,15 @@ class CrawlLog:
         """A response that counts as good may be an unknown block. The line of this minute and the summary say so."""
         with self._lock:
             site, minute = self._site(host, started)
-            minute.is_suspect = site.total.is_suspect = True
+            minute.suspect()
+            site.total.suspect()
 
     def drop(self, host: str) -> None:
         """A request is lost, because the crawl stops before it has got its page."""
         with self._lock:
             site, minute = self._site(host, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
-                counts.dropped += 1
+                counts.drop()
 
     def wait(self, host: str, reason: str | None) -> None:
         """Requests get no proxy for this reason. Without one, they have not ended for a long time."""
@@ -110,6 +110,10 @@ class CrawlLog:
             site.wait(reason, monotonic())
             if reason:
                 self._announce(site, minute)
+
+    def name_setting(self, host: str | None, setting: str) -> None:
+        """This setting of Scrapy holds back the host. None stands for all hosts that were not named."""
+        self._settings[host] = setting
 
     def is_failing(self, host: str) -> bool:
         with self._lock:
@@ -122,7 +126,7 @@ class CrawlLog:
                 return  # This timer is from before a summary.
             busy = {site: site.minute for site in self._sites.values() if site.minute}
             for site, state in self._write_sites(busy, self._minute).items():
-                site.minute, site.announced = None, {_problem(site, state)}
+                site.end_minute(_problem(site, state))
             self._minute, self._due = Counts(now), math.inf
             self._announcements, self._has_named_proxy = 0, False
             if busy:
@@ -139,16 +143,15 @@ class CrawlLog:
 
     def _site(self, host: str, started: float) -> tuple[SiteLog, Counts]:
         if self._due == math.inf:
-            self._total.since = min(self._total.since, started)
-            self._minute.since = started
+            self._total.begin(min(self._total.since, started))
+            self._minute.begin(started)
             self._begin_minute(monotonic())
         if (site := self._sites.get(host)) is None:
             site = self._sites[host] = SiteLog(host, started)
             if len(self._sites) > MAX_SITES:
                 self._sites.popitem(last=False)
         self._sites.move_to_end(host)
-        site.minute = site.minute or Counts(max(self._minute.since, site.total.since))
-        return site, site.minute
+        return site, site.minute or site.begin_minute(self._minute.since)
 
     def _begin_minute(self, now: float) -> None:
         self._due = now + LINE_SECONDS
@@ -163,13 +166,13 @@ class CrawlLog:
         state = state_of(failure) if (failure := site.lasting_failure()) else State.NO_PROXY
         problem = _problem(site, state)
         if self._announcements < FEW_LINES and state is not State.BLOCK_PAGES and problem not in site.announced:
-            site.announced.add(problem)
+            site.announce(problem)
             self._announcements += 1
             self._write(site.describe(minute, monotonic())[1], is_problem=True)
 
     def _write_sites(self, sites: dict[SiteLog, Counts], total: Counts) -> dict[SiteLog, State]:
-        now, is_summary, setting = monotonic(), total is self._total, self.settings.get(None, "")
-        lines = {site: site.describe(it, now, self.settings.get(site.host, setting)) for site, it in sites.items()}
+        now, is_summary, setting = monotonic(), total is self._total, self._settings.get(None, "")
+        lines = {site: site.describe(it, now, self._settings.get(site.host, setting)) for site, it in sites.items()}
         ranks = {state: rank for rank, state in enumerate(State)}
         order = sorted(sites, key=lambda it: (ranks[lines[it][0]], -sites[it].requests, it.host))
         if len(order) > FEW_LINES:

@@ -119,6 +119,15 @@ class Counts:
     last_error: Failure | None = None
     last_lost: Failure | None = None
 
+    def begin(self, since: float) -> None:
+        self.since = since
+
+    def suspect(self) -> None:
+        self.is_suspect = True
+
+    def drop(self) -> None:
+        self.dropped += 1
+
     def succeed(self, limit: Limit | None, is_page: bool) -> None:
         self.requests += 1
         self.pages += is_page
@@ -186,6 +195,17 @@ class SiteLog:
         self._worked_from = -math.inf
         #: When each exit first failed after its last success.
         self._failed_at: dict[str, float] = {}
+
+    def begin_minute(self, since: float) -> Counts:
+        self.minute = Counts(max(since, self.total.since))
+        return self.minute
+
+    def end_minute(self, problem: tuple[State, str]) -> None:
+        """`problem` is what the line of that minute has named."""
+        self.minute, self.announced = None, {problem}
+
+    def announce(self, problem: tuple[State, str]) -> None:
+        self.announced.add(problem)
 
     def wait(self, reason: str | None, now: float) -> None:
         self.ended = now

@@ -1,424 +1,269 @@
-"""The attempts to fetch one page: takes a lease for each, and hands its result to the rule for failures.
+"""A page is one URL with all attempts to fetch it. It neither sends nor waits, but yields steps to its driver."""
 
-All adapters use it, in the threads of the crawler.
-"""
-
-import asyncio
 import logging
-from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import replace
 from time import monotonic
 
 from .. import _background
-from .._blocks.known import BLOCKS
 from .._lease.holding import COUNTED_AS
 from .._lease.wanted import Wanted
-from .._log.block_news import advice_for
-from .._log.site_log import Failure
-from .._pool.dead_peer import watch_peer
-from .._pool.login import LoginSign
-from .._pool.retry_exits import Tried
-from .._pool.site import HANDOVER_SECONDS, Use
-from .._responses.outcome import REFUSALS, Evidence, Outcome, Result, Verdict, is_ban_by_redirect
+from .._pool import HANDOVER_SECONDS, Ticket
+from .._responses.outcome import Outcome, Result
 from .._responses.tunnel import control_connect
-from .._rule.attempt import DEFAULT_RETRIES, Kind
-from .._rule.retry import Owner
-from .._rule.site_record import Blackout
-from .crawl import IDEMPOTENT, SAFE_METHODS, Crawl, FailedAttempt, GoodPage, R
+from .._rule.attempt import DEFAULT_RETRIES
+from .._rule.retry import Retries
+from . import challenges, news
+from .acquire import Acquire
+from .case import IDEMPOTENT, SAFE_METHODS, Address, Case, Progress, Ruling, Sent
+from .crawl import Crawl
 from .fallback import Fallback
-from .paced import PacedRule, kind_of
-from .page_state import PageState
-from .unpaced import UnpacedRule, needs_control
+from .judge import Judge
+from .known_pages import GoodPage
+from .paced import PacedJudge
+from .steps import CloseIdleConnections, Confirm, Control, Done, Final, Send, Steps, Wait
+from .unpaced import UnpacedJudge
 
 log = logging.getLogger("crawl_leases")
 
-#: A page that waits before it asks for a lease checks after so many seconds whether it still has to.
-POLL_SECONDS = 0.1
 
-
-class Page(PageState[R]):
-    """The attempts to fetch one URL. Each is `take`, then `check_proxy`, `observe` and `decide`, or `abandon`."""
-
-    def __init__(self, crawl: Crawl[R], wanted: Wanted, url: str, retries: int = 0, *, by_host: bool = False) -> None:
+class Page:
+    def __init__(self, crawl: Crawl, wanted: Wanted, url: str, retries: int = 0, *, by_host: bool = False) -> None:
         """`by_host` says that the leases serve all hosts of a domain, each of which has its own pace."""
-        super().__init__(crawl, wanted, url, retries)
-        self._paced_host = self.hostname if by_host else None
-        self._paced, self._unpaced = PacedRule(self), UnpacedRule(self)
-        self.fallback = Fallback(self, self._paced.end_fallback)
-        #: Exits that the next attempts avoid without blaming them.
-        self._avoided_exits: set[str] = set()
+        self.crawl, self.wanted, self.address = crawl, wanted, Address.of(url)
+        self.progress = Progress(retries)
+        self._memory = crawl.memory_of(wanted, self.address.origin)
+        self._paced_host = self.address.hostname if by_host else None
+        rule = Retries(crawl.retries, retries, is_robots_txt=self.address.is_robots_txt)
+        self._paced, self._unpaced = PacedJudge(rule), UnpacedJudge(rule)
+        self._fallback = Fallback(self.address.hostname)
         self._was_retried = retries > 0
-        self._is_delayed = False
+        #: Whether its request follows a redirect, and the ticket that got the redirect.
+        self._is_hop = False
+        self._redirected: Ticket | None = None
 
-    @property
-    def is_held_back(self) -> bool:
-        """Whether `take` waits for a backoff or because the site refuses every exit, and not for a lease."""
-        return self._is_delayed or self.site.record.is_slowed_down
+    def attempt(self) -> Steps[Done]:
+        """The steps of its next attempt. A driver that has got the ticket, and cannot go on, calls `abandon`."""
+        ticket: Ticket = yield Acquire(
+            self.crawl, self._memory, self.wanted, self._paced_host, self.progress, self._fallback, self._redirected
+        )
+        judge = self._judge_for(ticket)
+        case = control_page = control = None
+
+        if sent := (yield Send(ticket)):
+            case = self._open_case(ticket, sent)
+            if sent.outcome.result != Result.OK:
+                case = yield from self._check_failure(case, judge)
+            case, control_page = self._observe(case, judge)
+            if control_page is not None:
+                control = yield Control(ticket, control_page.request())
+
+        final: Final = yield Confirm(sent.outcome if sent else None)
+        if final.changed is not None:
+            case, control_page = self._observe(self._open_case(ticket, final.changed), judge)
+            case, control = _without_control(case) if control_page else (case, None)
+        assert case is not None
+        return self._decide(case, judge, final, control_page, control)
+
+    def abandon(self, ticket: Ticket, *, was_sent: bool = False) -> None:
+        """The attempt says nothing about the exit."""
+        if was_sent:
+            self.crawl.pool.reports.count(ticket, errors=1)
+        self.crawl.pool.finish(ticket)
 
     def move(self, wanted: Wanted) -> None:
         """Its next attempts need another kind of lease."""
-        self.wanted = wanted
-        with self.crawl.lock:
-            self.site = self.crawl.site(wanted, self.origin)
+        self.wanted, self._memory = wanted, self.crawl.memory_of(wanted, self.address.origin)
 
-    # --- Before an attempt ---------------------------------------------------------------------
+    @property
+    def is_in_fallback(self) -> bool:
+        return bool(self._fallback.pools)
 
-    def take(self, gives_up: Callable[[], bool]) -> "Future[Use | None]":
-        """Waits for a lease, if possible with an exit that was not tried. The future may be cancelled at any time."""
-        host = self.site.host
-        if host.has_worked and not (self.fallback.pools or host.is_open or self._delay()):
-            return self.crawl.leases.take_soon(self.wanted, self._tried(), gives_up, self._paced_host)
-        taken: Future[Use | None] = _background.Future()
-        has_given_up = is_probe = False
+    def _judge_for(self, ticket: Ticket) -> Judge:
+        """This is the one place that chooses the rule for `pace=False`."""
+        return self._paced if ticket.is_paced else self._unpaced
 
-        def deliver(taking: "Future[Use | None]") -> None:
-            if self.fallback.pools and (taking.exception() or not (taking.result() or has_given_up)):
-                self.fallback.end_wait(taking.exception())
-                _background.call(poll)
-            elif not (is_probe or self.fallback.pools or taking.exception()) and host.holds_pages(monotonic()):
-                # The circuit breaker has opened during the wait.
-                _background.call(self._abandon_result, taking)
-                _background.call(poll)
-            elif not taken.set_running_or_notify_cancel():
-                self._abandon_result(taking)
-            elif error := taking.exception():
-                taken.set_exception(error)
-            else:
-                taken.set_result(taking.result())
+    # --- Redirects -----------------------------------------------------------------------------
 
-        def is_over() -> bool:
-            nonlocal has_given_up
-            has_given_up = taken.cancelled() or gives_up()
-            return has_given_up
+    def follow_redirect(self, ticket: Ticket | None) -> None:
+        """A redirect leads to this page. The ticket is None if a cache had the redirect."""
+        self._is_hop, self._redirected = True, ticket
+        self.progress = self.progress._replace(repeats_hop=False)
 
-        def ends_wait() -> bool:
-            return is_over() or self.fallback.has_waited_enough()
+    def note_own_redirect(self, ticket: Ticket | None) -> None:
+        """The library has followed a redirect within the attempt of this ticket. None says that it has met none."""
+        if ticket is not None or not self._is_hop:
+            self._redirected = ticket
 
-        def poll() -> None:
-            nonlocal is_probe
-            if is_over():
-                if taken.set_running_or_notify_cancel():
-                    taken.set_result(None)
-            elif not self.crawl.leases.is_closed and (delay := self._delay()):
-                asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), poll)
-            else:
-                is_probe = host.is_open
-                taking = self.crawl.leases.take_soon(self.fallback.wanted, self._tried(), ends_wait, self._paced_host)
-                taking.add_done_callback(deliver)
-
-        _background.call(poll)
-        return taken
-
-    def cancel(self, taken: "Future[Use | None]") -> None:
-        """The caller of `take` was interrupted, perhaps just when its lease came."""
-        if not taken.cancel():
-            taken.add_done_callback(self._abandon_result)
-
-    def abandon(self, use: Use, *, was_sent: bool = False) -> None:
-        """The attempt says nothing about the exit."""
-        if was_sent:
-            self.crawl.leases.count_soon(use, errors=1)
-        self.crawl.leases.put_back_soon(use)
-
-    def reopen(self, exit: str | None) -> None:
+    def reopen(self, exit: str | None, refused: "Page | None") -> None:
         """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
-        log.debug("retrying %s, because it was redirected to a page that is refused", self.url)
-        self.failures, self.failed_at = [], monotonic()
-        self._avoided_exits |= {exit} if exit else set()
-        self._was_retried, self.may_stay, self.fallback = True, False, Fallback(self, self._paced.end_fallback)
-        self.retries += 1
+        log.debug("retrying %s, because it was redirected to a page that is refused", self.address.url)
+        self.progress = self.progress._replace(
+            retries=self.progress.retries + 1,
+            failures=(),
+            failed_at=monotonic(),
+            avoided_exits=self.progress.avoided_exits | ({exit} if exit else set()),
+            may_stay=False,
+        )
+        self._was_retried, self._fallback = True, Fallback(self.address.hostname)
+        if refused is not None:
+            self._fallback.take_over(refused._fallback)
 
-    def blame(self, use: Use, outcome: Outcome) -> None:
+    def blame(self, ticket: Ticket, refusal: Outcome) -> None:
         """The page has come without the redirect that this exit got, and that has led to this refusal."""
-        if use.pacer is not None:
-            with self.crawl.lock:
-                self._paced.blame(use, outcome)
-
-    def _delay(self) -> float:
-        now = monotonic()
-        delay = max(0.0, self.waits_until - now)
-        if not (delay or self.fallback.pools):
-            with self.crawl.lock:
-                delay = self.site.host.take_turn(now) or self.site.record.take_turn(now)
-        self._is_delayed = delay > 0
-        return delay
-
-    def _tried(self) -> Tried | None:
-        if self.fallback.pools:
-            return self.fallback.tried
-        record = self.site.record
-        if self.takes_any_exit or not (self.failures or self._avoided_exits or record.suspects):
-            return None
         with self.crawl.lock:
-            latest = {failure.use.exit.name: failure for failure in self.failures}
-            # An exit whose control request has just worked is as good as a new one, and needs no further lease.
-            exits = {name for name, failure in latest.items() if not _clears_exit(failure)}
-            if record.blackout(monotonic()) != Blackout.NONE and record.wants_fresh_exit:
-                exits |= record.suspects.keys()
-        exits |= self._avoided_exits
-        with_error = {
-            failure.use.exit.name
-            for failure in self.failures
-            if failure.evidence.outcome.result == Result.ERROR and not failure.evidence.outcome.is_from_site
-        }
-        preferred = self.redirected_use.exit.name if self.redirected_use and self.repeats_hop else None
-        if not (exits or preferred):
-            return None
-        return Tried(exits, with_error, self.failed_at, self.not_before, self.may_stay, preferred)
+            self._judge_for(ticket).blame(self.crawl, self._memory, ticket, refusal)
 
-    def _abandon_result(self, taken: "Future[Use | None]") -> None:
-        if taken.exception() is None and (use := taken.result()):
-            self.abandon(use)
+    # --- Finding the cause ---------------------------------------------------------------------
 
-    # --- After an attempt ----------------------------------------------------------------------
+    def _open_case(self, ticket: Ticket, sent: Sent) -> Case:
+        page = self.crawl, self.address, self.wanted, self._memory, self.progress
+        may_be_ban = self.crawl.refused_paths.is_target_of(sent.outcome) and sent.method in SAFE_METHODS
+        return Case(*page, ticket, sent, sent.outcome, monotonic(), self._is_hop, self._redirected, may_be_ban)
 
-    def check_proxy(self, use: Use, outcome: Outcome) -> "Future[Outcome]":
-        """Sends a control CONNECT if only that can show whether the proxy or the host has caused a failed one."""
-
-        async def check(target: str) -> Outcome:
-            return replace(outcome, is_proxy_at_fault=not await control_connect(use.exit, target))
-
+    def _check_failure(self, case: Case, judge: Judge) -> Steps[Case]:
+        """Tests the proxy after an error, and other exits after a challenge."""
+        ticket, outcome, retries_challenge = case.ticket, case.outcome, False
         with self.crawl.lock:
-            is_needed = use.pacer is not None and self._paced.needs_control_connect(use, outcome)
-        if is_needed and use.exit.probe_target:
-            return _background.submit(check(use.exit.probe_target))
-        known: Future[Outcome] = _background.Future()
-        known.set_result(outcome)
-        return known
+            may_be_proxy = outcome.result == Result.ERROR and judge.needs_control_connect(case)
+        if may_be_proxy and ticket.exit.probe_target:
+            opens_tunnels = yield Wait(_background.submit(control_connect(ticket.exit, ticket.exit.probe_target)))
+            outcome = replace(outcome, is_proxy_at_fault=not opens_tunnels)
+        if outcome.is_proxy_at_fault or (outcome.no_tunnel and ticket.backoff.is_failing):
+            yield CloseIdleConnections()
+        if outcome.is_refusing_challenge and not self.is_in_fallback:
+            retries_challenge = yield from challenges.is_retried(case, self._paced_host)
+        return case._replace(outcome=outcome, ended=monotonic(), retries_challenge=retries_challenge)
 
-    def remember(self, method: str, outcome: Outcome, request: Callable[[], R]) -> None:
-        """If the request has worked and is safe to repeat, `request` may later be called to make control requests."""
-        is_good = outcome.result == Result.OK and outcome.status == 200 and not self.fallback.pools
-        # A page that was refused to the user who has logged in shows only the login form through another exit.
-        is_good &= not any(failure.use.has_login for failure in self.failures)
-        if is_good and method in SAFE_METHODS and not self.is_robots_txt:
-            with self.crawl.lock:
-                self.crawl.remember(self.key, GoodPage(self.url, request))
+    def _observe(self, case: Case, judge: Judge) -> tuple[Case, GoodPage | None]:
+        """Also returns the page for a control request, if one is needed and possible."""
+        crawl, sent = self.crawl, case.sent
+        has_all_retries = judge.waits_for_proxies and crawl.retries >= DEFAULT_RETRIES
+        can_retry = has_all_retries and sent.may_repeat and sent.method in IDEMPOTENT
+        is_retry = bool(case.progress.failures)
+        crawl.pool.feedback.note_response(
+            case.ticket, case.outcome, sent.method, can_retry=can_retry, is_retry=is_retry
+        )
+        if case.outcome.is_challenge and challenges.is_ignored_by_program(case):
+            case = case._replace(outcome=replace(case.outcome, is_challenge=False))
+        with crawl.lock:
+            if judge.shows_state_of_page(case):
+                crawl.refused_paths.note(self.address.host_and_path, case.outcome.result)
+            may_be_failure = case.outcome.result != Result.OK or case.redirects_to_refusal
+            if not may_be_failure or self.is_in_fallback:
+                return case, None
+            if judge.observe(case) or (case.redirects_to_refusal and not self.address.is_robots_txt):
+                return case, crawl.good_pages.most_similar(case.control_key, self.address.url)
+        return case, None
 
-    def observe(
-        self, use: Use, method: str, outcome: Outcome, *, may_retry: bool, may_repeat: bool = False
-    ) -> tuple[Evidence, R | None]:
-        """Also returns the control request to send through the same lease, if one is needed and possible.
+    # --- The decision --------------------------------------------------------------------------
 
-        `may_repeat` says that the request could be sent again if it had a retry left.
-        """
-        self.may_repeat, self.is_idempotent = may_repeat, method in IDEMPOTENT
-        self.lacks_control = False
-        use.leases.login.has_posted |= method == "POST"
+    def _decide(
+        self, case: Case, judge: Judge, final: Final, control_page: GoodPage | None, control: Outcome | None
+    ) -> Done:
+        pool, ticket, seen = self.crawl.pool, case.ticket, (case.outcome, control)
         with self.crawl.lock:
-            is_raised = self.crawl.raise_option is None
-            is_for_program = outcome.is_challenge and (self.in_browser or not outcome.is_refusing_challenge)
-            if is_for_program and use.has_login and not use.leases.login.count_challenge(is_raised=is_raised):
-                outcome = replace(outcome, is_challenge=False)
-            may_be_ban = method in SAFE_METHODS and self.crawl.redirects_to_refusal(outcome)
-            evidence = Evidence(outcome, is_last_attempt=not may_retry, redirects_to_refusal=may_be_ban)
-            self._note_for_rotation(use, outcome)
-            if use.pacer is None and (outcome.result != Result.OK or may_be_ban):
-                evidence = self._unpaced.add_evidence(use, evidence)
-            if self._shows_state_of_page(use, outcome):
-                self.crawl.remember_result(self.host_and_path, outcome.result)
-            if self.fallback.pools:
-                is_needed = False
-            elif outcome.result == Result.OK:
-                is_needed = may_be_ban and not self.is_robots_txt
-            else:
-                is_needed = needs_control(evidence) if use.pacer is None else self._paced.needs_control(use, evidence)
-            self.control = self.crawl.most_similar(self.key, self.url) if is_needed else None
-        return evidence, self.control.request() if self.control else None
-
-    def _note_for_rotation(self, use: Use, outcome: Outcome) -> None:
-        """The server needs to know whether an exit is slow, and whether a page could survive the trial of a bad one."""
-        history, seconds = use.history, monotonic() - use.started
-        has_retries = use.pacer is not None and self.crawl.retries >= DEFAULT_RETRIES
-        history.can_retry &= has_retries and self.may_repeat and self.is_idempotent
-        if outcome.result == Result.OK:
-            use.leases.page_times.add_page(history.times, seconds)
-        elif outcome.status is None and not self.failures:
-            use.leases.page_times.add_loss(history.times, seconds)
-
-    def _shows_state_of_page(self, use: Use, outcome: Outcome) -> bool:
-        """A rate limit or an error says nothing about a page, unless requests are redirected there."""
-        if use.pacer is None:
-            return outcome.result != Result.ERROR
-        if outcome.is_challenge:
-            return False  # The answer to a challenge is redirected back to its page.
-        if self.was_redirected:
-            return outcome.status is not None and not outcome.no_tunnel
-        return outcome.result in (Result.OK, Result.BANNED)
-
-    def decide(self, use: Use, evidence: Evidence, control: Outcome | None, sign: LoginSign) -> bool:
-        """Reports what is proven, and gives the lease back. Returns whether to try again."""
-        if self.fallback.pools:
-            return self._decide_in_fallback(use, evidence)
-        is_retry = bool(self.failures)
-        with self.crawl.lock:
-            self._report_block(use, evidence.outcome)
-            use.member.holding.last_failure = evidence.outcome.answer if evidence.outcome.result != Result.OK else ""
-            if is_ban_by_redirect(evidence, control):
-                self.site.warn(
-                    'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
-                    "follows it",
-                    evidence.outcome.redirect,
-                )
-                control = replace(evidence.outcome, result=Result.BANNED)
-                evidence = replace(evidence, outcome=control)
-            elif control is not None and use.pacer is not None and control.redirect == self.host_and_path:
-                # A page that worked before now leads here, too.
-                control = replace(evidence.outcome, redirect=control.redirect)
-            last = control or evidence.outcome
-            if self.retries_challenge and not is_retry:
-                last = replace(last, is_challenge=False)  # If further pages fail here too, the crawl leaves its exit.
-            _update_login(use, last, sign, has_page=self.site.host.has_served_page)
-            requests = [outcome.counted_as for outcome in (evidence.outcome, control) if outcome]
+            if case.outcome.block:
+                news.report_block(case, case.outcome.block)
+            if control is not None and control_page is not None:
+                case, control = _read_control(case, judge, control_page, control)
+            requests = [outcome.counted_as for outcome in (case.outcome, control) if outcome]
             # These come first, so that they go with the reports that they cause.
             if refusals := requests.count("refusals"):
-                self.crawl.leases.count_soon(use, refusals=refusals)
-            counted: str | None = None
-            is_cleared = tries_again = False
-            if evidence.outcome.result == Result.OK:
-                counted, is_cleared = "OK", self._succeed(use, evidence)
+                pool.reports.count(ticket, refusals=refusals)
+            if was_in_fallback := self.is_in_fallback:
+                ruling = self._fallback.decide(case, judge)
             else:
-                counted, tries_again = self._fail(use, evidence, control)
-            # Only the end of such a redirect shows whether the site serves this exit.
-            if not (evidence.redirects_to_refusal and evidence.outcome.result == Result.OK):
-                self._count(use, evidence.outcome, is_page=True, is_retry=is_retry, is_last=not tries_again)
-            if control is not None:
-                self._count(use, control, is_page=False)
-            _update_history(use, evidence, control)
-            watch_peer(self.crawl.leases, use, control or evidence.outcome)
-            for failure in self.failures:
-                failure.use.history.keep_until = monotonic() + HANDOVER_SECONDS if tries_again else 0
-            if self.redirected_use and self.repeats_hop:
-                self.redirected_use.history.keep_until = self.waits_until + HANDOVER_SECONDS if tries_again else 0
-            # A suspected exit keeps its lease, so that the next pages can test it.
-            ends_retries = (is_cleared or self._was_retried) and not tries_again and not self.site.record.has_open_case
+                ruling = self._decide_in_own_pool(case, judge, final, control)
+            self.progress = ruling.progress
+            # A request that ends after the summary must not begin another one.
+            if not pool.is_closed:
+                _count_for_log(case, judge, ruling, control, is_fallback=was_in_fallback)
+            pool.feedback.note_result(ticket, case.outcome, control)
+            ends_retries = not ruling.tries_again and (was_in_fallback or self._has_closed_case(ruling))
         for result, name in COUNTED_AS.items():
-            if others := requests.count(name) - (result == counted):
-                self.crawl.leases.count_soon(use, **{name: others})
-        self.crawl.leases.put_back_soon(use, counted, ends_retries=ends_retries)
-        self._was_retried |= tries_again
-        return tries_again
+            if others := requests.count(name) - (result == ruling.proxy_result):
+                pool.reports.count(ticket, **{name: others})
+        pool.finish(ticket, ruling.proxy_result, ends_retries=ends_retries)
+        self._was_retried |= ruling.tries_again
+        return Done(*seen, ruling.tries_again, ruling.returns_challenge)
 
-    def _decide_in_fallback(self, use: Use, evidence: Evidence) -> bool:
-        outcome, tries_again = evidence.outcome, False
-        counted = outcome.result if outcome.result == Result.OK or outcome.is_proxy_failure else None
-        if counted is None:
-            self.crawl.leases.count_soon(use, **{outcome.counted_as: 1})
-        with self.crawl.lock:
-            self._report_block(use, outcome)
-            if outcome.result != Result.OK:
-                tries_again = self.fallback.fail(use, outcome, may_repeat=self.may_repeat)
-            elif outcome.is_served and not evidence.redirects_to_refusal:
-                use.member.backoff.reset()
-                self.fallback.succeed()
-            self._count(use, outcome, is_page=True, is_retry=True, is_last=not tries_again)
-            _update_history(use, evidence, None)
-        self.crawl.leases.put_back_soon(use, counted, ends_retries=not tries_again)
-        return tries_again
+    def _decide_in_own_pool(self, case: Case, judge: Judge, final: Final, control: Outcome | None) -> Ruling:
+        if final.repeat is not None and _can_serve_as_control(case):
+            self.crawl.good_pages.add(case.control_key, GoodPage(self.address.url, final.repeat))
+        last = control or case.outcome
+        if case.retries_challenge and not case.progress.failures:
+            last = replace(last, is_challenge=False)  # If further pages fail here too, the crawl leaves its exit.
+        self.crawl.pool.feedback.update_login(case.ticket, last, final.sign, has_page=case.memory.host.has_served_page)
+        if case.outcome.result == Result.OK:
+            news.look_for_unknown_block(case)
+            ruling = judge.succeed(case)
+        else:
+            if last.result == Result.OK:
+                news.note_working_pool(case)
+            ruling = judge.fail(case, control, self._fallback.note_failure(case))
+            if ruling.falls_back:
+                ruling = self._fallback.start(ruling)
+        self._keep_tried_leases(ruling)
+        return ruling
 
-    def _count(
-        self, use: Use, outcome: Outcome, *, is_page: bool, is_retry: bool = False, is_last: bool = False
-    ) -> None:
-        """Counts a request for the log."""
-        if self.crawl.leases.is_closed:
-            return None  # A request that ends after the summary must not begin another one.
-        exit, is_page = use.exit.name if use.exit.is_fixed else None, is_page and not self.is_robots_txt
-        # Without pacing, a site's error page counts as OK, and the program may retry it.
-        is_ok = outcome.result == Result.OK
-        if is_ok and (use.pacer or outcome.is_served):
-            limit, is_page = use.pacer.turns.limit(use.host) if use.pacer else None, is_page and not outcome.redirect
-            return self.crawl.log.succeed(self.hostname, use.started, exit, limit, is_page=is_page)
-        name, block = outcome.block or str(outcome.status), ""
-        if outcome.block:
-            advice = advice_for(name, in_browser=self.in_browser)
-            block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
-        # The redirect to a block page has counted as the failure of its page, and the program may answer a challenge.
-        is_lost = is_page and is_last and not (is_ok or outcome.is_block_url or self.returns_challenge)
-        kind = Kind.SERVER_ERROR if is_ok else kind_of(use, outcome)
-        is_retry = is_retry or self.is_robots_txt
-        failure = Failure(
-            kind, use.exit.label, outcome.answer, name, block, is_lost, is_retry, not self.has_control_page
+    def _keep_tried_leases(self, ruling: Ruling) -> None:
+        """While the crawl holds an exit, the server grants another one to the retry."""
+        feedback, progress = self.crawl.pool.feedback, ruling.progress
+        for failure in progress.failures:
+            feedback.keep_for_retry(failure.ticket, monotonic() + HANDOVER_SECONDS if ruling.tries_again else 0)
+        if self._redirected and progress.repeats_hop:
+            feedback.keep_for_retry(
+                self._redirected, progress.waits_until + HANDOVER_SECONDS if ruling.tries_again else 0
+            )
+
+    def _has_closed_case(self, ruling: Ruling) -> bool:
+        """A suspected exit keeps its lease, so that the next pages can test it."""
+        return (ruling.clears_suspect or self._was_retried) and not self._memory.record.has_open_case
+
+
+def _can_serve_as_control(case: Case) -> bool:
+    if case.outcome.status != 200 or case.outcome.result != Result.OK:
+        return False
+    if case.sent.method not in SAFE_METHODS or case.address.is_robots_txt:
+        return False
+    # A page that was refused to the user who has logged in shows only the login form through another exit.
+    return not any(failure.ticket.has_login for failure in case.progress.failures)
+
+
+def _without_control(case: Case) -> tuple[Case, Outcome | None]:
+    """The attempt needs a control request, but it is too late for one."""
+    if case.outcome.status is None:
+        return case, None
+    if case.wanted.session is not None:
+        # An account has no second exit that could show a ban either, so its repeated refusal counts as one.
+        return case, case.outcome
+    return case._replace(lacks_control=True), None
+
+
+def _read_control(case: Case, judge: Judge, page: GoodPage, control: Outcome) -> tuple[Case, Outcome]:
+    if case.redirects_to_refusal and control.redirect == case.outcome.redirect:
+        case.memory.warn(
+            'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '
+            "follows it",
+            control.redirect,
         )
-        return self.crawl.log.fail(self.hostname, use.started, exit, failure)
-
-    def _report_block(self, use: Use, outcome: Outcome) -> None:
-        """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
-        exit = use.exit
-        if outcome.block and self.site.blocks.is_due(exit.name, outcome.block) and exit.has_full_counts:
-            self.crawl.leases.report_soon(use, {"result": "OK", "block": outcome.block})
-
-    def _fail(self, use: Use, evidence: Evidence, control: Outcome | None) -> tuple[str | None, bool]:
-        """Returns what the attempt counts as for its proxy, and whether to try again."""
-        if use.pacer is not None:
-            evidence = replace(evidence, page_was_refused=bool(self.failures))
-        failure = FailedAttempt(use, evidence, control.result if control else None, monotonic())
-        if failure.control == Result.OK:
-            self.fallback.note_success(use)
-        self.has_fallback = self.fallback.note_failure(failure) and self.may_repeat
-        if use.pacer is None:
-            return self._fail_unpaced(failure)
-        decision = self._paced.fail(failure, control)
-        if decision.falls_back:
-            self.fallback.start(is_last=decision.delay is None)
-        counted = "OK" if failure.control == Result.OK else "Error" if decision.owner is Owner.PROXY else None
-        return counted, decision.falls_back or decision.delay is not None
-
-    def _fail_unpaced(self, failure: FailedAttempt) -> tuple[str | None, bool]:
-        outcome = failure.evidence.outcome
-        if self.has_fallback and self.wanted.session is not None:
-            self.has_fallback = self.fallback.is_pool_silent
-        verdict, tries_again = self._unpaced.fail(failure)
-        if self.has_fallback:
-            # An early attempt tells a site that is closed from one that is down.
-            may_be_closed = failure.control not in (None, Result.OK) and self.fallback.is_pool_silent
-            if not tries_again or (may_be_closed and not (outcome.is_rate_limit or self.fallback.has_started)):
-                self.fallback.start(is_last=not tries_again)
-            tries_again = True
-        # Without a retry, nothing will show whose error page it was.
-        may_be_proxy = outcome.result == Result.ERROR and not outcome.is_from_site
-        is_unexplained = may_be_proxy and verdict == Verdict.UNDECIDED and not tries_again
-        return "Error" if outcome.is_proxy_failure or is_unexplained else None, tries_again
-
-    def _succeed(self, use: Use, evidence: Evidence) -> bool:
-        """Returns whether this clears an exit that was suspected of a ban."""
-        outcome, crawl, exit = evidence.outcome, self.crawl, use.exit.name
-        if suspicion := self.site.unknown_blocks.add(exit, self.url, outcome.look):
-            target = self.wanted.target or ""
-            log.warning("%s", suspicion.warning(use.exit.label, target, crawl.banned_status_option, crawl.dialect))
-        if self.site.unknown_blocks.is_suspect(outcome.look) and not crawl.leases.is_closed:
-            crawl.log.suspect(self.hostname, use.started)
-        if evidence.redirects_to_refusal and use.pacer is not None:
-            return False  # Only the end of the redirect shows whether the host works.
-        if outcome.is_served:
-            self.fallback.note_success(use)
-        self._paced.succeed(use, outcome)
-        return use.pacer is None and self._unpaced.succeed(use, outcome)
+        control = replace(case.outcome, result=Result.BANNED)
+        case = case._replace(outcome=control)
+    else:
+        control = judge.read_control(case, control)
+    if case.outcome.result != Result.OK and control.result in judge.distrusted:
+        case.crawl.good_pages.distrust(case.control_key, page)
+    return case, control
 
 
-def _clears_exit(failure: FailedAttempt) -> bool:
-    is_judged = failure.streaks is not None or failure.use.keeps_pace
-    return failure.control == Result.OK and is_judged and failure.evidence.page_was_refused
-
-
-def _update_login(use: Use, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
-    """`has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit."""
-    if last.result == Result.OK:
-        use.leases.login.succeed(use.member, use.exit, sign)
-    elif use.has_login and not last.is_challenge:
-        # A vendor that is used up refuses its other proxies too.
-        is_vendor_refusal = last.is_proxy_at_fault and not last.is_unreachable
-        use.leases.login.fail(use.started, concerns_all_exits=last.is_overload or is_vendor_refusal)
-    elif use.has_login and not (use.history.has_worked and has_page):
-        # This exit has never had a pass, so the crawl loses nothing if it tries others.
-        use.leases.login.forget_exit()
-
-
-def _update_history(use: Use, evidence: Evidence, control: Outcome | None) -> None:
-    history, last = use.history, (control or evidence.outcome).result
-    history.has_failed, history.was_refused = last != Result.OK, last in REFUSALS
-    if last == Result.OK:
-        history.has_worked, history.strikes = True, 0
-    if evidence.outcome.result != Result.OK and use.exit.exit_ip is None and use.leases.wanted.session is None:
-        # A rotating gateway changes the exit only with the connection.
-        history.generation += 1
+def _count_for_log(case: Case, judge: Judge, ruling: Ruling, control: Outcome | None, *, is_fallback: bool) -> None:
+    if not judge.counts_as_page(case.outcome):
+        # The program may answer a challenge, so that page is not lost.
+        is_last = not (ruling.tries_again or ruling.returns_challenge)
+        news.count_failure(case, case.outcome, is_retry=is_fallback or bool(case.progress.failures), is_last=is_last)
+    elif not case.redirects_to_refusal:  # Only the end of such a redirect shows whether the site serves this exit.
+        news.count_success(case, case.outcome, is_page=True)
+    if control is not None and judge.counts_as_page(control):
+        news.count_success(case, control, is_page=False)
+    elif control is not None:
+        news.count_failure(case, control)

@@ -1,8 +1,8 @@
 """A page includes its redirects. If the site keeps refusing their last hop, its retry begins at the first URL."""
 
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
-from .._pool.site import Use
+from .._pool import Ticket
 from .._responses.outcome import Outcome, Result
 from .page import Page
 
@@ -10,9 +10,9 @@ R = TypeVar("R")
 
 
 class _Redirect(NamedTuple):
-    page: Page[Any]
+    page: Page
     #: None if it came from a cache.
-    use: Use | None
+    ticket: Ticket | None
     #: The host and path of each redirect up to this one.
     path: tuple[str, ...]
 
@@ -20,18 +20,18 @@ class _Redirect(NamedTuple):
 class RedirectChain(Generic[R]):
     """The first request and the hops that follow it. Each has its own `Page`, whose attempts go on after a restart."""
 
-    def __init__(self, page: Page[Any], request: R, *, restarts: int) -> None:
+    def __init__(self, page: Page, request: R, *, restarts: int) -> None:
         """So many different hops may cause a restart. A block page may have a new path each time."""
         self.first = page, request
         self._restarts = restarts
-        self._pages: dict[tuple[str, ...], Page[Any]] = {(): page}
+        self._pages: dict[tuple[str, ...], Page] = {(): page}
         self._requests: dict[tuple[str, ...], R] = {(): request}
         self._followed: list[_Redirect] = []
         self._refused_hops: set[tuple[str, ...]] = set()
         self._suspects: list[tuple[_Redirect, Outcome]] = []
 
     @property
-    def next(self) -> tuple[Page[Any], R] | None:
+    def next(self) -> tuple[Page, R] | None:
         """The page and the request that come next, if the redirects have led there before."""
         return (self._pages[self._path], self._requests[self._path]) if self._path in self._requests else None
 
@@ -39,26 +39,26 @@ class RedirectChain(Generic[R]):
     def is_at_start(self) -> bool:
         return not self._followed
 
-    def add_hop(self, page: Page[Any], request: R) -> Page[Any]:
+    def add_hop(self, page: Page, request: R) -> Page:
         """Returns the page of the hop's earlier attempts, if there is one."""
-        page.was_redirected = not self.is_at_start
         self._requests[self._path] = request
-        page.redirected_use = self._followed[-1].use if self._followed else None
+        if self._followed:
+            page.follow_redirect(self._followed[-1].ticket)
         return self._pages.setdefault(self._path, page)
 
     def forget(self, request: R) -> None:
         self._requests = {path: known for path, known in self._requests.items() if known is not request}
 
-    def follow(self, page: Page[Any], use: Use | None, target: str) -> None:
-        self._followed.append(_Redirect(page, use, (*self._path, target)))
+    def follow(self, page: Page, ticket: Ticket | None, target: str) -> None:
+        self._followed.append(_Redirect(page, ticket, (*self._path, target)))
         if hop := self._pages.get(self._path):
-            hop.redirected_use, hop.repeats_hop = use, False
+            hop.follow_redirect(ticket)
 
     def may_restart(self, outcome: Outcome) -> bool:
         """Whether the retry after this outcome begins at the first URL."""
-        if self.is_at_start or outcome.result == Result.OK or outcome.status is None or outcome.no_tunnel:
+        if self.is_at_start or outcome.result == Result.OK or not outcome.has_passed_proxy:
             return False
-        if (hop := self._pages.get(self._path)) and (hop.repeats_hop or hop.is_back_for_challenge):
+        if (hop := self._pages.get(self._path)) and (hop.progress.repeats_hop or hop.progress.is_back_for_challenge):
             return False
         return len(self._refused_hops | {self._path}) <= self._restarts
 
@@ -66,10 +66,8 @@ class RedirectChain(Generic[R]):
         self._refused_hops.add(self._path)
         for step in self._followed:
             # Another exit would get the login form.
-            stays = step.use is not None and step.use.has_login and refusal.result != Result.BANNED
-            step.page.reopen(step.use.exit.name if step.use and not stays else None)
-            if hop := self._pages.get(self._path):
-                step.page.fallback.take_over(hop.fallback)
+            stays = step.ticket is not None and step.ticket.has_login and refusal.result != Result.BANNED
+            step.page.reopen(step.ticket.exit.name if step.ticket and not stays else None, self._pages.get(self._path))
             self._suspects.append((step, refusal))
         self._followed = []
 
@@ -79,8 +77,8 @@ class RedirectChain(Generic[R]):
             return False
         for step, refusal in self._suspects:
             taken = self._path[: len(step.path)]
-            if step.use and taken != step.path and taken[: len(step.path) - 1] == step.path[:-1]:
-                step.page.blame(step.use, refusal)
+            if step.ticket and taken != step.path and taken[: len(step.path) - 1] == step.path[:-1]:
+                step.page.blame(step.ticket, refusal)
         return bool(self._refused_hops - {self._path})
 
     @property

@@ -1,230 +1,255 @@
-"""The verdicts for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
+"""The judge for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
 
-The server cannot find a ban by waiting then, so the client has to prove it with several pages. The caller holds the
-lock of the crawl. This is the released behaviour of `pace=False`, and it gets no further work.
+The server cannot find a ban by waiting then, so the client has to prove it with several pages. This is the released
+behaviour of `pace=False`, and it gets no further work.
 """
 
-from dataclasses import replace
+import logging
+from dataclasses import dataclass, replace
 from time import monotonic
-from typing import Generic
 
 from .._lease.holding import MAX_ERRORS
-from .._pool.site import Use
-from .._responses.outcome import REFUSALS, Evidence, Outcome, Result, Verdict
-from .._rule.site_record import MIN_REFUSALS, Blackout
-from .crawl import FailedAttempt, R
-from .page_state import PageState
+from .._pool import Ticket
+from .._responses.outcome import REFUSALS, Outcome, Result, Verdict
+from .._rule.host import PROMISING_FALLBACK_ATTEMPTS
+from .._rule.site_record import MIN_REFUSALS, Blackout, Streak
+from .._rule.unpaced import Evidence, classify, needs_control
+from . import news
+from .case import Case, FailedAttempt, Progress, Ruling
+from .crawl import Crawl
+from .host_memory import HostMemory
+from .judge import FallbackOffer, Judge
 
-#: A success shows a ban of an exit that was left at most so many seconds ago. Later, an outage may have ended.
+#: The seconds after leaving an exit in which a success shows its ban. Later, an outage may have ended.
 LEFT_SECONDS = 5.0
-#: A page waits for a `Retry-After` of up to so many seconds.
+#: The longest `Retry-After` for which a page waits.
 MAX_PAGE_PAUSE = 60
 
 
-def needs_control(evidence: Evidence) -> bool:
-    """A single 403 needs none: the retry usually decides."""
-    if evidence.outcome.result not in REFUSALS or evidence.is_robots_txt:
+@dataclass(frozen=True, eq=False, kw_only=True)
+class _Failure(FailedAttempt):
+    evidence: Evidence
+    #: Only a refusal that may be a ban has these.
+    streaks: tuple[Streak, Streak] | None = None
+    #: Whether the lease has got another exit because of it, so that no later page can test this one.
+    was_left: bool = False
+
+
+class UnpacedJudge(Judge):
+    waits_for_proxies = False
+    distrusted = REFUSALS
+    #: What was known before the control request of the last attempt.
+    _evidence: Evidence
+
+    def needs_control_connect(self, case: Case) -> bool:
         return False
-    if evidence.outcome.is_rate_limit:
-        return not evidence.page_was_refused or evidence.exit_was_refused or evidence.is_last_attempt
-    if evidence.site_refuses_all:
-        return not evidence.exit_is_suspect
-    is_repeated = evidence.exit_was_refused or evidence.page_was_refused
-    return (is_repeated or evidence.is_last_attempt) and not evidence.control_has_worked
 
-
-def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
-    """Returns the verdict that one page allows, and its reason. `control` is None if no control request was sent."""
-    result = evidence.outcome.result
-    if result == Result.OK:
-        return Verdict.OK, ""
-    if result in REFUSALS and evidence.is_robots_txt:
-        verdict = Verdict.BAD_PAGE if evidence.page_was_refused else Verdict.UNDECIDED
-        return verdict, "robots.txt is never reported"
-    if evidence.outcome.is_rate_limit and control in REFUSALS:
-        return Verdict.BANNED_EXIT, "a page that worked before is refused, too"
-    if result in REFUSALS and evidence.site_refuses_all:
-        return Verdict.UNDECIDED, "the site refuses every exit"
-    if control in REFUSALS:
-        return Verdict.UNDECIDED, "a page that worked before is refused, too"
-    is_forbidden = _is_forbidden_again(evidence) and evidence.page_is_refused_often
-    if is_forbidden and (control == Result.OK or evidence.control_has_worked):
-        return Verdict.BAD_PAGE, "it was refused again and again, and another page works"
-    has_tried_all = is_forbidden and evidence.is_same_exit and control is None
-    if has_tried_all or (evidence.is_last_attempt and evidence.attempt > 1):
-        return Verdict.BAD_PAGE, "it failed through every exit that was tried"
-    return Verdict.UNDECIDED, "the cause may be the page or the exit"
-
-
-def _is_forbidden_again(evidence: Evidence) -> bool:
-    """Rate limits, captchas and the exits of a gateway come and go, so a few of their refusals prove nothing."""
-    is_forbidden = evidence.outcome.result == Result.BANNED and not evidence.outcome.looks_like_success
-    return is_forbidden and evidence.page_was_refused and evidence.has_fixed_address
-
-
-class UnpacedRule(Generic[R]):
-    """Judges the failed attempts of one page."""
-
-    def __init__(self, page: PageState[R]) -> None:
-        self._page = page
-
-    def add_evidence(self, use: Use, evidence: Evidence) -> Evidence:
-        page, record, exit = self._page, self._page.site.record, use.exit.name
-        refusals = [failure for failure in page.failures if failure.evidence.outcome.result in REFUSALS]
+    def observe(self, case: Case) -> bool:
+        record, exit, retries = case.memory.record, case.ticket.exit, case.progress.retries
+        refusals = [failure for failure in _earlier(case) if failure.outcome.result in REFUSALS]
         unexplained = sum(not (it.control in REFUSALS or it.evidence.site_refuses_all) for it in refusals)
-        return replace(
-            evidence,
-            attempt=page.retries + 1,
-            is_robots_txt=page.is_robots_txt,
+        self._evidence = Evidence(
+            case.outcome,
+            attempt=retries + 1,
+            is_last_attempt=not case.sent.may_repeat or retries >= case.crawl.retries,
+            is_robots_txt=case.address.is_robots_txt,
             page_was_refused=bool(refusals),
-            is_same_exit=any(failure.use.exit.name == exit for failure in refusals),
+            is_same_exit=any(failure.ticket.exit.name == exit.name for failure in refusals),
             page_is_refused_often=unexplained + 1 >= record.refusals_needed,
             control_has_worked=any(failure.control == Result.OK for failure in refusals),
             site_refuses_all=record.blackout(monotonic()) != Blackout.NONE,
-            exit_is_suspect=exit in record.suspects,
-            exit_was_refused=use.history.was_refused,
-            has_fixed_address=use.exit.exit_ip is not None,
+            exit_is_suspect=exit.name in record.suspects,
+            exit_was_refused=case.ticket.was_refused,
+            has_fixed_address=exit.exit_ip is not None,
         )
+        return needs_control(self._evidence)
 
-    def succeed(self, use: Use, outcome: Outcome) -> bool:
-        """Returns whether this clears an exit that was suspected of a ban."""
-        page, site = self._page, self._page.site
-        is_cleared = outcome.is_served and site.record.succeed(use.exit.name, page.section)
-        if outcome.is_served and (left := site.left) is not None:
-            site.left = None
-            self._blame(left, use)
-        for failure in {failure.use.exit: failure for failure in page.failures}.values():
-            if outcome.is_served or failure.streaks is None:
-                self._blame(failure, use)
-        return is_cleared
+    def shows_state_of_page(self, case: Case) -> bool:
+        return case.outcome.result != Result.ERROR
 
-    def _blame(self, failure: FailedAttempt, working: Use) -> None:
-        """The page has come after this failure."""
-        use, outcome, record = failure.use, failure.evidence.outcome, self._page.site.record
-        reason = f"the page came through {working.exit.label}"
-        if failure.streaks is not None:
-            refusals = 2 if failure.control in REFUSALS else 1
-            is_proven = record.witness(failure.streaks, failure.at, refusals, monotonic())
-            if use.exit.name != working.exit.name and (is_proven or self._was_left_for_ban(failure)):
-                self._ban(use, outcome, f"it was refused again and again, and {reason}")
-        elif use.exit.name == working.exit.name:
-            return
-        elif outcome.result == Result.ERROR:
-            self._page.log(Verdict.BROKEN_PROXY, use, outcome, reason)
-            use.history.strikes += 1
-            if use.history.strikes == MAX_ERRORS:
-                self._replace_exit(use, outcome)
-        elif not failure.evidence.is_robots_txt:
-            # The exit of this rate limit cannot pause.
-            self._ban(use, outcome, reason)
+    def read_control(self, case: Case, control: Outcome) -> Outcome:
+        return control
 
-    def _was_left_for_ban(self, failure: FailedAttempt) -> bool:
-        record = self._page.site.record
-        if not failure.was_left or failure.streaks is None or monotonic() > failure.at + LEFT_SECONDS:
-            return False
-        if any(other.evidence.site_refuses_all for other in [failure, *self._page.failures]):
-            return False
-        if failure.control in REFUSALS:
-            return failure.streaks[0].refusals >= record.refusals_needed
-        return record.refusals_needed == MIN_REFUSALS and record.may_report_without_proof(failure.use.exit.name)
+    def counts_as_page(self, outcome: Outcome) -> bool:
+        return outcome.is_served
 
-    def fail(self, failure: FailedAttempt) -> tuple[Verdict, bool]:
-        """Returns the verdict, and whether to try again."""
-        use, outcome = failure.use, failure.evidence.outcome
+    def blame(self, crawl: Crawl, memory: HostMemory, ticket: Ticket, refusal: Outcome) -> None:
+        """One page proves no ban."""
+
+    def fallback_attempts(self, case: Case, *, is_pool_silent: bool) -> int:
+        if case.outcome.result == Result.BANNED and is_pool_silent:
+            return PROMISING_FALLBACK_ATTEMPTS
+        return super().fallback_attempts(case, is_pool_silent=is_pool_silent)
+
+    def succeed(self, case: Case) -> Ruling:
+        record, is_served = case.memory.record, case.outcome.is_served
+        self._record_success(case)
+        is_cleared = is_served and record.succeed(case.ticket.exit.name, case.address.section)
+        if is_served and isinstance(left := record.swap_left(None), _Failure):
+            _witness(case, left)
+        for failure in {failure.ticket.exit: failure for failure in _earlier(case)}.values():
+            if is_served or failure.streaks is None:
+                _witness(case, failure)
+        return Ruling(case.progress, False, "OK", clears_suspect=is_cleared)
+
+    def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling:
+        outcome, progress, evidence = case.outcome, case.progress, replace(self._evidence, outcome=case.outcome)
+        failure = _Failure(case.ticket, outcome, control.result if control else None, monotonic(), evidence=evidence)
         blackout = Blackout.NONE
-        if outcome.result in REFUSALS and not outcome.is_rate_limit and not self._page.is_robots_txt:
-            blackout = self._record_refusal(failure)
-        if failure.control in REFUSALS and self._page.control is not None:
-            self._page.crawl.distrust(self._page.key, self._page.control)
+        if outcome.result in REFUSALS and not (outcome.is_rate_limit or evidence.is_robots_txt):
+            failure, blackout = _record_refusal(case, failure)
         verdict, reason = classify(failure.evidence, failure.control)
-        if verdict == Verdict.UNDECIDED and (presumption := self._presume_ban(failure, blackout)):
+        if verdict == Verdict.UNDECIDED and (presumption := _presume_ban(case, failure, blackout)):
             verdict, reason = Verdict.BANNED_EXIT, presumption
-        is_hopeless = verdict == Verdict.BAD_PAGE or blackout == Blackout.LASTING
-        tries_again = not is_hopeless and not failure.evidence.is_last_attempt
+
+        is_last = verdict == Verdict.BAD_PAGE or blackout == Blackout.LASTING or evidence.is_last_attempt
+        falls_back = fallback is not None and _falls_back(case, failure, fallback, is_last=is_last)
+        gives_up = is_last and not falls_back
+        _log(case, Verdict.UNDECIDED if falls_back and verdict == Verdict.BAD_PAGE else verdict, reason, gives_up)
         if verdict == Verdict.BANNED_EXIT:
-            self._ban(use, outcome, reason, gives_up=not tries_again)
-            self._page.failures = [other for other in self._page.failures if other.use.exit.name != use.exit.name]
-        else:
-            self._page.log(verdict, use, outcome, reason, gives_up=not tries_again)
-        if verdict == Verdict.UNDECIDED:
-            self._keep_undecided(failure, blackout)
-        is_free = blackout in (Blackout.RECENT, Blackout.OF_BANS)
-        self._page.retries += tries_again and not is_free
+            _ban(case)
+            others = [it for it in progress.failures if it.ticket.exit.name != case.ticket.exit.name]
+            progress = progress._replace(failures=tuple(others))
+        elif verdict == Verdict.UNDECIDED:
+            progress = _keep_undecided(case, failure, blackout)
+
+        is_free = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
+        retries = progress.retries + (not is_free)
         # A site that is down needs time.
-        self._page.is_urgent = bool(self._page.failures) and (outcome.result != Result.ERROR or self._page.retries == 1)
-        return verdict, tries_again
+        is_urgent = bool(progress.failures) and (outcome.result != Result.ERROR or retries == 1)
+        # Without a retry, nothing will show whose error page it was.
+        is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and gives_up
+        proxy_result = "Error" if outcome.is_proxy_failure or (is_unexplained and not outcome.is_from_site) else None
+        return Ruling(progress._replace(retries=retries, is_urgent=is_urgent), not is_last, proxy_result, falls_back)
 
-    def _record_refusal(self, failure: FailedAttempt) -> Blackout:
-        site, exit, now = self._page.site, failure.use.exit.name, failure.at
-        record, with_control = site.record, failure.control in REFUSALS
-        failure.streaks = record.refuse(exit, self._page.section, now, with_control=with_control)
-        if failure.control == Result.OK:
-            record.succeed(exit, self._page.section)
-        if with_control:
-            record.suspect(exit, now, has_worked=failure.use.history.has_worked)
-        blackout = record.blackout(now)
-        failure.evidence = replace(failure.evidence, site_refuses_all=blackout != Blackout.NONE)
-        if blackout != Blackout.NONE:
-            site.left = None
-            if retry_after := failure.evidence.outcome.retry_after:
-                record.slow_down(min(retry_after, MAX_PAGE_PAUSE))
-        return blackout
 
-    def _presume_ban(self, failure: FailedAttempt, blackout: Blackout) -> str | None:
-        """Returns the reason if the exit is reported although no other exit can confirm the ban."""
-        evidence, exit, record = failure.evidence, failure.use.exit.name, self._page.site.record
-        if evidence.outcome.is_rate_limit and not self._page.is_robots_txt:
-            is_first = failure.control is None and evidence.attempt == 1
-            return "the site asks for fewer requests" if is_first and record.may_report_without_proof(exit) else None
-        if blackout == Blackout.OF_BANS and exit in record.suspects:
-            return "the site has banned one exit after the other"
-        is_only_exit = evidence.is_same_exit and self._page.wanted.session is None and blackout == Blackout.NONE
-        if is_only_exit and self._refuses_exit(failure):
-            reason = "a page that worked before is refused, too, and no other exit is free"
-            return reason if record.may_report_without_proof(exit) else None
-        return None
+def _earlier(case: Case) -> list[_Failure]:
+    return [failure for failure in case.progress.failures if isinstance(failure, _Failure)]
 
-    def _refuses_exit(self, failure: FailedAttempt) -> bool:
-        """Whether the exit was refused so often in a row that it is no accident, also for a page that worked before."""
-        record = self._page.site.record
-        is_suspect = failure.use.exit.name in record.suspects
-        return is_suspect and failure.streaks is not None and failure.streaks[0].refusals >= record.refusals_needed
 
-    def _keep_undecided(self, failure: FailedAttempt, blackout: Blackout) -> None:
-        evidence, outcome = failure.evidence, failure.evidence.outcome
-        self._page.failures.append(failure)
-        self._page.failed_at = failure.at
-        if outcome.result == Result.RATE_LIMITED:
-            asked = 0 if evidence.page_was_refused and outcome.is_rate_limit else outcome.retry_after or 0
-            self._page.not_before = max(
-                self._page.not_before, failure.at + (asked if 0 < asked <= MAX_PAGE_PAUSE else 1)
-            )
-        if self._must_leave(failure, blackout):
-            # This starts no cooldown.
-            self._replace_exit(failure.use, Outcome(Result.OK))
-            failure.was_left = True
-            if evidence.is_last_attempt and failure.control in REFUSALS and self._page.wanted.session is None:
-                self._page.site.left = failure
+# --- After a success ---------------------------------------------------------------------------
 
-    def _must_leave(self, failure: FailedAttempt, blackout: Blackout) -> bool:
-        """Whether no second lease will test this exit, so that only its replacement can show more."""
-        evidence = failure.evidence
-        if evidence.outcome.result not in REFUSALS or self._page.is_robots_txt:
-            return False
-        has_one_lease = self._page.wanted.session is not None or evidence.is_last_attempt
-        if not self._page.has_good_page:
-            return has_one_lease and not evidence.page_was_refused
-        if blackout == Blackout.NONE:
-            return (has_one_lease or evidence.is_same_exit) and self._refuses_exit(failure)
-        may_be_outage = blackout == Blackout.RECENT and failure.use.history.has_worked
-        is_worth_it = has_one_lease and not may_be_outage and self._page.site.record.wants_fresh_exit
-        return is_worth_it and self._refuses_exit(failure)
 
-    def _ban(self, use: Use, outcome: Outcome, reason: str, *, gives_up: bool = False) -> None:
-        self._page.log(Verdict.BANNED_EXIT, use, outcome, reason, gives_up=gives_up)
-        self._page.site.record.close_case(use.exit.name)
-        self._replace_exit(use, outcome)
+def _witness(success: Case, failure: _Failure) -> None:
+    """A page has come after this failure."""
+    failed = success._replace(ticket=failure.ticket, outcome=failure.outcome)
+    reason = f"the page came through {success.ticket.exit.label}"
+    is_other_exit = failure.ticket.exit.name != success.ticket.exit.name
+    if failure.streaks is not None:
+        refusals = 2 if failure.control in REFUSALS else 1
+        is_proven = success.memory.record.witness(failure.streaks, failure.at, refusals, monotonic())
+        if is_other_exit and (is_proven or _was_left_for_ban(success, failure)):
+            _log(failed, Verdict.BANNED_EXIT, f"it was refused again and again, and {reason}")
+            _ban(failed)
+    elif is_other_exit and failure.outcome.result == Result.ERROR:
+        _log(failed, Verdict.BROKEN_PROXY, reason)
+        if success.crawl.pool.feedback.prove_error(failure.ticket) == MAX_ERRORS:
+            _replace_exit(failed, failure.outcome)
+    elif is_other_exit and not failure.evidence.is_robots_txt:
+        # The exit of this rate limit cannot pause.
+        _log(failed, Verdict.BANNED_EXIT, reason)
+        _ban(failed)
 
-    def _replace_exit(self, use: Use, outcome: Outcome) -> None:
-        report = {"result": outcome.result, "httpStatus": outcome.status, "retryAfterSeconds": outcome.retry_after}
-        self._page.crawl.leases.replace_soon(use, {key: value for key, value in report.items() if value is not None})
+
+def _was_left_for_ban(success: Case, failure: _Failure) -> bool:
+    record = success.memory.record
+    if not failure.was_left or failure.streaks is None or monotonic() > failure.at + LEFT_SECONDS:
+        return False
+    if any(other.evidence.site_refuses_all for other in [failure, *_earlier(success)]):
+        return False
+    if failure.control in REFUSALS:
+        return failure.streaks[0].refusals >= record.refusals_needed
+    return record.refusals_needed == MIN_REFUSALS and record.may_report_without_proof(failure.ticket.exit.name)
+
+
+# --- After a failure ---------------------------------------------------------------------------
+
+
+def _record_refusal(case: Case, failure: _Failure) -> tuple[_Failure, Blackout]:
+    record, exit, section = case.memory.record, case.ticket.exit.name, case.address.section
+    streaks = record.refuse(exit, section, failure.at, with_control=failure.control in REFUSALS)
+    if failure.control == Result.OK:
+        record.succeed(exit, section)
+    elif failure.control in REFUSALS:
+        record.suspect(exit, failure.at, has_worked=case.ticket.standing.has_worked)
+    blackout = record.blackout(failure.at)
+    if blackout != Blackout.NONE:
+        record.swap_left(None)
+        if retry_after := case.outcome.retry_after:
+            record.slow_down(min(retry_after, MAX_PAGE_PAUSE))
+    evidence = replace(failure.evidence, site_refuses_all=blackout != Blackout.NONE)
+    clears_exit = failure.control == Result.OK and evidence.page_was_refused
+    return replace(failure, evidence=evidence, streaks=streaks, clears_exit=clears_exit), blackout
+
+
+def _presume_ban(case: Case, failure: _Failure, blackout: Blackout) -> str | None:
+    """Returns the reason if the exit is reported although no other exit can confirm the ban."""
+    evidence, exit, record = failure.evidence, case.ticket.exit.name, case.memory.record
+    if case.outcome.is_rate_limit and not evidence.is_robots_txt:
+        is_first = failure.control is None and evidence.attempt == 1
+        return "the site asks for fewer requests" if is_first and record.may_report_without_proof(exit) else None
+    if blackout == Blackout.OF_BANS and exit in record.suspects:
+        return "the site has banned one exit after the other"
+    is_only_exit = evidence.is_same_exit and case.wanted.session is None and blackout == Blackout.NONE
+    if is_only_exit and _refuses_exit(case, failure) and record.may_report_without_proof(exit):
+        return "a page that worked before is refused, too, and no other exit is free"
+    return None
+
+
+def _refuses_exit(case: Case, failure: _Failure) -> bool:
+    """Whether the exit's consecutive refusals indicate a ban, and include one of a page that worked before."""
+    record = case.memory.record
+    is_suspect = case.ticket.exit.name in record.suspects
+    return is_suspect and failure.streaks is not None and failure.streaks[0].refusals >= record.refusals_needed
+
+
+def _falls_back(case: Case, failure: _Failure, fallback: FallbackOffer, *, is_last: bool) -> bool:
+    if is_last:
+        return case.wanted.session is None or fallback.is_pool_silent
+    # An early attempt tells a site that is closed from one that is down.
+    may_be_closed = failure.control not in (None, Result.OK) and fallback.is_pool_silent
+    return may_be_closed and not (case.outcome.is_rate_limit or fallback.was_tried)
+
+
+def _keep_undecided(case: Case, failure: _Failure, blackout: Blackout) -> Progress:
+    evidence, outcome, not_before = failure.evidence, case.outcome, case.progress.not_before
+    if outcome.result == Result.RATE_LIMITED:
+        asked = 0 if evidence.page_was_refused and outcome.is_rate_limit else outcome.retry_after or 0
+        not_before = max(not_before, failure.at + (asked if 0 < asked <= MAX_PAGE_PAUSE else 1))
+    if _must_leave(case, failure, blackout):
+        _replace_exit(case, Outcome(Result.OK))
+        failure = replace(failure, was_left=True)
+        if evidence.is_last_attempt and failure.control in REFUSALS and case.wanted.session is None:
+            case.memory.record.swap_left(failure)
+    failures = (*case.progress.failures, failure)
+    return case.progress._replace(failures=failures, failed_at=failure.at, not_before=not_before)
+
+
+def _must_leave(case: Case, failure: _Failure, blackout: Blackout) -> bool:
+    """Whether no second lease will test this exit, so that only its replacement can show more."""
+    evidence = failure.evidence
+    if case.outcome.result not in REFUSALS or evidence.is_robots_txt:
+        return False
+    has_one_lease = case.wanted.session is not None or evidence.is_last_attempt
+    if not case.crawl.good_pages.has_any(case.control_key):
+        return has_one_lease and not evidence.page_was_refused
+    if blackout == Blackout.NONE:
+        return (has_one_lease or evidence.is_same_exit) and _refuses_exit(case, failure)
+    may_be_outage = blackout == Blackout.RECENT and case.ticket.standing.has_worked
+    is_worth_it = has_one_lease and not may_be_outage and case.memory.record.wants_fresh_exit
+    return is_worth_it and _refuses_exit(case, failure)
+
+
+def _log(case: Case, verdict: Verdict, reason: str, gives_up: bool = False) -> None:
+    usual = logging.DEBUG if verdict is Verdict.UNDECIDED else logging.INFO
+    news.log_verdict(case, verdict, reason, news.level_of_loss(case) if gives_up else usual, gives_up=gives_up)
+
+
+def _ban(case: Case) -> None:
+    case.memory.record.close_case(case.ticket.exit.name)
+    _replace_exit(case, case.outcome)
+
+
+def _replace_exit(case: Case, outcome: Outcome) -> None:
+    report = {"result": outcome.result, "httpStatus": outcome.status, "retryAfterSeconds": outcome.retry_after}
+    case.crawl.pool.reports.replace_exit(case.ticket, {key: it for key, it in report.items() if it is not None})

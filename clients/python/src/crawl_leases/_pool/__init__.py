@@ -1,1 +1,25 @@
-"""All leases of one crawler."""
+"""All leases of one crawler. Other layers use only the names below, so none of them can reach the state of a lease.
+
+A request acquires a `Ticket` from the `Pool`, and the pool learns its result through methods that take that ticket.
+"""
+
+from .capacity import MAX_PACED
+from .login import LOGIN_HEADERS, LoginSign
+from .pool import Pool
+from .retry_exits import HANDOVER_SECONDS, Tried
+from .rotation import Policy
+from .slots import FEW_SITES
+from .ticket import Load, Ticket
+
+__all__ = [
+    "FEW_SITES",
+    "HANDOVER_SECONDS",
+    "LOGIN_HEADERS",
+    "MAX_PACED",
+    "Load",
+    "LoginSign",
+    "Policy",
+    "Pool",
+    "Ticket",
+    "Tried",
+]

@@ -1,7 +1,4 @@
-"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
-
-The threads of the crawler write it, with the lock of the crawl.
-"""
+"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address."""
 
 import logging
 import math
@@ -69,6 +66,9 @@ class Login:
         if self.sign is not LoginSign.SENT:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
+
+    def note_post(self) -> None:
+        self.has_posted = True
 
     def count_challenge(self, *, is_raised: bool) -> bool:
         """Returns whether the crawl keeps its exit for this challenge. A mere visitor's cookies are no reason."""

@@ -1,7 +1,6 @@
-"""One of the leases that the requests of a crawl share, and what has happened on its present exit."""
+"""One of the leases that the requests of a crawl share."""
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 
@@ -9,54 +8,8 @@ from .._lease.exit import Exit
 from .._lease.holding import Bound, Holding
 from .._lease.pace import Pace
 from .._lease.pacer import Pacer
-from .._rule.backoff import LeaseBackoff
-from .speed import VisitTimes
-
-#: The weight of the last page in the mean time of a page.
-PAGE_WEIGHT = 0.1
-
-
-@dataclass(eq=False)
-class ExitHistory:
-    """How the site has treated the present exit of a lease. The threads of the crawler write it."""
-
-    has_worked: bool = False
-    #: About the last request.
-    has_failed: bool = False
-    was_refused: bool = False
-    #: Pages that failed here and then came through another exit, since the last success.
-    strikes: int = 0
-    #: For a session at a gateway: since when all its requests have had errors, and when its peer was last tested.
-    failing_since: float = math.inf
-    peer_tested_at: float = -math.inf
-    #: Changes when open connections must not be used again.
-    generation: int = 0
-    #: Until then the lease is kept, so that the server gives a retry another exit.
-    keep_until: float = 0.0
-    #: The mean time of a page.
-    page_seconds: float = 0.0
-    times: VisitTimes = field(default_factory=VisitTimes)
-    #: Whether a failure of each of its requests would have been repeated through another exit.
-    can_retry: bool = True
-    #: When the site last refused a request that had started beside an unusually slow one.
-    overlap_refused_at: float = -math.inf
-    #: The exit that the lease has given for this one at a rotation.
-    previous: Exit | None = None
-    #: When this visit to the exit began, its requests so far, and when the exit was last offered to the server.
-    began: float = field(default_factory=monotonic)
-    requests: int = 0
-    offered_at: float = field(default_factory=monotonic)
-    #: Whether the lease takes no more requests, in order to offer its exit.
-    is_leaving: bool = False
-    #: Whether the program is still reading a body that comes through this exit.
-    is_streaming: Callable[[], bool] = lambda: False
-
-    def add_page(self, seconds: float) -> None:
-        self.page_seconds += (seconds - self.page_seconds) * (PAGE_WEIGHT if self.page_seconds else 1)
-
-    def stay(self, now: float) -> None:
-        """Begins another visit to the same exit."""
-        self.began, self.requests, self.offered_at, self.is_leaving = now, 0, now, False
+from .._rule.backoff import NO_BACKOFF, LeaseBackoff
+from .visit import Standing, Visit
 
 
 @dataclass(eq=False)
@@ -64,7 +17,7 @@ class Member:
     holding: Holding
     #: The last exit of the holding.
     exit: Exit
-    history: ExitHistory = field(default_factory=ExitHistory)
+    visit: Visit = field(default_factory=Visit)
     #: Requests that use it now.
     requests: int = 0
     #: Those of them that have failed, and keep their place only until the server knows that.
@@ -72,9 +25,45 @@ class Member:
     last_used: float = field(default_factory=monotonic)
     #: The pacer of `exit`.
     pacer: Pacer | None = None
-    backoff: LeaseBackoff = field(default_factory=LeaseBackoff)
+    backoff: LeaseBackoff = NO_BACKOFF
     #: Whether an open page of a browser uses its exit, so that it is not idle even without requests.
     is_held: bool = False
+
+    def follow(self, state: Bound) -> None:
+        """Takes over the present exit of the holding. Another exit begins another visit."""
+        if state.exit is not self.exit and state.exit != self.exit:
+            self.visit = Visit(previous=self.exit if self.visit.is_leaving else None)
+        self.exit, self.pacer = state.exit, state.pacer
+
+    def hold_back(self, host: str | None, now: float) -> None:
+        """A request waits for its turn. The server would mistake a backoff for a wait that a higher rate could end."""
+        if self.pacer is not None and self.backoff.until <= now:
+            self.pacer.hold_back(host)
+
+    def start_request(self, host: str | None, now: float) -> None:
+        self.requests += 1
+        self.visit.count_request()
+        if self.pacer is not None:
+            self.pacer.turns.start(host, now)
+
+    def end_request(self) -> None:
+        """The request keeps its place until `free_place`."""
+        self.ended_requests += 1
+
+    def free_place(self) -> None:
+        self.requests -= 1
+        self.ended_requests -= 1
+        self.last_used = monotonic()
+
+    def set_backoff(self, backoff: LeaseBackoff) -> None:
+        self.backoff = backoff
+
+    def hold(self, is_held: bool) -> None:
+        self.is_held = is_held
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.requests or self.is_held)
 
     @property
     def turn(self) -> float:
@@ -101,10 +90,11 @@ class Member:
     def is_plain(self) -> bool:
         """Whether its exit works, is not slow, and has neither a pace nor a pause."""
         state = self.holding.state
-        works = isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"
-        keepers = self.pacer.turns.all if self.pacer else ()
-        is_held = self.has_paused or any(keeper.pace for keeper in keepers)
-        return works and not (self.history.has_failed or self.history.times.is_slow or is_held)
+        if not (isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"):
+            return False
+        if self.visit.standing.has_failed or self.visit.times.is_slow:
+            return False
+        return self.pacer is None or not any(keeper.is_doubtful or keeper.pace for keeper in self.pacer.turns.all)
 
     @property
     def pace(self) -> Pace | None:
@@ -117,7 +107,7 @@ class Member:
     @property
     def usual_overlap(self) -> float:
         """How many requests at a time its rate needs if no page is slower than usual."""
-        return max(1, self.rate * self.history.page_seconds)
+        return max(1, self.rate * self.visit.page_seconds)
 
     @property
     def has_own_rate(self) -> bool:
@@ -127,16 +117,15 @@ class Member:
     @property
     def works(self) -> bool:
         """Whether no refusal of its exit is waiting for a verdict."""
-        is_open = self.history.has_failed or monotonic() < self.history.keep_until
-        return self.history.has_worked and not is_open and not self.has_paused
+        return self.visit.standing is Standing.WORKING and monotonic() >= self.visit.keep_until and not self.has_paused
 
     @property
     def follows_refusal(self) -> bool:
         """Whether it keeps a rate, and its next turn follows a refusal that has not made it pause."""
-        if self.pacer is None or self.requests or not (self.history.has_worked and self.history.has_failed):
+        if self.visit.standing is not Standing.SUSPECT or self.requests or self.visit.is_leaving:
             return False
-        return self.pacer.can_pause and 0 < self.rate < math.inf and not (self.has_paused or self.history.is_leaving)
+        return self.exit.is_fixed and 0 < self.rate < math.inf and not self.has_paused
 
     @property
     def can_rotate(self) -> bool:
-        return self.holding.rotates and self.exit.is_fixed and self.history.requests > 0
+        return self.holding.rotates and self.exit.is_fixed and self.visit.requests > 0

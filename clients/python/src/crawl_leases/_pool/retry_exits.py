@@ -2,12 +2,24 @@
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from enum import Enum, auto
 from time import monotonic
 
 from .member import Member
+from .visit import Standing
 
 #: Seconds that a retry waits for the pause of an untried exit, if exits that work have refused its page.
 LONGEST_WAIT = 5.0
+#: Seconds that a retry waits for an exit that this crawler uses for another site.
+HANDOVER_SECONDS = 2.0
+
+
+class Outlook(Enum):
+    """What a retry can expect if it has tried all exits that its site has."""
+
+    NEW_EXIT_SOON = auto()
+    NEW_EXIT_LATER = auto()
+    NO_NEW_EXIT = auto()
 
 
 @dataclass(frozen=True)
@@ -30,11 +42,37 @@ class Tried:
         """A proxy that has worked again since its error is as good as an untried one."""
         if member.exit.name not in self.exits or member.exit.name == self.preferred_exit:
             return True
-        has_recovered = member.history.has_worked and not member.history.has_failed
+        has_recovered = member.visit.standing is Standing.WORKING
         return member.exit.name in self.with_error and member.pacer is not None and has_recovered
 
 
-def best_for_retry(allowed: list[Member], tried: Tried, host: str | None, ready: list[Member]) -> list[Member]:
+def choose_for_retry(
+    tried: Tried, host: str | None, ready: list[Member], outlook: Callable[[], Outlook]
+) -> list[Member]:
+    """Returns the leases that a retry may take. If there is none, it waits."""
+    if preferred := [member for member in ready if member.exit.name == tried.preferred_exit]:
+        return preferred
+    return _best(_allowed(tried, ready, outlook), tried, host, ready)
+
+
+def _allowed(tried: Tried, ready: list[Member], outlook: Callable[[], Outlook]) -> list[Member]:
+    """A retry takes another exit if one can be had."""
+    if untried := [member for member in ready if tried.is_new(member)]:
+        # Dead proxies must not keep a page from the only ones that work.
+        return ready if all(member.backoff.is_failing for member in untried) else untried
+    if monotonic() < tried.not_before:
+        return []
+    match outlook():
+        case Outlook.NEW_EXIT_SOON:
+            return []
+        case Outlook.NEW_EXIT_LATER:
+            # Until it comes, a broken one must not use up the retries.
+            return [it for it in ready if it.visit.standing.has_worked or it.exit.name not in tried.with_error]
+        case Outlook.NO_NEW_EXIT:
+            return ready
+
+
+def _best(allowed: list[Member], tried: Tried, host: str | None, ready: list[Member]) -> list[Member]:
     """Narrows the allowed exits down, one preference after the other."""
     longest = max(tried.at + LONGEST_WAIT, monotonic())
     members = _prefer(allowed, lambda it: not it.backoff.is_failing)
@@ -49,9 +87,9 @@ def best_for_retry(allowed: list[Member], tried: Tried, host: str | None, ready:
         return after_refusal
     # At a slow rate, leases leave their exits after each page, so all retries would queue for the few that stay.
     if not any(member.has_own_rate for member in ready):
-        members = _prefer(members, lambda it: it.history.has_worked)
+        members = _prefer(members, lambda it: it.visit.standing.has_worked)
     # Refusals come sooner than pages, so the exits that are free first are often the banned ones.
-    return _prefer(members, lambda it: not it.history.has_failed)
+    return _prefer(members, lambda it: not it.visit.standing.has_failed)
 
 
 def _prefer(members: list[Member], is_better: Callable[[Member], bool]) -> list[Member]:
@@ -61,5 +99,5 @@ def _prefer(members: list[Member], is_better: Callable[[Member], bool]) -> list[
 def _working_refusers(tried: Tried, ready: list[Member]) -> list[Member]:
     """The working exits that have refused the page. A single one does not count: it may be banned from that page."""
     refusing = [it for it in ready if it.exit.name in tried.exits and it.exit.name not in tried.with_error]
-    working = [it for it in refusing if it.history.has_worked and not (it.has_paused or it.backoff.is_failing)]
+    working = [it for it in refusing if it.visit.standing.has_worked and not (it.has_paused or it.backoff.is_failing)]
     return working if len(working) > 1 and monotonic() >= tried.not_before else []

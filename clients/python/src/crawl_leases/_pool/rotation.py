@@ -14,7 +14,8 @@ from time import monotonic
 from .. import _background
 from .._lease.holding import Answer
 from .._lease.sender import ROUTINE, SOON
-from .member import ExitHistory, Member
+from .member import Member
+from .visit import Visit
 
 log = logging.getLogger("crawl_leases")
 
@@ -67,12 +68,24 @@ class Rotation:
         self._round_at = -math.inf
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
-        self.gave_way_at = -math.inf
+        self._gave_way_at = -math.inf
         self._spreads = self._has_warned = False
 
     @property
-    def takes_extras(self) -> bool:
-        return self._policy.takes_extras and self._max_leases > 1
+    def needed_leases(self) -> int | None:
+        """The number beyond which leases are extra ones, or None if the crawl takes none of those."""
+        return self._max_leases if self._policy.takes_extras and self._max_leases > 1 else None
+
+    @property
+    def is_from_start(self) -> bool:
+        return self._policy.from_start
+
+    @property
+    def has_given_way(self) -> bool:
+        return monotonic() < self._gave_way_at + GIVE_WAY_SECONDS
+
+    def note_new_lease(self) -> None:
+        self._gave_way_at = -math.inf
 
     def update(
         self,
@@ -90,94 +103,99 @@ class Rotation:
         now, self._spreads = monotonic(), spreads
         if kept is not None and kept not in self._offering:
             # The login may have come after a dry run.
-            kept.history.is_leaving = False
+            kept.visit.stay()
         may_exchange = spreads and now >= self._exchange_at
         movable = [it for it in ready if it.can_rotate and it is not kept and it not in self._offering]
         done = [member for member in movable if may_exchange and _is_done(member, now)]
         if self._finds_exits and done and now >= self._round_at and not self._offers:
             # The others go on with the crawl, however long the answer takes.
-            self._round = sorted(done, key=lambda it: it.history.began)[: max(MAX_OFFERS, len(ready) // 2)]
+            self._round = sorted(done, key=lambda it: it.visit.began)[: max(MAX_OFFERS, len(ready) // 2)]
             self._round_at = now + ASK_SECONDS
             for member in self._round:
-                member.history.is_leaving = True
-        idle = [it for it in ready if it.history.is_leaving and not it.requests and it not in self._offering]
+                member.visit.leave()
+        idle = [it for it in ready if it.visit.is_leaving and not it.requests and it not in self._offering]
         for member in () if self._gathers(idle, now) else idle:
-            if member.history.is_streaming():
+            if member.visit.is_streaming():
                 if now > member.last_used + STREAM_SECONDS:
-                    member.history.stay(now)
+                    member.visit.restart(now)
             elif self._finds_exits or not self._offers:
                 self._start_offer(member, ready, wants_other=member in done)
-        staying = [it for it in movable if not it.history.is_leaving]
+        staying = [it for it in movable if not it.visit.is_leaving]
         room = (min(MAX_OFFERS * waiting, MAX_OFFERS_IN_BATCH) if self._finds_exits else 1) - self._offers
         if may_exchange and waits_for and self._policy.skips_waits and room > 0:
             resting = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
             for member in sorted(resting, key=waits_for, reverse=True)[:room]:
-                if member.has_own_rate and not member.history.is_streaming():
-                    member.history.is_leaving = True
+                if member.has_own_rate and not member.visit.is_streaming():
+                    member.visit.leave()
                     self._start_offer(member, ready, wants_other=True)
         # While rounds of exchanges follow each other, they show whether others wait.
-        expects_round = self._finds_exits and not all(it.history.is_leaving for it in done)
+        expects_round = self._finds_exits and not all(it.visit.is_leaving for it in done)
         if staying and now >= self._ask_at and not self._offering and not expects_round:
-            first = min(staying, key=lambda it: it.history.offered_at)
+            first = min(staying, key=lambda it: it.visit.offered_at)
             if _is_due(first, now):
                 self._start_offer(first, ready, wants_other=first in done)
 
     @property
     def _offers(self) -> int:
         """Without the dry runs."""
-        return sum(member.history.is_leaving for member in self._offering)
+        return sum(member.visit.is_leaving for member in self._offering)
 
     def _gathers(self, idle: list[Member], now: float) -> bool:
         """Whether the idle leases wait for the others of their round. One that comes too late joins the next round."""
-        busy = [member for member in self._round if member.requests and member.history.is_leaving]
+        busy = [member for member in self._round if member.requests and member.visit.is_leaving]
         until = min((it.last_used for it in idle if it in self._round), default=math.inf) + GATHER_SECONDS
         if busy and now < until:
             if until < math.inf:
                 asyncio.get_running_loop().call_at(until, self._on_change)
             return until < math.inf
-        for history in (member.history for member in busy):
-            history.is_leaving = history.times.is_slow or now >= history.began + 2 * SHORTEST_VISIT
+        for visit in (member.visit for member in busy):
+            if not visit.times.is_slow and now < visit.began + 2 * SHORTEST_VISIT:
+                visit.stay()
         self._round = []
         return False
 
     def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
         async def offer() -> None:
-            can_retry = all(it.history.can_retry for it in ready)
-            request = {"onlyIfNeeded": not wants_other, "slow": history.times.is_slow, "canRetry": can_retry}
+            can_retry = all(it.visit.can_retry for it in ready)
+            request = {"onlyIfNeeded": not wants_other, "slow": visit.times.is_slow, "canRetry": can_retry}
             # While the crawl finds exits, a dry run waits for the batch of the next round.
             routine = ASK_SECONDS + ROUTINE if self._finds_exits else ROUTINE
             gap = routine if is_dry_run and not self._is_needed else SOON
             answer = await member.holding.offer_exit(exit, request, dry_run=is_dry_run, gap=gap)
             self._offering.discard(member)
             if answer is not None:
-                wants_extras = self.takes_extras and any(it.has_own_rate for it in ready)
+                wants_extras = self.needed_leases is not None and any(it.has_own_rate for it in ready)
                 with_extras = len(ready) + answer.free_exits if wants_extras else 0
                 self.most_leases = max(self._max_leases, min(with_extras, MAX_WITH_EXTRAS))
-            self._follow(answer or Answer(retry_after=ASK_SECONDS), history, is_dry_run, wants_other)
+            self._follow(answer or Answer(retry_after=ASK_SECONDS), visit, is_dry_run, wants_other)
             for other in ready if wants_other and not self._finds_exits else ():
-                other.history.is_leaving &= other in self._offering
+                if other not in self._offering:
+                    other.visit.stay()
             self._on_change()
 
-        exit, history, is_dry_run = member.exit, member.history, not member.history.is_leaving
+        exit, visit, is_dry_run = member.exit, member.visit, not member.visit.is_leaving
         self._offering.add(member)
         _background.keep_running(offer())
 
-    def _follow(self, answer: Answer, history: ExitHistory, is_dry_run: bool, wants_other: bool) -> None:
-        now = history.offered_at = monotonic()
+    def _follow(self, answer: Answer, visit: Visit, is_dry_run: bool, wants_other: bool) -> None:
+        now = monotonic()
+        visit.note_offer(now)
         if is_dry_run:
             self._is_needed = answer.outcome != "Kept"
         if wants_other:
             self._finds_exits, self._exchange_at = answer.retry_after < LONG_WAIT, now + answer.retry_after
             asyncio.get_running_loop().call_later(answer.retry_after, self._on_change)
         if answer.outcome == "Kept":
-            self._ask_at, history.is_leaving = now + ASK_SECONDS, False
+            self._ask_at = now + ASK_SECONDS
+            visit.stay()
             if wants_other and not answer.retry_after:
                 # The exit is trying a higher rate.
-                history.stay(now)
+                visit.restart(now)
         elif is_dry_run:
-            self._ask_at, history.is_leaving = now + LONG_WAIT, True
+            self._ask_at = now + LONG_WAIT
+            visit.leave()
         elif answer.outcome == "GaveWay":
-            self.gave_way_at = now
+            self._gave_way_at = now
         if answer.outcome != "Kept" and not (is_dry_run or self._spreads or self._has_warned):
             self._has_warned = True
             log.warning(
@@ -188,7 +206,7 @@ class Rotation:
 
 def _is_due(member: Member, now: float) -> bool:
     """Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request."""
-    due = member.history.offered_at + SHORTEST_VISIT
+    due = member.visit.offered_at + SHORTEST_VISIT
     if (pacer := member.pacer) and pacer.keeper.pace and pacer.keeper.pace.under_ceiling:
         return pacer.keeper.last_start > due or now > due + SHORTEST_VISIT
     return now > due
@@ -196,7 +214,7 @@ def _is_due(member: Member, now: float) -> bool:
 
 def _is_done(member: Member, now: float) -> bool:
     """Whether its exit has had its part of the requests. One that is refused stays, until the server has judged it."""
-    if member.history.times.is_slow and not (member.history.was_refused or member.has_paused):
-        return now >= member.history.began + SHORTEST_VISIT
-    least = SHORTEST_VISIT if member.history.requests >= VISIT_REQUESTS else LONGEST_VISIT
-    return now >= member.history.began + least and member.works
+    if member.visit.times.is_slow and not (member.visit.was_refused or member.has_paused):
+        return now >= member.visit.began + SHORTEST_VISIT
+    least = SHORTEST_VISIT if member.visit.requests >= VISIT_REQUESTS else LONGEST_VISIT
+    return now >= member.visit.began + least and member.works

@@ -1,4 +1,4 @@
-"""What one response looks like, and what is known after an attempt to fetch a page. No I/O and no state."""
+"""What one response looks like. No I/O and no state."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -69,6 +69,11 @@ class Outcome:
     answer: str = field(default="", compare=False)
     #: What a response whose result is OK looks like, in case it is an unknown block.
     look: Look | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def has_passed_proxy(self) -> bool:
+        """Whether a response has come, and is not known to be the proxy's own."""
+        return self.status is not None and not self.no_tunnel
 
     @property
     def is_rate_limit(self) -> bool:
@@ -248,36 +253,3 @@ class StatusCodes:
         if status in self.banned or status in self.rate_limited:
             return False  # The user knows that the site refuses in this way.
         return status == 402 or (status >= 500 and names_proxy(headers))
-
-
-@dataclass(frozen=True)
-class Evidence:
-    """What is known after an attempt to fetch a page."""
-
-    outcome: Outcome
-    #: 1 for the first one.
-    attempt: int = 1
-    is_last_attempt: bool = False
-    is_robots_txt: bool = False
-    #: Whether this page was refused before, and no ban explains it.
-    page_was_refused: bool = False
-    #: Whether that was through this exit.
-    is_same_exit: bool = False
-    #: Whether the page has now been refused so often that it is no accident.
-    page_is_refused_often: bool = False
-    #: Whether a control request has worked after an earlier refusal of this page.
-    control_has_worked: bool = False
-    #: Whether the site refuses every exit, and whether a control request has shown that for this one.
-    site_refuses_all: bool = False
-    exit_is_suspect: bool = False
-    #: Whether the site has refused the previous request of this exit, too.
-    exit_was_refused: bool = False
-    #: False if the next request may come from another address, as with a gateway.
-    has_fixed_address: bool = True
-    #: Whether the response looks OK, but redirects to a page that was refused before. That may be the ban page.
-    redirects_to_refusal: bool = False
-
-
-def is_ban_by_redirect(evidence: Evidence, control: Outcome | None) -> bool:
-    """Whether a page that worked before leads to the same refused page."""
-    return evidence.redirects_to_refusal and control is not None and control.redirect == evidence.outcome.redirect

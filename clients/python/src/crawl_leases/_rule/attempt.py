@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from .._lease.pace import MAX_PAUSE
+from .backoff import NO_BACKOFF, LeaseBackoff
 
 #: The retries of a page unless the user sets a number, and the seconds for which it gets retries that do not count.
 DEFAULT_RETRIES, RETRY_DEADLINE = 5, 300.0
@@ -41,6 +42,8 @@ class Attempt:
     #: Whether the response is a known block page, and whether only a browser can pass that. Its kind is FORBIDDEN.
     is_block: bool = False
     is_challenge: bool = False
+    #: Whether the request follows a redirect, which may have been the refusal of another exit.
+    was_redirected: bool = False
     #: For a response to the hop of a redirect, this is the exit that got the redirect.
     redirected_exit: str | None = None
     #: Whether this is a control request that was redirected like the page.
@@ -53,10 +56,13 @@ class Attempt:
     #: Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     is_pausing: bool = False
     has_rate: bool = False
+    backoff: LeaseBackoff = NO_BACKOFF
     has_control_page: bool = False
     has_fallback: bool = False
     #: Whether the request is safe to send again, and the user allows retries.
     may_repeat: bool = True
+    #: Whether its method is not idempotent.
+    is_post: bool = False
     #: How many hosts the crawler has given up in the last five minutes without a page.
     dead_hosts: int = 0
     #: A random number from 0 to 1.
@@ -78,6 +84,11 @@ class Attempt:
     def returns_challenge(self) -> bool:
         """Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address."""
         return self.is_challenge and self.keeps_exit
+
+    @property
+    def remaining_backoff(self) -> LeaseBackoff:
+        """A response of the site shows that the proxy works."""
+        return self.backoff if self.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE) else NO_BACKOFF
 
     @property
     def asked_pause(self) -> float:

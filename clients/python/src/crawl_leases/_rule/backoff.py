@@ -11,7 +11,7 @@ def backoff(failures: int) -> float:
     return 0.0 if failures < 3 else min(2.0 ** min(failures - 3, 10), MAX_BACKOFF)
 
 
-@dataclass
+@dataclass(frozen=True)
 class LeaseBackoff:
     """Counts a lease's proxy failures in a row. A new exit does not reset it, because a vendor may refuse all."""
 
@@ -28,8 +28,8 @@ class LeaseBackoff:
     def is_failing(self) -> bool:
         return backoff(self.failures) > 0
 
-    def fail(self, now: float) -> None:
-        self.failures, self.failing_since, self.failed_at = self.failures + 1, min(self.failing_since, now), now
+    def after_failure(self, now: float) -> "LeaseBackoff":
+        return LeaseBackoff(self.failures + 1, min(self.failing_since, now), now)
 
-    def reset(self) -> None:
-        self.failures, self.failing_since, self.failed_at = 0, math.inf, math.inf
+
+NO_BACKOFF = LeaseBackoff()

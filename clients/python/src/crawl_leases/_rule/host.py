@@ -137,6 +137,16 @@ class Host:
             exit.cut_off_at = now
         self._fail(attempt, is_new_page=not tries)
 
+    def note_worked_elsewhere(self) -> None:
+        self.has_worked = True
+
+    def note_page(self, strikes: int, *, is_robots_txt: bool) -> None:
+        self.has_served_page |= not is_robots_txt
+        self.longest_search = max(self.longest_search, strikes)
+
+    def note_forbidden_page(self, status: int | None) -> None:
+        self.forbidden_status = status
+
     def _succeed(self, attempt: Attempt) -> None:
         if self.is_open:
             self.recovered_at, self.flaky_at = attempt.ended, -math.inf
@@ -288,6 +298,14 @@ class Host:
             return False
         self._next_blocked_fallback = now + MAX_BACKOFF
         return True
+
+    def end_fallback(self, now: float, *, has_come: bool, was_blocked: bool) -> None:
+        self.blocked_fallbacks = 0 if has_come else self.blocked_fallbacks + was_blocked
+        if has_come:
+            self.rescued_at = now
+        elif self.streak.failures:
+            self.streak.fallback_failures += 1
+            self.streak.next_fallback = now + backoff(self.streak.fallback_failures + 2)
 
     def fallback_attempts(self, now: float) -> int:
         """How many attempts a page gets in each fallback pool."""

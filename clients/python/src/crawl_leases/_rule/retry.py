@@ -6,7 +6,7 @@ from enum import StrEnum
 
 from .._lease.pace import MAX_PAUSE
 from .attempt import DEFAULT_RETRIES, RETRY_DEADLINE, Attempt, Kind, Stopwatch
-from .backoff import LeaseBackoff, backoff
+from .backoff import NO_BACKOFF, LeaseBackoff, backoff
 from .host import BREAKER_FAILURES, IN_A_ROW, MEMORY, Host
 
 #: In a crawl with dead hosts, an attempt that gets no response for so many seconds counts twice.
@@ -50,6 +50,8 @@ class Decision:
     falls_back: bool = False
     #: Whether the next attempt repeats only the hop of a redirect, through the exit that got the redirect.
     repeats_hop: bool = False
+    #: The backoff of the lease from now on.
+    backoff: LeaseBackoff = NO_BACKOFF
 
 
 class Retries:
@@ -59,10 +61,6 @@ class Retries:
         """`limit` is the user's number of retries, and `used` those that another process has spent."""
         self._limit, self._used = limit, used
         self._is_robots_txt = is_robots_txt
-        #: Whether the request follows a redirect, which may have been the refusal of another exit.
-        self.was_redirected = False
-        #: Whether the request may get more attempts than `limit` at a host that has never worked.
-        self.is_idempotent = True
         self._time = Stopwatch()
         self._failures = 0
         #: Its failures that were not certainly the proxy's, and their exits.
@@ -95,12 +93,10 @@ class Retries:
         exit = host.exit(attempt.exit)
         return exit.failures + 1 >= IN_A_ROW or exit.blamed_at > exit.worked_from
 
-    def succeed(self, host: Host, lease: LeaseBackoff, attempt: Attempt) -> list[Attempt]:
+    def succeed(self, host: Host, attempt: Attempt) -> list[Attempt]:
         """The page has come. Returns its strikes that are now reported against their exits."""
         host.record(attempt, self._tries)
-        host.has_served_page |= not self._is_robots_txt
-        host.longest_search = max(host.longest_search, len(self._strikes))
-        lease.reset()
+        host.note_page(len(self._strikes), is_robots_txt=self._is_robots_txt)
         now, blamed = attempt.ended, []
         for strike in self._strikes:
             was_outage = strike.ended < host.recovered_at
@@ -109,25 +105,26 @@ class Retries:
                 blamed.append(strike)
         return [strike for strike in blamed if not strike.is_gateway]
 
-    def fail(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None = None) -> Decision:
-        """Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease."""
+    def fail(self, host: Host, attempt: Attempt, control: Attempt | None = None) -> Decision:
+        """Decides about a failed attempt."""
         if attempt.returns_challenge:
             # The host does not count it, or its circuit breaker would hold back the program's answer.
-            lease.reset()
             return Decision(Owner.UNKNOWN, None)
         is_exit_refused = self._is_exit_refused(host, attempt, control)
         is_confirmed = self._is_confirmed(host, attempt) or control is not None
         is_last_strike = self._is_last_strike(host, attempt)
-        self._record(host, lease, attempt, control)
+        self._record(host, attempt, control)
         if attempt.kind is Kind.PROXY_ERROR:
-            decision = self._proxy_fails(host, lease, attempt)
+            decision = self._proxy_fails(host, attempt)
         elif attempt.kind is Kind.NO_TUNNEL:
             is_proxy = host.has_worked and not host.is_open
-            decision = self._proxy_fails(host, lease, attempt) if is_proxy else self._host_fails(host, attempt)
+            decision = self._proxy_fails(host, attempt) if is_proxy else self._host_fails(host, attempt)
         elif is_exit_refused:
-            decision = self._exit_fails(host, lease, attempt, control)
+            decision = self._exit_fails(host, attempt, control)
         else:
             decision = self._strike(host, attempt, is_last=is_last_strike, is_confirmed=is_confirmed)
+        if decision.owner is not Owner.PROXY:
+            decision = replace(decision, backoff=attempt.remaining_backoff)
         if host.is_open:
             host.plan_probe(attempt, pauses_exit=decision.pauses_exit)
         if host.is_open and attempt.kind is not Kind.PROXY_ERROR:
@@ -142,14 +139,9 @@ class Retries:
     def end_fallback(self, host: Host, now: float, *, has_come: bool) -> None:
         """The page has had its attempts in the fallback pools."""
         self._has_fallen_back = True
-        host.blocked_fallbacks = 0 if has_come else host.blocked_fallbacks + self._was_blocked
-        if has_come:
-            host.rescued_at = now
-        elif host.streak.failures:
-            host.streak.fallback_failures += 1
-            host.streak.next_fallback = now + backoff(host.streak.fallback_failures + 2)
+        host.end_fallback(now, has_come=has_come, was_blocked=self._was_blocked)
 
-    def _record(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None) -> None:
+    def _record(self, host: Host, attempt: Attempt, control: Attempt | None) -> None:
         self._failures += 1
         self._was_blocked = attempt.is_block
         self._time.add(attempt)
@@ -159,8 +151,6 @@ class Retries:
             self._tries += 2 if is_slow and attempt.dead_hosts else 1
         if control is not None:
             host.record(control)
-        if attempt.kind not in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE):
-            lease.reset()
 
     def _is_out_of_time(self, host: Host, attempt: Attempt, owner: Owner) -> bool:
         """After the deadline, every failure counts as a retry."""
@@ -169,14 +159,14 @@ class Retries:
 
     # --- The proxy -----------------------------------------------------------------------------
 
-    def _proxy_fails(self, host: Host, lease: LeaseBackoff, attempt: Attempt) -> Decision:
-        others_work = host.worked_from > lease.failed_at
-        lease.fail(attempt.ended)
+    def _proxy_fails(self, host: Host, attempt: Attempt) -> Decision:
+        others_work = host.worked_from > attempt.remaining_backoff.failed_at
+        lease = attempt.remaining_backoff.after_failure(attempt.ended)
         if attempt.has_session:
             leaves_exit = others_work and attempt.ended >= lease.failing_since + MAX_PAUSE
         else:
             leaves_exit = lease.failures >= IN_A_ROW and not attempt.has_login
-        return Decision(Owner.PROXY, backoff(self._failures), leaves_exit=leaves_exit)
+        return Decision(Owner.PROXY, backoff(self._failures), leaves_exit=leaves_exit, backoff=lease)
 
     # --- The host ------------------------------------------------------------------------------
 
@@ -185,7 +175,7 @@ class Retries:
         streak = host.streak
         delay = max(backoff(self._tries + 1), attempt.asked_pause if self._tries > 1 else 0)
         # A user who has lowered the retries wants no more attempts than that, except after a 429.
-        gets_more = self._limit >= DEFAULT_RETRIES and self.is_idempotent and not self._is_robots_txt
+        gets_more = self._limit >= DEFAULT_RETRIES and not attempt.is_post and not self._is_robots_txt
         if attempt.asks_to_wait or (host.is_open and host.has_worked) or (gets_more and streak.is_busy):
             return Decision(Owner.HOST, delay)
         is_new_address = attempt.is_gateway or attempt.exit not in self._exits
@@ -205,20 +195,20 @@ class Retries:
     def _blames_exit_at_once(self, host: Host, attempt: Attempt) -> bool:
         if attempt.is_pausing:
             return True
-        if self._tries or self.was_redirected or attempt.is_gateway:
+        if self._tries or attempt.was_redirected or attempt.is_gateway:
             return False  # A retry may be the fault of the page.
         if attempt.kind is Kind.RATE_LIMITED:
             return attempt.retry_after <= MAX_PAUSE  # One page may ask everybody to wait for an hour.
         exit = host.exit(attempt.exit)
         return exit.blamed_at > exit.worked_from and host.forbidden_status is None
 
-    def _exit_fails(self, host: Host, lease: LeaseBackoff, attempt: Attempt, control: Attempt | None) -> Decision:
+    def _exit_fails(self, host: Host, attempt: Attempt, control: Attempt | None) -> Decision:
         if control is not None and control.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL):
-            return self._proxy_fails(host, lease, attempt)
+            return self._proxy_fails(host, attempt)
         if control is not None:
             self._cleared = len(self._strikes)
         if not host.refuses(control or attempt, attempt.ended):
-            return self._proxy_fails(host, lease, attempt)
+            return self._proxy_fails(host, attempt)
         host.blame(attempt, attempt.ended)
         if attempt.is_gateway:
             return Decision(Owner.EXIT, max(backoff(self._failures), attempt.asked_pause) if attempt.keeps_exit else 0)
@@ -251,7 +241,7 @@ class Retries:
         if len(self._strikes) == 1:
             return Decision(Owner.UNKNOWN, None)
         if is_confirmed:
-            host.forbidden_status = attempt.status
+            host.note_forbidden_page(attempt.status)
         return Decision(Owner.PAGE, None)
 
     def _counted_strikes(self, host: Host) -> list[Attempt]:

@@ -9,7 +9,7 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass
 from enum import Enum, auto
 
-#: So many refusals in a row are no accident, unless the site is known to refuse at random.
+#: The consecutive refusals that indicate a ban, unless the site is known to refuse at random.
 MIN_REFUSALS = 3
 #: So many pages must have come through other exits, one after the other: for a ban, and for a ban from a section.
 MIN_WITNESSES, MIN_WITNESSES_FOR_SECTION = 2, 5
@@ -58,6 +58,8 @@ class Streak:
 class SiteRecord:
     def __init__(self) -> None:
         self.successes = 0
+        #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
+        self._left: object = None
         #: By exit and section. None stands for the whole site.
         self._streaks: OrderedDict[tuple[str, str | None], Streak] = OrderedDict()
         #: The value of `successes` at the last refusals that turned out to be accidents. The latest comes first.
@@ -129,7 +131,7 @@ class SiteRecord:
 
     @property
     def refusals_needed(self) -> int:
-        """So many refusals in a row are no accident. The number grows with the crawl, so that errors do not add up."""
+        """The consecutive refusals that indicate a ban. They grow with the crawl, so that errors do not add up."""
         shares = ((count + 1) / (self.successes - at + 5) for count, at in enumerate(self._accidents))
         if not (share := min(0.5, max(shares, default=0))):
             return MIN_REFUSALS
@@ -145,6 +147,11 @@ class SiteRecord:
         """One exit may be reported although no other exit can confirm the ban. This one is then that exit."""
         self._doubtful_exit = self._doubtful_exit or exit
         return self._doubtful_exit == exit
+
+    def swap_left(self, refusal: object) -> object:
+        """Keeps the refusal of an exit that was left, or None, and returns the one that it had before."""
+        earlier, self._left = self._left, refusal
+        return earlier
 
     def close_case(self, exit: str) -> None:
         """The exit is reported. Refusals that were on their way prove nothing more."""
@@ -166,6 +173,9 @@ class SiteRecord:
     def wants_fresh_exit(self) -> bool:
         """Whether the site may have banned only the exits that this crawler has used."""
         return list(self.suspects.values()).count(False) < MAX_FRESH_EXITS
+
+    def exits_to_avoid(self, now: float) -> set[str]:
+        return set(self.suspects) if self.blackout(now) != Blackout.NONE and self.wants_fresh_exit else set()
 
     def slow_down(self, interval: float) -> None:
         """Spaces the requests of all exits together, until one succeeds."""

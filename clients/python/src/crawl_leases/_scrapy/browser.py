@@ -11,7 +11,7 @@ from scrapy.http import Response
 from scrapy.settings import BaseSettings
 
 from .._lease.exit import Secret
-from .._pool.site import Use
+from .._pool import Ticket
 from .._private import scrapy_playwright as private
 from ..errors import ConfigurationError
 from .reloads import follow_reloads
@@ -46,13 +46,13 @@ class BrowserContexts:
                 "a persistent browser context cannot change its proxy: use storage_state instead of user_data_dir"
             )
 
-    def enter(self, handler: Any, request: Request, use: Use) -> dict[str, Any]:
+    def enter(self, handler: Any, request: Request, ticket: Ticket) -> dict[str, Any]:
         """Returns what `meta` needs during the download. `leave` must follow."""
         if handler not in self._requests:
             follow_reloads(handler, self._may_pass)
             if self._limit:
                 private.lock_each_context_by_itself(handler)
-        key = f"{request.meta.get(CONTEXT, 'default')} through {use.route}"
+        key = f"{request.meta.get(CONTEXT, 'default')} through {ticket.route}"
         self._count += 1
         name = self._names.setdefault((handler, key), f"{key}#{self._count}")
         requests = self._requests.setdefault(handler, {})
@@ -62,7 +62,7 @@ class BrowserContexts:
             log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
             self.close_page(handler, request)
         self._close_surplus(handler)
-        proxy = {key: Secret(value) for key, value in use.exit.playwright.items()}
+        proxy = {key: Secret(value) for key, value in ticket.exit.playwright.items()}
         return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": proxy}}
 
     def leave(self, handler: Any, request: Request) -> None:

@@ -21,10 +21,10 @@ from .._blocks.known import decompress
 from .._browser.documents import may_pass
 from .._lease.exit import Exit
 from .._page.page import Page
-from .._pool.login import LOGIN_HEADERS
-from .._pool.site import Use
+from .._page.steps import Cursor
+from .._pool import LOGIN_HEADERS, Pool, Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, header_bytes
-from .._responses.outcome import Evidence, Outcome, Result, StatusCodes
+from .._responses.outcome import Outcome, Result, StatusCodes
 from .._responses.tunnel import NetworkError
 from ..errors import ConfigurationError
 from .bodies import BODY_FILE, decompressed, file_of, with_small_file_loaded
@@ -43,10 +43,11 @@ _ABSENT = object()
 
 @dataclass
 class Download:
-    use: Use
-    #: None for a control request.
-    page: Page[Request] | None
+    ticket: Ticket
     place: Place
+    #: The page, and how far its attempt has got. A control request has neither.
+    page: Page | None = None
+    cursor: Cursor | None = None
     was_sent: bool = False
     has_temporary_file: bool = False
     #: Whether it is a control request that must not show the spider's login.
@@ -57,9 +58,6 @@ class Download:
     outcome: Outcome | Exception | None = None
     #: The response that `outcome` is about.
     response: Response | None = None
-    #: What was known when the response arrived, and the outcome of the control request if one was sent.
-    evidence: Evidence | None = None
-    control: Outcome | None = None
     #: The handler of scrapy-playwright, if it has the request.
     browser: Any = None
     #: The connection of the response, if Scrapy's default handler has sent the request through a gateway.
@@ -82,10 +80,8 @@ class Download:
 
 
 class Downloads:
-    def __init__(
-        self, crawler: Crawler, count_bytes: Callable[[Use, int], None], *, pace: bool, known_blocks: bool | None
-    ) -> None:
-        self._count_bytes = count_bytes
+    def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
+        self._pool = pool
         settings = crawler.settings
         if "proxy" in (sticky := settings.getlist("STICKY_META_KEYS")) and EXIT_IP not in sticky:
             raise ConfigurationError(
@@ -121,19 +117,18 @@ class Downloads:
         crawler.signals.connect(self._read_response, signal=signals.response_downloaded)
         crawler.signals.connect(self._remove_login, signal=signals.request_left_downloader)
 
-    def start(self, request: Request, use: Use, page: Page[Request] | None, place: Place) -> Download:
-        download = self.active[request] = Download(use, page, place)
-        self.slots.assign(request, place, use)
-        if use.exit.exit_ip is None and not self._notes_connections:
+    def start(self, request: Request, download: Download) -> None:
+        self.active[request], ticket = download, download.ticket
+        self.slots.assign(request, download.place, ticket)
+        if ticket.exit.exit_ip is None and not self._notes_connections:
             # A handler for this signal slows down every response, and only a gateway's connections have to be closed.
             self._signals.connect(self._note_connection, signal=signals.headers_received)
             self._notes_connections = True
-        if not use.history.has_worked:
+        if not ticket.standing.has_worked:
             self.connections.limit_idle()
-        request.meta.update({"proxy": use.exit.server, EXIT_IP: use.exit.exit_ip})
+        request.meta.update({"proxy": ticket.exit.server, EXIT_IP: ticket.exit.exit_ip})
         if request.meta.get(REFRESH):
             download.override(request, {"dont_cache": True})
-        return download
 
     def check(self, request: Request) -> None:
         """Raises an exception if the handler of this request would not use our proxy."""
@@ -178,7 +173,7 @@ class Downloads:
 
     def read_error(self, download: Download, error: Exception) -> Outcome:
         explain_unwatched(error)
-        return self._codes.read_error(NetworkError(error), download.use.exit)
+        return self._codes.read_error(NetworkError(error), download.ticket.exit)
 
     def read_changes(self, download: Download, request: Request, response: Response) -> None:
         """Reads the response again if another middleware or a subclass has changed it since the download."""
@@ -204,7 +199,7 @@ class Downloads:
     def _may_pass(self, request: Request, response: Response) -> bool:
         # If the rule raises an exception, it does so again when the response is judged.
         with suppress(Exception):
-            return may_pass(self.read(request, response, self.active[request].use.exit))
+            return may_pass(self.read(request, response, self.active[request].ticket.exit))
         return False
 
     def _add_login(self, request: Request) -> None:
@@ -212,18 +207,18 @@ class Downloads:
             return
         # The cache was skipped, but it may store the response.
         download.restore(request)
-        exit, server = download.use.exit, download.use.exit.server
+        exit, server = download.ticket.exit, download.ticket.exit.server
         download.browser = self.handlers.browser(request)
         if download.browser is None and request.meta.get("proxy") != server:
             # A subclass or a later middleware has chosen another proxy, which must not get the password.
             return
         download.was_sent = True
-        download.use.mark_sent()
+        self._pool().feedback.note_sent(download.ticket)
         request.meta["proxy"] = server
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
             # A browser would send the header to the site.
-            download.override(request, self.contexts.enter(download.browser, request, download.use))
+            download.override(request, self.contexts.enter(download.browser, request, download.ticket))
             return
         if "proxy_headers" in request.meta:
             # The login of the spider's former proxy would take the place of ours.
@@ -241,10 +236,13 @@ class Downloads:
         if download := self.active.get(request):
             download.connection = self.connections.receiving
 
+    def _count_bytes(self, ticket: Ticket, size: int) -> None:
+        self._pool().reports.count(ticket, bytes=size)
+
     def _count_chunk(self, data: bytes, request: Request) -> None:
         if (download := self.active.get(request)) and download.was_sent:
             download.has_counted_body = True
-            self._count_bytes(download.use, len(data))
+            self._count_bytes(download.ticket, len(data))
 
     def _read_response(self, request: Request, response: Response) -> None:
         if (download := self.active.get(request)) and download.was_sent:
@@ -252,17 +250,17 @@ class Downloads:
             size = header_bytes((name, value) for name, values in headers for value in values)
             size += FRAMING_BYTES + len(request.url) + len(request.body)
             size += 0 if download.has_counted_body or file_of(response) else len(response.body)
-            self._count_bytes(download.use, curl_bytes(request, response) or size)
+            self._count_bytes(download.ticket, curl_bytes(request, response) or size)
             self._record_outcome(download, request, response)
 
     def _record_outcome(self, download: Download, request: Request, response: Response) -> None:
         download.response = response
         try:
-            download.outcome = self.read(request, response, download.use.exit)
+            download.outcome = self.read(request, response, download.ticket.exit)
         except Exception as error:
             download.outcome = error
             return
-        exit = download.use.exit
+        exit = download.ticket.exit
         # A rotating gateway changes the exit only with the connection.
         may_rotate = download.outcome.result != Result.OK and exit.exit_ip is None
         if may_rotate and not self.connections.close(request, download.connection):
@@ -273,7 +271,7 @@ class Downloads:
         if (download := self.active.get(request)) is None:
             return
         if tunnels and download.response is not None:
-            self._count_bytes(download.use, tunnels * HANDSHAKE_BYTES)
+            self._count_bytes(download.ticket, tunnels * HANDSHAKE_BYTES)
         request.headers.pop("Proxy-Authorization", None)
         if download.browser is not None:
             self.contexts.leave(download.browser, request)

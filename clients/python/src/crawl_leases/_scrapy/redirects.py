@@ -9,10 +9,11 @@ from scrapy import Request, signals
 from scrapy.crawler import Crawler
 
 from .._blocks.unknown import host_and_path
-from .._page.crawl import REFUSED_PAGES, SAFE_METHODS
+from .._page.case import SAFE_METHODS
+from .._page.known_pages import REFUSED_PAGES
 from .._page.page import Page
 from .._page.redirects import RedirectChain
-from .._pool.site import Use
+from .._pool import Ticket
 from .._responses.outcome import REFUSALS, Outcome
 from .download import REFRESH
 from .scheduling import allow_redirects
@@ -37,7 +38,7 @@ class _Origin:
 
 
 class Redirects:
-    def __init__(self, crawler: Crawler, reschedule: Callable[[Request, Page[Request]], Request], retries: int) -> None:
+    def __init__(self, crawler: Crawler, reschedule: Callable[[Request, Page], Request], retries: int) -> None:
         """`retries` is 0 if the retries of a hop never begin at the first URL."""
         self._crawler = crawler
         self._reschedule = reschedule
@@ -47,12 +48,12 @@ class Redirects:
         self._dead_ends: OrderedDict[str, Outcome] = OrderedDict()
         crawler.signals.connect(self._dropped, signal=signals.request_dropped)
 
-    def page_of(self, request: Request, new: Page[Request]) -> Page[Request]:
+    def page_of(self, request: Request, new: Page) -> Page:
         """A hop goes on with its earlier attempts."""
         origin = self._origin(request)
         return origin.chain.add_hop(new, request) if origin else new
 
-    def follow(self, request: Request, page: Page[Request], use: Use | None, target: str, *, may_retry: bool) -> None:
+    def follow(self, request: Request, page: Page, ticket: Ticket | None, target: str, *, may_retry: bool) -> None:
         """The response to this request is a redirect."""
         if (origin := self._origin(request)) is None:
             may_retry &= request.method in SAFE_METHODS
@@ -64,7 +65,7 @@ class Redirects:
         elif origin.dead_ends:
             # Any of its redirects may be the cached ban.
             request.meta[REFRESH] = True
-        origin.chain.follow(page, use, target)
+        origin.chain.follow(page, ticket, target)
 
     def restart(self, request: Request, outcome: Outcome) -> Request | None:
         """This request needs a retry. Returns the first request of its chain if the retry begins there."""

@@ -8,8 +8,7 @@ from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
 from .._lease.exit import Exit
-from .._pool.member import ExitHistory
-from .._pool.site import Use
+from .._pool import Ticket
 from .._private import scrapy as private
 
 #: Key in `meta`.
@@ -38,8 +37,8 @@ class Slots:
         self._crawler = crawler
         self._slot_settings = settings.getdict("DOWNLOAD_SLOTS")
         self._concurrency = settings.getint("CONCURRENT_REQUESTS_PER_DOMAIN")
-        #: The slots that have taken over from that of the exit before.
-        self._inherited: WeakValueDictionary[str, ExitHistory] = WeakValueDictionary()
+        #: The slots that have taken over from that of the exit before, with that exit.
+        self._inherited: WeakValueDictionary[str, Exit] = WeakValueDictionary()
         self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
         # The scheduler has a queue for each slot.
         crawler.signals.connect(forget_slot, signal=signals.request_scheduled)
@@ -63,18 +62,18 @@ class Slots:
         own = request.meta.get(SLOT)
         return Place(hostname if own is None else own, is_own=own is not None)
 
-    def assign(self, request: Request, place: Place, use: Use) -> None:
+    def assign(self, request: Request, place: Place, ticket: Ticket) -> None:
         downloader, settings = self._crawler.engine.downloader, self._slot_settings.get(place.name)
         is_special = place.name != urlparse_cached(request).hostname or settings is not None
-        site = place.name if is_special else use.leases.wanted.target
-        name = request.meta[SLOT] = _slot_name(site, use.exit)
+        site = place.name if is_special else ticket.wanted.target
+        name = request.meta[SLOT] = _slot_name(site, ticket.exit)
         if settings is not None:
             downloader.per_slot_settings[name] = settings
         # A rotation must not reset the delay, nor what AutoThrottle has found.
-        if use.history.previous and (earlier := downloader.slots.get(_slot_name(site, use.history.previous))):
+        if (previous := ticket.previous_exit) and (earlier := downloader.slots.get(_slot_name(site, previous))):
             slot = private.slot_of(self._crawler, request)
-            if slot is not None and self._inherited.get(name) is not use.history:
-                self._inherited[name] = use.history
+            if slot is not None and self._inherited.get(name) is not previous:
+                self._inherited[name] = previous
                 slot.delay, slot.lastseen = earlier.delay, max(slot.lastseen, earlier.lastseen)
 
 

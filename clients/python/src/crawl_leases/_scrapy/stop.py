@@ -15,8 +15,8 @@ from scrapy.http.request import NO_CALLBACK
 from scrapy.utils.httpobj import urlparse_cached
 from twisted.internet.defer import Deferred
 
+from .._lease.wanted import at_least
 from .._log.crawl_log import CrawlLog
-from .._page.crawl import at_least
 from .._private import scrapy as private
 from . import scheduling
 from .download import Downloads
@@ -50,6 +50,9 @@ class Stop:
     def has_begun(self) -> bool:
         return self.has_failed or private.is_closing(self._crawler)
 
+    def fail(self) -> None:
+        self.has_failed = True
+
     def note_progress(self) -> None:
         self._waiting_since.clear()
 
@@ -63,7 +66,7 @@ class Stop:
             return False
         # A large file or a long DOWNLOAD_DELAY may keep a working proxy busy.
         downloads = self._downloads.active.copy().values()
-        return all(it.use.history.has_failed and (it.page is None or it.page.failures) for it in downloads)
+        return all(it.ticket.standing.has_failed and (it.page is None or it.page.progress.failures) for it in downloads)
 
     def may_save(self, request: Request) -> bool:
         """Whether the scheduler keeps such requests for the next run. scrapy-redis has SCHEDULER_PERSIST."""

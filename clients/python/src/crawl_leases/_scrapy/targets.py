@@ -16,8 +16,7 @@ from scrapy.utils.httpobj import urlparse_cached
 from tldextract import TLDExtract
 
 from .._lease.exit import Exit
-from .._lease.wanted import Source, Wanted
-from .._page.crawl import wanted_for
+from .._lease.wanted import Source, Wanted, wanted_for
 from ..errors import ConfigurationError, LeaseError, NoProxyAvailable
 from .handlers import Handlers
 

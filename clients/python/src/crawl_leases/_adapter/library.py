@@ -1,0 +1,90 @@
+"""The interface between `Adapter` and an HTTP library."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from typing import ClassVar, Generic, TypeVar
+
+from .._pool import Ticket
+from .._responses.meter import Meter
+
+T = TypeVar("T")
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+Transport = TypeVar("Transport")
+
+
+class Library(ABC, Generic[Request, Response, Transport]):
+    """What the loop needs of an HTTP library. A transport has the connections through one exit."""
+
+    #: Whether the methods block instead of suspending.
+    blocks: ClassVar[bool] = False
+    #: No response came.
+    network_errors: ClassVar[tuple[type[Exception], ...]]
+    #: The library for which the warning about an unknown block prints a rule.
+    dialect: ClassVar[str] = "requests"
+
+    @abstractmethod
+    def open(self, ticket: Ticket) -> Transport: ...
+
+    @abstractmethod
+    async def close(self, transport: Transport) -> None: ...
+
+    @abstractmethod
+    async def send(self, transport: Transport, request: Request, meter: Meter) -> Response: ...
+
+    @abstractmethod
+    def request_headers(self, request: Request) -> Mapping[str, str]:
+        """Their names ignore case."""
+
+    @abstractmethod
+    def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
+        """Returns the status code and the headers, whose names ignore case."""
+
+    @abstractmethod
+    async def discard(self, response: Response) -> None: ...
+
+    @abstractmethod
+    def was_not_sent(self, error: Exception) -> bool:
+        """Whether the site cannot have got the request."""
+
+    async def body(self, response: Response) -> bytes | None:
+        """Returns the whole decompressed body, which may be a block page, unless the program streams it."""
+        return None
+
+    def for_rule(self, response: Response) -> Response:
+        """Returns a twin if a rule that reads the response could change what the program reads from it later."""
+        return response
+
+    def mark(self, response: Response, block: str | None) -> None:
+        """The program gets this response, and `block` is the name of the known block that it shows."""
+        response.lease_block = block  # type: ignore[attr-defined]
+
+    def final_url(self, response: Response) -> str | None:
+        """Returns where the redirects have ended, if `send` has followed any."""
+        return None
+
+    def last_hop(self, response: Response | Exception) -> tuple[Request, str] | None:
+        """Returns the request at which the redirects have ended, and its method, if `send` has followed any."""
+        return None
+
+    def follows(self, request: Request, first: Request, redirect: Response) -> bool:
+        """Whether the library sends `request` by itself, within the program's call that got `redirect` for `first`."""
+        return False
+
+    def without_login(self, request: Request) -> Request:
+        """Returns a copy of a GET or a HEAD that sends no LOGIN_HEADERS, and whose response sets no cookie."""
+        raise NotImplementedError("only a browser needs no such copy")
+
+    def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
+        """The library has asked for `hop`, but gets the response to a request from before the redirect."""
+
+    def is_streaming(self, response: Response) -> bool:
+        """Whether the body is still on its way, so that its transport and its exit must stay."""
+        return False
+
+
+def twin_of(response: T) -> T:
+    """Returns a shallow copy. For `copy.copy`, the libraries would read the body or drop attributes."""
+    twin = object.__new__(type(response))
+    vars(twin).update(vars(response))
+    return twin

@@ -1,0 +1,140 @@
+"""The first step of an attempt: the wait for the page's backoff, for the circuit breaker, and then for a ticket."""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass
+from time import monotonic
+
+from .. import _background
+from .._lease.wanted import Wanted
+from .._pool import Ticket, Tried
+from .._responses.outcome import Result
+from .case import Progress
+from .crawl import Crawl
+from .fallback import Fallback
+from .host_memory import HostMemory
+
+#: The interval at which a page that may not ask for a ticket yet checks whether that is still so.
+POLL_SECONDS = 0.1
+
+
+@dataclass(eq=False)
+class Acquire:
+    """Call `start`, and answer with the ticket. If none comes, the attempt needs no answer."""
+
+    _crawl: Crawl
+    _memory: HostMemory
+    _own: Wanted
+    #: The page's host, if the leases serve several.
+    _host: str | None
+    _progress: Progress
+    _fallback: Fallback
+    _redirected: Ticket | None
+    _is_delayed: bool = False
+
+    def start(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
+        """A driver that is interrupted passes the future to `Pool.cancel`."""
+        host = self._memory.host
+        if host.has_worked and not (self.is_fallback or host.is_open or self.take_turn()):
+            return self.ask_pool(gives_up)
+        wait = _LongWait(self, gives_up)
+        _background.call(wait.poll)
+        return wait.result
+
+    @property
+    def wanted(self) -> Wanted:
+        return self._own.in_pool(self._fallback.pools[0]) if self._fallback.pools else self._own
+
+    @property
+    def is_fallback(self) -> bool:
+        return bool(self._fallback.pools)
+
+    @property
+    def seconds_waited(self) -> float:
+        """The time of earlier waits for this fallback pool that have ended without a ticket."""
+        return self._fallback.waited if self.is_fallback else 0
+
+    @property
+    def is_held_back(self) -> bool:
+        """Whether it waits for a backoff, the circuit breaker or the pace, and not for a proxy."""
+        return self._is_delayed or self._memory.record.is_slowed_down or self._crawl.pool.is_held_back(self.wanted)
+
+    def take_turn(self) -> float:
+        """Returns 0 if the page may ask the pool now, and otherwise the seconds that it has to wait."""
+        now = monotonic()
+        delay = max(0.0, self._progress.waits_until - now)
+        if not (delay or self.is_fallback):
+            with self._crawl.lock:
+                delay = self._memory.host.take_turn(now) or self._memory.record.take_turn(now)
+        self._is_delayed = delay > 0
+        return delay
+
+    def ask_pool(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
+        return self._crawl.pool.acquire(self.wanted, self._tried(), gives_up, self._host)
+
+    def _tried(self) -> Tried | None:
+        progress, record = self._progress, self._memory.record
+        if self.is_fallback:
+            return self._fallback.tried(progress.failed_at)
+        if progress.takes_any_exit or not (progress.failures or progress.avoided_exits or record.suspects):
+            return None
+        latest = {failure.ticket.exit.name: failure for failure in progress.failures}
+        exits = {name for name, failure in latest.items() if not failure.clears_exit} | progress.avoided_exits
+        with self._crawl.lock:
+            exits |= record.exits_to_avoid(monotonic())
+        preferred = self._redirected.exit.name if self._redirected and progress.repeats_hop else None
+        if not (exits or preferred):
+            return None
+        with_error = {
+            failure.ticket.exit.name
+            for failure in progress.failures
+            if failure.outcome.result == Result.ERROR and not failure.outcome.is_from_site
+        }
+        return Tried(exits, with_error, progress.failed_at, progress.not_before, progress.may_stay, preferred)
+
+
+class _LongWait:
+    """It runs in the background loop, so that a waiting page costs its own thread nothing."""
+
+    def __init__(self, step: Acquire, gives_up: Callable[[], bool]) -> None:
+        self._step, self._gives_up = step, gives_up
+        self._pool, self._memory, self._fallback = step._crawl.pool, step._memory, step._fallback
+        self.result: Future[Ticket | None] = _background.Future()
+        self._has_given_up = False
+        #: Whether the circuit breaker has let this page through to test the host.
+        self._is_probe = False
+
+    def poll(self) -> None:
+        if self._is_over():
+            if self.result.set_running_or_notify_cancel():
+                self.result.set_result(None)
+        elif not self._pool.is_closed and (delay := self._step.take_turn()):
+            asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), self.poll)
+        else:
+            self._is_probe = self._memory.host.is_open
+            asked = self._step.ask_pool(lambda: self._is_over() or self._fallback.has_waited_enough(self._memory))
+            asked.add_done_callback(self._take_answer)
+
+    def _is_over(self) -> bool:
+        self._has_given_up = self.result.cancelled() or self._gives_up()
+        return self._has_given_up
+
+    def _take_answer(self, asked: "Future[Ticket | None]") -> None:
+        error = asked.exception()
+        if self._step.is_fallback:
+            if error or not (asked.result() or self._has_given_up):
+                self._fallback.end_wait(self._memory, error)
+                _background.call(self.poll)
+                return
+        elif not (self._is_probe or error) and self._memory.host.holds_pages(monotonic()):
+            # The circuit breaker has opened during the wait.
+            _background.call(self._pool.cancel, asked)
+            _background.call(self.poll)
+            return
+        if not self.result.set_running_or_notify_cancel():
+            self._pool.cancel(asked)
+        elif error:
+            self.result.set_exception(error)
+        else:
+            self.result.set_result(asked.result())

@@ -1,0 +1,152 @@
+"""The immutable values that a page passes to its judge, and those that it gets back."""
+
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from .._lease.wanted import Wanted
+from .._pool import Ticket
+from .._responses.outcome import Outcome, Result
+from .._rule.attempt import Kind
+from .crawl import Crawl
+from .host_memory import HostMemory
+
+SAFE_METHODS = ("GET", "HEAD")
+#: These may be sent again although the site may have processed them (RFC 9110, section 9.2.2).
+IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
+
+_KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED: Kind.RATE_LIMITED}
+
+
+class Address(NamedTuple):
+    #: It has no login, so messages may show it.
+    url: str
+    hostname: str
+    #: Each port of a host has its own circuit breaker, because a host may serve HTTP but not HTTPS.
+    origin: str
+    host_and_path: str
+    is_robots_txt: bool
+
+    @classmethod
+    def of(cls, url: str) -> "Address":
+        parts = urlsplit(url)
+        hostname, path, server = parts.hostname or "", parts.path or "/", parts.netloc.rpartition("@")[2]
+        shown = url if server == parts.netloc else parts._replace(netloc=server).geturl()
+        return cls(shown, hostname, f"{parts.scheme}://{server.lower()}", hostname + path, path == "/robots.txt")
+
+    @property
+    def section(self) -> str:
+        """The host and the first part of the path."""
+        return "/".join(self.host_and_path.split("/")[:2])
+
+
+class Sent(NamedTuple):
+    """What a driver knows about a request that it has sent."""
+
+    request: Any
+    method: str
+    outcome: Outcome
+    #: Whether the request is safe to send again, and the user allows retries.
+    may_repeat: bool
+    in_browser: bool = False
+
+
+@dataclass(frozen=True, eq=False)
+class FailedAttempt:
+    ticket: Ticket
+    outcome: Outcome
+    #: The result of its control request, if one was sent.
+    control: Result | None
+    at: float
+    #: Whether that has shown the exit to be as good as a new one, so that the page needs no further lease.
+    clears_exit: bool = False
+
+
+class Progress(NamedTuple):
+    """What the earlier attempts of a page mean for its next one. Each failure yields a new value."""
+
+    #: The retries that it has used. Those after a failure of a proxy, of the host or of an exit are free.
+    retries: int = 0
+    failures: tuple[FailedAttempt, ...] = ()
+    failed_at: float = 0.0
+    #: The exits that it avoids without blaming them.
+    avoided_exits: frozenset[str] = frozenset()
+    #: Before these times, the page tries no exit at all, and none that it has already tried.
+    waits_until: float = 0.0
+    not_before: float = 0.0
+    #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
+    is_urgent: bool = False
+    #: Whether its next attempt goes through the same exit, because the crawl may have logged in there.
+    may_stay: bool = False
+    #: Whether its next attempt does not wait for an exit that it has not tried.
+    takes_any_exit: bool = False
+    #: Whether its next attempt repeats only the hop of a redirect, through the exit that got the redirect.
+    repeats_hop: bool = False
+    #: Whether other exits were challenged too, so that it fetches the challenge of the kept exit for the program.
+    is_back_for_challenge: bool = False
+
+
+class Case(NamedTuple):
+    """One attempt at a page, with everything that is known about it."""
+
+    crawl: Crawl
+    address: Address
+    wanted: Wanted
+    memory: HostMemory
+    progress: Progress
+    ticket: Ticket
+    sent: Sent
+    #: It begins as the outcome in `sent`, and the checks refine it.
+    outcome: Outcome
+    ended: float
+    #: Whether the request follows a redirect, and the ticket that got the redirect unless a cache had it.
+    is_hop: bool
+    redirected: Ticket | None
+    #: Whether the response looks good, but redirects to a page that was refused before. That may be the ban page.
+    redirects_to_refusal: bool
+    #: Whether its challenge is retried although the crawl keeps the exit.
+    retries_challenge: bool = False
+    #: Whether it has needed a control request that the library could not send.
+    lacks_control: bool = False
+
+    @property
+    def control_key(self) -> object:
+        """Pages with the same value can serve as control requests for each other."""
+        return self.wanted.source, self.wanted.session, self.address.hostname
+
+    @property
+    def has_control_page(self) -> bool:
+        return not self.lacks_control and self.crawl.good_pages.has_any(self.control_key)
+
+    def failure(self, control: Outcome | None, at: float) -> FailedAttempt:
+        return FailedAttempt(self.ticket, self.outcome, control.result if control else None, at)
+
+
+class Ruling(NamedTuple):
+    """What follows from an attempt."""
+
+    progress: Progress
+    tries_again: bool
+    #: "OK" or "Error" if the attempt shows whether its proxy works.
+    proxy_result: str | None = None
+    #: Whether the page tries the fallback pools first. It does so even if its own pool gets no further attempt.
+    falls_back: bool = False
+    returns_challenge: bool = False
+    #: Whether a success has cleared an exit that was suspected of a ban.
+    clears_suspect: bool = False
+
+
+def kind_of(ticket: Ticket, outcome: Outcome) -> Kind:
+    if outcome.is_proxy_at_fault or outcome.status == 407:
+        return Kind.PROXY_ERROR
+    if outcome.no_tunnel:
+        return Kind.NO_TUNNEL
+    if outcome.may_be_outage:
+        return Kind.BUSY
+    if outcome.result != Result.ERROR:
+        return _KINDS[outcome.result]
+    if outcome.status is None:
+        return Kind.NO_RESPONSE
+    # Without TLS, an error page may be that of a broken proxy.
+    may_be_proxy = outcome.status > 500 and not (outcome.is_overload or ticket.standing.has_worked)
+    return Kind.NO_TUNNEL if may_be_proxy else Kind.SERVER_ERROR

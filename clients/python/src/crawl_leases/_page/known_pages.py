@@ -1,0 +1,62 @@
+"""The pages that have worked, which control requests repeat, and those that were refused."""
+
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from os.path import commonprefix
+from typing import Any
+
+from .._responses.outcome import Outcome, Result
+
+#: The good pages that are remembered for each host, and the number of hosts.
+GOOD_PAGES, HOSTS = 16, 1000
+#: The refused pages that are remembered, in case a redirect leads to one.
+REFUSED_PAGES = 10_000
+
+
+@dataclass(eq=False)
+class GoodPage:
+    url: str
+    #: Makes the control request.
+    request: Callable[[], Any]
+
+
+class GoodPages:
+    def __init__(self) -> None:
+        self._pages: OrderedDict[object, deque[GoodPage]] = OrderedDict()
+
+    def add(self, key: object, page: GoodPage) -> None:
+        if (pages := self._pages.get(key)) is None:
+            pages = self._pages[key] = deque(maxlen=GOOD_PAGES)
+            if len(self._pages) > HOSTS:
+                self._pages.popitem(last=False)
+        pages.appendleft(page)
+        self._pages.move_to_end(key)
+
+    def has_any(self, key: object) -> bool:
+        return key in self._pages
+
+    def most_similar(self, key: object, url: str) -> GoodPage | None:
+        """A site may ban an exit from its search, but not from its images."""
+        pages = self._pages.get(key, ())
+        return max(pages, key=lambda page: (page.url != url, len(commonprefix([page.url, url]))), default=None)
+
+    def distrust(self, key: object, page: GoodPage) -> None:
+        """The page itself may have become forbidden, so the next exit is judged by another one."""
+        if page in (pages := self._pages.get(key, deque())) and len(pages) > 1:
+            pages.remove(page)
+
+
+class RefusedPaths:
+    def __init__(self) -> None:
+        self._paths: OrderedDict[str, None] = OrderedDict()
+
+    def note(self, host_and_path: str, result: Result) -> None:
+        self._paths.pop(host_and_path, None)
+        if result != Result.OK:
+            self._paths[host_and_path] = None
+            if len(self._paths) > REFUSED_PAGES:
+                self._paths.popitem(last=False)
+
+    def is_target_of(self, outcome: Outcome) -> bool:
+        return outcome.redirect in self._paths and outcome.result == Result.OK

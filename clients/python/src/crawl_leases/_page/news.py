@@ -1,0 +1,112 @@
+"""Tells the log and the server what an attempt has got. The caller holds the lock of the crawl."""
+
+import logging
+import math
+
+from .._blocks.known import BLOCKS
+from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES, advice_for
+from .._log.site_log import Failure
+from .._responses.outcome import Outcome, Result, Verdict
+from .._rule.attempt import Kind
+from .._rule.retry import Decision, Owner
+from .case import Case, kind_of
+
+log = logging.getLogger("crawl_leases")
+
+
+def log_verdict(case: Case, verdict: Verdict, reason: str, level: int, *, gives_up: bool = False) -> None:
+    outcome = case.outcome
+    case.crawl.on_verdict(verdict)
+    if outcome.status is None or outcome.no_tunnel or outcome.block:
+        reason = f"{outcome.answer}; {reason}"
+    if gives_up:
+        reason += "; giving up"
+    response = outcome.status or "no response"
+    log.log(level, "%s: %s from %s through %s: %s", verdict, response, case.address.url, case.ticket.exit.label, reason)
+
+
+def level_of_loss(case: Case, *, is_common: bool = False) -> int:
+    """If a page fails for the same reason as all others, the line of its site speaks for them."""
+    return logging.DEBUG if is_common or case.crawl.log.is_failing(case.address.hostname) else logging.WARNING
+
+
+def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
+    ticket, address = case.ticket, case.address
+    is_page = is_page and not (address.is_robots_txt or outcome.redirect)
+    case.crawl.log.succeed(address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page)
+
+
+def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_last: bool = False) -> None:
+    ticket, address = case.ticket, case.address
+    name, block = outcome.block or str(outcome.status), ""
+    if outcome.block:
+        advice = advice_for(name, in_browser=case.sent.in_browser)
+        block = f"{BLOCKS[name].title} ({name}): {advice[0].lower()}{advice[1:]}"
+    # The program gets an error page that counts as OK, and may retry it.
+    is_error_page = outcome.result == Result.OK
+    kind = Kind.SERVER_ERROR if is_error_page else kind_of(ticket, outcome)
+    # The redirect to a block page has already counted as the failure of its page.
+    is_lost = is_last and not (is_error_page or outcome.is_block_url or address.is_robots_txt)
+    is_retry |= address.is_robots_txt
+    failure = Failure(
+        kind, ticket.exit.label, outcome.answer, name, block, is_lost, is_retry, not case.has_control_page
+    )
+    case.crawl.log.fail(address.hostname, ticket.started, _exit_of(case), failure)
+
+
+def _exit_of(case: Case) -> str | None:
+    return case.ticket.exit.name if case.ticket.exit.is_fixed else None
+
+
+def note_working_pool(case: Case) -> None:
+    """A page has come through an ordinary lease. Warns once if the server has moved those to a fallback pool."""
+    pools, exit = case.memory.pools, case.ticket.exit
+    if exit.pool in exit.fallback_pools and pools.came_at(exit.pool) == -math.inf:
+        log.warning("%s refuses pool %s, so it gets pool %s", case.address.hostname, case.wanted.pool, exit.pool)
+    pools.note_page(exit.pool)
+
+
+# --- Blocks ------------------------------------------------------------------------------------
+
+
+def report_block(case: Case, name: str) -> None:
+    """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
+    exit = case.ticket.exit
+    if case.memory.blocks.is_due(exit.name, name) and exit.has_full_counts:
+        case.crawl.pool.reports.send(case.ticket, {"result": "OK", "block": name})
+
+
+def look_for_unknown_block(case: Case) -> None:
+    crawl, exit, unknown, look = case.crawl, case.ticket.exit, case.memory.unknown_blocks, case.outcome.look
+    if suspicion := unknown.add(exit.name, case.address.url, look):
+        target = case.wanted.target or ""
+        log.warning("%s", suspicion.warning(exit.label, target, crawl.banned_status_option, crawl.dialect))
+    if unknown.is_suspect(look) and not crawl.pool.is_closed:
+        crawl.log.suspect(case.address.hostname, case.ticket.started)
+
+
+def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challenge: bool) -> bool:
+    """Returns whether every exit is blocked."""
+    blocks, host, hostname, in_browser = (
+        case.memory.blocks,
+        case.memory.host,
+        case.address.hostname,
+        case.sent.in_browser,
+    )
+    is_lost = decision.owner is Owner.HOST and decision.delay is None
+    has_lasted = decision.owner in (Owner.HOST, Owner.EXIT) and blocks.extend_row(host.worked_from)
+    has_tested_others = returns_challenge and case.outcome.is_refusing_challenge and not in_browser
+    if case.retries_challenge or has_tested_others:
+        blocks.warn_of_retries(hostname, name, case.outcome.status, case.crawl.banned_status_option)
+    if returns_challenge:
+        situation = KEPT_EXIT
+    elif case.retries_challenge and decision.owner is Owner.EXIT:
+        return False  # Only this exit is known to be challenged.
+    elif decision.owner is Owner.PAGE and not case.address.is_robots_txt:
+        situation = SOME_PAGES
+    elif is_lost or has_lasted:
+        situation = EVERY_EXIT_AFTER_PAGES if host.has_served_page else EVERY_EXIT
+    else:
+        return False
+    blocks.warn(hostname, name, situation, case.crawl.raise_option, in_browser=in_browser)
+    return situation not in (KEPT_EXIT, SOME_PAGES)

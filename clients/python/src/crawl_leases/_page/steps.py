@@ -1,0 +1,102 @@
+"""The steps that a page asks its driver to carry out. The drivers are `Adapter` and the middleware for Scrapy.
+
+`Acquire`, the first step, has its own module.
+"""
+
+from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+
+from .._pool import LoginSign, Ticket
+from .._responses.outcome import Outcome
+from .acquire import Acquire
+from .case import Sent
+
+T = TypeVar("T")
+
+
+class Send(NamedTuple):
+    """Send the page's request. Answer with `Sent`, or with None if no further request can follow it."""
+
+    ticket: Ticket
+
+
+class Wait(NamedTuple):
+    """Wait for work of the background loop, and answer with its result."""
+
+    future: "Future[Any]"
+
+
+class CloseIdleConnections(NamedTuple):
+    """Proxies fail, perhaps because their vendor limits the number of connections."""
+
+
+class Control(NamedTuple):
+    """Wait for another turn of the lease, and send this request. Answer with its `Outcome`, or with None."""
+
+    ticket: Ticket
+    request: Any
+
+
+class AnonymousControl(NamedTuple):
+    """Send this request at once, without its cookies and its login. Answer with its `Outcome`."""
+
+    ticket: Ticket
+    request: Any
+
+
+class Confirm(NamedTuple):
+    """Answer with `Final`. In Scrapy, other middlewares may change the response before that."""
+
+    outcome: Outcome | None
+
+
+class Final(NamedTuple):
+    sign: LoginSign
+    #: It makes a control request out of the page's request, if the library can send that again.
+    repeat: Callable[[], Any] | None
+    #: The attempt, if its outcome differs from that in `Confirm`.
+    changed: Sent | None = None
+
+
+class Done(NamedTuple):
+    """The attempt is over, and its ticket is finished."""
+
+    outcome: Outcome
+    control: Outcome | None
+    tries_again: bool
+    #: Whether the program gets a challenge without a retry, because the crawl keeps the exit.
+    returns_challenge: bool = False
+
+
+#: The steps between `Send` and `Confirm`, which find the cause of a failure.
+Check = Wait | CloseIdleConnections | Control | AnonymousControl
+Steps = Generator[Acquire | Send | Check | Confirm, Any, T]
+
+
+class Cursor:
+    """A driver's position in the steps of one attempt."""
+
+    def __init__(self, steps: Steps[Done]) -> None:
+        self._steps = steps
+        self.step: object = next(steps)
+
+    def expect(self, kind: type[T]) -> T:
+        assert isinstance(self.step, kind), f"the attempt is at {type(self.step).__name__}"
+        return self.step
+
+    def answer(self, value: object) -> None:
+        try:
+            self.step = self._steps.send(value)
+        except StopIteration as end:
+            self.step = end.value
+
+    async def run_checks(self, carry_out: Callable[[Check], Awaitable[object]]) -> None:
+        """The page gets their exceptions too, so that it can finish the tickets of its tests."""
+        while isinstance(self.step, Check):
+            try:
+                result = await carry_out(self.step)
+            except BaseException as error:
+                self.step = self._steps.throw(error)
+            else:
+                self.answer(result)

@@ -1,0 +1,45 @@
+"""How many leases a site may have, and how many requests each of them takes at a time."""
+
+import math
+from dataclasses import dataclass
+from time import monotonic
+
+from .member import Member
+from .visit import Standing
+
+#: Unless the user sets a number, these are the requests that share a lease when no more leases can be had.
+MAX_SHARED = 4
+#: The seconds after a pause in which a lease takes only one request, because the server may be about to learn a rate.
+RECOVERY_SECONDS = 1.0
+#: The requests that share a lease with a rate. They overlap so that a slow response does not make it miss its turns.
+MAX_PACED = 8
+#: The seconds for which a lease avoids such overlaps after the site has refused one.
+OVERLAP_SECONDS = 120.0
+
+
+@dataclass(frozen=True)
+class Capacity:
+    max_leases: int
+    requests_per_lease: int
+    #: Whether the user has set `requests_per_lease`. Otherwise a lease takes only one request where that is enough.
+    is_fixed: bool
+
+    def has_room(self, member: Member, *, may_share: bool) -> bool:
+        """`may_share` says that the site cannot get another lease instead."""
+        if member.visit.is_leaving:
+            return False
+        return not member.requests or member.requests < self._places(member, may_share)
+
+    def _places(self, member: Member, may_share: bool) -> int:
+        most, now = self.requests_per_lease, monotonic()
+        if self.is_fixed:
+            return most
+        # Without a pacer, one request too many would cost the exit a cooldown.
+        if member.pacer is None or member.visit.standing is not Standing.WORKING:
+            return 1
+        if member.rate < math.inf:
+            limits_connections = now < member.visit.overlap_refused_at + OVERLAP_SECONDS
+            return min(most, math.ceil(member.usual_overlap)) if limits_connections else most
+        if not may_share or any(now < keeper.paused_until + RECOVERY_SECONDS for keeper in member.pacer.turns.all):
+            return 1
+        return min(most, MAX_SHARED)

@@ -1,0 +1,122 @@
+"""What requests tell the pool about their exits and the login. It decides which leases the next requests get.
+
+Any thread may call these methods. Those that do more than set one value take the lock of the pool.
+"""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from time import monotonic
+
+from .._responses.outcome import REFUSALS, Outcome, Result
+from .._rule.backoff import LeaseBackoff
+from .dead_peer import PeerWatch
+from .login import LoginSign
+from .ticket import Ticket, use_of
+
+
+class Feedback:
+    def __init__(self, lock: AbstractContextManager[object], peers: PeerWatch) -> None:
+        self._lock, self._peers = lock, peers
+
+    # --- The course of a request ---------------------------------------------------------------
+
+    def note_sent(self, ticket: Ticket) -> None:
+        """The request leaves now, and the next turn is counted from here."""
+        use = use_of(ticket)
+        if use.pacer is not None:
+            use.pacer.turns.note_sent(use.host, monotonic())
+
+    def note_response(self, ticket: Ticket, outcome: Outcome, method: str, *, can_retry: bool, is_retry: bool) -> None:
+        """The server needs to know whether an exit is slow, and whether a page could survive the trial of a bad one."""
+        use, seconds, is_ok = use_of(ticket), monotonic() - ticket.started, outcome.result == Result.OK
+        with self._lock:
+            use.member.holding.note_last_failure("" if is_ok else outcome.answer)
+            if method == "POST":
+                use.site.spread.login.note_post()
+            if not can_retry:
+                use.visit.note_request_without_retries()
+            if is_ok:
+                use.site.page_times.add_page(use.visit.times, seconds)
+            elif outcome.status is None and not is_retry:
+                use.site.page_times.add_loss(use.visit.times, seconds)
+
+    def note_result(self, ticket: Ticket, outcome: Outcome, control: Outcome | None) -> None:
+        """Call it after the rule has decided, because the rule reads how the exit stood before this request."""
+        visit, last = use_of(ticket).visit, control or outcome
+        with self._lock:
+            if last.result == Result.OK:
+                visit.succeed()
+            else:
+                visit.fail(was_refused=last.result in REFUSALS)
+            if ticket.wanted.session is not None:
+                self._peers.observe(ticket, last)
+            elif outcome.result != Result.OK and ticket.exit.exit_ip is None:
+                # A rotating gateway changes the exit only with the connection.
+                visit.retire_connections()
+
+    # --- The decisions of the rule -------------------------------------------------------------
+
+    def set_backoff(self, ticket: Ticket, backoff: LeaseBackoff) -> None:
+        use_of(ticket).member.set_backoff(backoff)
+
+    def set_site_failing(self, ticket: Ticket, is_failing: bool) -> None:
+        use_of(ticket).site.set_failing(is_failing)
+
+    def suspect(self, ticket: Ticket) -> None:
+        """A response that looked good has turned out to be a failure."""
+        with self._lock:
+            use_of(ticket).visit.fail(was_refused=ticket.was_refused)
+
+    def prove_error(self, ticket: Ticket) -> int:
+        """The page of this error has come through another exit. Returns how often that has happened in a row."""
+        with self._lock:
+            return use_of(ticket).visit.prove_error()
+
+    # --- Reasons to keep a lease ---------------------------------------------------------------
+
+    def keep_for_retry(self, ticket: Ticket, until: float) -> None:
+        use_of(ticket).visit.keep(until)
+
+    def keep_while(self, ticket: Ticket, is_streaming: Callable[[], bool]) -> None:
+        use_of(ticket).visit.watch_streams(is_streaming)
+
+    def keep_for_browser(self, ticket: Ticket, is_held: bool) -> None:
+        use_of(ticket).member.hold(is_held)
+
+    def expect_move(self, ticket: Ticket) -> None:
+        """The session has nothing to lose yet, so its next move is worth no warning."""
+        use_of(ticket).member.holding.expect_move()
+
+    # --- The login -----------------------------------------------------------------------------
+
+    def update_login(self, ticket: Ticket, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
+        """`has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit."""
+        use = use_of(ticket)
+        login = use.site.spread.login
+        with self._lock:
+            if last.result == Result.OK:
+                login.succeed(use.member, use.exit, sign)
+            elif not ticket.has_login:
+                return
+            elif not last.is_challenge:
+                # A vendor that is used up refuses its other proxies too.
+                is_vendor_refusal = last.is_proxy_at_fault and not last.is_unreachable
+                login.fail(use.started, concerns_all_exits=last.is_overload or is_vendor_refusal)
+            elif not (use.visit.standing.has_worked and has_page):
+                # This exit has never had a pass, so the crawl loses nothing if it tries others.
+                login.forget_exit()
+
+    def count_challenge(self, ticket: Ticket, *, is_raised: bool) -> bool:
+        """Returns whether the crawl keeps the exit of its login for this challenge."""
+        with self._lock:
+            return use_of(ticket).site.spread.login.count_challenge(is_raised=is_raised)
+
+    def await_answer(self, ticket: Ticket) -> None:
+        """The program gets the challenge of this exit, so its next requests go there."""
+        use = use_of(ticket)
+        with self._lock:
+            use.site.spread.login.await_answer(use.member, use.exit)
+
+    def give_up_login(self, ticket: Ticket) -> None:
+        with self._lock:
+            use_of(ticket).site.spread.login.give_up()

@@ -1,0 +1,150 @@
+"""Creates and releases the leases of all sites, and asks the server why one waits. It runs in the background loop."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from typing import Any
+
+from .. import _background
+from .._kube.api import Api
+from .._kube.reasons import EndedBy
+from .._lease.holding import Holding
+from .._lease.wanted import Source
+from ..errors import ApiError, LeaseError, NoProxyAvailable
+from .member import Member
+from .site import Site
+
+#: The seconds between two creates of a site that get no proxy.
+PAUSE_SECONDS = 1.0
+#: The seconds for which the server's explanation of a wait is used.
+EXPLANATION_SECONDS = 5.0
+#: The seconds for which a create is repeated with the same request ID, so that an outage leaves no second lease.
+OUTAGE_SECONDS = 3600.0
+
+
+class Leasing:
+    def __init__(self, api: Api, on_change: Callable[[], None]) -> None:
+        self.api = api
+        self._on_change = on_change
+        self._creating: dict[Site, tuple[Holding, asyncio.Task[Any]]] = {}
+        self._explaining: dict[Site, asyncio.Task[Any]] = {}
+        #: The releases and replacements that the server has not confirmed. Each of them still takes a slot.
+        self.unconfirmed: set[asyncio.Future[Any]] = set()
+        self._released = asyncio.Event()
+        #: The pools that have granted a lease.
+        self._working_pools: set[Source] = set()
+
+    # --- Creates -------------------------------------------------------------------------------
+
+    def create(self, site: Site) -> None:
+        holding = Holding(self.api, site.announced, self._on_change, OUTAGE_SECONDS)
+        site.supply.expect(holding)
+        self._creating[site] = holding, _background.keep_running(self._create(site, holding))
+
+    def cancel_create(self, site: Site) -> None:
+        if site in self._creating:
+            holding, task = self._creating.pop(site)
+            task.cancel()
+            self.track(holding.start_release())
+            site.supply.expect(None)
+        if not site.supply.is_pending:
+            site.supply.forget_denial()
+
+    async def _create(self, site: Site, holding: Holding) -> None:
+        try:
+            await holding.acquire()
+        except LeaseError as error:
+            self._record_denial(site, error)
+            await self._wait_for_release()
+        else:
+            self._working_pools.add(site.wanted.source)
+            site.add_lease(holding)
+        self._creating.pop(site, None)
+        site.supply.expect(None)
+        self._on_change()
+
+    async def _wait_for_release(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PAUSE_SECONDS):
+                await self._released.wait()
+
+    # --- Releases ------------------------------------------------------------------------------
+
+    def release(self, members: list[Member]) -> None:
+        for member in members:
+            self.track(member.holding.start_release())
+
+    def release_shares(self, site: Site, members: list[Member]) -> None:
+        """After each release, the site's other leases ask for their new shares of its total limit."""
+
+        def ask_for_shares(_: object) -> None:
+            for other in site.supply.members:
+                if pacer := other.holding.pacer:
+                    pacer.report_soon()
+
+        for member in members:
+            if releasing := member.holding.start_release():
+                self.track(releasing)
+                releasing.add_done_callback(ask_for_shares)
+
+    def close(self, site: Site) -> None:
+        site.queue.fail(LeaseError("the leases were released while this request waited for one"))
+        self.cancel_create(site)
+        self.expire_explanation(site)
+        self.release(site.supply.remove(site.supply.members))
+
+    def track(self, task: asyncio.Future[Any] | None) -> None:
+        """The task frees a slot."""
+        if task is not None:
+            self.unconfirmed.add(task)
+            task.add_done_callback(self._confirm)
+
+    def _confirm(self, task: asyncio.Future[Any]) -> None:
+        self.unconfirmed.discard(task)
+        self._released.set()
+        self._released.clear()
+        self._on_change()
+
+    # --- Denials -------------------------------------------------------------------------------
+
+    def explain(self, site: Site) -> None:
+        """Asks why a lease of this site is pending, unless the last answer is recent."""
+        if site not in self._explaining and monotonic() > site.supply.denied_at + EXPLANATION_SECONDS:
+            self._explaining[site] = _background.keep_running(self._explain(site))
+
+    def expire_explanation(self, site: Site) -> None:
+        """After a report, the server may have another reason than the one that it gave before."""
+        if task := self._explaining.pop(site, None):
+            task.cancel()
+        site.supply.doubt_denial()
+
+    async def _explain(self, site: Site) -> None:
+        denial: LeaseError | None
+        try:
+            denial = await self.api.denial(site.wanted.spec())
+        except LeaseError as error:
+            denial = error
+        self._explaining.pop(site, None)
+        if site.supply.is_pending:
+            self._record_denial(site, denial)
+
+    def _record_denial(self, site: Site, denial: LeaseError | None) -> None:
+        supply = site.supply
+        supply.deny(denial)
+        if supply.is_site_blocked:
+            self.release(supply.remove(supply.members))
+        if supply.denial is not None and not supply.members and self._is_permanent(site, supply.denial):
+            site.queue.fail(supply.denial)
+        self._on_change()
+
+    def _is_permanent(self, site: Site, denial: LeaseError) -> bool:
+        if isinstance(denial, NoProxyAvailable):
+            return site.supply.denial_ends == {EndedBy.NOTHING}
+        if isinstance(denial, ApiError) and denial.status in (400, 422):
+            return True
+        has_lease_ended = isinstance(denial, ApiError) and denial.reason.startswith("Lease")
+        if has_lease_ended or site.supply.is_at_quota:
+            return False
+        # Before the first lease, the configuration is wrong. Later, somebody may mend the cluster.
+        return site.wanted.source not in self._working_pools

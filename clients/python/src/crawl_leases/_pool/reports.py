@@ -1,0 +1,99 @@
+"""Passes the counts and the reports of requests on to their leases, which live in the background loop."""
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from time import monotonic
+from typing import Any
+
+from .. import _background
+from .._lease.exit import Exit
+from .._lease.pace import Refusal
+from .._lease.wanted import Wanted
+from .leasing import Leasing
+from .member import Member
+from .site import Site, Use
+from .slots import Slots
+from .ticket import Ticket, use_of
+
+
+class Reports:
+    def __init__(self, sites: Mapping[Wanted, Site], leasing: Leasing, slots: Slots) -> None:
+        self._sites, self._leasing, self._slots = sites, leasing, slots
+        #: What the threads have counted. It waits for the next update, because each change of threads costs time.
+        self._counts: deque[tuple[Use, Mapping[str, int]]] = deque()
+        self._successes: deque[tuple[Use, float]] = deque()
+        #: The reports that free no slot, but must arrive before the pool closes.
+        self.unconfirmed: set[asyncio.Future[Any]] = set()
+
+    # --- For any thread ------------------------------------------------------------------------
+
+    def count(self, ticket: Ticket, **counts: int) -> None:
+        """Adds bytes, or requests that `Pool.finish` does not count. The ticket may have been finished long ago."""
+        self._counts.append((use_of(ticket), counts))
+        if not self._sites:
+            _background.call(self.flush)
+
+    def pause(self, ticket: Ticket, refusal: Refusal) -> None:
+        _background.call(self._pause, use_of(ticket), refusal)
+
+    def send(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
+        holding = use_of(ticket).member.holding
+        _background.call(lambda: self._track(holding.start_report(ticket.exit, report)))
+
+    def replace_exit(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
+        """Reports on the exit, and gets another one. The result "OK" starts no cooldown."""
+        use = use_of(ticket)
+        _background.call(self._replace, use.site, use.member, use.exit, report)
+
+    def send_fallback_worked(self, wanted: Wanted, pool: str | None) -> None:
+        """Replaces the exits of this pool whose last request has failed. The page's own exits may be gone by now."""
+
+        def report(site: Site) -> None:
+            for member in site.supply.ready:
+                if member.exit.pool == pool and member.visit.standing.has_failed:
+                    self._replace(site, member, member.exit, {"result": "OK", "fallbackWorked": True})
+
+        if site := self._sites.get(wanted):
+            _background.call(report, site)
+
+    # --- For the pool --------------------------------------------------------------------------
+
+    def count_success_later(self, use: Use) -> None:
+        self._successes.append((use, monotonic()))
+
+    def flush(self) -> None:
+        while self._counts:
+            use, counts = self._counts.popleft()
+            self._track(use.member.holding.add_counts(use.exit, counts))
+        while self._successes:
+            use, ended = self._successes.popleft()
+            self.count_result(use, "OK", ended)
+
+    def count_result(self, use: Use, result: str | None, ended: float) -> asyncio.Future[Any] | None:
+        """Returns the report that this result causes, if any."""
+        if result == "OK":
+            self._slots.note_success(use.site.wanted.source, use.exit.name, ended)
+            use.visit.add_page(ended - use.started)
+        holding, has_backoff = use.member.holding, use.pacer is not None
+        reporting = holding.count(result, use.exit, use.started, ended, 0, use.host, has_backoff=has_backoff)
+        self._track(reporting)
+        return reporting
+
+    def _track(self, reporting: asyncio.Future[Any] | None) -> None:
+        if reporting is not None:
+            self.unconfirmed.add(reporting)
+            reporting.add_done_callback(self.unconfirmed.discard)
+
+    def _pause(self, use: Use, refusal: Refusal) -> None:
+        self.flush()
+        if use.overlaps:
+            use.visit.note_refused_overlap(refusal.at)
+        if use.pacer is not None:
+            use.pacer.refuse(use.host, refusal)
+
+    def _replace(self, site: Site, member: Member, exit: Exit, report: Mapping[str, Any]) -> None:
+        self.flush()
+        if reporting := member.holding.start_replace(exit, report):
+            reporting.add_done_callback(lambda _: self._leasing.expire_explanation(site))
+            self._leasing.track(reporting)

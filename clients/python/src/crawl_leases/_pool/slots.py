@@ -1,0 +1,156 @@
+"""Shares the slots of the proxies among a crawler's sites: which one may create a lease, and which gives one back."""
+
+import math
+from collections.abc import Collection, Iterator
+from time import monotonic
+
+from .._kube.reasons import EndedBy
+from .._lease.wanted import Source
+from .login import LoginSign
+from .member import Member
+from .retry_exits import HANDOVER_SECONDS, Outlook, Tried
+from .site import Site
+
+#: The seconds after which a lease without requests is released.
+IDLE_SECONDS = 30.0
+#: The same if another site would be faster with its slot. A site that is stuck gets the slot at once.
+WANTED_IDLE_SECONDS = 1.0
+#: The same if another site is stuck, but retries of its own site may still come back to this exit.
+RETRY_IDLE_SECONDS = 4.0
+#: The same for a crawl that sends a cookie, if the crawler has at most FEW_SITES sites.
+LOGIN_IDLE_SECONDS, FEW_SITES = 300.0, 8
+#: The seconds for which a pool that had no free slot is assumed to have none but those of this crawler.
+FULL_SECONDS = 15.0
+#: The seconds that a site waits for one of these slots before it joins the server's queue.
+QUEUE_AFTER = 5.0
+#: The same for a site whose requests fail, while other sites need a slot.
+FAILING_QUEUE_AFTER = 60.0
+#: The seconds that a retry waits for another site's exit that is known to work, if its own exits may be broken.
+SLOW_HANDOVER_SECONDS = 15.0
+
+
+class Slots:
+    def __init__(self, sites: Collection[Site]) -> None:
+        """`sites` is a view of the pool's sites."""
+        self._sites = sites
+        #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
+        self._full: dict[Source, tuple[float, int]] = {}
+        #: The pools in which the present update has found no slot, so that other waiting sites need not count again.
+        self._without_slot: set[Source] = set()
+        #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
+        self._worked_at: dict[tuple[Source, str], float] = {}
+
+    # --- Who gets a slot -----------------------------------------------------------------------
+
+    def recount(self) -> None:
+        self._without_slot.clear()
+
+    def may_create(self, site: Site, unconfirmed: int) -> bool:
+        """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
+        now, pool, waits_since = monotonic(), site.wanted.source, site.queue.last_progress
+        if site.is_failing and now < waits_since + FAILING_QUEUE_AFTER and self._has_working_rival(site):
+            return False
+        if site.supply.members or now > waits_since + QUEUE_AFTER:
+            return True
+        if pool not in self._without_slot and self._count_free(pool, now) <= unconfirmed:
+            self._without_slot.add(pool)
+        return pool not in self._without_slot
+
+    def _count_free(self, pool: Source, now: float) -> float:
+        sites = [site for site in self._sites if site.wanted.source == pool]
+        until, slots = self._full.get(pool, (0.0, 1))
+        if now > until:
+            if not any(site.supply.incoming and not site.supply.members and site.needs_slot for site in sites):
+                return math.inf
+            until = now + FULL_SECONDS
+        supplies = [site.supply for site in sites]
+        slots = max(slots, sum(len(supply.ready) for supply in supplies))
+        self._full[pool] = until, slots
+        # A lease that waits for the end of a cooldown takes no slot.
+        return slots - sum(supply.size if supply.denial is None else len(supply.ready) for supply in supplies)
+
+    def _has_working_rival(self, site: Site) -> bool:
+        return any(not other.is_failing and other.needs_slot and _compete(other, site) for other in self._sites)
+
+    # --- Who gives one back --------------------------------------------------------------------
+
+    @property
+    def has_kept_lease(self) -> bool:
+        """Whether a site has a lease that it releases only for a site that certainly needs the slot."""
+        return len(self._sites) <= FEW_SITES and any(site.kept for site in self._sites)
+
+    def find_idle(self, needy: list[Site]) -> Iterator[tuple[Site, Member]]:
+        """Yields the leases to release. `needy` has the sites that need a slot."""
+        now, is_stuck = monotonic(), {site: site.is_stuck for site in needy}
+        for site in self._sites:
+            for member in site.supply.members:
+                if member.is_idle and now >= member.last_used + self._idle_seconds(site, member, is_stuck, now):
+                    yield site, member
+
+    def _idle_seconds(self, site: Site, member: Member, is_stuck: dict[Site, bool], now: float) -> float:
+        """Returns how long this lease may stay without a request."""
+        is_kept, has_waiters = member is site.kept, bool(site.queue.waiters)
+        is_in_the_way = site.is_failing and member.turn > now and not is_kept
+        if is_in_the_way and self._has_working_rival(site):
+            return 0
+        if now < member.visit.keep_until:
+            return math.inf
+        if has_waiters and (member.holding.is_changing or member.visit.is_leaving or member.turn > now):
+            return math.inf
+        has_login = is_kept and len(self._sites) <= FEW_SITES
+        rivals = [other for other in is_stuck if other is not site and _may_use_slot(other, site, member)]
+        if has_login:
+            rivals = [other for other in rivals if other.supply.lacks_first_slot]
+        if any(is_stuck[other] for other in rivals):
+            return RETRY_IDLE_SECONDS if has_waiters else 0
+        if has_waiters:
+            return math.inf
+        if rivals:
+            return WANTED_IDLE_SECONDS
+        return LOGIN_IDLE_SECONDS if has_login and site.spread.login.sign is LoginSign.SENT else IDLE_SECONDS
+
+    # --- Whether a retry gets the exit of another site -----------------------------------------
+
+    def note_success(self, pool: Source, exit: str, at: float) -> None:
+        self._worked_at[pool, exit] = at
+
+    def forget_old_successes(self) -> None:
+        now = monotonic()
+        self._worked_at = {key: at for key, at in self._worked_at.items() if now < at + IDLE_SECONDS}
+
+    def forecast(self, site: Site, tried: Tried, *, is_api_down: bool) -> Outlook:
+        """The retry has tried all exits that its site has."""
+        now = monotonic()
+        if site.may_grow_for(tried):
+            if site.supply.denial is None or is_api_down:
+                return Outlook.NEW_EXIT_SOON
+            if now < tried.at + HANDOVER_SECONDS and self._has_other_proxy(site):
+                return Outlook.NEW_EXIT_SOON
+            if now < tried.at + SLOW_HANDOVER_SECONDS and self._knows_working_exit(site, tried):
+                return Outlook.NEW_EXIT_LATER
+        return Outlook.NEW_EXIT_LATER if EndedBy.TIME in site.supply.denial_ends else Outlook.NO_NEW_EXIT
+
+    def _has_other_proxy(self, site: Site) -> bool:
+        """Whether another site has a proxy that this one has not, or is about to get or to release one."""
+        own = {member.exit.proxy_uid for member in site.supply.members}
+        others = (other for other in self._sites if other is not site and _compete(site, other))
+        return any(it.queue.waiters or {member.exit.proxy_uid for member in it.supply.ready} - own for it in others)
+
+    def _knows_working_exit(self, site: Site, tried: Tried) -> bool:
+        return any(pool == site.wanted.source and exit not in tried.exits for pool, exit in self._worked_at)
+
+
+def _compete(needy: Site, other: Site) -> bool:
+    """Whether a release by `other` may give `needy` a lease."""
+    return needy.wanted.may_share_proxies(other.wanted) or needy.supply.is_at_quota
+
+
+def _may_use_slot(needy: Site, holder: Site, member: Member) -> bool:
+    """The server may have moved either site to a fallback pool."""
+    if _compete(needy, holder):
+        return True
+    if needy.wanted.selector:
+        return False
+    own, pool = needy.wanted.pool_name, member.exit.pool
+    may_have_moved = all(it.exit.pool != own for it in needy.supply.ready)
+    return pool == own or (pool in needy.supply.fallback_pools and may_have_moved)

@@ -1,0 +1,81 @@
+"""Whether a crawl stays on one exit, through which it may have logged in, or spreads its requests over several."""
+
+import logging
+from enum import Enum, auto
+
+from .._lease.wanted import Wanted
+from .login import Login, LoginSign
+from .member import Member
+
+log = logging.getLogger("crawl_leases")
+
+
+class Mode(Enum):
+    #: The server keeps the exit of a session.
+    SESSION = auto()
+    #: The crawl has needed only one exit so far, so a second one serves only retries.
+    ONE_EXIT = auto()
+    #: It uses several exits, but a request that is alone goes through that of the login.
+    SEVERAL_EXITS = auto()
+    #: No exit is special: the user wants rotation, or the login has been sent through several exits at a time.
+    ANY_EXIT = auto()
+
+
+class Spread:
+    def __init__(self, wanted: Wanted, max_leases: int, *, rotates_from_start: bool) -> None:
+        self._target, self._max_leases = wanted.target, max_leases
+        self._mode = Mode.SESSION if wanted.session else Mode.ANY_EXIT if rotates_from_start else Mode.ONE_EXIT
+        self.login = Login()
+        self._has_warned_of_rate = False
+
+    @property
+    def uses_several_exits(self) -> bool:
+        return self._mode is Mode.SEVERAL_EXITS or self._mode is Mode.ANY_EXIT
+
+    def kept(self, members: list[Member], waiting: int) -> Member | None:
+        """Returns the lease that has the login, if the running and the `waiting` requests need only that one."""
+        member = self.login.member
+        if member is None or self._mode in (Mode.SESSION, Mode.ANY_EXIT):
+            return None
+        return None if self._is_parallel(members, waiting) else member
+
+    def choose(self, free: list[Member]) -> Member:
+        return min(free, key=_load) if self.uses_several_exits or free[0].requests else free[0]
+
+    def note_request(self, members: list[Member], waiting: int) -> None:
+        """Call it just before a request starts."""
+        if self._mode is Mode.ONE_EXIT and self._needs_several(members, waiting):
+            self._mode = Mode.SEVERAL_EXITS
+        if self._mode is Mode.SEVERAL_EXITS and self.login.sign is LoginSign.SENT and self._is_parallel(members, 1):
+            self._mode = Mode.ANY_EXIT
+            if self.login.has_posted:
+                log.warning(
+                    "the crawl of %s may have logged in, but uses several exits for its parallel requests. If the site "
+                    "ties a login to the address, give it a session (in Scrapy, lease_account)",
+                    self._target,
+                )
+
+    def note_wait(self, kept: Member, now: float) -> None:
+        """A request waits for the lease of the login. Says once if other exits would make the crawl faster."""
+        if self._has_warned_of_rate or self._max_leases == 1 or self.login.sign is not LoginSign.SENT:
+            return
+        if kept.has_own_rate and kept.turn > now and not kept.has_paused:
+            self._has_warned_of_rate = True
+            log.warning(
+                "the crawl of %s waits for the rate of a single exit, because it sends a cookie or an Authorization "
+                "header, and may have logged in. To use more exits, pass rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)",
+                self._target,
+            )
+
+    def _needs_several(self, members: list[Member], waiting: int) -> bool:
+        if min(len(members), self._max_leases) <= 1 or self.kept(members, waiting):
+            return False
+        return any(member.requests or member.has_own_rate for member in members)
+
+    def _is_parallel(self, members: list[Member], waiting: int) -> bool:
+        return self._max_leases > 1 and waiting + sum(it.requests - it.ended_requests for it in members) > 1
+
+
+def _load(member: Member) -> tuple[int, float]:
+    """Among busy leases, the one that has had no response for the longest time comes last, because it may hang."""
+    return member.requests, -member.last_used if member.requests else member.last_used

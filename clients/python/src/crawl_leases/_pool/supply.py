@@ -1,0 +1,120 @@
+"""The leases that a site has, the one that it is asking for, and the server's reason if it gets no more."""
+
+import math
+from time import monotonic
+
+from .._kube.api import exceeds_quota, is_outage
+from .._kube.reasons import ENDED_BY, EndedBy
+from .._lease.holding import Bound, Holding, Lost, Unheld
+from ..errors import LeaseError, NoProxyAvailable
+from .member import Member
+
+#: What ends a denial whose reason is that other leases have the proxies.
+IN_USE = frozenset({EndedBy.RELEASE_IN_POOL, EndedBy.RELEASE_FOR_TARGET})
+
+
+class Supply:
+    def __init__(self) -> None:
+        self.members: list[Member] = []
+        #: The lease that is being created. A site has at most one of these.
+        self.incoming: Holding | None = None
+        #: Why there are no more leases, and when the server has said so.
+        self.denial: LeaseError | None = None
+        self.denied_at = -math.inf
+        #: The fallback pools that the server has named with the latest exit.
+        self.fallback_pools: tuple[str, ...] = ()
+
+    @property
+    def ready(self) -> list[Member]:
+        """The leases that have an exit."""
+        return [member for member in self.members if isinstance(member.holding.state, Bound)]
+
+    @property
+    def size(self) -> int:
+        return len(self.members) + (self.incoming is not None)
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether one of the leases waits in the server's queue."""
+        if self.incoming is not None and self.incoming.is_pending:
+            return True
+        return any(member.holding.is_pending for member in self.members)
+
+    def expect(self, holding: Holding | None) -> None:
+        self.incoming = holding
+
+    def add(self, holding: Holding) -> None:
+        self.members.append(Member(holding, holding.exit))
+        self.forget_denial()
+
+    def remove(self, members: list[Member]) -> list[Member]:
+        """Returns its argument, because the caller has to release these leases."""
+        if members:
+            self.members = [member for member in self.members if member not in members]
+        return members
+
+    def refresh(self) -> list[Member]:
+        """Follows the changes of the holdings. Removes the leases that have ended, and returns them."""
+        ended = []
+        for member in self.members:
+            state = member.holding.state
+            if isinstance(state, Bound):
+                member.follow(state)
+                self.fallback_pools = state.exit.fallback_pools
+            elif isinstance(state, Lost | Unheld):
+                if _blocks_site(state.failure):
+                    self.deny(state.failure)
+                    return self.remove(self.members)
+                ended.append(member)
+        return self.remove(ended)
+
+    # --- Denials -------------------------------------------------------------------------------
+
+    def deny(self, denial: LeaseError | None) -> None:
+        self.denial = None if denial and is_outage(denial) else denial
+        self.denied_at = monotonic()
+
+    def doubt_denial(self) -> None:
+        self.denied_at = -math.inf
+
+    def forget_denial(self) -> None:
+        self.denial, self.denied_at = None, -math.inf
+
+    @property
+    def denial_ends(self) -> set[EndedBy | None]:
+        """What would end the reasons of the denial. None stands for a reason that only a newer server knows."""
+        reasons = self.denial.causes if isinstance(self.denial, NoProxyAvailable) else ()
+        return {ENDED_BY.get(reason) for reason in reasons}
+
+    @property
+    def is_site_blocked(self) -> bool:
+        """Whether the owner of the fleet forbids this site."""
+        return _blocks_site(self.denial)
+
+    @property
+    def is_at_quota(self) -> bool:
+        return exceeds_quota(self.denial)
+
+    @property
+    def may_lack_slot(self) -> bool:
+        """Whether the release of another site's lease may let it grow."""
+        if self.size == 0 or self.is_at_quota:
+            return True
+        ends = self.denial_ends
+        return self.is_pending and (not ends or not IN_USE.isdisjoint(ends))
+
+    @property
+    def lacks_first_slot(self) -> bool:
+        """Whether it is certain that only the release of another site's lease can give it an exit."""
+        if self.ready:
+            return False
+        return self.size == 0 or self.is_at_quota or EndedBy.RELEASE_IN_POOL in self.denial_ends
+
+    @property
+    def waits_for_others(self) -> bool:
+        """Whether it has no lease because the proxies are in use."""
+        return not self.members and not IN_USE.isdisjoint(self.denial_ends)
+
+
+def _blocks_site(denial: LeaseError | None) -> bool:
+    return isinstance(denial, NoProxyAvailable) and denial.causes.keys() == {"SiteBlocked"}

@@ -1,0 +1,84 @@
+"""Finds the leases that a busy site does not need, because other crawlers may be waiting for their exits."""
+
+import math
+from time import monotonic
+
+from .capacity import MAX_SHARED
+from .member import Member
+from .visit import Standing
+
+#: The seconds for which a site counts as capped after a request has waited for its total limit.
+CAPPED_SECONDS = 1.0
+#: The seconds for which a site must have been capped before it releases leases.
+SURPLUS_SECONDS = 5.0
+#: A capped site keeps enough leases for this multiple of its rate. Otherwise the limit for each exit would take over.
+RATE_MARGIN = 1.1
+#: The seconds after which a crawl that rotates releases the leases that no request has needed.
+UNNEEDED_SECONDS = 30.0
+
+
+class TotalLimit:
+    """A limit for all exits together. While requests wait only for that, the site is capped: no lease would help."""
+
+    def __init__(self, requests_per_lease: int) -> None:
+        self._requests_per_lease = requests_per_lease
+        self._waited_at = -math.inf
+        #: Since when the site is capped, and the most requests that it has had at a time since then.
+        self._capped_since, self._peak = math.inf, 0
+        #: The limit for each exit, if the server has ever named it.
+        self._rate_per_exit = math.inf
+
+    @property
+    def is_capped(self) -> bool:
+        return self._capped_since < math.inf
+
+    def observe(self, ready: list[Member], now: float, *, has_waiters: bool) -> None:
+        misses_turn = False
+        for member in ready if has_waiters else ():
+            if (pace := member.pace) is None or pace.rate is None:
+                continue
+            if not pace.is_share_of_total:
+                self._rate_per_exit = pace.rate or self._rate_per_exit
+            elif member.turn > now:
+                self._waited_at = now
+            elif member.requests >= self._requests_per_lease:
+                misses_turn = True
+        if ready and not misses_turn and now < self._waited_at + CAPPED_SECONDS:
+            self._capped_since = min(self._capped_since, now)
+            self._peak = max(self._peak, sum(member.requests for member in ready))
+        else:
+            self._capped_since, self._peak = math.inf, 0
+
+    def take_surplus(self, ready: list[Member], kept: Member | None, now: float) -> list[Member]:
+        if now < self._capped_since + SURPLUS_SECONDS:
+            return []
+        total = sum(member.rate for member in ready if member.rate < math.inf)
+        for_rate = int(RATE_MARGIN * total / self._rate_per_exit) + 1
+        for_requests = math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED))
+        surplus = max(0, len(ready) - max(for_rate, for_requests))
+        idle = [it for it in ready if not it.requests and now >= it.visit.keep_until and it is not kept]
+        idle.sort(key=lambda member: (member.visit.standing is Standing.WORKING, member.rate))
+        if len(idle) >= surplus:
+            self._capped_since, self._peak = now, 0
+        return idle[:surplus]
+
+
+class Spares:
+    """Counts the leases that were idle at the start of every recent request."""
+
+    def __init__(self) -> None:
+        self._fewest, self._since = math.inf, monotonic()
+
+    def observe(self, free: list[Member]) -> None:
+        if self._fewest:
+            self._fewest = min(self._fewest, sum(not member.requests for member in free))
+
+    def take_surplus(self, ready: list[Member], kept: Member | None, *, has_waiters: bool) -> list[Member]:
+        """The first lease always stays."""
+        if monotonic() <= self._since + UNNEEDED_SECONDS:
+            return []
+        fewest, self._fewest, self._since = self._fewest, math.inf, monotonic()
+        if has_waiters:
+            return []
+        idle = [it for it in ready[1:] if it.works and not (it.requests or it is kept or it.visit.is_streaming())]
+        return idle[: int(min(fewest, len(idle)))]

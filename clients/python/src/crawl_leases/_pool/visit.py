@@ -1,0 +1,103 @@
+"""A visit is the time that a lease spends on one exit. This module records how the site has treated that exit."""
+
+import math
+from collections.abc import Callable
+from enum import Enum
+from time import monotonic
+
+from .._lease.exit import Exit
+from .speed import VisitTimes
+
+#: The weight of the last page in the mean time of a page.
+PAGE_WEIGHT = 0.1
+
+
+class Standing(Enum):
+    """Whether any request of a visit has worked, and whether its last one has failed."""
+
+    NEW = False, False
+    WORKING = True, False
+    SUSPECT = True, True
+    FAILING = False, True
+
+    def __init__(self, has_worked: bool, has_failed: bool) -> None:
+        self.has_worked, self.has_failed = has_worked, has_failed
+
+
+class Visit:
+    def __init__(self, previous: Exit | None = None) -> None:
+        #: The exit that the lease has exchanged for this one at a rotation.
+        self.previous = previous
+        self.standing = Standing.NEW
+        #: Whether its last request was refused, as opposed to a success or an error.
+        self.was_refused = False
+        #: The pages that had an error here and then came through another exit, since the last success.
+        self.proven_errors = 0
+        #: It changes when the open connections must not be used again.
+        self.generation = 0
+        #: Until then the lease is kept, so that the server gives a retry another exit.
+        self.keep_until = 0.0
+        #: The mean time of a page.
+        self.page_seconds = 0.0
+        self.times = VisitTimes()
+        #: Whether a failure of each of its requests would have been retried through another exit.
+        self.can_retry = True
+        #: When the site last refused a request that had started beside an unusually slow one.
+        self.overlap_refused_at = -math.inf
+        #: Whether the program is still reading a body that comes through this exit.
+        self.is_streaming: Callable[[], bool] = lambda: False
+        self.restart(monotonic())
+
+    # --- Requests ------------------------------------------------------------------------------
+
+    def count_request(self) -> None:
+        self.requests += 1
+
+    def succeed(self) -> None:
+        self.standing, self.was_refused, self.proven_errors = Standing.WORKING, False, 0
+
+    def fail(self, *, was_refused: bool) -> None:
+        self.standing = Standing.SUSPECT if self.standing.has_worked else Standing.FAILING
+        self.was_refused = was_refused
+
+    def prove_error(self) -> int:
+        self.proven_errors += 1
+        return self.proven_errors
+
+    def add_page(self, seconds: float) -> None:
+        self.page_seconds += (seconds - self.page_seconds) * (PAGE_WEIGHT if self.page_seconds else 1)
+
+    def note_request_without_retries(self) -> None:
+        self.can_retry = False
+
+    def note_refused_overlap(self, at: float) -> None:
+        self.overlap_refused_at = at
+
+    def retire_connections(self) -> None:
+        self.generation += 1
+
+    def watch_streams(self, is_streaming: Callable[[], bool]) -> None:
+        self.is_streaming = is_streaming
+
+    def keep(self, until: float) -> None:
+        self.keep_until = until
+
+    # --- Rotation ------------------------------------------------------------------------------
+
+    def restart(self, now: float) -> None:
+        """Counts the length of the visit from now."""
+        self.began = now
+        self.requests: int = 0
+        #: When the exit was last offered to the server.
+        self.offered_at = now
+        #: Whether the lease takes no more requests, in order to offer its exit.
+        self.is_leaving = False
+
+    def leave(self) -> None:
+        self.is_leaving = True
+
+    def stay(self) -> None:
+        self.is_leaving = False
+
+    def note_offer(self, now: float) -> None:
+        self.offered_at = now

@@ -1,0 +1,80 @@
+"""The requests that wait for a lease of one site."""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from copy import copy
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any
+
+from .._background import Future
+from ..errors import LeaseError
+from .retry_exits import Tried
+
+
+@dataclass(eq=False)
+class Waiter:
+    #: None for a first attempt.
+    tried: Tried | None
+    gives_up: Callable[[], bool]
+    host: str | None = None
+    #: It gets a ticket, or None if the request gives up. Any thread may cancel it.
+    future: "Future[Any]" = field(default_factory=Future)
+
+    def claim(self) -> bool:
+        """Returns whether the request still waits. If so, it can no longer be cancelled, and must get a result."""
+        return not self.future.done() and self.future.set_running_or_notify_cancel()
+
+    def fail(self, error: LeaseError) -> None:
+        if self.claim():
+            # A copy has no traceback. Scrapy clears the frames of one, which would end our waiting coroutines.
+            self.future.set_exception(copy(error))
+
+
+class Queue:
+    def __init__(self) -> None:
+        #: Retries come first.
+        self.waiters: deque[Waiter] = deque()
+        #: When a request last got a lease, or none waited.
+        self.last_progress = monotonic()
+        #: The host of the last request that got a lease, and when that was.
+        self.last_start: tuple[str | None, float] = None, self.last_progress
+
+    @property
+    def retries(self) -> list[Tried]:
+        retries = []
+        for waiter in self.waiters:
+            if waiter.tried is None:
+                break
+            retries.append(waiter.tried)
+        return retries
+
+    def add(self, waiter: Waiter) -> None:
+        self.waiters.insert(0 if waiter.tried else len(self.waiters), waiter)
+
+    def walk(self) -> Iterator[Waiter]:
+        """Yields the waiting requests in order, and removes those that are cancelled or that the caller claims."""
+        position = 0
+        while position < len(self.waiters):
+            waiter = self.waiters[position]
+            if not waiter.future.done():
+                yield waiter
+            if waiter.future.running() or waiter.future.done():
+                del self.waiters[position]
+            else:
+                position += 1
+        if not self.waiters:
+            self.last_progress = monotonic()
+
+    def note_start(self, host: str | None, now: float) -> None:
+        self.last_progress, self.last_start = now, (host, now)
+
+    def dismiss_impatient(self) -> None:
+        for waiter in self.waiters:
+            if not waiter.future.done() and waiter.gives_up() and waiter.claim():
+                waiter.future.set_result(None)
+        self.waiters = deque(waiter for waiter in self.waiters if not waiter.future.done())
+
+    def fail(self, error: LeaseError) -> None:
+        while self.waiters:
+            self.waiters.popleft().fail(error)
