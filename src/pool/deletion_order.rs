@@ -15,7 +15,8 @@ pub(super) struct Choice<'a> {
 /// Chooses the least useful members: never provisioned, failed, not ready, then those with the
 /// fewest leases. Among equals outdated members go first, then the oldest.
 ///
-/// In a spread, the fullest placement decides among the idle members, and among those that have leases.
+/// In a spread, the fullest placement decides among the idle members, and among those that have leases. But outdated
+/// members of a placement at its quota go before both, because their successors would otherwise start elsewhere.
 pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = &'a Member>,
     count: usize,
@@ -42,7 +43,17 @@ pub(super) fn choose<'a>(
     if let Some(spread) = &state.spread {
         let loads = spread.loads_before_leaving(&state.members, &members);
         let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
-        ranked.sort_by_key(|(it, load)| (it.readiness, lease_counts.of(it) > 0, Reverse(*load)));
+        ranked.sort_by_key(|(it, load)| {
+            let placement = it.placement.map(|index| &state.placements[index]);
+            let frees_quota =
+                it.outdated.is_some() && placement.is_some_and(|it| it.has_reached_quota);
+            (
+                it.readiness,
+                !frees_quota,
+                lease_counts.of(it) > 0,
+                Reverse(*load),
+            )
+        });
         members = ranked.into_iter().map(|(member, _)| member).collect();
     }
     let kept = members.split_off(count.min(members.len()));

@@ -24,7 +24,8 @@ struct Fleet {
     pool: ProxyPool,
     proxies: BTreeMap<String, Proxy>,
     leased: BTreeSet<String>,
-    full_zone: Option<&'static str>,
+    /// How many instances a zone can have.
+    quotas: BTreeMap<&'static str, usize>,
     exhausted: ExhaustedPlacements,
     created: i64,
     /// The fewest ready members, and the most members, since the last change.
@@ -44,7 +45,7 @@ impl Fleet {
             pool: pool(0),
             proxies: BTreeMap::new(),
             leased: BTreeSet::new(),
-            full_zone: None,
+            quotas: BTreeMap::new(),
             exhausted: ExhaustedPlacements::default(),
             created: 0,
             extremes: (0, 0),
@@ -139,10 +140,22 @@ impl Fleet {
 
     /// Lets the cloud answer for one new member. Returns whether there was one.
     fn boot(&mut self) -> bool {
+        let running = self
+            .proxies
+            .values()
+            .filter(|it| it.phase() == Phase::Ready);
+        let mut full = self.quotas.clone();
+        full.retain(|zone, quota| {
+            running
+                .clone()
+                .filter(|it| it.zone() == Some(*zone))
+                .count()
+                >= *quota
+        });
         let Some(proxy) = self.proxies.values_mut().find(|it| it.status.is_none()) else {
             return false;
         };
-        if self.full_zone.is_some() && proxy.zone() == self.full_zone {
+        if proxy.zone().is_some_and(|zone| full.contains_key(zone)) {
             let mut status = ProxyStatus::default();
             let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, "");
             c::set(&mut status.conditions, refused, None, at(0));
@@ -226,7 +239,7 @@ fn a_pool_that_grows_again_takes_its_surplus_members_back_evenly() {
 #[test]
 fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive() {
     let mut fleet = Fleet::spread(0, &[1, 1, 1]);
-    fleet.full_zone = Some("b");
+    fleet.quotas.insert("b", 0);
     fleet.change(json!({"replicas": 12}));
     assert_eq!(fleet.counts(), [6, 0, 6]);
     assert_eq!(
@@ -404,4 +417,21 @@ fn a_password_that_is_due_counts_like_old_age() {
     let due = ConditionUpdate::new(c::DRIFTED, true, c::REASON_ROTATION_DUE, "");
     c::set(&mut status.conditions, due, None, at(0));
     assert_eq!(fleet.state().members[0].outdated, Some(Outdated::Age));
+}
+
+#[test]
+fn a_roll_keeps_the_share_of_a_placement_that_is_at_its_quota() {
+    for (zone, surge) in [("a", 1), ("a", 3), ("b", 3), ("c", 1), ("c", 3)] {
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        fleet.quotas.insert(zone, 4);
+        let old = fleet.names_in(zone);
+        fleet.leased.clone_from(&old);
+        fleet.change(json!({"strategy": {"maxSurge": surge}, "replaceRequests": [{"token": "1"}]}));
+        assert_eq!(
+            (fleet.counts(), fleet.extremes.0),
+            ([4, 4, 4], 12),
+            "zone {zone}, surge {surge}"
+        );
+        assert!(fleet.names_in(zone).is_disjoint(&old));
+    }
 }

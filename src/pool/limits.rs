@@ -152,6 +152,7 @@ mod tests {
                 ..PoolPlacement::default()
             },
             exhausted: false,
+            has_reached_quota: false,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
-use crawl_api::pool::{PoolPlacement, ProxyPool};
+use crawl_api::pool::{PlacementPolicy, PoolPlacement, ProxyPool};
 use crawl_api::proxy::{Placement, Proxy, ProxySpec};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
@@ -25,6 +25,8 @@ pub(super) struct PlacementState {
     pub placement: PoolPlacement,
     /// It had no capacity recently.
     pub exhausted: bool,
+    /// It is part of a spread and has refused a member recently, so its old members have to make room for their successors.
+    pub has_reached_quota: bool,
 }
 
 impl PlacementState {
@@ -113,10 +115,17 @@ pub(super) fn lacks_capacity(member: &Proxy) -> bool {
         && status.is_some_and(|status| status.provider_id.is_none())
 }
 
-/// The exhausted placements by the pool's UID, each with the monotonic time at which it may be
-/// tried again. They are only in memory, so a restart costs one more attempt.
 #[derive(Debug, Default)]
-pub(super) struct ExhaustedPlacements(Mutex<HashMap<String, HashMap<PoolPlacement, Duration>>>);
+struct Exhaustion {
+    /// The monotonic time at which the placement may be tried again.
+    until: Duration,
+    /// How many instances a placement of a spread had when it refused another. With fewer, it may be tried earlier.
+    quota: Option<usize>,
+}
+
+/// The exhausted placements by the pool's UID. They are only in memory, so a restart costs one more attempt.
+#[derive(Debug, Default)]
+pub(super) struct ExhaustedPlacements(Mutex<HashMap<String, HashMap<PoolPlacement, Exhaustion>>>);
 
 impl ExhaustedPlacements {
     /// Finds out from the members which placements are exhausted. Returns the pool's placements,
@@ -131,7 +140,7 @@ impl ExhaustedPlacements {
         let placements = &pool.spec.placements;
         let mut pools = self.0.lock();
         let exhausted = pools.entry(pool.uid().unwrap_or_default()).or_default();
-        exhausted.retain(|placement, until| *until > elapsed && placements.contains(placement));
+        exhausted.retain(|placement, it| it.until > elapsed && placements.contains(placement));
         let mut messages = Vec::new();
         let mut placed = vec![Vec::new(); placements.len()];
         for member in members {
@@ -139,30 +148,52 @@ impl ExhaustedPlacements {
                 placed[index].push(&**member);
             }
         }
+        let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
+        let mut states = Vec::new();
         for (placement, members) in placements.iter().zip(placed) {
-            let Some(cause) = exhaustion(placement, &members, now) else {
-                continue;
-            };
-            let until = elapsed + EXHAUSTED_FOR;
-            if exhausted.insert(placement.clone(), until).is_none() {
-                messages.push(format!(
-                    "{} {cause}; new members go elsewhere for {} min, where there is an alternative",
-                    describe(placement),
-                    EXHAUSTED_FOR.as_secs() / 60
-                ));
+            let instances = members.iter().filter(|it| uses_quota(it)).count();
+            let cause = exhaustion(placement, &members, now);
+            if let Some(cause) = cause {
+                let entry = exhausted.entry(placement.clone()).or_insert_with(|| {
+                    messages.push(format!(
+                        "{} {cause}; new members go elsewhere for {} min, where there is an alternative",
+                        describe(placement),
+                        EXHAUSTED_FOR.as_secs() / 60
+                    ));
+                    Exhaustion::default()
+                });
+                entry.until = elapsed + EXHAUSTED_FOR;
+                // The refusal of a deleted member is older than the present number of instances.
+                let mut staying = members
+                    .iter()
+                    .filter(|it| it.metadata.deletion_timestamp.is_none());
+                if is_spread && staying.any(|it| lacks_capacity(it)) {
+                    entry.quota = Some(instances);
+                }
             }
+            let entry = exhausted.get(placement);
+            let quota = entry.and_then(|it| it.quota);
+            let has_room = cause.is_none() && quota.is_some_and(|quota| instances < quota);
+            states.push(PlacementState {
+                placement: placement.clone(),
+                exhausted: entry.is_some() && !has_room,
+                has_reached_quota: quota.is_some(),
+            });
         }
-        let states = placements.iter().map(|placement| PlacementState {
-            placement: placement.clone(),
-            exhausted: exhausted.contains_key(placement),
-        });
-        (states.collect(), messages)
+        (states, messages)
     }
 
     /// Forgets a pool that was deleted.
     pub(super) fn forget(&self, pool_uid: &str) {
         self.0.lock().remove(pool_uid);
     }
+}
+
+/// Whether a member has an instance, or is about to get one.
+fn uses_quota(member: &Proxy) -> bool {
+    let status = member.status.as_ref();
+    status.is_some_and(|status| status.provider_id.is_some())
+        || (member.metadata.deletion_timestamp.is_none() && !lacks_capacity(member))
 }
 
 /// Why a placement with these members counts as exhausted.
