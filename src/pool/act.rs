@@ -232,7 +232,10 @@ async fn delete_all(
         DeletionReason::TooMany => (true, "there are more members than replicas"),
         DeletionReason::Idle => (true, "they are surplus and have no leases"),
         DeletionReason::Overdue => (true, "they have been surplus for surplusTimeoutSeconds"),
-        DeletionReason::NoCapacity => (false, "their placement has no capacity, or was removed"),
+        DeletionReason::NoCapacity => (
+            false,
+            "their placement has no capacity, or was removed or paused",
+        ),
         DeletionReason::Outdated => (false, "updated members replace them"),
         DeletionReason::Unlisted => (false, "their lines were removed from the list"),
     };

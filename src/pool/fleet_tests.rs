@@ -39,6 +39,17 @@ fn zones(weights: &[i32]) -> Value {
         .collect()
 }
 
+fn fail(proxy: &mut Proxy) {
+    *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
+    let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
+    c::set(
+        &mut proxy.status.as_mut().unwrap().conditions,
+        refused,
+        None,
+        at(0),
+    );
+}
+
 impl Fleet {
     fn new(spec: Value) -> Self {
         let mut fleet = Self {
@@ -377,16 +388,6 @@ fn a_request_for_one_member_is_not_held_up_by_another_that_is_drained() {
 
 #[test]
 fn only_the_successors_of_a_request_halt_it() {
-    let fail = |proxy: &mut Proxy| {
-        *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
-        let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
-        c::set(
-            &mut proxy.status.as_mut().unwrap().conditions,
-            refused,
-            None,
-            at(0),
-        );
-    };
     for replicas in [5, 12] {
         let mut fleet = Fleet::spread(replicas, &[1, 1, 1]);
         fail(fleet.proxies.get_mut("m001").unwrap());
@@ -433,5 +434,59 @@ fn a_roll_keeps_the_share_of_a_placement_that_is_at_its_quota() {
             "zone {zone}, surge {surge}"
         );
         assert!(fleet.names_in(zone).is_disjoint(&old));
+    }
+}
+
+#[test]
+fn a_request_is_not_held_up_by_an_unhealthy_member_that_it_leaves_out() {
+    for (request, created) in [
+        (json!({"token": "1", "proxies": ["m000"]}), 13),
+        (json!({"token": "1", "zone": "a"}), 16),
+    ] {
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        fail(fleet.proxies.get_mut("m011").unwrap());
+        fleet.change(json!({"replaceRequests": [request]}));
+        assert!(!fleet.proxies.contains_key("m000") && fleet.proxies.contains_key("m011"));
+        assert_eq!(
+            (fleet.created, fleet.counts(), fleet.extremes.0),
+            (created, [4, 4, 4], 11)
+        );
+    }
+}
+
+#[test]
+fn a_request_skips_a_member_while_it_is_paused() {
+    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+    for (paused, created) in [(true, 23), (false, 24)] {
+        fleet.proxies.get_mut("m000").unwrap().spec.paused = paused;
+        fleet.change(json!({"replaceRequests": [{"token": "1"}]}));
+        assert_eq!(
+            (fleet.proxies.contains_key("m000"), fleet.created),
+            (paused, created)
+        );
+    }
+}
+
+#[test]
+fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
+    for placements in [
+        json!([{"zone": "b"}, {"zone": "c"}]),
+        json!([{"zone": "a", "paused": true}, {"zone": "b"}, {"zone": "c"}]),
+    ] {
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        fleet.edit(json!({"replaceRequests": [{"token": "1"}]}));
+        fleet.apply(plan(&fleet.state()));
+        fail(fleet.proxies.get_mut("m012").unwrap());
+        assert_eq!(plan(&fleet.state()), Action::Nothing);
+        fleet.change(json!({"placements": placements}));
+        assert_eq!((fleet.counts(), fleet.extremes.0), ([0, 6, 6], 12));
+
+        // A failing member that is no successor stays where it is.
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        fail(fleet.proxies.get_mut("m000").unwrap());
+        fleet.change(
+            json!({"placements": placements, "replaceRequests": [{"token": "1", "zone": "b"}]}),
+        );
+        assert_eq!((fleet.counts(), fleet.created), ([4, 4, 4], 16));
     }
 }

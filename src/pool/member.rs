@@ -79,6 +79,7 @@ pub(super) struct Member {
     pub later_requests: Vec<usize>,
     /// Somebody has set `spec.drain`, so it will not become available.
     pub is_drained: bool,
+    pub is_paused: bool,
     /// What the template changes without another instance.
     pub patch: Option<MemberPatch>,
     /// Its status describes an earlier spec, so it may turn out not to be ready.
@@ -112,11 +113,15 @@ impl Member {
         let requests = &pool.spec.replace_requests;
         let drifted = proxy.condition(c::DRIFTED);
         let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
+        // A paused Proxy cannot be deleted.
+        let request = requests
+            .iter()
+            .position(|it| !proxy.spec.paused && it.applies_to(proxy));
         let outdated = if replace {
             Some(Outdated::Template)
         } else if let Some(since) = proxy.drifted_since().filter(|_| !is_rotation_due) {
             Some(Outdated::Drifted(since))
-        } else if let Some(index) = requests.iter().position(|it| it.applies_to(proxy)) {
+        } else if let Some(index) = request {
             Some(Outdated::Requested(index))
         } else {
             (is_rotation_due || until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
@@ -144,6 +149,7 @@ impl Member {
                 .filter(|index| !requests[*index].precedes(proxy))
                 .collect(),
             is_drained: proxy.spec.drain,
+            is_paused: proxy.spec.paused,
             patch,
             has_outdated_status: proxy
                 .status

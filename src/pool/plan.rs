@@ -11,7 +11,7 @@ use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
 use super::member::{Member, Outdated, Readiness};
 use super::placement::PlacementState;
-use super::rollout::{Rollout, Step};
+use super::rollout::{Rollout, Step, failing_successors};
 use super::state::PoolState;
 use super::surplus::plan_surplus;
 
@@ -85,7 +85,7 @@ pub(super) enum DeletionReason {
     Idle,
     /// They have been surplus for `surplusTimeoutSeconds`.
     Overdue,
-    /// They get no instance in their placement, and another one has capacity.
+    /// They get no working instance in their placement, and another one has capacity.
     NoCapacity,
     /// Updated members replace them.
     Outdated,
@@ -275,9 +275,18 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
                 && (member.lacks_capacity || member.failure.is_some())
         },
     };
+    // These would keep the rollout halted after the owner has removed or paused their broken placement.
+    let is_closed = |member: &Member| {
+        member
+            .placement
+            .is_none_or(|index| placements[index].placement.paused)
+    };
+    let failing = failing_successors(state).into_iter();
+    let failing = failing.filter(|it| is_closed(it) && !it.is_paused && !is_stuck(it));
     members
         .iter()
         .filter(is_stuck)
+        .chain(failing)
         .take(state.batch_size())
         .cloned()
         .collect()

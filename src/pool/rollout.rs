@@ -175,10 +175,12 @@ impl Rollout {
     /// [`Self::min_available`] leaves room beside the new members that are starting.
     fn deletable(&self, state: &PoolState, old: &[&Member], new: &[&Member]) -> usize {
         let members = &state.members;
-        let starting = new
-            .iter()
-            .filter(|it| !it.available && !it.is_drained)
+        let unavailable = new.iter().filter(|member| !member.available);
+        let excluded = unavailable
+            .clone()
+            .filter(|it| stays_unavailable(it, old))
             .count();
+        let starting = unavailable.count() - excluded;
         let available = members.iter().filter(|member| member.available).count();
         let room = members.len().saturating_sub(self.min_available + starting);
         let ready = old
@@ -186,14 +188,16 @@ impl Rollout {
             .filter(|member| member.readiness == Readiness::Ready)
             .count();
         let not_ready = (old.len() - ready).min(room);
-        // The rollout cannot make up for members that were drained on purpose, so it would wait for ever.
-        let drained = new
-            .iter()
-            .filter(|it| it.is_drained && !it.available)
-            .count();
-        let spare = (available + drained).saturating_sub(self.min_available);
+        let spare = (available + excluded).saturating_sub(self.min_available);
         not_ready + ready.min(room - not_ready).min(spare)
     }
+}
+
+/// Whether an updated member was drained on purpose, or fails and is left out by the requests that the rollout serves. The
+/// rollout cannot make up for such a member, so it would wait for ever.
+fn stays_unavailable(member: &Member, old: &[&Member]) -> bool {
+    let is_requested_later = |old: &&Member| matches!(old.outdated, Some(Outdated::Requested(index)) if member.later_requests.contains(&index));
+    member.is_drained || (member.failure.is_some() && old.iter().all(is_requested_later))
 }
 
 /// The updated members that show whether the rollout works. Those that a request has left out show nothing. Neither do those
@@ -213,6 +217,19 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
     };
     let new = new.iter().copied();
     new.filter(|it| !it.is_drained && !is_older(it)).collect()
+}
+
+/// The failing successors in a rollout that the owner has started. In other rollouts, members that have run for a long time
+/// count as successors too.
+pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
+    let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.outdated.is_some());
+    let is_by_owner = old
+        .iter()
+        .filter_map(|it| it.outdated)
+        .any(Outdated::is_by_owner);
+    let mut successors = successors(&old, &new);
+    successors.retain(|it| is_by_owner && it.failure.is_some());
+    successors
 }
 
 /// How many members the pool's strategy replaces at a time.
