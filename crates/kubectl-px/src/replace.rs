@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use crawl_api::pool::ProxyPool;
-use crawl_api::progress::STALLED;
+use crawl_api::progress::{RECONCILING, STALLED};
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use crawl_api::replace_request::{MAX_NAMES, ReplaceRequest};
 use crawl_api::text::single_line;
@@ -23,6 +23,9 @@ use crate::waiting::{self, WaitFlags};
 
 /// The tokens of this command begin with this. It removes only these from a pool, once they are done.
 const TOKEN_PREFIX: &str = "kubectl-px-";
+
+/// How many members a line of progress names.
+const MAX_AWAITED: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum DryRun {
@@ -57,6 +60,29 @@ struct Replacement {
     members: Vec<Proxy>,
 }
 
+impl Replacement {
+    /// Takes over an unfinished request of this command for the same selection, because a new one would also replace its
+    /// successors. A group may include these by now. Returns whether there is such a request.
+    fn try_resume(&mut self, requests: &[ReplaceRequest], is_group: bool) -> bool {
+        let Self {
+            request, members, ..
+        } = self;
+        let unfinished = requests.iter().find(|earlier| {
+            let is_covered = |it| earlier.applies_to(it) || (is_group && earlier.precedes(it));
+            earlier.token.starts_with(TOKEN_PREFIX)
+                && (&earlier.provider, &earlier.zone) == (&request.provider, &request.zone)
+                && earlier.proxies.is_empty() == request.proxies.is_empty()
+                && members.iter().any(|it| earlier.applies_to(it))
+                && members.iter().all(is_covered)
+        });
+        if let Some(earlier) = unfinished {
+            request.clone_from(earlier);
+            members.retain(|it| earlier.applies_to(it));
+        }
+        unfinished.is_some()
+    }
+}
+
 impl Replace {
     pub(crate) async fn run(self) -> ExitCode {
         exit_code(Box::pin(self.replace()).await)
@@ -64,13 +90,19 @@ impl Replace {
 
     async fn replace(&self) -> Result<(), Error> {
         let (session, selected) = self.selection.read(&self.kube).await?;
-        let replacements = self.plan(selected)?;
+        let mut replacements = self.plan(selected)?;
         let note = match self.dry_run {
             DryRun::None => "will be replaced",
             DryRun::Client | DryRun::Server => "would be replaced (dry run)",
         };
-        for replacement in &replacements {
-            if self.dry_run != DryRun::Client {
+        for replacement in &mut replacements {
+            let pool: ProxyPool = Box::pin(session.get(&replacement.pool)).await?;
+            if replacement.try_resume(&pool.spec.replace_requests, self.selection.is_group()) {
+                print_to_stderr(&format!(
+                    "Pool {} continues with the unfinished request {}, so the machines that it has replaced stay.",
+                    replacement.pool, replacement.request.token
+                ));
+            } else if self.dry_run != DryRun::Client {
                 Box::pin(submit(
                     &session,
                     replacement,
@@ -150,6 +182,9 @@ fn pool_to_replace(proxy: &Proxy) -> Result<String, String> {
     let name = proxy.name_any();
     let pool = proxy.pool().map(|pool| pool.name.clone());
     match (pool, proxy.is_managed()) {
+        (Some(_), true) if is_skipped(proxy) => Err(format!(
+            "proxy {name} is paused, so its machine cannot be deleted: unset its spec.paused to replace it"
+        )),
         (Some(pool), true) => Ok(pool),
         (Some(pool), false) => Err(format!(
             "pool {pool} has no machines to replace, because somebody else runs its proxies: get new addresses from your \
@@ -162,6 +197,11 @@ fn pool_to_replace(proxy: &Proxy) -> Result<String, String> {
             "proxy {name} has no machine to replace, because somebody else runs it: change its spec.endpoint"
         )),
     }
+}
+
+/// Whether requests leave this member alone, because it is paused.
+fn is_skipped(member: &Proxy) -> bool {
+    member.spec.paused && member.metadata.deletion_timestamp.is_none()
 }
 
 /// Adds the request to its pool, and removes the earlier ones of this command that are done.
@@ -178,7 +218,9 @@ async fn submit(session: &Session, replacement: &Replacement, dry_run: bool) -> 
         let mut requests = pool.spec.replace_requests;
         requests.retain(|it| {
             !it.token.starts_with(TOKEN_PREFIX)
-                || members.iter().any(|member| it.applies_to(member))
+                || members
+                    .iter()
+                    .any(|member| it.applies_to(member) && !is_skipped(member))
         });
         requests.push(request.clone());
         // The patch replaces the whole list, so it must fail if somebody else has changed the pool meanwhile.
@@ -212,7 +254,9 @@ enum Progress {
 /// `members` include those that are being deleted, whose machines still exist.
 fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
     let request = &replacement.request;
-    let left = members.iter().filter(|it| request.applies_to(it)).count();
+    let old = members.iter().filter(|it| request.applies_to(it));
+    let (skipped, left): (Vec<_>, Vec<_>) = old.partition(|it| is_skipped(it));
+    let left = left.len();
     if left > 0 && !pool.spec.replace_requests.contains(request) {
         return Progress::Failed(
             "somebody has removed the request from spec.replaceRequests".into(),
@@ -227,7 +271,17 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
     if let Some(halt) = progressing.filter(|it| it.reason == c::REASON_ROLLOUT_HALTED) {
         return Progress::Failed(format!("the rolling update has halted: {}", halt.message));
     }
-    let total = replacement.members.len().max(left);
+    let is_counted = |member: &&Proxy| {
+        skipped
+            .iter()
+            .all(|it| it.metadata.name != member.metadata.name)
+    };
+    let total = replacement
+        .members
+        .iter()
+        .filter(is_counted)
+        .count()
+        .max(left);
     let text = format!(
         "{} of {} replaced, {} of {} ready",
         total - left,
@@ -243,17 +297,43 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
         .is_ok_and(|count| count >= status.desired_replicas)
         || c::is_true(&status.conditions, STALLED);
     let mut successors = staying.filter(|it| request.precedes(it));
-    let are_ready = successors.all(|it| {
-        it.spec.drain
-            || it
-                .condition(c::READY)
-                .is_some_and(|ready| ready.status == "True")
-    });
-    match pool.condition(c::WITHHELD) {
-        _ if left == 0 && is_complete && are_ready => Progress::Done(text),
-        Some(withheld) => Progress::Waiting(format!("{text}; {}", withheld.message)),
-        None => Progress::Waiting(text),
+    if left == 0 && is_complete && successors.all(is_ready_or_drained) {
+        return Progress::Done(text);
     }
+    let mut parts = vec![text];
+    parts.extend(pool.condition(c::WITHHELD).map(|it| it.message.clone()));
+    parts.extend(describe_awaited(members));
+    Progress::Waiting(parts.join("; "))
+}
+
+fn is_ready_or_drained(member: &Proxy) -> bool {
+    let ready = member.condition(c::READY);
+    member.spec.drain || ready.is_some_and(|ready| ready.status == "True")
+}
+
+/// Names the members that can hold up a rolling update, each with its reason. Those that are being deleted use up `maxSurge`,
+/// and those that are not ready use up `maxUnavailable`.
+fn describe_awaited(members: &[Proxy]) -> Option<String> {
+    let (deleted, mut unready): (Vec<_>, Vec<_>) = members
+        .iter()
+        .partition(|it| it.metadata.deletion_timestamp.is_some());
+    unready.retain(|it| !it.is_surplus() && !is_ready_or_drained(it));
+    let describe = |member: &Proxy, state: &str| {
+        let mut causes = [STALLED, RECONCILING, c::WITHHELD]
+            .into_iter()
+            .filter_map(|type_| member.condition(type_));
+        let cause = causes.find(|it| it.status == "True");
+        let reason = cause.map_or(c::REASON_PENDING, |it| it.reason.as_str());
+        format!("{} is {state} ({reason})", member.name_any())
+    };
+    let deleted = deleted.iter().map(|it| describe(it, "being deleted"));
+    let unready = unready.iter().map(|it| describe(it, "not ready"));
+    let mut parts: Vec<_> = deleted.chain(unready).collect();
+    if parts.len() > MAX_AWAITED {
+        let more = parts.split_off(MAX_AWAITED).len();
+        parts.push(format!("and {more} more"));
+    }
+    (!parts.is_empty()).then(|| parts.join(", "))
 }
 
 /// Prints the progress of each pool to standard error whenever it changes.
@@ -285,3 +365,7 @@ async fn wait_until_replaced(session: &Session, all: &[Replacement]) -> Result<(
     }
     Ok(())
 }
+
+#[cfg(test)]
+#[path = "replace_tests.rs"]
+mod tests;
