@@ -91,7 +91,7 @@ pub(crate) async fn run_drain(flags: DrainFlags) -> ExitCode {
 
 async fn drain(flags: &DrainFlags) -> Result<(), Error> {
     let (session, draining) = apply(Operation::Drain, &flags.common).await?;
-    Box::pin(warn_of_empty_pools(&session, &draining)).await?;
+    Box::pin(warn_of_empty_pools(&session, &draining)).await;
     let late = |seconds| {
         format!(
             "not drained within {seconds}s (--timeout); draining continues. kubectl px doctor PROXY shows \
@@ -103,17 +103,20 @@ async fn drain(flags: &DrainFlags) -> Result<(), Error> {
 }
 
 /// A pool starts no machine for a drained member, so a drain can leave crawlers without any proxy.
-async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) -> Result<(), Error> {
+async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
     let pools = draining
         .iter()
         .filter_map(|it| Some((&it.pool()?.name, it.is_managed())));
     for (pool, is_managed) in pools.collect::<BTreeSet<_>>() {
-        let members = match session.list::<Proxy>(&members_of(pool)).await {
-            Ok(members) => members.readable,
-            Err(error) if error.is_forbidden() => continue,
-            Err(error) => return Err(error),
+        // The drain has begun, so the command must not fail for the sake of a warning.
+        let Ok(members) = session.list::<Proxy>(&members_of(pool)).await else {
+            continue;
         };
-        if members.iter().any(|member| member.accepts_leases().is_ok()) {
+        if members
+            .readable
+            .iter()
+            .any(|member| member.accepts_leases().is_ok())
+        {
             continue;
         }
         let flag = format!("--pool {}/{pool}", session.namespace);
@@ -124,7 +127,6 @@ async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) -> Result<()
             if is_managed { &replace } else { "" }
         ));
     }
-    Ok(())
 }
 
 /// Changes the selected proxies, prints them, and returns them as they are now.
