@@ -19,7 +19,7 @@ use super::state::PoolState;
 use super::tests::{at, cache, known_leases, pool, provisioned};
 use super::{act, read, status};
 
-/// A pool and its members. Only the exhausted placements last from one pass to the next.
+/// A pool and its members. Only the exhausted placements and `status.deleteFirst` last from one pass to the next.
 struct Fleet {
     pool: ProxyPool,
     proxies: BTreeMap<String, Proxy>,
@@ -28,6 +28,8 @@ struct Fleet {
     quotas: BTreeMap<&'static str, usize>,
     exhausted: ExhaustedPlacements,
     created: i64,
+    /// How many more instances the Proxy controller may create within `limits.createsPerHour`.
+    creates_left: usize,
     /// The fewest ready members, and the most members, since the last change.
     extremes: (usize, usize),
 }
@@ -59,6 +61,7 @@ impl Fleet {
             quotas: BTreeMap::new(),
             exhausted: ExhaustedPlacements::default(),
             created: 0,
+            creates_left: usize::MAX,
             extremes: (0, 0),
         };
         fleet.change(spec);
@@ -92,7 +95,10 @@ impl Fleet {
                 .filter(|it| it.phase() == Phase::Ready);
             let (fewest, most) = self.extremes;
             self.extremes = (fewest.min(ready.count()), most.max(self.proxies.len()));
-            let action = plan(&self.state());
+            let state = self.state();
+            let action = plan(&state);
+            let status = status::compute_status(&self.pool, &state, None, at(1000));
+            self.pool.status.get_or_insert_default().delete_first = status.delete_first;
             if action == Action::Nothing && !self.boot() {
                 return;
             }
@@ -171,10 +177,25 @@ impl Fleet {
             let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, "");
             c::set(&mut status.conditions, refused, None, at(0));
             proxy.status = Some(status);
+        } else if self.creates_left == 0 {
+            return false;
         } else {
+            self.creates_left -= 1;
             *proxy = provisioned(proxy.clone(), Phase::Ready);
         }
         true
+    }
+
+    fn request_all(&mut self) {
+        self.edit(json!({"replaceRequests": [{"token": "1"}]}));
+    }
+
+    fn change_secret(&mut self) {
+        for proxy in self.proxies.values_mut() {
+            let conditions = &mut proxy.status.as_mut().unwrap().conditions;
+            let drifted = ConditionUpdate::new(c::DRIFTED, true, c::REASON_SECRET_CHANGED, "");
+            c::set(conditions, drifted, None, at(self.created));
+        }
     }
 
     fn names_in(&self, zone: &str) -> BTreeSet<String> {
@@ -488,5 +509,46 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
             json!({"placements": placements, "replaceRequests": [{"token": "1", "zone": "b"}]}),
         );
         assert_eq!((fleet.counts(), fleet.created), ([4, 4, 4], 16));
+    }
+}
+
+#[test]
+fn a_request_and_a_changed_secret_roll_within_the_limits() {
+    let placements = ["a", "b", "c"].map(|zone| json!({"zone": zone, "pricePerHour": "1"}));
+    for start in [Fleet::request_all, Fleet::change_secret] {
+        for (most, created, extremes) in
+            [(13, 24, (12, 13)), (12, 24, (11, 12)), (11, 12, (12, 12))]
+        {
+            for limits in [
+                json!({"replicas": most}),
+                json!({"pricePerHour": most.to_string()}),
+            ] {
+                let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+                start(&mut fleet);
+                fleet.change(json!({"placements": placements, "limits": limits}));
+                assert_eq!(
+                    (fleet.created, fleet.extremes, fleet.counts()),
+                    (created, extremes, [4, 4, 4]),
+                    "{limits}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn old_members_serve_while_their_successors_wait_for_creates_per_hour() {
+    for start in [Fleet::request_all, Fleet::change_secret] {
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        start(&mut fleet);
+        for (created, reason) in [
+            (21, c::REASON_ROLLING_OUT),
+            (24, c::REASON_ROLLOUT_COMPLETE),
+        ] {
+            fleet.creates_left = 6;
+            fleet.change(json!({}));
+            assert_eq!((fleet.created, fleet.extremes), (created, (12, 15)));
+            assert_eq!(fleet.condition(c::PROGRESSING).unwrap().reason, reason);
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use crawl_api::names;
 use crawl_api::pool::{ProxyPool, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
+use crawl_api::proxy::DeletionPolicy;
 use kube::{Resource, ResourceExt};
 
 use super::super::plan::plan;
@@ -98,6 +99,14 @@ fn an_edited_or_orphaned_member_replaces_its_own_instance() {
         assert_eq!(pass(&mut proxy, &with_secret(Some("new"))), REPLACES_ITSELF);
         assert_eq!(proxy.condition(c::DRIFTED), None);
     }
+}
+
+#[test]
+fn a_member_whose_instance_would_be_abandoned_replaces_it_itself() {
+    let mut proxy = member();
+    proxy.spec.deletion_policy = DeletionPolicy::Abandon;
+    assert_eq!(pass(&mut proxy, &with_secret(Some("new"))), REPLACES_ITSELF);
+    assert_eq!(proxy.condition(c::DRIFTED), None);
 }
 
 #[test]
