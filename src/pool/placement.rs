@@ -90,13 +90,13 @@ pub(super) fn index_of(pool: &ProxyPool, member: &Proxy) -> Option<usize> {
 
 /// Says where a member runs, in the words of the flags of `kubectl px replace`.
 pub(super) fn describe_place(member: &Proxy) -> String {
-    let provider = member.spec.provider.as_deref().unwrap_or_default();
     let is_spot = member.spec.placement.as_ref().is_some_and(|it| it.spot);
-    let kind = if is_spot { "spot" } else { "on demand" };
-    match member.zone() {
-        Some(zone) => format!("zone {zone} of provider {provider} ({kind})"),
-        None => format!("the default zone of provider {provider} ({kind})"),
-    }
+    describe_as(
+        "zone",
+        member.spec.provider.as_deref(),
+        member.zone(),
+        is_spot,
+    )
 }
 
 /// Whether another placement may be better for a member: it lacks capacity, or its instance was
@@ -216,11 +216,16 @@ fn exhaustion(
 }
 
 pub(super) fn describe(placement: &PoolPlacement) -> String {
-    let kind = if placement.spot { "spot" } else { "on demand" };
-    match (&placement.provider, &placement.zone) {
-        (Some(provider), Some(zone)) => format!("placement {zone} of provider {provider} ({kind})"),
+    let (provider, zone) = (placement.provider.as_deref(), placement.zone.as_deref());
+    describe_as("placement", provider, zone, placement.spot)
+}
+
+fn describe_as(noun: &str, provider: Option<&str>, zone: Option<&str>, is_spot: bool) -> String {
+    let kind = if is_spot { "spot" } else { "on demand" };
+    match (provider, zone) {
+        (Some(provider), Some(zone)) => format!("{noun} {zone} of provider {provider} ({kind})"),
         (Some(provider), None) => format!("provider {provider} ({kind})"),
-        (None, Some(zone)) => format!("placement {zone} ({kind})"),
+        (None, Some(zone)) => format!("{noun} {zone} ({kind})"),
         (None, None) => format!("the template's zone ({kind})"),
     }
 }

@@ -3,25 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::{Phase, Proxy};
-use futures::StreamExt;
+use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
-use kube::runtime::{WatchStreamExt, reflector, watcher};
-use kube::{Api, ResourceExt};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::docs::Commands;
 use crate::support::crawler::python_folder;
 use crate::support::fake_cloud::{FakeCloud, without_limits};
+use crate::support::serving::{is_serving, record_fewest_serving};
 use crate::support::{
     Environment, Operator, cluster_with_lease_apiserver, create, echo, fake_digitalocean, fake_ec2,
     kubectl, pool_spec, program, provider_id, repository, wait_until,
@@ -116,10 +112,6 @@ async fn members(env: &Environment) -> Vec<Proxy> {
     list.unwrap().items
 }
 
-fn is_serving(proxy: &Proxy) -> bool {
-    proxy.phase() == Phase::Ready && proxy.accepts_leases().is_ok()
-}
-
 fn machines(members: &[Proxy]) -> BTreeSet<String> {
     members.iter().map(provider_id).collect()
 }
@@ -130,33 +122,6 @@ fn count_by_zone(members: &[Proxy]) -> Value {
         *counts.entry(member.zone().unwrap()).or_default() += 1;
     }
     json!(counts)
-}
-
-/// Records the fewest proxies that accept leases from now on.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test writes these objects itself"
-)]
-async fn record_fewest_serving(proxies: Api<Proxy>) -> Arc<Mutex<usize>> {
-    let fewest = Arc::new(Mutex::new(usize::MAX));
-    let (store, writer) = reflector::store();
-    let (recorded, seen) = (Arc::clone(&fewest), store.clone());
-    tokio::spawn(async move {
-        let events = watcher(proxies, watcher::Config::default()).default_backoff();
-        let mut events = pin!(events.reflect(writer));
-        while let Some(event) = events.next().await {
-            if matches!(
-                event,
-                Ok(watcher::Event::Apply(_) | watcher::Event::Delete(_))
-            ) {
-                let serving = seen.state().iter().filter(|it| is_serving(it)).count();
-                let mut recorded = recorded.lock();
-                *recorded = serving.min(*recorded);
-            }
-        }
-    });
-    store.wait_until_ready().await.unwrap();
-    fewest
 }
 
 /// Runs commands that replace some members, and kills the operator when the first of these goes. Returns the output and the

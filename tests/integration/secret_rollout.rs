@@ -1,24 +1,21 @@
 //! Tests that a changed Secret replaces the members of a pool by its strategy, and that leases work meanwhile.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::{conditions as c, names};
-use futures::StreamExt;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use mock_cloud::faults::{Behaviour, Fault};
 use mock_cloud::model::Labels;
 use serde_json::{Value, json};
 
 use crate::lease_credentials::request_through;
+use crate::support::serving::{is_serving, record_fewest_serving};
 use crate::support::{
     Environment, Operator, cluster_with_lease_apiserver, create, kubectl, patch, pool_spec,
     replaced, start_cluster, start_lease_apiserver_with, wait_for, wait_until, zone_and_id,
@@ -94,10 +91,6 @@ async fn wait_for_halt(env: &Environment, old: &[Proxy]) {
     .await;
 }
 
-fn is_serving(proxy: &Proxy) -> bool {
-    proxy.accepts_leases().is_ok()
-}
-
 fn names_of(members: &[Proxy]) -> BTreeSet<String> {
     members.iter().map(ResourceExt::name_any).collect()
 }
@@ -107,34 +100,6 @@ async fn settled_members(env: &Environment) -> Option<Vec<Proxy>> {
     let members = env.proxies().list(&ListParams::default()).await.unwrap();
     let is_settled = |member| is_serving(member) && member.drifted_since().is_none();
     (members.items.len() == REPLICAS && members.iter().all(is_settled)).then_some(members.items)
-}
-
-/// Counts the lowest number of members that accept leases, over all changes from now on.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test writes these objects itself"
-)]
-async fn record_fewest_serving(env: &Environment) -> Arc<AtomicUsize> {
-    let proxies = env.proxies();
-    let list = proxies.list(&ListParams::default()).await.unwrap();
-    let mut version = list.metadata.resource_version.unwrap();
-    let mut serving = names_of(&list.items);
-    let fewest = Arc::new(AtomicUsize::new(serving.len()));
-    let recorded = Arc::clone(&fewest);
-    tokio::spawn(async move {
-        while let Ok(events) = proxies.watch(&WatchParams::default(), &version).await {
-            let mut events = pin!(events);
-            while let Some(Ok(event)) = events.next().await {
-                if let WatchEvent::Added(proxy) | WatchEvent::Modified(proxy) = event {
-                    version = proxy.resource_version().unwrap();
-                    serving.remove(&proxy.name_any());
-                    serving.extend(is_serving(&proxy).then(|| proxy.name_any()));
-                    recorded.fetch_min(serving.len(), Ordering::Relaxed);
-                }
-            }
-        }
-    });
-    fewest
 }
 
 /// Leases `count` proxies at the same time, sends a request through each, and releases them.
@@ -218,7 +183,7 @@ async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() 
     let env = shared_env("secret-cloud-init").await;
     let _operator = env.operator();
     let old = create_pool(&env, json!({"generate": true})).await;
-    let fewest = record_fewest_serving(&env).await;
+    let fewest = record_fewest_serving(env.proxies()).await;
 
     let break_cloud_init = async || {
         change_secret(&env, "squid", "cloud-init", &format!("{CLOUD_INIT}broken")).await;
@@ -237,7 +202,7 @@ async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() 
     env.cloud.client.clear_faults().await.unwrap();
     change_secret(&env, "squid", "cloud-init", &format!("{CLOUD_INIT}# new")).await;
     crawl_until_replaced(&env, &old).await;
-    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+    assert_eq!(*fewest.lock(), REPLICAS);
     check_instances(&env).await;
 }
 
@@ -250,10 +215,10 @@ async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_oth
     env.patch(&name, json!({"spec": {"port": 3300}})).await;
     old[0] = wait_until(&env.proxies(), &name, "another instance", replaced(&old[0])).await;
 
-    let fewest = record_fewest_serving(&env).await;
+    let fewest = record_fewest_serving(env.proxies()).await;
     change_secret(&env, "login", "password", "second").await;
     crawl_until_replaced(&env, &old).await;
-    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+    assert_eq!(*fewest.lock(), REPLICAS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -273,7 +238,7 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
     let operator = env.operator();
     let old = create_pool(&env, shared_password()).await;
     use_leases(&env, REPLICAS).await;
-    let fewest = record_fewest_serving(&env).await;
+    let fewest = record_fewest_serving(env.proxies()).await;
 
     // The halt keeps the old members for as long as the test needs them.
     break_new_instances(&env).await;
@@ -306,6 +271,6 @@ async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_ac
         let url = format!("http://me:third@{}:{}", endpoint.host, endpoint.port);
         request_through(&env, &url).await.unwrap();
     }
-    assert_eq!(fewest.load(Ordering::Relaxed), REPLICAS);
+    assert_eq!(*fewest.lock(), REPLICAS);
     check_instances(&env).await;
 }

@@ -15,6 +15,7 @@ pub(crate) mod maxmind;
 pub(crate) mod metrics_server;
 mod objects;
 pub(crate) mod proxy_server;
+pub(crate) mod serving;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
