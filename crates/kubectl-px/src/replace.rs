@@ -318,13 +318,19 @@ fn describe_awaited(members: &[Proxy]) -> Option<String> {
         .iter()
         .partition(|it| it.metadata.deletion_timestamp.is_some());
     unready.retain(|it| !it.is_surplus() && !is_ready_or_drained(it));
+    let first = deleted.first().map(|it| it.name_any());
     let describe = |member: &Proxy, state: &str| {
         let mut causes = [STALLED, RECONCILING, c::WITHHELD]
             .into_iter()
             .filter_map(|type_| member.condition(type_));
         let cause = causes.find(|it| it.status == "True");
         let reason = cause.map_or(c::REASON_PENDING, |it| it.reason.as_str());
-        format!("{} is {state} ({reason})", member.name_any())
+        let name = member.name_any();
+        // The reason of a deleted member stays the same if its cloud fails, so the first one also shows its message.
+        match cause.filter(|_| first.as_ref() == Some(&name)) {
+            Some(cause) => format!("{name} is {state} ({reason}: {})", cause.message),
+            None => format!("{name} is {state} ({reason})"),
+        }
     };
     let deleted = deleted.iter().map(|it| describe(it, "being deleted"));
     let unready = unready.iter().map(|it| describe(it, "not ready"));

@@ -41,7 +41,7 @@ fn member(name: &str, type_: &'static str, reason: &str) -> Proxy {
         .owner_references_mut()
         .extend(pool().controller_owner_ref(&()));
     let conditions = &mut proxy.status.get_or_insert_default().conditions;
-    let update = ConditionUpdate::new(type_, true, reason, "");
+    let update = ConditionUpdate::new(type_, true, reason, "why");
     c::set(conditions, update, None, Timestamp::UNIX_EPOCH);
     proxy
 }
@@ -82,7 +82,7 @@ fn the_progress_counts_machines_and_names_the_members_that_hold_up_the_roll() {
         (vec![ready("old")], Waiting(text(0, ""))),
         (
             vec![stuck, new()],
-            Waiting(text(0, "; old is being deleted (ProviderError)")),
+            Waiting(text(0, "; old is being deleted (ProviderError: why)")),
         ),
         (vec![], Waiting(text(1, ""))),
         (
