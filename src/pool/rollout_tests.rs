@@ -141,6 +141,7 @@ impl Simulation {
             outside: None,
             later_requests: Vec::new(),
             is_drained: false,
+            is_paused: false,
             relocatable: *health == Health::NoCapacity,
             lacks_capacity: *health == Health::NoCapacity,
             next_change: None,
