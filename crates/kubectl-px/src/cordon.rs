@@ -233,6 +233,7 @@ async fn wait_until_drained(session: &Session, draining: &[Proxy]) -> Result<(),
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args, FromArgMatches};
     use crawl_api::conditions::ConditionUpdate;
     use crawl_api::proxy::{ProxySpec, ProxyStatus};
     use k8s_openapi::jiff::Timestamp;
@@ -279,6 +280,40 @@ mod tests {
             drain_progress(&draining, None),
             DrainProgress::Done("deleted".into())
         );
+    }
+
+    #[tokio::test]
+    async fn a_drain_succeeds_although_the_pool_cannot_be_listed_for_the_warning() {
+        runtime_kit::tls::install_default_provider();
+        let mut member = json!(proxy(1, None));
+        member["metadata"]["ownerReferences"] = json!([
+            {"apiVersion": member["apiVersion"], "kind": "ProxyPool", "name": "eu", "uid": "p", "controller": true}
+        ]);
+        let path = "/apis/crawl.example.com/v1alpha1/namespaces/default/proxies/eu-1";
+        let api = axum::Router::new()
+            .route(path, axum::routing::any(axum::Json(member)))
+            .fallback(http::StatusCode::INTERNAL_SERVER_ERROR);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("http://{}", listener.local_addr().unwrap());
+        let kubeconfig = json!({
+            "current-context": "fake",
+            "clusters": [{"name": "fake", "cluster": {"server": server}}],
+            "contexts": [{"name": "fake", "context": {"cluster": "fake"}}],
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, kubeconfig.to_string()).unwrap();
+        let command = DrainFlags::augment_args(clap::Command::new("drain"));
+        let args = [
+            "drain",
+            "eu-1",
+            "--kubeconfig",
+            file.path().to_str().unwrap(),
+        ];
+        let flags = DrainFlags::from_arg_matches(&command.get_matches_from(args)).unwrap();
+        tokio::select! {
+            result = Box::pin(drain(&flags)) => result.unwrap(),
+            result = axum::serve(listener, api) => panic!("{result:?}"),
+        }
     }
 
     #[test]
