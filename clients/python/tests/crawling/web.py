@@ -8,6 +8,7 @@ import tempfile
 import threading
 from base64 import b64decode, b64encode
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -49,16 +50,16 @@ class Site:
     http: str = ""
     https: str = ""
     #: Gets a visit, and returns None, or a status code, headers and a body.
-    policy: object = lambda visit: None
+    policy: Callable = lambda visit: None
     #: Gets an exit, and returns None, or the status code with which its proxy responds in place of the site.
-    proxy_error: object = lambda exit: None
+    proxy_error: Callable = lambda exit: None
     #: The response for all pages that are not refused, instead of a greeting.
     page: tuple | None = None
     delay: float = 0
     #: The delay of a refusal, if it is another one.
     refusal_delay: float | None = None
     #: Gets an exit, and returns the seconds until its request arrives. An OSError cuts the connection.
-    latency: object = lambda exit: 0
+    latency: Callable = lambda exit: 0
     #: The seconds that a proxy needs to open a tunnel to this site.
     tunnel_delay: float = 0
     #: By exit: what has passed its tunnels to this site, in both directions.

@@ -277,42 +277,48 @@ MAYBE_REFUSALS = NOTHING * 4 + REFUSALS
 ORDINARY_PROXIES = [nothing, nothing, flaky, flaky, dead_proxies]
 ANY_PROXIES = [*ORDINARY_PROXIES, vendor_outage, connection_limit]
 SEVERAL_EXITS = LISTS[1:] + GATEWAYS
-THEMES = [
-    Theme(NOTHING, NOTHING, [flaky], LISTS[1:]),
-    Theme(NOTHING, NOTHING, [vendor_outage], may_be_long=True),
-    Theme([dead_host], NOTHING, ORDINARY_PROXIES),
-    Theme([closed_host], NOTHING, ORDINARY_PROXIES),
-    Theme([early_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
-    Theme([later_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
+THEMES = {
+    "flaky-proxies": Theme(NOTHING, NOTHING, [flaky], LISTS[1:]),
+    "vendor-outage": Theme(NOTHING, NOTHING, [vendor_outage], may_be_long=True),
+    "dead-host": Theme([dead_host], NOTHING, ORDINARY_PROXIES),
+    "closed-host": Theme([closed_host], NOTHING, ORDINARY_PROXIES),
+    "early-outage": Theme([early_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
+    "later-outage": Theme([later_outage], MAYBE_REFUSALS, ORDINARY_PROXIES, may_be_long=True),
     # A limit on connections is left out, because it is known to cost a broad crawl some pages.
-    Theme([many_hosts], [nothing, nothing, random_errors], [*ORDINARY_PROXIES, vendor_outage], SEVERAL_EXITS),
-    Theme([forbidden_pages], NOTHING, ORDINARY_PROXIES),
-    Theme(NOTHING, MAYBE_REFUSALS, [connection_limit]),
-    Theme([rate_limit], MAYBE_REFUSALS, ANY_PROXIES),
-    Theme([banned_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
-    Theme([overload, random_errors], MAYBE_REFUSALS, ANY_PROXIES),
-    Theme(NOTHING, NOTHING, [flaky, flaky, dead_proxies], SEVERAL_EXITS),
-    Theme([*REFUSALS, early_outage, later_outage], NOTHING, [vendor_outage]),
-    Theme([block_page], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
-]
-BLOCK_THEMES = [
-    Theme([blocked_exits], NOTHING, NOTHING, ["10"]),
-    Theme([challenged_exits], NOTHING, NOTHING, ["10"]),
-    Theme([challenge_after_ten], NOTHING, NOTHING, ["10"]),
-    Theme([blocked_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
-]
+    "many-hosts": Theme(
+        [many_hosts], [nothing, nothing, random_errors], [*ORDINARY_PROXIES, vendor_outage], SEVERAL_EXITS
+    ),
+    "forbidden-pages": Theme([forbidden_pages], NOTHING, ORDINARY_PROXIES),
+    "connection-limit": Theme(NOTHING, MAYBE_REFUSALS, [connection_limit]),
+    "rate-limit": Theme([rate_limit], MAYBE_REFUSALS, ANY_PROXIES),
+    "banned-exits": Theme([banned_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+    "server-errors": Theme([overload, random_errors], MAYBE_REFUSALS, ANY_PROXIES),
+    "bad-proxies": Theme(NOTHING, NOTHING, [flaky, flaky, dead_proxies], SEVERAL_EXITS),
+    "site-and-vendor": Theme([*REFUSALS, early_outage, later_outage], NOTHING, [vendor_outage]),
+    "block-page": Theme([block_page], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+}
+BLOCK_THEMES = {
+    "blocked-exits": Theme([blocked_exits], NOTHING, NOTHING, ["10"]),
+    "challenged-exits": Theme([challenged_exits], NOTHING, NOTHING, ["10"]),
+    "challenge-after-ten": Theme([challenge_after_ten], NOTHING, NOTHING, ["10"]),
+    "blocks-and-more": Theme([blocked_exits], MAYBE_REFUSALS, ANY_PROXIES, SEVERAL_EXITS),
+}
 
 
 def draw(seed: int) -> Case:
-    chance = Random(seed)
     themes = BLOCK_THEMES if seed in BLOCK_SEEDS else THEMES
     clients = CLIENTS[:3] if seed < BLOCK_SEEDS.start else CLIENTS
     turn, number = divmod(seed, len(themes))
-    theme, scheme = themes[number], "https" if chance.random() < 0.8 else "http"
+    return draw_from(list(themes.values())[number], seed, clients[(turn + number) % len(clients)])
+
+
+def draw_from(theme: Theme, seed: int, client: str) -> Case:
+    chance = Random(seed)
+    scheme = "https" if chance.random() < 0.8 else "http"
     software = [one for one in answers.SOFTWARE if scheme == "https" or one.no_name.shows_its_author]
     case = Case(
         seed,
-        client=clients[(turn + number) % len(clients)],
+        client=client,
         pool=chance.choice(theme.pools),
         scheme=scheme,
         page_seconds=chance.uniform(0.2, 0.6),

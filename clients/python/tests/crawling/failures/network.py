@@ -2,16 +2,16 @@
 
 import asyncio
 import itertools
+import secrets
 import socket
+import string
 import threading
 import time
 from base64 import b64decode
-from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
-from random import Random
 from typing import Self
 from urllib.parse import urlsplit
 
@@ -19,10 +19,11 @@ from ..web import PASSWORD, WORKER, _copy, _read, _write, self_signed
 from . import answers
 from .answers import Answer
 from .cases import Case
-from .site import Entry, Site, send
+from .proxies import CONNECT_SECONDS, Proxies
+from .site import Entry, send
 
-#: The time in which a proxy reaches a site, and the interval at which the vendor looks whether it is down.
-CONNECT_SECONDS, TICK_SECONDS = 0.05, 0.05
+#: The interval at which the vendor looks whether it is down.
+TICK_SECONDS = 0.05
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 _numbers = itertools.count()
 
@@ -33,23 +34,15 @@ def _is_loopback(host: str) -> bool:
     return False
 
 
-class Network:
+class Network(Proxies):
     """Everything works until `start` is called, so that the pool can become ready."""
 
     def __init__(self, case: Case) -> None:
-        self._case, self._chance = case, Random(f"proxies {case.seed}")
         block = next(_numbers) % 256
-        self._addresses = [f"127.{64 + WORKER}.{block}.{1 + number}" for number in range(case.exits)]
-        self._gateway_exits = (str(ip_address(f"127.{96 + WORKER}.0.1") + number) for number in itertools.count())
-        self._sessions: dict[str, str] = defaultdict(lambda: next(self._gateway_exits))
-        # One exit is neither banned nor dead, so that each good page can be had.
-        self._spared = self._chance.choice(self._addresses)
-        self._banned = self._some(case.banned.share if case.banned else 0)
-        self.dead = self._some(case.dead_proxies.share if case.dead_proxies else 0)
-        self._flaky = self._some(case.flakiness.share_of_proxies if case.flakiness else 0)
-        self.site = Site(case, self._is_banned)
-        #: What the proxies have refused or cut. The target is a host of the site, or else that of a probe.
-        self.log: list[Entry] = []
+        addresses = [f"127.{64 + WORKER}.{block}.{1 + number}" for number in range(case.exits)]
+        # Each crawl has new names, so that the server knows nothing about them.
+        site_name = "".join(secrets.choice(string.ascii_lowercase) for _ in range(8))
+        super().__init__(case, addresses, f"127.{96 + WORKER}.0.1", site_name)
         self.proxy_urls: list[str] = []
         self._ports: dict[str, int] = {}
         self._servers: dict[str, asyncio.Server] = {}
@@ -74,23 +67,12 @@ class Network:
         self.site.started = time.monotonic()
         asyncio.run_coroutine_threadsafe(self._open_and_close_ports(), self._loop).result()
 
-    def _some(self, share: float) -> set[str]:
-        if share == 1:
-            return set(self._addresses)
-        others = [address for address in self._addresses if address != self._spared]
-        return set(self._chance.sample(others, min(len(others), round(share * len(self._addresses)))))
-
-    def _is_banned(self, exit: str) -> bool:
-        if self._case.is_gateway:
-            return Random(f"{self._case.seed} {exit.split('.')[2:]}").random() < self._case.banned.share
-        return exit in self._banned
-
     async def _run(self) -> None:
         self._loop, self._ports_lock = asyncio.get_running_loop(), asyncio.Lock()
-        tls = self_signed()[0] if self._case.scheme == "https" else None
+        tls = self_signed()[0] if self.case.scheme == "https" else None
         site = await asyncio.start_server(partial(_connection, self.site.serve), "127.0.0.1", 0, ssl=tls, backlog=512)
         self._site_address = site.sockets[0].getsockname()
-        for address in self._addresses:
+        for address in self.addresses:
             # The port stays bound while the proxy is down, so that nobody else gets it.
             self._reservations.append(reservation := socket.socket())
             reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -106,47 +88,20 @@ class Network:
         # Python complains about each connection that is cancelled before its first step.
         self._loop.set_exception_handler(lambda *_: None)
 
-    def _vendor_failure(self) -> Answer | None:
-        outage = self._case.vendor_outage
-        return outage.answer if not self._case.max_connections and self.site.is_in(outage) else None
-
-    def _own_failure(self, proxy: str) -> Answer | None:
-        return self._case.dead_proxies.answer if proxy in self.dead and self.site.now >= 0 else None
-
     async def _open_and_close_ports(self) -> None:
         """A vendor that is down also closes the tunnels that it has."""
         async with self._ports_lock:
-            vendor_failure = self._vendor_failure()
+            vendor_failure = self.vendor_failure()
             for writer in self._connections if vendor_failure else ():
                 writer.transport.abort()
             for proxy, port in self._ports.items():
-                listens = answers.NO_LISTENER not in (vendor_failure, self._own_failure(proxy))
+                listens = self.listens(proxy)
                 if listens and proxy not in self._servers:
                     serve = partial(_connection, partial(self._serve, proxy))
                     self._servers[proxy] = await asyncio.start_server(serve, proxy, port, backlog=512)
                 elif not listens and proxy in self._servers:
                     self._servers.pop(proxy).close()
                     self.log.append(Entry(self.site.now, proxy, "*", answers.NO_LISTENER))
-
-    def _is_flaky(self, proxy: str) -> bool:
-        return proxy in self._flaky and self.site.now >= 0
-
-    def _refusal(self, proxy: str, writer: asyncio.StreamWriter) -> Answer | None:
-        """Probes get the same answers as crawlers."""
-        case = self._case
-        if failure := self._vendor_failure() or self._own_failure(proxy):
-            return failure
-        is_limited = case.max_connections and self.site.is_in(case.vendor_outage)
-        if is_limited and writer not in self._connections and len(self._connections) >= case.max_connections:
-            return case.vendor_outage.answer
-        if self._is_flaky(proxy) and self._chance.random() < case.flakiness.failed_connects:
-            return case.software.no_connection
-        return None
-
-    def _exit(self, proxy: str, user: str) -> str:
-        if self._case.pool == "rotating":
-            return next(self._gateway_exits)
-        return self._sessions[user] if self._case.pool == "sessions" else proxy
 
     async def _serve(self, proxy: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         asyncio.current_task().add_done_callback(lambda _: self._connections.discard(writer))
@@ -155,17 +110,18 @@ class Network:
             method, target, headers, body = await _read(reader)
             user, _, password = b64decode(headers.pop("proxy-authorization", "")[6:]).decode().partition(":")
             url = urlsplit(f"//{target}" if method == "CONNECT" else target)
-            if refusal := self._refusal(proxy, writer) if password == PASSWORD else answers.LOG_IN:
+            others = 0 if writer in self._connections else len(self._connections)
+            if refusal := self.refusal(proxy, others) if password == PASSWORD else answers.LOG_IN:
                 self.log.append(Entry(self.site.now, proxy, url.hostname, refusal))
                 return await _refuse(writer, refusal)
             self._connections.add(writer)
-            exit = exits[user] = exits.get(user) or self._exit(proxy, user)
+            exit = exits[user] = exits.get(user) or self.exit(proxy, user)
             route = self._route(url.hostname, url.port or 80, exit)
             if isinstance(route, Answer):
                 return await _refuse(writer, route)
             await asyncio.sleep(CONNECT_SECONDS)
             from_site, to_site = await asyncio.open_connection(*route, local_addr=(exit, 0))
-            back = _ToClient(writer, partial(self._cuts, proxy, url.hostname))
+            back = _ToClient(writer, partial(self.cuts, proxy, url.hostname))
             try:
                 if method == "CONNECT":
                     writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
@@ -175,25 +131,19 @@ class Network:
                 try:
                     _, status, fields, body = await _read(from_site)
                 except (OSError, EOFError):
-                    return await _refuse(writer, self._case.software.no_response)
+                    return await _refuse(writer, self.case.software.no_response)
                 _write(back, f"HTTP/1.1 {status} Status", fields, body)
             finally:
                 to_site.close()
 
     def _route(self, host: str, port: int, exit: str) -> tuple[str, int] | Answer:
         """Where the proxy connects to, or else its answer. Besides the site, it reaches only probe targets."""
-        software = self._case.software
+        software = self.case.software
         if host not in self.site.hosts:
             return (host, port) if _is_loopback(host) else software.no_name
         if error := self.site.connect_error(host, exit):
             return software.no_name if error == answers.NO_NAME else software.no_connection
         return self._site_address
-
-    def _cuts(self, proxy: str, host: str) -> bool:
-        if not self._is_flaky(proxy) or self._chance.random() >= self._case.flakiness.cuts:
-            return False
-        self.log.append(Entry(self.site.now, proxy, host, answers.CUT))
-        return True
 
 
 class _ToClient:

@@ -2,8 +2,6 @@
 
 import asyncio
 import math
-import secrets
-import string
 import time
 from collections.abc import Callable
 from random import Random
@@ -44,10 +42,8 @@ def send(writer: asyncio.StreamWriter, answer: Answer, text: str = "", **headers
 
 
 class Site:
-    def __init__(self, case: Case, is_banned: Callable[[str], bool]) -> None:
+    def __init__(self, case: Case, is_banned: Callable[[str], bool], name: str) -> None:
         self._case, self._is_banned, self._chance = case, is_banned, Random(f"site {case.seed}")
-        # Each crawl has new names, so that the server knows nothing about them.
-        name = "".join(secrets.choice(string.ascii_lowercase) for _ in range(8))
         self.hosts = [f"{name}{number}.example" for number in range(BROAD_HOSTS if case.is_broad else 1)]
         pages = range(1 if case.is_broad else case.pages)
         self.urls = [f"{case.scheme}://{host}/page/{page}" for host in self.hosts for page in pages]
@@ -122,23 +118,29 @@ class Site:
         await asyncio.sleep(min(queue + seconds, FRONT_TIMEOUT))
         return answers.OK if queue + seconds <= FRONT_TIMEOUT else answers.GATEWAY_TIMEOUT
 
+    async def answer(self, exit: str, host: str, path: str) -> Answer:
+        """Takes as long as the site needs for this request. An answer without a status cuts the connection."""
+        url, arrived = f"{self._case.scheme}://{host}{path}", self.now
+        refusal = self._refusal(exit, host, path, url)
+        answer = await (asyncio.sleep(REFUSAL_SECONDS, refusal) if refusal else self._make_page())
+        self.log.append(Entry(arrived, exit, url, answer))
+        if answer == answers.HANG:
+            await asyncio.sleep(self.end_of(self._case.outage) - self.now)
+        if answer == answers.OK:
+            self.served.setdefault(url, self.now)
+        return answer
+
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         exit = writer.get_extra_info("peername")[0]
         while True:
             _, path, headers, _ = await asyncio.wait_for(_read(reader), KEEP_ALIVE_SECONDS)
             host = headers["host"].partition(":")[0]
-            url, arrived = f"{self._case.scheme}://{host}{path}", self.now
-            refusal = self._refusal(exit, host, path, url)
-            answer = await (asyncio.sleep(REFUSAL_SECONDS, refusal) if refusal else self._make_page())
-            self.log.append(Entry(arrived, exit, url, answer))
-            if answer == answers.HANG:
-                await asyncio.sleep(self.end_of(self._case.outage) - self.now)
+            answer = await self.answer(exit, host, path)
             if not answer.status:
                 return writer.transport.abort()
             if answer == answers.REDIRECT:
                 send(writer, Answer(302, "Found"), Location=f"{BLOCK_PAGE}?continue={path}")
             elif answer == answers.OK:
-                self.served.setdefault(url, self.now)
-                send(writer, answer, text_of(url))
+                send(writer, answer, text_of(f"{self._case.scheme}://{host}{path}"))
             else:
                 send(writer, answer, answer.reason if answer.body is None else answer.body)
