@@ -31,6 +31,9 @@ optional ruff "Format of the Python client" ruff format --check clients/python
 optional ruff "Check of released names" ruff check --config clients/python/pyproject.toml tests/released
 optional mypy "Types of the Python client" env --chdir=clients/python mypy
 optional lint-imports "Layers of the Python client" env --chdir=clients/python PYTHONPATH=src lint-imports --no-cache
+optional ruff "Simulation" ruff check benches/simulation
+optional ruff "Format of the simulation" ruff format --check benches/simulation
+optional mypy "Types of the simulation" env --chdir=benches/simulation mypy
 optional ruff "Python scripts" ruff check hack
 optional ruff "Format of the Python scripts" ruff format --check hack
 mapfile -t scripts < <(ruff check --show-files hack 2>/dev/null | grep '\.py$')

@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures comparison known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures simulation comparison known-blocks control-plane
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | comparison | known-blocks | control-plane)
+        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | known-blocks | control-plane)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures, comparison, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, known-blocks and control-plane" >&2
             exit 2
             ;;
     esac
@@ -79,6 +79,11 @@ for bench in "${in_python[@]}"; do
         # It starts its systems itself, because it may need a second one for the last release.
         PYTHONPATH=$PWD/clients/python/src:$PWD/clients/python/tests \
             "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m crawling.bench_failures
+        continue
+    elif [ "$bench" = simulation ]; then
+        [ -n "${SIMULATED_SERVER:-}" ] || "$step" "Build the simulated server" cargo build "${flags[@]}" --workspace --example simulated_server
+        PYTHONPATH=${BENCH_CLIENT_SOURCE:-clients/python/src}:clients/python/tests:benches \
+            "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m simulation
         continue
     fi
     "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "${module[@]}"

@@ -99,6 +99,7 @@ def all_programs(built: dict[str, RustProgram], python_folder: str) -> list[Prog
         *built.values(),
         PythonProgram("python/cluster", starter, pytest=pytest),
         Program("python/unit", pytest, PYTHON_CLIENT),
+        Program("python/simulation", [*pytest, "benches/simulation"]),
         Program("scripts", [*pytest, "hack/test/runner", "hack/test/test_links.py"]),
         Program("doc-tests", ["cargo", "test", *CARGO_FLAGS, "--quiet", "--workspace", "--doc"]),
         Program(conformance.name, conformance.command, conformance.folder),

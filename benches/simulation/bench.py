@@ -1,0 +1,89 @@
+"""The benchmark `simulation`. docs/testing.md describes the environment variables that it reads."""
+
+import multiprocessing
+import os
+import re
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from crawling.bench_failures import parse_seeds
+from crawling.limiters import REPOSITORY
+
+from . import job
+from .compare import compare
+from .kinds import KINDS
+from .lease_server import ServerFiles, compile_seeded_random
+from .results import Result, read_results, summary
+
+DEFAULT_SEEDS = "0-1"
+DEFAULT_RESULTS = "target/bench/simulation.jsonl"
+
+
+def _selected_cases() -> list[tuple[str, int]]:
+    try:
+        pattern = re.compile(os.environ.get("KINDS", ""))
+    except re.error as error:
+        sys.exit(f"error: KINDS is no regular expression: {error}")
+    if not (kinds := [kind for kind in KINDS if pattern.search(kind)]):
+        sys.exit(f"error: KINDS matches none of these kinds: {', '.join(KINDS)}")
+    return [(kind, seed) for seed in parse_seeds(os.environ.get("SEEDS") or DEFAULT_SEEDS) for kind in kinds]
+
+
+def _processes() -> int:
+    text = os.environ.get("JOBS") or str(os.cpu_count() or 1)
+    if not text.isdecimal() or int(text) < 1:
+        sys.exit("error: JOBS must be a whole number above 0. It says how many crawls run side by side")
+    return int(text)
+
+
+def _server_program() -> Path:
+    built = Path(os.environ.get("CARGO_TARGET_DIR") or "target", "debug/examples/simulated_server")
+    if not (program := REPOSITORY / (os.environ.get("SIMULATED_SERVER") or built)).is_file():
+        sys.exit(f"error: {program} is missing; run cargo build --workspace --example simulated_server")
+    return program
+
+
+def _baseline() -> list[Result] | None:
+    if not (name := os.environ.get("BASELINE")):
+        return None
+    try:
+        return read_results(REPOSITORY / name)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        sys.exit(f"error: BASELINE must name the results of an earlier run: {error}")
+
+
+def _simulate(cases: list[tuple[str, int]], program: Path, processes: int) -> Iterator[Result]:
+    variant, prints_log = os.environ.get("VARIANT", ""), os.environ.get("LOG") == "1"
+    forks = multiprocessing.get_context("fork")
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        forks.Pool(1 if prints_log else processes, maxtasksperchild=1) as pool,
+    ):
+        server = ServerFiles(program, compile_seeded_random(Path(folder)))
+        jobs = []
+        for kind, seed in cases:
+            jobs += [job.Job(kind, seed, variant, server, prints_log), job.Job(kind, seed, variant, None)]
+        figures = pool.imap(job.run, jobs)
+        for kind, seed in cases:
+            yield Result(kind, seed, KINDS[kind](seed).description, next(figures), next(figures))
+
+
+def main() -> None:
+    cases, processes, baseline, program = _selected_cases(), _processes(), _baseline(), _server_program()
+    file, started = REPOSITORY / (os.environ.get("RESULTS") or DEFAULT_RESULTS), time.perf_counter()
+    file.parent.mkdir(parents=True, exist_ok=True)
+    with file.open("w") as output:
+        for result in _simulate(cases, program, processes):
+            print(result, flush=True)
+            print(result.to_json(), file=output, flush=True)
+    results = read_results(file)
+    print(f"\n{summary(results)}\n")
+    print(f"{len(results)} cases took {time.perf_counter() - started:.0f} s. Their results are in {file}.")
+    if failed := [f"{it.kind} {it.seed}" for it in results if it.ours.error or it.round_robin.error]:
+        sys.exit(f"error: these cases have ended with an exception: {', '.join(failed)}")
+    if baseline is not None:
+        print(f"\n{(comparison := compare(baseline, results))}")
+        sys.exit(bool(comparison.failed_gates))

@@ -1,0 +1,77 @@
+"""Compares our crawls in two files of results, for each kind of case: python -m simulation.compare BEFORE AFTER"""
+
+import sys
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from .results import Figures, Result, by_kind, read_results, total
+
+#: No kind of case may have more of these.
+GATES = ("lost", "wrong", "repeated_actions", "lost_logins")
+#: These should grow by no more than the tolerance.
+GOALS, TOLERANCE = ("seconds", "requests", "paid_requests", "api_requests"), 0.05
+#: The crawls before and after a change, by their seed.
+Pairs = dict[int, tuple[Figures, Figures]]
+
+
+@dataclass
+class Comparison:
+    failed_gates: list[str] = field(default_factory=list)
+    missed_goals: list[str] = field(default_factory=list)
+    gains: list[str] = field(default_factory=list)
+    pairs: list[tuple[Figures, Figures]] = field(default_factory=list)
+
+    def add(self, kind: str, pairs: Pairs) -> None:
+        self.pairs += pairs.values()
+        before, after = zip(*pairs.values(), strict=True)
+        if any(crawl.error for crawl in before + after):
+            self.failed_gates.append(f"{kind}: a crawl has ended with an exception")
+            return
+        for figure in GATES + GOALS:
+            old, new = total(figure, before), total(figure, after)
+            if abs(new - old) <= (0 if figure in GATES else TOLERANCE * old):
+                continue
+            growth = {seed: getattr(late, figure) - getattr(early, figure) for seed, (early, late) in pairs.items()}
+            seed = (max if new > old else min)(growth, key=growth.__getitem__)
+            worse = self.failed_gates if figure in GATES else self.missed_goals
+            (worse if new > old else self.gains).append(f"{kind}: {_change(figure, old, new)}, most in seed {seed}")
+
+    def __str__(self) -> str:
+        sections = {"Gains": self.gains, "Missed goals": self.missed_goals, "Failed gates": self.failed_gates}
+        lines = []
+        for title, findings in sections.items():
+            lines += [f"{title}: {len(findings)}", *(f"- {finding}" for finding in findings), ""]
+        before, after = [old for old, _ in self.pairs], [new for _, new in self.pairs]
+        same = sum(old == new for old, new in self.pairs)
+        lines.append(f"Of {len(self.pairs)} cases, {same} are exactly the same. All together:")
+        for figure in (*GATES, *GOALS, "control_connects", "client_processor_seconds"):
+            lines.append(f"- {_change(figure, total(figure, before), total(figure, after))}")
+        return "\n".join(lines)
+
+
+def _change(figure: str, old: float, new: float) -> str:
+    return f"{figure.replace('_', ' ')} from {old:g} to {new:g}" + (f" ({new / old - 1:+.0%})" if old else "")
+
+
+def compare(before: list[Result], after: list[Result]) -> Comparison:
+    """The later run may have only some of the earlier cases, but no others."""
+    earlier = {(case.kind, case.seed, case.description): case.ours for case in before}
+    comparison = Comparison(failed_gates=[] if after else ["the later run has no cases"])
+    for kind, cases in by_kind(after).items():
+        if missing := [case.seed for case in cases if (kind, case.seed, case.description) not in earlier]:
+            comparison.failed_gates.append(f"{kind}: the earlier run lacks the cases of the seeds {missing}")
+        else:
+            comparison.add(kind, {case.seed: (earlier[kind, case.seed, case.description], case.ours) for case in cases})
+    return comparison
+
+
+def main() -> None:
+    files = [Path(name) for name in sys.argv[1:]]
+    if len(files) != 2 or not all(file.is_file() for file in files):
+        sys.exit("error: name two files of results: python -m simulation.compare BEFORE AFTER")
+    print(comparison := compare(*map(read_results, files)))
+    sys.exit(bool(comparison.failed_gates))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,29 @@
+"""What the kinds of case have in common."""
+
+from collections.abc import Callable, Mapping
+from random import Random
+
+from crawling.failures import answers
+from crawling.failures.cases import Case
+
+from ..scenario import Scenario
+
+Kinds = dict[str, Callable[[int], Scenario]]
+Draw = Callable[[Random], Scenario]
+#: The number of pages, unless a kind needs another one. It is enough for the latest outage of a case to begin.
+PAGES = 100
+
+
+def seeded(draws: Mapping[str, Draw]) -> Kinds:
+    """Gives each kind its own random numbers, so that a new kind changes no other."""
+
+    def kind(name: str) -> Callable[[int], Scenario]:
+        return lambda seed: draws[name](Random(f"{name} {seed}"))
+
+    return {name: kind(name) for name in draws}
+
+
+def healthy_case(chance: Random, site: str, pool: str = "10", pages: int = PAGES, page_seconds: float = 0.4) -> Case:
+    """Neither its site nor its proxies refuse anything. `site` describes what the caller is going to add."""
+    seconds, software = page_seconds * chance.uniform(0.95, 1.05), chance.choice(answers.SOFTWARE)
+    return Case(chance.getrandbits(32), "adapter", pool, "https", seconds, software, False, pages, [site])

@@ -1,0 +1,98 @@
+"""Ordinary jobs, which go through healthy proxies to sites that do not defend themselves."""
+
+import itertools
+from collections.abc import Sequence
+from functools import partial
+from random import Random
+
+from crawling.failures import answers
+from crawling.failures.answers import Answer
+
+from .. import programs
+from ..scenario import Scenario
+from ..world.sites import ExpiringTokens, VisitorCookies
+from .drawing import healthy_case, seeded
+
+TIMEOUT = 10
+NOT_FOUND = Answer(404, "Not Found")
+#: The bad hosts among a hundred domains of a list. This mix is an assumption.
+BAD_HOSTS = [answers.NO_NAME] * 7 + [answers.FORBIDDEN] * 5
+BAD_HOSTS += [answers.CRASH, answers.UNAVAILABLE, answers.TOO_MANY, answers.HANG]
+
+
+def _one_site(chance: Random, *, pages: int, seconds: float, threads: int) -> Scenario:
+    case = healthy_case(chance, f"{pages} pages, {threads} at a time", pages=pages, page_seconds=seconds)
+    return Scenario.of(case, threads=threads, timeout=TIMEOUT)
+
+
+def _bad_pages(chance: Random) -> Scenario:
+    scenario = _one_site(chance, pages=400, seconds=0.5, threads=16)
+    errors = itertools.cycle([answers.CRASH, answers.FORBIDDEN, NOT_FOUND, answers.UNAVAILABLE])
+    bad = {url: next(errors) for url in scenario.urls[11::12]}
+    scenario.website.override = lambda request, exit: bad.get(request.url)
+    scenario.good -= bad.keys()
+    return scenario
+
+
+def _hosts(
+    chance: Random,
+    *,
+    count: int,
+    seconds: float,
+    threads: int,
+    pages: int = 1,
+    parent: str = "example",
+    failures: Sequence[Answer] = (),
+) -> Scenario:
+    """Each host has the number of `pages`, and each of the `failures` is what one host always answers."""
+    hosts = [f"host{number}.{parent}" for number in range(count)]
+    bad = dict(zip(chance.sample(hosts, len(failures)), failures, strict=True))
+    urls = {f"https://{host}/page/{page}": host for host in hosts for page in range(pages)}
+    case = healthy_case(chance, f"{len(bad)} of {count} hosts fail", page_seconds=seconds)
+    scenario = Scenario.of(case, threads=threads, timeout=TIMEOUT)
+    scenario.crawlers[0].urls = chance.sample(list(urls), len(urls))
+    scenario.good = {url for url, host in urls.items() if host not in bad}
+    scenario.website.unknown_hosts = {host for host, answer in bad.items() if answer == answers.NO_NAME}
+    scenario.website.override = lambda request, exit: bad.get(request.host)
+    return scenario
+
+
+_single_call = partial(_hosts, count=1, seconds=0.3, threads=1)
+
+
+def _slow_api(chance: Random) -> Scenario:
+    scenario = _hosts(chance, count=300, seconds=3, threads=128)
+    scenario.api_requests_per_second = 20
+    return scenario
+
+
+def _expiring_token(chance: Random) -> Scenario:
+    case = healthy_case(chance, "answers 403 to an expired token", pages=80)
+    return Scenario.of(case, ExpiringTokens, threads=1, program=programs.get_with_token, timeout=TIMEOUT)
+
+
+def _session_per_thread(chance: Random) -> Scenario:
+    case = healthy_case(chance, "gives ten sessions a visitor's cookie", pool="5", pages=400)
+    scenario = Scenario.of(case, VisitorCookies, threads=1, timeout=TIMEOUT)
+    scenario.split(10)
+    return scenario
+
+
+KINDS = seeded(
+    {
+        "ordinary/one-site": partial(_one_site, pages=160, seconds=0.5, threads=16),
+        "ordinary/many-tasks": partial(_one_site, pages=600, seconds=2, threads=200),
+        "ordinary/bad-pages": _bad_pages,
+        "ordinary/hundred-domains": partial(_hosts, count=100, pages=10, seconds=3, threads=128),
+        "ordinary/thousand-domains": partial(_hosts, count=1000, seconds=3, threads=128),
+        "ordinary/mixed-domains": partial(_hosts, count=400, seconds=0.3, threads=8, failures=4 * BAD_HOSTS),
+        "ordinary/subdomains": partial(_hosts, count=40, pages=6, seconds=0.4, threads=16, parent="shop.example"),
+        "ordinary/slow-api": _slow_api,
+        "ordinary/call-unknown-host": partial(_single_call, failures=[answers.NO_NAME]),
+        "ordinary/call-hangs": partial(_single_call, failures=[answers.HANG]),
+        "ordinary/call-503": partial(_single_call, failures=[answers.UNAVAILABLE]),
+        "ordinary/call-429": partial(_single_call, failures=[answers.TOO_MANY]),
+        "ordinary/expiring-token": _expiring_token,
+        "ordinary/session-per-thread": _session_per_thread,
+    }
+)

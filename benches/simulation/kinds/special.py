@@ -1,0 +1,182 @@
+"""Crawls for which the rule for failures has a mechanism, and which the other kinds draw rarely or never."""
+
+from random import Random
+
+from crawling.failures import answers, cases
+from crawling.failures.answers import Answer
+from crawling.failures.cases import GATEWAYS, Outage, Share
+
+from .. import programs
+from ..scenario import Scenario
+from ..world.messages import Request
+from ..world.pools import Pool
+from ..world.sites import HOP_PREFIX, Cart, Challenges, OneTimeLinks, VisitorCookies
+from .drawing import healthy_case, seeded
+
+SESSION = {"session": "account"}
+COME_BACK_IN_AN_HOUR = Answer(429, "Too Many Requests", {"Retry-After": "3600"}, "for an hour")
+
+
+def _refuse(scenario: Scenario, urls: list[str], answer: Answer) -> Scenario:
+    """No exit gets these pages."""
+    scenario.website.override = lambda request, exit: answer if request.url in urls else None
+    scenario.good -= set(urls)
+    return scenario
+
+
+def _first_pages_forbidden(chance: Random) -> Scenario:
+    count = chance.randint(3, 20)
+    scenario = Scenario.of(healthy_case(chance, f"forbids its first {count} pages"), threads=chance.choice([1, 16]))
+    return _refuse(scenario, scenario.urls[:count], answers.FORBIDDEN)
+
+
+def _broken_pages(chance: Random) -> Scenario:
+    answer = chance.choice([answers.TOO_MANY, COME_BACK_IN_AN_HOUR, answers.UNAVAILABLE_FOR_NOW, answers.CUT])
+    scenario = Scenario.of(healthy_case(chance, f"{answer} for five pages", chance.choice(["4", "10", "rotating"])))
+    return _refuse(scenario, chance.sample(scenario.urls, 5), answer)
+
+
+def _late_start(chance: Random) -> Scenario:
+    answer = chance.choice([answers.NO_LISTENER, answers.BAD_GATEWAY, answers.CUT])
+    outage = Outage(answer, 0, chance.randint(2, 14))
+    case = healthy_case(chance, str(outage))
+    case.outage = outage
+    return Scenario.of(case, threads=chance.choice([1, 16]))
+
+
+def _long_outage(chance: Random) -> Scenario:
+    """It lasts longer than a page waits."""
+    outage = Outage(chance.choice([answers.UNAVAILABLE, answers.NO_LISTENER]), 30, chance.randint(320, 400))
+    case = healthy_case(chance, str(outage), "4")
+    case.outage = outage
+    return Scenario.of(case, threads=chance.choice([1, 16]))
+
+
+def _mostly_banned(chance: Random) -> Scenario:
+    case = healthy_case(chance, "bans 90 % of the exits", "100")
+    case.banned = Share(0.9, answers.FORBIDDEN)
+    return Scenario.of(case)
+
+
+def _overloaded_gateway(chance: Random) -> Scenario:
+    case = healthy_case(chance, "", chance.choice(GATEWAYS), pages=200)
+    case.site_traits = [cases.overload(case, chance)]
+    return Scenario.of(case, threads=chance.choice([16, 200]))
+
+
+def _forbidden_through_gateway(chance: Random) -> Scenario:
+    case = healthy_case(chance, "forbids 30 % of the pages, and bans exits", chance.choice(GATEWAYS), pages=200)
+    case.forbidden_share, case.banned = 0.3, Share(chance.uniform(0.2, 0.8), answers.FORBIDDEN)
+    return Scenario.of(case)
+
+
+def _dead_exit(chance: Random) -> Scenario:
+    """At a gateway, the exit is the peer behind the session, so the proxy still passes its probes."""
+    case = healthy_case(chance, "the exit of a session dies after 20 pages", chance.choice(["4", "sessions"]))
+    scenario = Scenario.of(case, threads=1, options=SESSION, keeps_proxy=True)
+    front = scenario.website.front
+    scenario.website.is_offline = lambda exit: len(front.served) > 20 and exit == front.log[0].exit
+    return scenario
+
+
+def _kept_exit_refused(chance: Random) -> Scenario:
+    answer = chance.choice([answers.FORBIDDEN, answers.CHALLENGE_403, answers.REDIRECT])
+    case = healthy_case(chance, f"{answer} for the first exit after 20 pages", chance.choice(["4", "sessions"]))
+    scenario = Scenario.of(case, VisitorCookies, threads=1, options=chance.choice([{}, SESSION]))
+    front = scenario.website.front
+
+    def override(request: Request, exit: str) -> Answer | None:
+        is_refused = len(front.served) > 20 and exit == front.log[0].exit
+        return answer if is_refused and request.url in scenario.good else None
+
+    scenario.website.override = override
+    return scenario
+
+
+def _answered_challenge(chance: Random) -> Scenario:
+    case = healthy_case(chance, "challenges everybody, and the program answers", chance.choice(["10", "sessions"]))
+    program = programs.get_past_challenge
+    return Scenario.of(case, Challenges, threads=1, program=program, options=SESSION, keeps_proxy=True)
+
+
+def _challenged_hop(chance: Random) -> Scenario:
+    case = healthy_case(chance, "challenges the page after every tenth action", pages=40)
+    scenario = Scenario.of(case, Cart, threads=1, options=SESSION)
+    actions = scenario.urls[5::10]
+    scenario.good -= set(actions)
+    return _refuse(scenario, [url.replace("/page", f"{HOP_PREFIX}/page") for url in actions], answers.CHALLENGE_403)
+
+
+def _failing_hop(chance: Random) -> Scenario:
+    answer = chance.choice([answers.UNAVAILABLE, answers.TOO_MANY_FOR_NOW, answers.FORBIDDEN, answers.CUT])
+    case = healthy_case(chance, f"{answer} for a fifth of the requests after a link that works once")
+    options = chance.choice([{}, SESSION])
+    scenario = Scenario.of(case, OneTimeLinks, threads=4, options=options, hides_redirects=chance.random() < 0.3)
+    scenario.website.override = lambda request, exit: answer if request.redirects and chance.random() < 0.2 else None
+    return scenario
+
+
+def _maintenance_page(chance: Random) -> Scenario:
+    outage = Outage(Answer(302, "to a page with 503", {"Location": "/maintenance"}), 20, chance.randint(10, 90))
+    case = healthy_case(chance, str(outage))
+    case.outage = outage
+    scenario = Scenario.of(case, threads=chance.choice([1, 16]), hides_redirects=chance.random() < 0.3)
+    return _refuse(scenario, [f"https://{scenario.website.front.hosts[0]}/maintenance"], answers.UNAVAILABLE)
+
+
+def _refused_robots_txt(chance: Random) -> Scenario:
+    answer = chance.choice([answers.FORBIDDEN, answers.TOO_MANY, answers.UNAVAILABLE])
+    scenario = Scenario.of(healthy_case(chance, f"{answer} for robots.txt"), reads_robots_txt=True)
+    return _refuse(scenario, [f"https://{scenario.website.front.hosts[0]}/robots.txt"], answer)
+
+
+def _only_robots_txt(chance: Random) -> Scenario:
+    scenario = Scenario.of(healthy_case(chance, "challenges all but robots.txt"), reads_robots_txt=True)
+    return _refuse(scenario, scenario.urls, answers.CHALLENGE_403)
+
+
+def _blocked_in_both_pools(chance: Random) -> Scenario:
+    scenario = Scenario.of(healthy_case(chance, "challenges a fifth of its pages, also in the fallback pool"))
+    scenario.pools.append(Pool.expensive())
+    return _refuse(scenario, scenario.urls[4::5], answers.CHALLENGE_403)
+
+
+def _second_crawler_falls_back(chance: Random) -> Scenario:
+    """The server tells the second crawler that the host works, although it has worked only in the fallback pool."""
+    answer = chance.choice([answers.FORBIDDEN, answers.CHALLENGE_403, answers.REDIRECT])
+    case = healthy_case(chance, f"{answer} for the first pool, and 403 for 30 % of the second")
+    case.banned = Share(1, answer)
+    scenario = Scenario.of(case)
+    scenario.pools.append(Pool.expensive())
+    scenario.split(2)
+    scenario.crawlers[1].starts_at = chance.uniform(10, 40)
+
+    def override(request: Request, exit: str) -> Answer | None:
+        is_paid = exit not in scenario.pools[0].proxies.addresses
+        return answers.FORBIDDEN if is_paid and Random(f"{case.seed} {exit}").random() < 0.3 else None
+
+    scenario.website.override = override
+    return scenario
+
+
+KINDS = seeded(
+    {
+        "special/first-pages-forbidden": _first_pages_forbidden,
+        "special/broken-pages": _broken_pages,
+        "special/late-start": _late_start,
+        "special/long-outage": _long_outage,
+        "special/mostly-banned": _mostly_banned,
+        "special/overloaded-gateway": _overloaded_gateway,
+        "special/forbidden-through-gateway": _forbidden_through_gateway,
+        "special/dead-exit": _dead_exit,
+        "special/kept-exit-refused": _kept_exit_refused,
+        "special/answered-challenge": _answered_challenge,
+        "special/challenged-hop": _challenged_hop,
+        "special/failing-hop": _failing_hop,
+        "special/maintenance-page": _maintenance_page,
+        "special/refused-robots-txt": _refused_robots_txt,
+        "special/only-robots-txt": _only_robots_txt,
+        "special/blocked-in-both-pools": _blocked_in_both_pools,
+        "special/second-crawler-falls-back": _second_crawler_falls_back,
+    }
+)

@@ -1,0 +1,76 @@
+"""What a user's program does to get a page. The same program runs with our client and with round robin."""
+
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+from urllib.parse import urljoin
+
+from . import clock
+from .world.messages import Request, Response
+from .world.sites import LOGIN_FORM, LOGIN_PATH, PASS_PATH, TOKEN_PATH
+
+
+class HttpClient(Protocol):
+    async def send(self, request: Request) -> Response:
+        """Chooses the proxy and retries. If it gives up without a response, it raises NoResponse."""
+
+    async def close(self) -> None: ...
+
+
+class Session:
+    """Follows redirects and keeps the latest cookie."""
+
+    def __init__(self, client: HttpClient, timeout: float, record_call: Callable[[float], None]) -> None:
+        self._client, self._timeout, self._record_call = client, timeout, record_call
+        self.headers: dict[str, str] = {}
+
+    async def request(self, method: str, url: str) -> Response:
+        started = clock.elapsed()
+        try:
+            response = await self._client.send(Request(method, url, self.headers.copy(), self._timeout))
+            while hop := response.next_hop():
+                response = await self._client.send(hop)
+        finally:
+            self._record_call(clock.elapsed() - started)
+        if cookie := response.headers.get("set-cookie"):
+            self.headers["cookie"] = cookie
+        return response
+
+
+Program = Callable[[Session, str], Awaitable[Response]]
+
+
+async def get(session: Session, url: str) -> Response:
+    return await session.request("GET", url)
+
+
+async def post(session: Session, url: str) -> Response:
+    return await session.request("POST", url)
+
+
+async def get_and_post(session: Session, url: str) -> Response:
+    """Reads a form and then sends it."""
+    await get(session, url)
+    return await post(session, url)
+
+
+async def get_logged_in(session: Session, url: str) -> Response:
+    """Logs in before its first page, and again whenever the site shows its login form."""
+    if "cookie" in session.headers and (response := await get(session, url)).text != LOGIN_FORM:
+        return response
+    await post(session, urljoin(url, LOGIN_PATH))
+    return await get(session, url)
+
+
+async def get_past_challenge(session: Session, url: str) -> Response:
+    if "cf-mitigated" not in (response := await get(session, url)).headers:
+        return response
+    await post(session, urljoin(url, PASS_PATH))
+    return await get(session, url)
+
+
+async def get_with_token(session: Session, url: str) -> Response:
+    """Fetches a token before its first page, and another one after each 403."""
+    if "authorization" in session.headers and (response := await get(session, url)).status != 403:
+        return response
+    session.headers["authorization"] = (await post(session, urljoin(url, TOKEN_PATH))).text
+    return await get(session, url)

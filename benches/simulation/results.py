@@ -1,0 +1,81 @@
+"""The figures of a crawl, and the files that have one line of JSON for each case."""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class Figures:
+    #: The good pages that the program has not got, and the other pages that it has got with a status of success.
+    lost: int = 0
+    wrong: int = 0
+    #: How often the site has carried out an action again, and how often the program has had to log in again.
+    repeated_actions: int = 0
+    lost_logins: int = 0
+    #: The pages that had not ended when the crawl was stopped.
+    unfinished: int = 0
+    #: The requests that have reached a proxy, and those among them that went through a fallback pool.
+    requests: int = 0
+    paid_requests: int = 0
+    control_connects: int = 0
+    api_requests: int = 0
+    seconds: float = 0
+    longest_call: float = 0
+    #: Two crawls with the same trace have sent the same requests through the same exits at the same times.
+    trace: str = ""
+    #: If an exception has ended the crawl or one of the client's tasks, this has its traceback.
+    error: str = ""
+    #: The real processor time of the client with the simulated world, and that of the server.
+    client_processor_seconds: float = field(default=0, compare=False)
+    server_processor_seconds: float = field(default=0, compare=False)
+
+    def __str__(self) -> str:
+        if self.error:
+            return f"FAILED\n{self.error}"
+        return f"{self.lost} lost, {self.wrong} wrong, {self.requests} requests, {self.seconds:.1f} s"
+
+
+@dataclass(frozen=True)
+class Result:
+    kind: str
+    seed: int
+    description: str
+    ours: Figures
+    round_robin: Figures
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.seed}: {self.description} | ours: {self.ours} | round robin: {self.round_robin}"
+
+    def to_json(self) -> str:
+        return json.dumps(asdict(self))
+
+
+def read_results(file: Path) -> list[Result]:
+    rows = map(json.loads, file.read_text().splitlines())
+    return [Result(**row | {side: Figures(**row[side]) for side in ("ours", "round_robin")}) for row in rows]
+
+
+def by_kind(results: Iterable[Result]) -> dict[str, list[Result]]:
+    kinds = defaultdict(list)
+    for result in results:
+        kinds[result.kind].append(result)
+    return kinds
+
+
+def total(figure: str, crawls: Iterable[Figures]) -> float:
+    values: list[float] = [getattr(crawl, figure) for crawl in crawls]
+    return max(values) if figure == "longest_call" else sum(values)
+
+
+def summary(results: list[Result]) -> str:
+    figures = ("lost", "wrong", "requests", "api_requests", "seconds", "longest_call")
+    lines = ["Each cell has our figure, and that of round robin in brackets.", ""]
+    lines += [f"| kind | {' | '.join(figures)} |".replace("_", " "), "|---|" + "--:|" * len(figures)]
+    for kind, cases in (by_kind(results) | {"all": results}).items():
+        ours, peer = [case.ours for case in cases], [case.round_robin for case in cases]
+        cells = [f"{total(figure, ours):.0f} ({total(figure, peer):.0f})" for figure in figures]
+        lines.append(f"| {kind} | {' | '.join(cells)} |")
+    return "\n".join(lines)

@@ -1,0 +1,27 @@
+"""The peer. It takes the next proxy for each attempt, and at once retries a GET after an error, a 429 or a 5xx."""
+
+import itertools
+from contextlib import suppress
+
+from .world.messages import NoResponse, Request, Response
+from .world.network import Network, Transport
+
+RETRIES = 2
+
+
+class RoundRobin:
+    def __init__(self, network: Network, proxy_urls: list[str]) -> None:
+        self._transports = [Transport(network, url) for url in proxy_urls]
+        self._turns = itertools.cycle(self._transports)
+
+    async def send(self, request: Request) -> Response:
+        for _ in range(RETRIES if request.method == "GET" else 0):
+            with suppress(NoResponse):
+                response = await next(self._turns).send(request)
+                if response.status != 429 and response.status < 500:
+                    return response
+        return await next(self._turns).send(request)
+
+    async def close(self) -> None:
+        for transport in self._transports:
+            transport.close()

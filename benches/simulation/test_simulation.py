@@ -1,0 +1,103 @@
+"""A few simulated crawls, and the comparison of two runs. All times in this file are virtual."""
+
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from .compare import compare
+from .results import Figures, Result, read_results
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+FOLDERS = [REPOSITORY / name for name in ("clients/python/src", "clients/python/tests", "benches")]
+KINDS = [
+    "ordinary/one-site",
+    "ordinary/subdomains",
+    "failures/vendor-outage",
+    "rate-limit/real-nginx",
+    "login/limits",
+    "posts/limits",
+    "special/mostly-banned",
+    "special/second-crawler-falls-back",
+]
+
+
+def simulate(folder, kinds, variant=""):
+    file = folder / "results.jsonl"
+    settings = {"KINDS": f"^({'|'.join(kinds)})$", "SEEDS": "0", "VARIANT": variant, "JOBS": "1", "BASELINE": ""}
+    paths = {"RESULTS": str(file), "PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}
+    subprocess.run([sys.executable, "-m", "simulation"], env=os.environ | settings | paths, check=True)
+    return {result.kind: result for result in read_results(file)}
+
+
+@pytest.fixture(scope="module")
+def results(tmp_path_factory):
+    return simulate(tmp_path_factory.mktemp("simulation"), KINDS)
+
+
+def test_a_seed_repeats_its_crawl_exactly_whichever_cases_run_before_it(results, tmp_path):
+    kinds = ["ordinary/subdomains", "special/second-crawler-falls-back"]
+    assert simulate(tmp_path, kinds) == {kind: results[kind] for kind in kinds}
+
+
+def test_a_variant_crawls_the_same_case_differently(results, tmp_path):
+    (other,) = simulate(tmp_path, ["ordinary/one-site"], variant="1").values()
+    assert other.description == results[other.kind].description
+    assert other.ours.trace != results[other.kind].ours.trace
+
+
+def test_a_healthy_site_costs_no_more_requests_than_with_round_robin(results):
+    case = results["ordinary/one-site"]
+    assert case.ours.lost == case.round_robin.lost == 0
+    assert case.ours.requests == case.round_robin.requests > 0
+
+
+@pytest.mark.parametrize("kind", ["failures/vendor-outage", "rate-limit/real-nginx", "special/mostly-banned"])
+def test_we_get_the_pages_that_round_robin_loses(results, kind):
+    assert results[kind].ours.lost == 0 < results[kind].round_robin.lost
+
+
+def test_a_login_outlasts_a_rate_limit(results):
+    ours = results["login/limits"].ours
+    assert (ours.lost, ours.wrong, ours.lost_logins) == (0, 0, 0)
+
+
+def test_no_post_is_carried_out_twice(results):
+    ours = results["posts/limits"].ours
+    assert ours.repeated_actions == 0 < ours.requests
+
+
+def test_a_closed_site_is_crawled_through_the_fallback_pool(results):
+    ours = results["special/second-crawler-falls-back"].ours
+    assert ours.lost == 0 < ours.paid_requests
+
+
+def result(kind, seed=0, **figures):
+    return Result(kind, seed, "a case", Figures(**figures), Figures())
+
+
+@pytest.mark.parametrize("figure", ["lost", "wrong", "repeated_actions", "lost_logins"])
+def test_a_gain_in_one_kind_does_not_excuse_a_loss_in_another(figure):
+    comparison = compare([result("a", **{figure: 9}), result("b")], [result("a"), result("b", **{figure: 1})])
+    assert [finding[0] for finding in comparison.gains] == ["a"]
+    assert [finding[0] for finding in comparison.failed_gates] == ["b"]
+
+
+def test_the_seeds_of_a_kind_count_together():
+    assert not compare([result("a", 0, lost=1), result("a", 1)], [result("a", 0), result("a", 1, lost=1)]).failed_gates
+
+
+def test_more_time_beyond_the_tolerance_misses_only_a_goal():
+    comparison = compare([result("a", seconds=100, requests=100)], [result("a", seconds=106, requests=104)])
+    assert comparison.missed_goals == ["a: seconds from 100 to 106 (+6%), most in seed 0"]
+    assert not comparison.failed_gates
+
+
+@pytest.mark.parametrize(
+    "after", [[], [result("a", error="Traceback")], [result("a", 1)], [replace(result("a"), description="another")]]
+)
+def test_a_run_that_cannot_be_compared_fails_the_gate(after):
+    assert compare([result("a")], after).failed_gates

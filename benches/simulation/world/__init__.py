@@ -1,0 +1,1 @@
+"""The simulated sites and proxies. They know nothing about our client."""

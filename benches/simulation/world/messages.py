@@ -1,0 +1,74 @@
+"""Requests, responses and the errors of a connection. The names of all headers are in lower case."""
+
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from urllib.parse import urljoin, urlsplit
+
+from crawling.failures.answers import Answer
+
+MAX_REDIRECTS = 10
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    url: str
+    headers: dict[str, str]
+    timeout: float
+    #: It is the same for a program's request and for the hops of its redirects.
+    call: object = field(default_factory=object)
+    redirects: int = 0
+
+    @property
+    def host(self) -> str:
+        return urlsplit(self.url).netloc
+
+    @property
+    def path(self) -> str:
+        return urlsplit(self.url).path
+
+    @property
+    def has_tls(self) -> bool:
+        return self.url.startswith("https:")
+
+
+@dataclass(eq=False)
+class Response:
+    request: Request
+    status: int
+    text: str = ""
+    headers: dict[str, str] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        given = {name.lower(): value for name, value in self.headers.items()}
+        self.headers = {"content-type": "text/html", "content-length": str(len(self.text.encode())), **given}
+
+    @classmethod
+    def of(cls, request: Request, answer: Answer) -> "Response":
+        return cls(request, answer.status, answer.reason if answer.body is None else answer.body, answer.headers)
+
+    @classmethod
+    def redirect(cls, request: Request, location: str) -> "Response":
+        return cls(request, HTTPStatus.FOUND.value, "", {"location": location})
+
+    def next_hop(self) -> Request | None:
+        request = self.request
+        if "location" not in self.headers or request.redirects >= MAX_REDIRECTS:
+            return None
+        url = urljoin(request.url, self.headers["location"])
+        return replace(request, method="GET", url=url, redirects=request.redirects + 1)
+
+
+class NoResponse(Exception):
+    """The connection was cut, or the request has timed out."""
+
+    #: The request that has failed, which may be the hop of a redirect.
+    request: Request | None = None
+
+
+class NoTunnel(NoResponse):
+    """The request has not passed its proxy. An answer without a status means that the proxy is unreachable."""
+
+    def __init__(self, answer: Answer) -> None:
+        super().__init__(str(answer))
+        self.answer = answer
