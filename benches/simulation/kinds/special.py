@@ -1,5 +1,7 @@
 """Crawls for which the rule for failures has a mechanism, and which the other kinds draw rarely or never."""
 
+import asyncio
+from contextlib import suppress
 from random import Random
 
 from crawling.failures import answers, cases
@@ -8,12 +10,14 @@ from crawling.failures.cases import GATEWAYS, Outage, Share
 
 from .. import programs
 from ..scenario import Scenario
-from ..world.messages import Request
+from ..world.messages import NoResponse, Request, Response
 from ..world.pools import Pool
 from ..world.sites import HOP_PREFIX, Cart, Challenges, OneTimeLinks, VisitorCookies
 from .drawing import healthy_case, seeded
 
 SESSION = {"session": "account"}
+CAPTCHA = Answer(200, "OK", body="Which of these pictures show a bus?")
+RETURN_SECONDS = 600
 COME_BACK_IN_AN_HOUR = Answer(429, "Too Many Requests", {"Retry-After": "3600"}, "for an hour")
 
 
@@ -65,7 +69,7 @@ def _overloaded_gateway(chance: Random) -> Scenario:
 
 
 def _forbidden_through_gateway(chance: Random) -> Scenario:
-    case = healthy_case(chance, "forbids 30 % of the pages, and bans exits", chance.choice(GATEWAYS), pages=200)
+    case = healthy_case(chance, "forbids 12 of 40 pages, and bans exits", chance.choice(GATEWAYS), pages=40)
     case.forbidden_share, case.banned = 0.3, Share(chance.uniform(0.2, 0.8), answers.FORBIDDEN)
     return Scenario.of(case)
 
@@ -159,6 +163,54 @@ def _second_crawler_falls_back(chance: Random) -> Scenario:
     return scenario
 
 
+def _troubled_fallback_pool(chance: Random) -> Scenario:
+    """At first, either the vendor of the fallback pool is down, or the site asks its exits to slow down."""
+    is_down, seconds = chance.random() < 0.5, chance.randint(10, 40)
+    case = healthy_case(chance, f"403 for the first pool; the second {'is down' if is_down else 'gets 429'} at first")
+    case.banned = Share(1, answers.FORBIDDEN)
+    scenario = Scenario.of(case)
+    scenario.pools.append(Pool.expensive())
+    website = scenario.website
+
+    def is_troubled(exit: str) -> bool:
+        return exit not in scenario.pools[0].proxies.addresses and website.front.now < seconds
+
+    if is_down:
+        website.is_offline = is_troubled
+    else:
+        website.override = lambda request, exit: answers.TOO_MANY_FOR_NOW if is_troubled(exit) else None
+    return scenario
+
+
+def _impatient(chance: Random) -> Scenario:
+    case = healthy_case(chance, "it or the vendor is down for longer than the program waits", "4", pages=60)
+    outage = Outage(answers.UNAVAILABLE, 20, chance.randint(40, 150))
+    case.outage, case.vendor_outage = (outage, None) if chance.random() < 0.5 else (None, outage)
+    return Scenario.of(case, options={"wait": 20})
+
+
+def _own_rule(chance: Random) -> Scenario:
+    case = healthy_case(chance, "shows 30 % of the exits a captcha that only the program's rule knows")
+    case.banned = Share(0.3, CAPTCHA)
+    options = {"rule": lambda response: "Banned" if response.text == CAPTCHA.body else None}
+    return Scenario.of(case, options={**options, "pace": chance.random() < 0.5})
+
+
+def _returning_visitor(chance: Random) -> Scenario:
+    """The failures of its first visit are so old by the second one that they should not count."""
+    case = healthy_case(chance, "is down for a first visit, and for the start of one ten minutes later", pages=32)
+    case.outage = Outage(answers.NO_LISTENER, 0, RETURN_SECONDS + chance.randint(2, 10))
+
+    async def visit_twice(session: programs.Session, url: str) -> Response:
+        with suppress(NoResponse):
+            return await programs.get(session, url)
+        await asyncio.sleep(RETURN_SECONDS - scenario.website.front.now)
+        return await programs.get(session, url)
+
+    scenario = Scenario.of(case, program=visit_twice)
+    return scenario
+
+
 KINDS = seeded(
     {
         "special/first-pages-forbidden": _first_pages_forbidden,
@@ -178,5 +230,9 @@ KINDS = seeded(
         "special/only-robots-txt": _only_robots_txt,
         "special/blocked-in-both-pools": _blocked_in_both_pools,
         "special/second-crawler-falls-back": _second_crawler_falls_back,
+        "special/troubled-fallback-pool": _troubled_fallback_pool,
+        "special/impatient": _impatient,
+        "special/own-rule": _own_rule,
+        "special/returning-visitor": _returning_visitor,
     }
 )
