@@ -18,7 +18,7 @@ KINDS = [
     "ordinary/subdomains",
     "failures/vendor-outage",
     "rate-limit/real-nginx",
-    "login/limits",
+    "sessions/limits",
     "posts/limits",
     "special/mostly-banned",
     "special/second-crawler-falls-back",
@@ -61,8 +61,9 @@ def test_we_get_the_pages_that_round_robin_loses(results, kind):
 
 
 def test_a_login_outlasts_a_rate_limit(results):
-    ours = results["login/limits"].ours
+    ours = results["sessions/limits"].ours
     assert (ours.lost, ours.wrong, ours.lost_logins) == (0, 0, 0)
+    assert results["sessions/limits"].round_robin.lost > 0
 
 
 def test_no_post_is_carried_out_twice(results):
