@@ -134,9 +134,31 @@ def test_a_program_may_clear_the_frames_of_an_error_as_scrapy_does():
     async def crawl(leases):
         with pytest.raises(ApiError, match="no such pool") as raised:
             await take(leases)
-        [(_, growing)] = leases._leasing._creating.values()
         traceback.clear_frames(raised.tb)
-        await asyncio.wait([growing])
-        assert growing.cancelled() or growing.exception() is None
+        api.free.append("proxy")
+        assert await take(leases)
+        await asyncio.wrap_future(leases.close())
+        api.free.clear()
 
     run(crawl, api)
+
+
+def test_at_the_quota_a_release_causes_one_create_however_many_sites_wait(monkeypatch):
+    class CountingApi(FakeApi):
+        creates = 0
+
+        async def create(self, metadata, spec, patience):
+            self.creates += 1
+            await asyncio.sleep(0.001)
+            return await super().create(metadata, spec, patience)
+
+    async def crawl(leases):
+        async def fetch(number):
+            leases.finish(await take(leases, replace(WANTED, target=f"host{number}.test")))
+
+        await asyncio.gather(*map(fetch, range(40)))
+
+    monkeypatch.setattr("crawl_leases._pool.supply.PAUSE_SECONDS", 10)
+    monkeypatch.setattr(slots, "QUEUE_AFTER", 60)
+    run(crawl, api := CountingApi(1, QUOTA))
+    assert api.creates <= 2 * 40

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from time import monotonic
 from typing import Any
 
@@ -14,9 +13,8 @@ from .._lease.wanted import Source
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .member import Member
 from .site import Site
+from .slots import Slots
 
-#: The seconds between two creates of a site that get no proxy.
-PAUSE_SECONDS = 1.0
 #: The seconds for which the server's explanation of a wait is used.
 EXPLANATION_SECONDS = 5.0
 #: The seconds for which a create is repeated with the same request ID, so that an outage leaves no second lease.
@@ -24,14 +22,14 @@ OUTAGE_SECONDS = 3600.0
 
 
 class Leasing:
-    def __init__(self, api: Api, on_change: Callable[[], None]) -> None:
+    def __init__(self, api: Api, slots: Slots, on_change: Callable[[], None]) -> None:
         self.api = api
+        self._slots = slots
         self._on_change = on_change
         self._creating: dict[Site, tuple[Holding, asyncio.Task[Any]]] = {}
         self._explaining: dict[Site, asyncio.Task[Any]] = {}
         #: The releases and replacements that the server has not confirmed. Each of them still takes a slot.
         self.unconfirmed: set[asyncio.Future[Any]] = set()
-        self._released = asyncio.Event()
         #: The pools that have granted a lease.
         self._working_pools: set[Source] = set()
 
@@ -56,18 +54,14 @@ class Leasing:
             await holding.acquire()
         except LeaseError as error:
             self._record_denial(site, error)
-            await self._wait_for_release()
+            site.supply.pause()
         else:
             self._working_pools.add(site.wanted.source)
+            self._slots.note_grant(site)
             site.add_lease(holding)
         self._creating.pop(site, None)
         site.supply.expect(None)
         self._on_change()
-
-    async def _wait_for_release(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PAUSE_SECONDS):
-                await self._released.wait()
 
     # --- Releases ------------------------------------------------------------------------------
 
@@ -102,8 +96,7 @@ class Leasing:
 
     def _confirm(self, task: asyncio.Future[Any]) -> None:
         self.unconfirmed.discard(task)
-        self._released.set()
-        self._released.clear()
+        self._slots.note_release()
         self._on_change()
 
     # --- Denials -------------------------------------------------------------------------------

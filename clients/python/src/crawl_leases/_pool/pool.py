@@ -27,7 +27,7 @@ from .obstacles import EXPLAIN_AFTER, OnWait, denial_of, log_wait
 from .reports import Reports
 from .retry_exits import Outlook, Tried
 from .rotation import Policy, Rotation
-from .site import Demand, Site, Use
+from .site import Demand, Plan, Site, Use
 from .slots import Slots
 from .ticket import Ticket, ticket_for, use_of
 from .waiters import Waiter
@@ -62,7 +62,7 @@ class Pool:
         self._lock = _background.lock()
         self._sites: dict[Wanted, Site] = {}
         self._slots = Slots(self._sites.values())
-        self._leasing = Leasing(api, self._update_soon)
+        self._leasing = Leasing(api, self._slots, self._update_soon)
         self.reports = Reports(self._sites, self._leasing, self._slots)
         self.feedback = Feedback(self._lock, PeerWatch(self._leasing, self.reports))
         self._has_waiters = False
@@ -209,14 +209,10 @@ class Pool:
     def _update(self) -> None:
         """Serves the sites whose requests wait."""
         self._cancel_update()
-        wake_at = math.inf
         with self._lock:
             self.reports.flush()
             waiting = [site for site in self._sites.values() if site.queue.waiters]
-            self._slots.recount()
-            for site in waiting:
-                if site.supply.size or self._may_create(site):
-                    wake_at = min(wake_at, self._update_site(site))
+            wake_at = self._update_sites(waiting)
             if needy := [site for site in waiting if site.needs_slot]:
                 self._release_idle(needy)
             self._has_waiters = any(site.queue.waiters for site in waiting)
@@ -230,8 +226,8 @@ class Pool:
             await asyncio.sleep(TICK_SECONDS)
             with self._lock:
                 self.reports.flush()
-                for site in list(self._sites.values()):
-                    self._update_site(site)
+                self._update_sites(sites := list(self._sites.values()))
+                for site in sites:
                     if site.is_unused:
                         del self._sites[site.wanted]
                 self._release_idle([])
@@ -244,23 +240,31 @@ class Pool:
                 site.queue.dismiss_impatient()
             self._update_soon()
 
-    def _update_site(self, site: Site) -> float:
-        """Carries out the plan of a site, and returns when it needs the next one."""
-        plan = site.plan(self._forecast)
+    def _update_sites(self, sites: list[Site]) -> float:
+        """Returns when they need the next update."""
+        wanting, wake_at = [], math.inf
+        for site in sites:
+            if site.queue.waiters and not site.supply.size:
+                wanting.append(site)  # It has nothing to plan with, and a broad crawl has hundreds of these.
+                continue
+            plan = site.plan(self._forecast)
+            self._carry_out(site, plan)
+            wake_at = min(wake_at, plan.wake_at)
+            if plan.demand is Demand.ANOTHER_LEASE:
+                wanting.append(site)
+        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed)):
+            self._leasing.create(site)
+        return wake_at
+
+    def _carry_out(self, site: Site, plan: Plan) -> None:
         self._leasing.release(plan.unneeded)
         for waiter, use in plan.served:
             waiter.future.set_result(ticket_for(use))
         self._leasing.release_shares(site, plan.over_total)
         if plan.demand is Demand.NONE:
             self._leasing.cancel_create(site)
-        elif plan.demand is Demand.ANOTHER_LEASE and site.supply.incoming is None and self._may_create(site):
-            self._leasing.create(site)
         if site.supply.is_pending and self._needs_explanation(site):
             self._leasing.explain(site)
-        return plan.wake_at
-
-    def _may_create(self, site: Site) -> bool:
-        return self._slots.may_create(site, len(self._leasing.unconfirmed))
 
     def _forecast(self, site: Site, tried: Tried) -> Outlook:
         return self._slots.forecast(site, tried, is_api_down=self._api.outage is not None)

@@ -35,39 +35,53 @@ class Slots:
         self._sites = sites
         #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
         self._full: dict[Source, tuple[float, int]] = {}
-        #: The pools in which the present update has found no slot, so that other waiting sites need not count again.
-        self._without_slot: set[Source] = set()
+        #: The sites that want another lease, in the order in which they have asked.
+        self._queue: list[Site] = []
         #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
         self._worked_at: dict[tuple[Source, str], float] = {}
 
     # --- Who gets a slot -----------------------------------------------------------------------
 
-    def recount(self) -> None:
-        self._without_slot.clear()
+    def admit(self, wanting: list[Site], unconfirmed: int) -> Iterator[Site]:
+        """Yields the sites that may create a lease now. The `unconfirmed` releases still take their slots.
 
-    def may_create(self, site: Site, unconfirmed: int) -> bool:
-        """In a full pool, a new site first waits here for a release. The server's queue costs twice the requests."""
-        now, pool, waits_since = monotonic(), site.wanted.source, site.queue.last_progress
-        if site.is_failing and now < waits_since + FAILING_QUEUE_AFTER and self._has_working_rival(site):
-            return False
-        if site.supply.members or now > waits_since + QUEUE_AFTER:
-            return True
-        if pool not in self._without_slot and self._count_free(pool, now) <= unconfirmed:
-            self._without_slot.add(pool)
-        return pool not in self._without_slot
+        In a full pool, a new site first waits here for a release, because the server's queue costs twice the requests.
+        """
+        now, present = monotonic(), set(wanting)
+        self._queue = [site for site in dict.fromkeys(self._queue + wanting) if site in present]
+        full: set[Source] = set()
+        for site in self._queue:
+            pool, waited = site.wanted.source, now - site.queue.last_progress
+            if site.supply.is_asking:
+                continue
+            if site.is_failing and waited < FAILING_QUEUE_AFTER and self._has_working_rival(site):
+                continue
+            is_new = not site.supply.members and waited <= QUEUE_AFTER
+            if is_new and (pool in full or self._count_free(pool, now) <= unconfirmed):
+                full.add(pool)
+            else:
+                yield site
+
+    def note_grant(self, site: Site) -> None:
+        """If it wants yet another lease, it joins the end of the queue."""
+        self._queue = [other for other in self._queue if other is not site]
+
+    def note_release(self) -> None:
+        """One slot is free, so one of the sites that the server has denied may ask again before its time."""
+        if site := next((site for site in self._queue if site.supply.is_paused), None):
+            site.supply.resume()
 
     def _count_free(self, pool: Source, now: float) -> float:
         sites = [site for site in self._sites if site.wanted.source == pool]
         until, slots = self._full.get(pool, (0.0, 1))
         if now > until:
-            if not any(site.supply.incoming and not site.supply.members and site.needs_slot for site in sites):
+            if not any(site.supply.is_asking and not site.supply.members and site.needs_slot for site in sites):
                 return math.inf
             until = now + FULL_SECONDS
         supplies = [site.supply for site in sites]
         slots = max(slots, sum(len(supply.ready) for supply in supplies))
         self._full[pool] = until, slots
-        # A lease that waits for the end of a cooldown takes no slot.
-        return slots - sum(supply.size if supply.denial is None else len(supply.ready) for supply in supplies)
+        return slots - sum(supply.taken_slots for supply in supplies)
 
     def _has_working_rival(self, site: Site) -> bool:
         return any(not other.is_failing and other.needs_slot and _compete(other, site) for other in self._sites)

@@ -11,6 +11,8 @@ from .member import Member
 
 #: What ends a denial whose reason is that other leases have the proxies.
 IN_USE = frozenset({EndedBy.RELEASE_IN_POOL, EndedBy.RELEASE_FOR_TARGET})
+#: The seconds between a create that has got no proxy and the next one.
+PAUSE_SECONDS = 1.0
 
 
 class Supply:
@@ -18,6 +20,7 @@ class Supply:
         self.members: list[Member] = []
         #: The lease that is being created. A site has at most one of these.
         self.incoming: Holding | None = None
+        self._paused_until = -math.inf
         #: Why there are no more leases, and when the server has said so.
         self.denial: LeaseError | None = None
         self.denied_at = -math.inf
@@ -31,7 +34,22 @@ class Supply:
 
     @property
     def size(self) -> int:
-        return len(self.members) + (self.incoming is not None)
+        return len(self.members) + self.is_asking
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether a create is under way, or has just been denied."""
+        return self.incoming is not None or self.is_paused
+
+    @property
+    def is_paused(self) -> bool:
+        return monotonic() < self._paused_until
+
+    @property
+    def taken_slots(self) -> int:
+        if self.denial is None or self.is_at_quota:
+            return len(self.members) + (self.incoming is not None)
+        return len(self.ready)  # A lease that waits for the end of a cooldown takes no slot.
 
     @property
     def is_pending(self) -> bool:
@@ -73,6 +91,12 @@ class Supply:
     def deny(self, denial: LeaseError | None) -> None:
         self.denial = None if denial and is_outage(denial) else denial
         self.denied_at = monotonic()
+
+    def pause(self) -> None:
+        self._paused_until = monotonic() + PAUSE_SECONDS
+
+    def resume(self) -> None:
+        self._paused_until = -math.inf
 
     def doubt_denial(self) -> None:
         self.denied_at = -math.inf
