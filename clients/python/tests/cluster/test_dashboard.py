@@ -177,7 +177,8 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
         with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
             page.goto(process.url)
             expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
-            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text("0.00")
+            # Earlier tests may have paid for a little traffic.
+            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d\.\d\d"))
             costs = '[data-title="Machines a day"], [data-title="Traffic today"]'
             expect(row(page, f"{namespace()}/vms").locator(costs)).to_have_text(["60.00", "0.00"])
             expect(pool_row(page).locator(costs)).to_have_text(["no price", "0.00"])
@@ -208,12 +209,14 @@ def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
         expect(site_row(page, "busy.example")).to_be_visible()
         show = page.get_by_role("link", name=re.compile(r"^Show \d+ idle sites$"))
         expect(show).to_be_visible()
-        expect(row(page, "idle-")).to_have_count(0)
+        # The idle sites of earlier tests may fill the first page.
+        idle = row(page, re.compile("Idle"))
+        expect(idle).to_have_count(0)
         show.press("Enter")
-        expect(row(page, "idle-")).to_have_count(3)
+        expect(idle.nth(2)).to_be_visible()
         # The link keeps the focus.
         page.keyboard.press("Enter")
-        expect(row(page, "idle-")).to_have_count(0)
+        expect(idle).to_have_count(0)
         page.get_by_label("Filter", exact=True).fill("idle-1")
         expect(site_row(page, "idle-1.example")).to_be_visible()
 
