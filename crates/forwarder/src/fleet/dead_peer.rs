@@ -1,6 +1,6 @@
 //! Gives a session another ID when the peer behind its ID has died, but the gateway still works.
 //!
-//! The Python client does the same in `_crawling/dead_peer.py`.
+//! The Python client does the same in `_pool/dead_peer.py`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Finds the exits through which pages take several times as long as through the others. Times are seconds.
 //!
-//! The Python client has the same rule in `_leases/speed.py`.
+//! The Python client has the same rule in `_pool/speed.py`.
 
 use std::collections::VecDeque;
 

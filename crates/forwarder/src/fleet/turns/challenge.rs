@@ -1,6 +1,6 @@
 //! Decides whether a client that keeps its exit gets a challenge with a status such as 403, or whether that is retried.
 //!
-//! The Python client does the same in `_crawling/challenges.py`, where it also tests the fallback pools.
+//! The Python client does the same in `_page/challenges.py`, where it also tests the fallback pools.
 
 use std::sync::Arc;
 use std::time::Duration;
