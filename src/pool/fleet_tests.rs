@@ -502,6 +502,13 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
         fleet.change(json!({"placements": placements}));
         assert_eq!((fleet.counts(), fleet.extremes.0), ([0, 6, 6], 12));
 
+        let mut fleet = Fleet::spread(12, &[1, 1, 1]);
+        fleet.edit(json!({"template": {"spec": {"provider": "mock", "port": 8081}}}));
+        fleet.apply(plan(&fleet.state()));
+        fail(fleet.proxies.get_mut("m012").unwrap());
+        fleet.edit(json!({"placements": placements}));
+        assert_eq!(plan(&fleet.state()), Action::Nothing, "as in 0.5.0");
+
         // A failing member that is no successor stays where it is.
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         fail(fleet.proxies.get_mut("m000").unwrap());

@@ -219,16 +219,16 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
     new.filter(|it| !it.is_drained && !is_older(it)).collect()
 }
 
-/// The failing successors in a rollout that the owner has started. In other rollouts, members that have run for a long time
-/// count as successors too.
+/// The failing successors of members that have a changed Secret or a request. Other rollouts may date from 0.5.0, and an
+/// upgrade must delete no machine.
 pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
     let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.outdated.is_some());
-    let is_by_owner = old
+    let may_relocate = old
         .iter()
         .filter_map(|it| it.outdated)
-        .any(Outdated::is_by_owner);
+        .any(|it| matches!(it, Outdated::Drifted(_) | Outdated::Requested(_)));
     let mut successors = successors(&old, &new);
-    successors.retain(|it| is_by_owner && it.failure.is_some());
+    successors.retain(|it| may_relocate && it.failure.is_some());
     successors
 }
 
