@@ -5,8 +5,11 @@ import itertools
 import random
 import sys
 import uuid
+from collections import defaultdict
+from collections.abc import Iterator
 
-_serial_numbers = itertools.count()
+#: Each class has its own numbers, so that a new class does not change the order of other objects.
+_serial_numbers: defaultdict[type, Iterator[int]] = defaultdict(itertools.count)
 
 
 def make_repeatable(seed: str) -> None:
@@ -35,5 +38,5 @@ def _serial_number(item: object) -> int:
     if fields is None:
         return 0
     if "_serial_number" not in fields:
-        fields["_serial_number"] = next(_serial_numbers)
+        fields["_serial_number"] = next(_serial_numbers[type(item)])
     return fields["_serial_number"]
