@@ -228,13 +228,13 @@ class Adapter(Generic[Request, Response, Transport]):
             if hop is not request:
                 page.note_own_redirect(None if hop is None else ticket)
             may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
+            may_be_ban = page.redirects_to_refusal(call.method, outcome)
             cursor.answer(Sent(call.request, call.method, outcome, may_repeat, self._library.dialect == "playwright"))
             await cursor.run_checks(partial(self._check, page, call.url, route, hop is not None))
         except BaseException:
             page.abandon(ticket, was_sent=True)
             await self._discard(response)
             raise
-        may_be_ban = page.crawl.refused_paths.is_target_of(outcome)
         self._routes.give_back(route, ticket, has_worked=outcome.result == Result.OK and not may_be_ban)
         headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
         sign = LoginSign.of(call.method, self._library.request_headers(call.request), headers)

@@ -59,7 +59,9 @@ class Page:
 
         final: Final = yield Confirm(sent.outcome if sent else None)
         if final.changed is not None:
-            case, control_page = self._observe(self._open_case(ticket, final.changed), judge)
+            retries_challenge = case is not None and case.retries_challenge
+            case = self._open_case(ticket, final.changed)._replace(retries_challenge=retries_challenge)
+            case, control_page = self._observe(case, judge)
             case, control = _without_control(case) if control_page else (case, None)
         assert case is not None
         return self._decide(case, judge, final, control_page, control)
@@ -83,6 +85,10 @@ class Page:
         return self._paced if ticket.is_paced else self._unpaced
 
     # --- Redirects -----------------------------------------------------------------------------
+
+    def redirects_to_refusal(self, method: str, outcome: Outcome) -> bool:
+        """A POST does not count, because a login leads to a page that was forbidden until then."""
+        return self.crawl.refused_paths.is_target_of(outcome) and method in SAFE_METHODS
 
     def follow_redirect(self, ticket: Ticket | None) -> None:
         """A redirect leads to this page. The ticket is None if a cache had the redirect."""
@@ -117,7 +123,7 @@ class Page:
 
     def _open_case(self, ticket: Ticket, sent: Sent) -> Case:
         page = self.crawl, self.address, self.wanted, self._memory, self.progress
-        may_be_ban = self.crawl.refused_paths.is_target_of(sent.outcome) and sent.method in SAFE_METHODS
+        may_be_ban = self.redirects_to_refusal(sent.method, sent.outcome)
         return Case(*page, ticket, sent, sent.outcome, monotonic(), self._is_hop, self._redirected, may_be_ban)
 
     def _check_failure(self, case: Case, judge: Judge) -> Steps[Case]:

@@ -26,7 +26,7 @@ class Leasing:
         self.api = api
         self._slots = slots
         self._on_change = on_change
-        self._creating: dict[Site, tuple[Holding, asyncio.Task[Any]]] = {}
+        self._creating: dict[Site, asyncio.Task[Any]] = {}
         self._explaining: dict[Site, asyncio.Task[Any]] = {}
         #: The releases and replacements that the server has not confirmed. Each of them still takes a slot.
         self.unconfirmed: set[asyncio.Future[Any]] = set()
@@ -38,12 +38,12 @@ class Leasing:
     def create(self, site: Site) -> None:
         holding = Holding(self.api, site.announced, self._on_change, OUTAGE_SECONDS)
         site.supply.expect(holding)
-        self._creating[site] = holding, _background.keep_running(self._create(site, holding))
+        self._creating[site] = _background.keep_running(self._create(site, holding))
 
     def cancel_create(self, site: Site) -> None:
-        if site in self._creating:
-            holding, task = self._creating.pop(site)
-            task.cancel()
+        site.supply.resume()
+        if (holding := site.supply.incoming) is not None:
+            self._creating.pop(site).cancel()
             self.track(holding.start_release())
             site.supply.expect(None)
         if not site.supply.is_pending:

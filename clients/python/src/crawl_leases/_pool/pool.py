@@ -244,8 +244,8 @@ class Pool:
         """Returns when they need the next update."""
         wanting, wake_at = [], math.inf
         for site in sites:
-            if site.queue.waiters and not site.supply.size:
-                wanting.append(site)  # It has nothing to plan with, and a broad crawl has hundreds of these.
+            if site.only_needs_lease:
+                wanting.append(site)  # A broad crawl has hundreds of these, so they skip their plans.
                 continue
             plan = site.plan(self._forecast)
             self._carry_out(site, plan)

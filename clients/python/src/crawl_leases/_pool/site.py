@@ -150,6 +150,13 @@ class Site:
         return not self.supply.members and self._rotation is not None and self._rotation.has_given_way
 
     @property
+    def only_needs_lease(self) -> bool:
+        """Whether its plan would do nothing but ask for its first lease."""
+        if self.supply.size or self.supply.is_site_blocked:
+            return False
+        return any(not waiter.future.done() for waiter in self.queue.waiters)
+
+    @property
     def is_unused(self) -> bool:
         return not (self.supply.size or self.queue.waiters or self.has_given_way)
 

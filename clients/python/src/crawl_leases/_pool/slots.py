@@ -52,9 +52,7 @@ class Slots:
         full: set[Source] = set()
         for site in self._queue:
             pool, waited = site.wanted.source, now - site.queue.last_progress
-            if site.supply.is_asking:
-                continue
-            if site.is_failing and waited < FAILING_QUEUE_AFTER and self._has_working_rival(site):
+            if site.supply.is_asking or self._lets_others_pass(site):
                 continue
             is_new = not site.supply.members and waited <= QUEUE_AFTER
             if is_new and (pool in full or self._count_free(pool, now) <= unconfirmed):
@@ -68,8 +66,14 @@ class Slots:
 
     def note_release(self) -> None:
         """One slot is free, so one of the sites that the server has denied may ask again before its time."""
-        if site := next((site for site in self._queue if site.supply.is_paused), None):
-            site.supply.resume()
+        for site in self._queue:
+            if site.supply.is_paused and site.supply.awaits_release and not self._lets_others_pass(site):
+                site.supply.resume()
+                return
+
+    def _lets_others_pass(self, site: Site) -> bool:
+        is_patient = monotonic() < site.queue.last_progress + FAILING_QUEUE_AFTER
+        return site.is_failing and is_patient and self._has_working_rival(site)
 
     def _count_free(self, pool: Source, now: float) -> float:
         sites = [site for site in self._sites if site.wanted.source == pool]

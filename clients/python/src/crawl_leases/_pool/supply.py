@@ -120,6 +120,11 @@ class Supply:
         return exceeds_quota(self.denial)
 
     @property
+    def awaits_release(self) -> bool:
+        """Whether a release would end its denial."""
+        return self.is_at_quota or not IN_USE.isdisjoint(self.denial_ends)
+
+    @property
     def may_lack_slot(self) -> bool:
         """Whether the release of another site's lease may let it grow."""
         if self.size == 0 or self.is_at_quota:
