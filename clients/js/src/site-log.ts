@@ -234,7 +234,8 @@ export class SiteLog {
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
     if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
-    const usualBlock = 2 * counts.blocked > counts.refused && counts.block;
+    const otherExitsHelp = banned > 0 && 2 * banned <= this.#exits.size;
+    const usualBlock = 2 * counts.blocked > counts.refused && !otherExitsHelp && counts.block;
     const block = state === "mostlyBanned" ? bans.at(-1)?.block : usualBlock;
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),

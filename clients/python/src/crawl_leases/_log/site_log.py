@@ -273,7 +273,8 @@ class SiteLog:
             figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
         cause = failure or counts.last_lost
         limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
-        usual_block = counts.block if 2 * counts.blocked > counts.refused else ""
+        other_exits_help = 0 < 2 * banned <= len(self._exits)
+        usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
         block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
         verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
