@@ -237,9 +237,10 @@ async fn after_an_outage_the_last_totals_go_before_the_delete() {
     lease.count(bytes(100));
     server.state().busy_until = Some(Instant::now() + Duration::from_mins(1));
     lease.release().await;
-    server.wait_until(|it| it.count("last") == 1).await;
-    let deletes = server.state().count("delete");
-    server.wait_until(|it| it.count("delete") > deletes).await;
+    server
+        .wait_until(|it| it.log.ends_with(&["last", "delete"]))
+        .await;
+    assert_eq!(server.state().count("last"), 1);
     assert_eq!(counted(&server), [100]);
 }
 
