@@ -343,6 +343,16 @@ async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
             "at these providers: local",
         )
         .await;
+
+    for (zone, is_open) in [("local-a", true), ("local-b", false)] {
+        let patch = json!({"spec": {"placements": [{"zone": zone}]}});
+        let patch = format!("kubectl patch proxypool eu --type=merge -p '{patch}'");
+        shell.run(&patch).await;
+        let text = shell
+            .run("kubectl px replace --zone local-a --dry-run")
+            .await;
+        assert_eq!(text.contains("still has this placement"), is_open, "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -110,6 +110,13 @@ impl Replace {
                 ))
                 .await?;
             }
+            if selects_open_placement(&replacement.request, &pool) {
+                print_to_stderr(&format!(
+                    "Pool {} still has this placement, so new machines may start there again. To leave it, first remove it \
+                     from spec.placements.",
+                    replacement.pool
+                ));
+            }
             for member in &replacement.members {
                 let name = qualified_name(member);
                 print(&format!("{name} {note}\n"))?;
@@ -175,6 +182,16 @@ impl Replace {
         };
         pools.into_iter().map(build).collect()
     }
+}
+
+/// Whether a request names a zone or a provider in which its pool may still start machines.
+fn selects_open_placement(request: &ReplaceRequest, pool: &ProxyPool) -> bool {
+    let (zone, provider) = (&request.zone, &request.provider);
+    let mut open = pool.spec.placements.iter().filter(|it| !it.paused);
+    (zone.is_some() || provider.is_some())
+        && open.any(|it| {
+            (zone.is_none() || it.zone == *zone) && (provider.is_none() || it.provider == *provider)
+        })
 }
 
 /// Returns the pool that can replace a proxy, or why there is none.
