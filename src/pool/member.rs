@@ -113,7 +113,7 @@ impl Member {
         let requests = &pool.spec.replace_requests;
         let drifted = proxy.condition(c::DRIFTED);
         let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
-        // A paused Proxy cannot be deleted.
+        // Requests skip a paused member, because its deletion would hang until somebody unpauses it.
         let request = requests
             .iter()
             .position(|it| !proxy.spec.paused && it.applies_to(proxy));

@@ -119,7 +119,8 @@ pub(super) fn lacks_capacity(member: &Proxy) -> bool {
 struct Exhaustion {
     /// The monotonic time at which the placement may be tried again.
     until: Duration,
-    /// How many instances a placement of a spread had when it refused another. With fewer, it may be tried earlier.
+    /// In a spread pool, this is the number of instances that the placement had when the cloud refused one more. The pool
+    /// tries it again before `until` if it has fewer.
     quota: Option<usize>,
 }
 

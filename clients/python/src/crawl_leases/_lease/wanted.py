@@ -51,7 +51,7 @@ class Wanted:
 
     def may_share_proxies(self, other: "Wanted") -> bool:
         if self.pool and other.pool:
-            return self.pool == other.pool or self.pool_name == other.pool_name
+            return self.pool_name == other.pool_name
         labels = dict(self.selector or ())
         return all(labels.get(key, value) == value for key, value in other.selector or ())
 

@@ -111,6 +111,10 @@ class Supply:
         return {ENDED_BY.get(reason) for reason in reasons}
 
     @property
+    def _are_proxies_in_use(self) -> bool:
+        return not IN_USE.isdisjoint(self.denial_ends)
+
+    @property
     def is_site_blocked(self) -> bool:
         """Whether the owner of the fleet forbids this site."""
         return _blocks_site(self.denial)
@@ -122,15 +126,14 @@ class Supply:
     @property
     def awaits_release(self) -> bool:
         """Whether a release would end its denial."""
-        return self.is_at_quota or not IN_USE.isdisjoint(self.denial_ends)
+        return self.is_at_quota or self._are_proxies_in_use
 
     @property
     def may_lack_slot(self) -> bool:
         """Whether the release of another site's lease may let it grow."""
         if self.size == 0 or self.is_at_quota:
             return True
-        ends = self.denial_ends
-        return self.is_pending and (not ends or not IN_USE.isdisjoint(ends))
+        return self.is_pending and (not self.denial_ends or self._are_proxies_in_use)
 
     @property
     def lacks_first_slot(self) -> bool:
@@ -142,7 +145,7 @@ class Supply:
     @property
     def waits_for_others(self) -> bool:
         """Whether it has no lease because the proxies are in use."""
-        return not self.members and not IN_USE.isdisjoint(self.denial_ends)
+        return not self.members and self._are_proxies_in_use
 
 
 def _blocks_site(denial: LeaseError | None) -> bool:
