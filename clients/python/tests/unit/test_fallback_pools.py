@@ -95,7 +95,7 @@ def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed)
 
 
 def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch):
-    monkeypatch.setattr("crawl_leases._rule.host.MAX_PAUSE", 0)
+    monkeypatch.setattr("crawl_leases._rule.fallbacks.MAX_PAUSE", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")
         # The fourth request is the control request.

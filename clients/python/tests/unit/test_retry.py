@@ -10,13 +10,16 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from crawl_leases._rule import attempt, host, retry
+from crawl_leases._rule import attempt, breaker, fallbacks, hops, host, logins, moves, retry, slowdown, strikes
 from crawl_leases._rule.backoff import LeaseBackoff
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
-RULE = SimpleNamespace(**{**vars(attempt), **vars(host), **vars(retry)})
+#: Each module comes after those that it imports.
+MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, logins, retry)
+RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in vars(module).items()})
 FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
 FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost")
+FACTS += ("hasStayed", "isOverload")
 STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
 
 
@@ -26,11 +29,14 @@ def snake(name):
 
 def run(case, rule=RULE):
     site, now = rule.Host(case.get("patience", rule.RETRY_DEADLINE)), 0.0
-    site.has_worked = case.get("hostHasWorked", False)
+    if case.get("hostHasWorked"):
+        site.breaker.note_success(rule.Success.ELSEWHERE)
     pages, of_page, leases = {}, {}, defaultdict(LeaseBackoff)
 
     def request(step, exit, kind, started, ended, status):
         facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
+        states = {"tie": rule.Tie, "otherLeases": rule.OtherLeases, "answerExit": rule.AnswerExit}
+        facts |= {snake(name): state(step[name]) for name, state in states.items() if name in step}
         facts["backoff"] = leases[step.get("lease", exit)]
         return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
 
@@ -64,11 +70,11 @@ def run(case, rule=RULE):
                         now += 0.25
                     decision = page.fail(site, sent, control)
                     leases[lease] = decision.backoff
-                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
+                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack", "login")}
                     seen["repeatsHop"] = decision.repeats_hop
                     seen |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
                     seen["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
-            seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallback_attempts(now)}
+            seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallbacks.attempts(now)}
         expected = step.get("expect", {})
         actual = {key: round(seen[key], 6) if isinstance(seen[key], float) else seen[key] for key in expected}
         assert actual == expected, f"step {number}"
@@ -95,13 +101,18 @@ def without_one_condition(tree):
             node.test = test
 
 
-def load(trees, monkeypatch):
+def compiled(tree):
+    return compile(ast.fix_missing_locations(tree), "rule", "exec")
+
+
+def load(codes, monkeypatch):
     names = {}
-    for original, tree in trees.items():
+    for original, code in codes.items():
         module = ModuleType(original.__name__)
         module.__package__ = original.__package__
         monkeypatch.setitem(sys.modules, module.__name__, module)
-        exec(compile(ast.fix_missing_locations(tree), original.__file__, "exec"), vars(module))
+        monkeypatch.setattr(module.__name__, module)
+        exec(code, vars(module))
         names |= vars(module)
     return SimpleNamespace(**names)
 
@@ -116,12 +127,13 @@ def passes(rule):
 
 
 def test_each_condition_of_the_rule_has_a_case_that_fails_without_it(monkeypatch):
-    trees = {module: ast.parse(Path(module.__file__).read_text()) for module in (attempt, host, retry)}
-    assert passes(load(trees, monkeypatch))
+    trees = {module: ast.parse(Path(module.__file__).read_text()) for module in MODULES}
+    codes = {module: compiled(tree) for module, tree in trees.items()}
+    assert passes(load(codes, monkeypatch))
     needless = [
         f"{Path(module.__file__).name}:{line}: {text}"
         for module, tree in trees.items()
         for line, text in without_one_condition(tree)
-        if passes(load(trees, monkeypatch))
+        if passes(load(codes | {module: compiled(tree)}, monkeypatch))
     ]
     assert not needless, "\n".join(needless)

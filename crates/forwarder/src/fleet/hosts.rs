@@ -45,8 +45,14 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
+    /// All sessions of a pool share the record of a host, so that an outage has to be discovered only once.
     pub(super) fn find(&mut self, selection: &Selection, host: &str) -> SharedHost {
-        let key = (selection.clone(), host.to_owned());
+        let source = Selection {
+            session: None,
+            site: None,
+            ..selection.clone()
+        };
+        let key = (source, host.to_owned());
         if self.records.len() >= MAX_HOSTS && !self.records.contains_key(&key) {
             self.records.retain(|_, it| Arc::strong_count(it) > 1);
         }

@@ -6,6 +6,10 @@ pub(crate) const RETRY_DEADLINE: f64 = 300.0;
 /// A longer gap between two attempts is a wait for a lease or a budget, so the rest of it does not count as time.
 const LONGEST_GAP: f64 = 20.0;
 pub(super) const MAX_PAUSE: f64 = crawl_api::pace::MAX_PAUSE.as_secs_f64();
+/// The consecutive failures that are worth a control request, or another exit.
+pub(crate) const IN_A_ROW: u32 = 3;
+/// The time of something that has not happened.
+pub(super) const NEVER: f64 = f64::NEG_INFINITY;
 
 /// How an attempt has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +29,26 @@ pub(crate) enum Kind {
     Busy,
 }
 
+/// How firmly a session keeps its exit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Tie {
+    #[default]
+    Loose,
+    /// It has had a response or a connection without a turn, so it may have logged in.
+    UntilBanned,
+    Required,
+}
+
+/// Whether a retry can get another lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum OtherLeases {
+    #[default]
+    Available,
+    AllTried,
+    /// Under a limit for all exits together, the crawl has only one lease.
+    None,
+}
+
 /// One request, and what the client knows when it has ended.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Attempt {
@@ -37,6 +61,8 @@ pub(crate) struct Attempt {
     /// Whether the response is a known block page, and whether only a browser can pass that. Its kind is `Forbidden`.
     pub(crate) is_block: bool,
     pub(crate) is_challenge: bool,
+    /// Whether the request follows a redirect, which may have been the refusal of another exit.
+    pub(crate) was_redirected: bool,
     /// For a response to the hop of a redirect, this is the exit that got the redirect.
     pub(crate) redirected_exit: Option<String>,
     /// Whether this is a control request that was redirected like the page.
@@ -46,6 +72,8 @@ pub(crate) struct Attempt {
     /// Whether the lease has a session, or belongs to a crawl that may have logged in.
     pub(crate) has_session: bool,
     pub(crate) has_login: bool,
+    pub(crate) tie: Tie,
+    pub(crate) other_leases: OtherLeases,
     /// Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     pub(crate) is_pausing: bool,
     pub(crate) has_rate: bool,
@@ -53,6 +81,9 @@ pub(crate) struct Attempt {
     pub(crate) has_fallback: bool,
     /// Whether the request is safe to send again, and the user allows retries.
     pub(crate) may_repeat: bool,
+    /// Whether its method is not idempotent.
+    pub(crate) is_post: bool,
+    pub(crate) is_robots_txt: bool,
     /// How many hosts the crawler has given up in the last five minutes without a page.
     pub(crate) dead_hosts: u32,
     /// A random number from 0 to 1.
@@ -60,6 +91,13 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
+    pub(super) fn has_response(&self) -> bool {
+        !matches!(
+            self.kind,
+            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse
+        )
+    }
+
     pub(super) fn is_refusal(&self) -> bool {
         self.kind == Kind::Forbidden || self.asks_to_wait()
     }
@@ -86,7 +124,7 @@ impl Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Stopwatch {
     pub(super) seconds: f64,
-    pub(super) last_failure: Option<f64>,
+    last_failure: Option<f64>,
     asked_pause: f64,
 }
 

@@ -4,12 +4,24 @@
 
 mod attempt;
 mod backoff;
+mod breaker;
+mod fallbacks;
+mod hops;
 mod host;
+mod moves;
 mod retries;
+mod slowdown;
+mod strikes;
+mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::attempt::{Attempt, DEFAULT_RETRIES, Kind, RETRY_DEADLINE};
+pub(crate) use self::attempt::{
+    Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind, OtherLeases, RETRY_DEADLINE, Tie,
+};
 pub(crate) use self::backoff::{LeaseBackoff, backoff};
-pub(crate) use self::host::{Host, IN_A_ROW};
-pub(crate) use self::retries::{Decision, Owner, RATE_LIMITED_STRIKES, Retries};
+pub(crate) use self::breaker::Success;
+pub(crate) use self::host::Host;
+pub(crate) use self::retries::Retries;
+pub(crate) use self::strikes::RATE_LIMITED_STRIKES;
+pub(crate) use self::table::{Decision, Owner};

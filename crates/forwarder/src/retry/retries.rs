@@ -1,69 +1,37 @@
-//! Finds the owner of a page's failed attempt, and decides whether and when the page is retried.
+//! Finds out what a page's failed attempt shows, looks that up in the table, and returns the decision.
 
 use std::collections::HashSet;
 
-use super::attempt::{Attempt, DEFAULT_RETRIES, Kind, MAX_PAUSE, RETRY_DEADLINE, Stopwatch};
+use super::attempt::{
+    Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind, MAX_PAUSE, RETRY_DEADLINE, Stopwatch,
+};
 use super::backoff::{LeaseBackoff, backoff};
-use super::host::{BREAKER_FAILURES, Host, IN_A_ROW, MEMORY};
+use super::breaker::BREAKER_FAILURES;
+use super::hops::{Hops, Restart};
+use super::host::Host;
+use super::moves;
+use super::strikes::{Strikes, count};
+use super::table::{Decision, Finding, Owner, Retry, Row};
 
-/// In a crawl with dead hosts, an attempt that gets no response for so many seconds counts twice.
+/// In a crawl with dead hosts, an attempt counts twice if it has had no response for this number of seconds.
 const SLOW_SECONDS: f64 = 5.0;
-/// The strikes of a page: usually, once another page has proved forbidden with the same status, and after its first 429.
-const STRIKES: u32 = 3;
-const FORBIDDEN_STRIKES: u32 = 2;
-pub(crate) const RATE_LIMITED_STRIKES: u32 = 11;
-/// All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and after its first 429.
-const ROBOTS_TXT_STRIKES: u32 = 2;
-const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;
-/// At most so many strikes of a page are forgiven because good pages have failed in the same way.
-const MAX_FORGIVEN: u32 = 10;
-/// Through a gateway, a strike is free while `min(refused_share, MAX_REFUSED_SHARE) ** strikes > BAD_LUCK`.
-const BAD_LUCK: f64 = 1e-4;
-const MAX_REFUSED_SHARE: f64 = 0.9;
-/// Through a gateway, so many failures in a row are worth a control request.
+/// The consecutive failures through a gateway that cause a control request.
 const GATEWAY_IN_A_ROW: u32 = 16;
-/// A crawl with many leases may have got only banned exits. So while a new host has failed this often in a row, a lease
-/// leaves an exit at its first refusals, and the circuit breaker opens only after many exits have been tried.
-const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
-/// The retries of a redirect's hop before its chain starts again at the first URL.
-const HOP_RETRIES: u32 = 3;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Owner {
-    Proxy,
-    Host,
-    Exit,
-    Page,
-    /// The attempt is a strike. It belongs to the exit if the page comes later.
-    Unknown,
+/// What the records have said about an attempt before it was added to them.
+#[derive(Clone, Copy)]
+struct Evidence {
+    blames_exit: bool,
+    others_work: bool,
+    is_last_strike: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Decision {
-    pub(crate) owner: Owner,
-    /// Seconds until the next attempt, or `None` if the page is given up.
-    pub(crate) delay: Option<f64>,
-    /// Whether the refusal is reported, so that the exit pauses.
-    pub(crate) pauses_exit: bool,
-    /// Whether the lease takes another exit, without a cooldown.
-    pub(crate) leaves_exit: bool,
-    /// Whether the page tries the fallback pools before its next attempt, or before it is given up.
-    pub(crate) falls_back: bool,
-    /// Whether the next attempt repeats only the hop of a redirect, through the exit that got the redirect.
-    pub(crate) repeats_hop: bool,
-}
-
-impl Decision {
-    fn new(owner: Owner, delay: Option<f64>) -> Self {
-        Self {
-            owner,
-            delay,
-            pauses_exit: false,
-            leaves_exit: false,
-            falls_back: false,
-            repeats_hop: false,
-        }
-    }
+/// Where and when the page goes on.
+#[derive(Default)]
+struct Next {
+    delay: Option<f64>,
+    falls_back: bool,
+    repeats_hop: bool,
 }
 
 /// The failed attempts at one page.
@@ -71,77 +39,30 @@ impl Decision {
 pub(crate) struct Retries {
     limit: u32,
     used: u32,
-    pub(crate) is_robots_txt: bool,
-    /// Whether the request follows a redirect, which may have been the refusal of another exit.
-    pub(crate) was_redirected: bool,
-    /// Whether the request may get more attempts than `limit` at a host that has never worked.
-    pub(crate) is_idempotent: bool,
     time: Stopwatch,
+    /// All its failures, and those that were not certainly the proxy's.
     failures: u32,
-    /// Its failures that were not certainly the proxy's, and their exits.
     tries: u32,
     exits: HashSet<String>,
-    /// Before [`Self::succeed`], the caller removes those that a redirect explains.
-    pub(crate) strikes: Vec<Attempt>,
-    /// So many of the first strikes no longer count, because a control request has failed since, or they were those of a hop.
-    cleared: usize,
-    hop_repeats: u32,
+    pub(crate) strikes: Strikes,
+    hops: Hops,
     has_fallen_back: bool,
     /// Whether its last failure was a known block page.
     was_blocked: bool,
-}
-
-fn count<T>(items: impl IntoIterator<Item = T>) -> u32 {
-    items.into_iter().map(|_| 1).sum()
+    /// Clients say this only when an attempt has failed.
+    is_robots_txt: bool,
 }
 
 impl Retries {
     /// `limit` is the user's number of retries, and `used` those that another process has spent.
-    pub(crate) fn new(limit: u32, used: u32, is_robots_txt: bool) -> Self {
+    pub(crate) fn new(limit: u32, used: u32) -> Self {
         Self {
             limit,
             used,
-            is_robots_txt,
-            is_idempotent: true,
+            strikes: Strikes::new(limit, used),
+            hops: Hops::new(limit),
             ..Self::default()
         }
-    }
-
-    pub(crate) fn tries(&self) -> u32 {
-        self.tries
-    }
-
-    /// The hop that was retried has led to another redirect, whose hop gets its own retries.
-    pub(crate) fn begin_next_hop(&mut self) {
-        self.hop_repeats = 0;
-    }
-
-    /// If that CONNECT fails too, the kind of the attempt is [`Kind::ProxyError`].
-    pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
-        let may_be_host = host.streak.failures >= IN_A_ROW || !host.has_worked;
-        attempt.kind == Kind::NoTunnel && may_be_host && !host.is_down()
-    }
-
-    /// Whether to request a page that has worked before through the same exit, before [`Self::fail`].
-    pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
-        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
-            || self.is_robots_txt
-            || attempt.returns_challenge()
-        {
-            return false;
-        }
-        if !attempt.has_control_page || host.is_down() || self.blames_exit_at_once(host, attempt) {
-            return false;
-        }
-        if self.is_last_strike(host, attempt) {
-            return !self.is_confirmed(host, attempt);
-        }
-        if attempt.is_gateway && !attempt.keeps_exit() {
-            // Forbidden pages alone must not open the circuit breaker, nor be its only probes.
-            return host.streak.failures >= GATEWAY_IN_A_ROW;
-        }
-        let exit = host.exit(&attempt.exit);
-        exit.failures + 1 >= IN_A_ROW || exit.blamed_at > exit.worked_from
     }
 
     /// The page has come. Returns its strikes that are now reported against their exits.
@@ -151,23 +72,25 @@ impl Retries {
         lease: &mut LeaseBackoff,
         attempt: &Attempt,
     ) -> Vec<&Attempt> {
-        host.record(attempt, self.tries);
-        host.has_served_page |= !self.is_robots_txt;
-        host.longest_search = host.longest_search.max(count(self.strikes.iter()));
+        let is_robots_txt = self.is_robots_txt || attempt.is_robots_txt;
+        host.record(attempt, false);
+        host.note_page(count(self.strikes.all()), is_robots_txt);
         lease.reset();
-        let (now, mut blamed) = (attempt.ended, Vec::new());
-        for strike in &self.strikes {
-            let was_outage = strike.ended < host.recovered_at;
-            if !(was_outage || self.is_robots_txt) && host.refuses(strike, now) {
-                host.blame(strike, now);
-                blamed.push(strike);
-            }
+        if is_robots_txt {
+            return Vec::new();
+        }
+        let (now, strikes) = (attempt.ended, self.strikes.all().iter());
+        let mut blamed: Vec<_> = strikes
+            .filter(|it| it.ended >= host.recovered_at && host.has_caused(it, now))
+            .collect();
+        for strike in &blamed {
+            host.blame(strike, now);
         }
         blamed.retain(|strike| !strike.is_gateway);
         blamed
     }
 
-    /// Decides about a failed attempt. If that is the proxy's, it also starts the backoff of the lease.
+    /// Decides about a failed attempt, and updates the backoff of its lease.
     pub(crate) fn fail(
         &mut self,
         host: &mut Host,
@@ -175,433 +98,339 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Decision {
-        if attempt.returns_challenge() {
-            // The host does not count it, or its circuit breaker would hold back the program's answer.
+        if attempt.has_response() {
             lease.reset();
-            return Decision::new(Owner::Unknown, None);
         }
-        let is_exit_refused = self.is_exit_refused(host, attempt, control);
-        let is_confirmed = self.is_confirmed(host, attempt) || control.is_some();
-        let is_last_strike = self.is_last_strike(host, attempt);
-        self.record(host, lease, attempt, control);
-        let mut decision = match attempt.kind {
-            Kind::ProxyError => self.proxy_fails(host, lease, attempt),
-            Kind::NoTunnel if host.has_worked && !host.is_open() => {
-                self.proxy_fails(host, lease, attempt)
-            },
-            Kind::NoTunnel => self.host_fails(host, attempt),
-            _ if is_exit_refused => self.exit_fails(host, lease, attempt, control),
-            Kind::Ok
-            | Kind::NoResponse
-            | Kind::ServerError
-            | Kind::Forbidden
-            | Kind::RateLimited
-            | Kind::Busy => self.strike(host, attempt, is_last_strike, is_confirmed),
-        };
-        if host.is_open() {
-            host.plan_probe(attempt, decision.pauses_exit);
-        }
-        if host.is_open() && attempt.kind != Kind::ProxyError {
-            (decision.owner, decision.delay) =
-                (Owner::Host, decision.delay.filter(|_| !host.is_down()));
-        }
-        if self.is_out_of_time(host, attempt, decision.owner) || !attempt.may_repeat {
-            decision.delay = None;
-        }
-        decision.leaves_exit |= self.needs_other_address(host, attempt, decision);
-        self.exits.insert(attempt.exit.clone());
-        decision.falls_back = self.falls_back(host, attempt, decision);
-        if decision.falls_back {
-            return decision;
-        }
-        self.retry_hop(attempt, control, decision)
-    }
-
-    /// The first URL may work only once, or carry out an action. So a hop gets retries of its own, which are no strikes.
-    fn retry_hop(
-        &mut self,
-        attempt: &Attempt,
-        control: Option<&Attempt>,
-        decision: Decision,
-    ) -> Decision {
-        let (Some(redirected_exit), Some(delay)) = (&attempt.redirected_exit, decision.delay)
-        else {
-            return decision;
-        };
-        if attempt.retry_after > MAX_PAUSE || control.is_some_and(|it| it.is_redirected_too) {
-            self.hop_repeats = HOP_RETRIES; // The redirect itself is the refusal.
-            return decision;
-        }
-        // A session would only meet this block again, and a control request will show whether the redirect is at fault.
-        let may_be_page = decision.owner == Owner::Unknown
-            && attempt.has_control_page
-            && self.hop_repeats < HOP_RETRIES;
-        if attempt.is_block && attempt.has_session && may_be_page {
+        if attempt.returns_challenge() {
+            // The program may answer it through this exit. If the host counted it, its breaker would hold that back.
             return Decision {
-                repeats_hop: true,
-                ..decision
+                owner: Owner::Unknown,
+                delay: None,
+                pauses_exit: false,
+                leaves_exit: false,
+                falls_back: false,
+                repeats_hop: false,
             };
         }
-        let retries = if attempt.kind == Kind::Forbidden {
-            u32::from(attempt.has_session || attempt.exit != *redirected_exit)
-        } else if decision.pauses_exit {
-            return Decision {
-                repeats_hop: true,
-                ..decision
-            };
+        let row = self.examine(host, attempt, control).row();
+        host.breaker.plan_probe(attempt, row.pauses_exit);
+        let is_outage = host.is_open() && attempt.kind != Kind::ProxyError;
+        let owner = if is_outage { Owner::Host } else { row.owner };
+        let may_go_on = self.may_go_on(host, attempt, owner);
+        let delay = self.delay(host, attempt, row.retry).filter(|_| may_go_on);
+        let then = match delay {
+            Some(delay) => self.retry(host, attempt, control, &Row { owner, ..row }, delay),
+            None => self.last_resort(host, attempt, owner),
+        };
+        let leaves_exit = if row.owner == Owner::Proxy {
+            let earlier = *lease;
+            lease.fail(attempt.ended);
+            moves::leaves_broken_proxy(host, attempt, earlier)
         } else {
-            HOP_RETRIES.min(self.limit)
+            self.leaves_exit(host, attempt, owner, delay)
         };
-        if self.hop_repeats >= retries {
-            return decision;
-        }
-        self.hop_repeats += 1;
-        self.cleared = self.strikes.len();
-        let delay = delay
-            .max(backoff(self.hop_repeats + 2))
-            .max(attempt.asked_pause());
         Decision {
-            delay: Some(delay),
-            repeats_hop: true,
-            ..decision
+            owner,
+            delay: then.delay,
+            pauses_exit: row.pauses_exit,
+            leaves_exit,
+            falls_back: then.falls_back,
+            repeats_hop: then.repeats_hop,
         }
     }
 
     /// The page has had its attempts in the fallback pools.
     pub(crate) fn end_fallback(&mut self, host: &mut Host, now: f64, has_come: bool) {
         self.has_fallen_back = true;
-        host.blocked_fallbacks += u32::from(self.was_blocked);
-        if has_come {
-            (host.rescued_at, host.blocked_fallbacks) = (now, 0);
-        } else if host.streak.failures > 0 {
-            host.streak.fallback_failures += 1;
-            host.streak.next_fallback = now + backoff(host.streak.fallback_failures + 2);
-        }
+        host.fallbacks
+            .end_page(&host.breaker, now, has_come, self.was_blocked);
     }
 
-    fn record(
+    /// The hop that was retried has led to another redirect, whose hop gets its own retries.
+    pub(crate) fn begin_next_hop(&mut self) {
+        self.hops = Hops::new(self.limit);
+    }
+
+    pub(crate) fn tries(&self) -> u32 {
+        self.tries
+    }
+}
+
+/// The tests that come before [`Self::fail`].
+impl Retries {
+    /// If that CONNECT fails too, the kind of the attempt is [`Kind::ProxyError`].
+    pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
+        if attempt.kind != Kind::NoTunnel || host.is_down() {
+            return false;
+        }
+        host.streak().failures >= IN_A_ROW || !host.has_worked()
+    }
+
+    /// Whether to request a page that has worked before through the same exit.
+    pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
+        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel) || !attempt.has_control_page {
+            return false;
+        }
+        if attempt.is_robots_txt || attempt.returns_challenge() || host.is_down() {
+            return false;
+        }
+        let evidence = self.evidence(host, attempt, None);
+        if evidence.blames_exit {
+            return false;
+        }
+        if evidence.is_last_strike {
+            return !evidence.others_work;
+        }
+        if attempt.is_gateway && !attempt.keeps_exit() {
+            // Bad pages alone must not open the circuit breaker, nor be its only probes.
+            return host.streak().failures >= GATEWAY_IN_A_ROW;
+        }
+        host.exit(&attempt.exit).needs_control()
+    }
+}
+
+/// The finding.
+impl Retries {
+    /// Adds the attempt to the records of the page and of the host, and returns what it shows.
+    fn examine(
         &mut self,
         host: &mut Host,
-        lease: &mut LeaseBackoff,
         attempt: &Attempt,
         control: Option<&Attempt>,
-    ) {
-        self.failures += 1;
-        self.was_blocked = attempt.is_block;
-        self.time.add(attempt);
-        if attempt.kind != Kind::ProxyError {
-            host.record(attempt, self.tries);
-            let is_slow =
-                attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
-            self.tries += if is_slow && attempt.dead_hosts > 0 {
-                2
+    ) -> Finding {
+        let evidence = self.evidence(host, attempt, control);
+        let is_new_exit = self.exits.insert(attempt.exit.clone());
+        self.record(host, attempt, control);
+        if attempt.kind == Kind::ProxyError {
+            return Finding::BrokenProxy;
+        }
+        if attempt.kind == Kind::NoTunnel {
+            let is_host_up = host.has_worked() && !host.is_open();
+            return if is_host_up {
+                Finding::BrokenProxy
             } else {
-                1
+                self.examine_host(host, attempt, is_new_exit)
             };
         }
-        if let Some(control) = control {
-            host.record(control, 1);
+        if evidence.blames_exit {
+            return examine_exit(host, attempt, control.unwrap_or(attempt));
         }
-        if !matches!(
-            attempt.kind,
-            Kind::ProxyError | Kind::NoTunnel | Kind::NoResponse
-        ) {
-            lease.reset();
+        self.strikes.add(attempt);
+        let is_robots_txt_refused = attempt.is_robots_txt && attempt.is_refusal();
+        let can_judge_page =
+            attempt.has_control_page || evidence.others_work || is_robots_txt_refused;
+        if !can_judge_page && host.streak().failures > 1 {
+            return self.examine_host(host, attempt, is_new_exit);
         }
+        self.examine_strike(host, attempt, evidence)
     }
 
-    /// After the deadline, every failure counts as a retry.
-    fn is_out_of_time(&self, host: &Host, attempt: &Attempt, owner: Owner) -> bool {
-        let is_patient = owner == Owner::Unknown || attempt.kind == Kind::RateLimited;
-        self.failures > self.limit
-            && self.time.seconds
-                >= if is_patient {
-                    RETRY_DEADLINE
-                } else {
-                    host.patience
-                }
-    }
-}
-
-/// Decides what follows when the proxy or the host is at fault.
-impl Retries {
-    fn proxy_fails(&self, host: &Host, lease: &mut LeaseBackoff, attempt: &Attempt) -> Decision {
-        let others_work = host.worked_from > lease.failed_at;
-        lease.fail(attempt.ended);
-        let leaves_exit = if attempt.has_session {
-            others_work && attempt.ended >= lease.failing_since + MAX_PAUSE
-        } else {
-            lease.failures >= IN_A_ROW && !attempt.has_login
+    fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
+        let (blames_exit, others_work) = match control {
+            Some(control) => (control.kind != Kind::Ok, control.kind == Kind::Ok),
+            None => (
+                self.blames_exit_at_once(host, attempt),
+                self.strikes.have_others_worked(host, attempt),
+            ),
         };
-        Decision {
-            leaves_exit,
-            ..Decision::new(Owner::Proxy, Some(backoff(self.failures)))
+        Evidence {
+            blames_exit,
+            others_work,
+            is_last_strike: self.strikes.would_be_last(host, attempt),
         }
-    }
-
-    /// No page has worked that could show whether the exit or the page is at fault.
-    fn host_fails(&self, host: &Host, attempt: &Attempt) -> Decision {
-        let streak = &host.streak;
-        let delay = backoff(self.tries + 1).max(if self.tries > 1 {
-            attempt.asked_pause()
-        } else {
-            0.0
-        });
-        // A user who has lowered the retries wants no more attempts than that, except after a 429.
-        let gets_more = self.limit >= DEFAULT_RETRIES && self.is_idempotent && !self.is_robots_txt;
-        if attempt.asks_to_wait()
-            || (host.is_open() && host.has_worked)
-            || (gets_more && streak.is_busy)
-        {
-            return Decision::new(Owner::Host, Some(delay));
-        }
-        let is_new_address = attempt.is_gateway || !self.exits.contains(&attempt.exit);
-        let may_search = !host.has_served()
-            && streak.failures.saturating_mul(1 + attempt.dead_hosts) < BREAKER_FAILURES;
-        if gets_more && may_search && is_new_address && attempt.kind == Kind::Forbidden {
-            return Decision::new(Owner::Host, Some(0.0));
-        }
-        let time_left = (host.start_seconds() - streak.time.seconds).max(0.0);
-        if self.used + self.tries > self.limit && !(gets_more && time_left > 0.0) {
-            return Decision::new(Owner::Host, None);
-        }
-        Decision::new(Owner::Host, Some(delay.min(time_left)))
-    }
-}
-
-/// The exit.
-impl Retries {
-    fn is_exit_refused(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> bool {
-        control.map_or_else(
-            || self.blames_exit_at_once(host, attempt),
-            |it| it.kind != Kind::Ok,
-        )
     }
 
     fn blames_exit_at_once(&self, host: &Host, attempt: &Attempt) -> bool {
         if attempt.is_pausing {
             return true;
         }
-        if self.tries > 0 || self.was_redirected || attempt.is_gateway {
+        if self.tries > 0 || attempt.was_redirected || attempt.is_gateway {
             return false; // A retry may be the fault of the page.
         }
         if attempt.kind == Kind::RateLimited {
             return attempt.retry_after <= MAX_PAUSE; // One page may ask everybody to wait for an hour.
         }
-        let exit = host.exit(&attempt.exit);
-        exit.blamed_at > exit.worked_from && host.forbidden_status.is_none()
+        host.exit(&attempt.exit).is_blamed() && host.bad_status.is_none()
     }
 
-    fn exit_fails(
-        &mut self,
-        host: &mut Host,
-        lease: &mut LeaseBackoff,
-        attempt: &Attempt,
-        control: Option<&Attempt>,
-    ) -> Decision {
-        if control.is_some_and(|it| matches!(it.kind, Kind::ProxyError | Kind::NoTunnel)) {
-            return self.proxy_fails(host, lease, attempt);
+    fn record(&mut self, host: &mut Host, attempt: &Attempt, control: Option<&Attempt>) {
+        self.failures += 1;
+        (self.was_blocked, self.is_robots_txt) = (attempt.is_block, attempt.is_robots_txt);
+        self.time.add(attempt);
+        if attempt.kind != Kind::ProxyError {
+            host.record(attempt, self.tries == 0);
+            let is_slow =
+                attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
+            self.tries += 1 + u32::from(is_slow && attempt.dead_hosts > 0);
         }
-        if control.is_some() {
-            self.cleared = self.strikes.len();
-        }
-        if !host.refuses(control.unwrap_or(attempt), attempt.ended) {
-            return self.proxy_fails(host, lease, attempt);
-        }
-        host.blame(attempt, attempt.ended);
-        if attempt.is_gateway {
-            let delay = backoff(self.failures).max(attempt.asked_pause());
-            return Decision::new(
-                Owner::Exit,
-                Some(if attempt.keeps_exit() { delay } else { 0.0 }),
-            );
-        }
-        Decision {
-            pauses_exit: true,
-            ..Decision::new(Owner::Exit, Some(0.0))
+        if let Some(control) = control {
+            host.record(control, false);
         }
     }
 
-    /// Whether the lease leaves an exit for which no pause and no other lease will find a better one.
-    fn needs_other_address(&self, host: &Host, attempt: &Attempt, decision: Decision) -> bool {
-        if self.is_robots_txt || !matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited) {
-            return false;
+    fn examine_host(&self, host: &Host, attempt: &Attempt, is_new_exit: bool) -> Finding {
+        if attempt.asks_to_wait() || (host.is_open() && host.has_worked()) {
+            return Finding::BusyHost;
         }
-        let is_untried =
-            host.exit(&attempt.exit).failures < IN_A_ROW && attempt.kind == Kind::Forbidden;
-        if is_untried
-            && SEARCH_FAILURES.contains(&host.streak.failures)
-            && !(host.has_served() || attempt.keeps_exit())
-        {
-            return true;
+        // A user who has lowered the retries wants no more attempts than that.
+        let may_exceed_retries =
+            self.limit >= DEFAULT_RETRIES && !(attempt.is_post || attempt.is_robots_txt);
+        if may_exceed_retries {
+            if host.streak().is_busy() {
+                return Finding::BusyHost;
+            }
+            let is_new_ban = attempt.kind == Kind::Forbidden && (is_new_exit || attempt.is_gateway);
+            let failures = host.streak().failures;
+            let has_searched = failures.saturating_mul(1 + attempt.dead_hosts) >= BREAKER_FAILURES;
+            if is_new_ban && !(has_searched || host.has_served()) {
+                return Finding::SearchForExit;
+            }
+            if host.breaker.seconds_left_to_start() > 0.0 {
+                return Finding::StartingHost;
+            }
         }
-        let may_search =
-            self.tries == 1 || (attempt.has_session && host.streak.failures <= DEFAULT_RETRIES);
-        if !attempt.has_control_page && may_search && attempt.kind == Kind::Forbidden {
-            return attempt.has_session || (decision.delay.is_none() && !host.is_open());
+        if self.used + self.tries > self.limit {
+            Finding::DeadHost
+        } else {
+            Finding::StartingHost
         }
-        if !attempt.is_gateway || host.exit(&attempt.exit).failures < IN_A_ROW || attempt.has_login
-        {
-            return false;
+    }
+
+    fn examine_strike(&self, host: &mut Host, attempt: &Attempt, evidence: Evidence) -> Finding {
+        let misses_control =
+            attempt.has_control_page && !(evidence.others_work || attempt.is_robots_txt);
+        if evidence.is_last_strike && !misses_control {
+            if self.strikes.all().len() == 1 {
+                return Finding::OnlyStrike;
+            }
+            if evidence.others_work {
+                host.note_bad_page(attempt.status);
+            }
+            return Finding::BadPage;
         }
-        decision.owner == Owner::Exit || !attempt.has_session
+        let gets_new_address = attempt.is_gateway && !attempt.keeps_exit();
+        if gets_new_address && attempt.is_refusal() && host.is_flaky(attempt.ended) {
+            return Finding::BadLuck;
+        }
+        if attempt.asks_to_wait() && (self.tries > 1 || attempt.keeps_exit()) {
+            return Finding::ToldToWait;
+        }
+        if self.strikes.count_recent() > 1 {
+            return Finding::FurtherStrike;
+        }
+        let has_bad_status = attempt.status.is_some() && attempt.status == host.bad_status;
+        if has_bad_status && host.has_parallel_requests(attempt.ended) {
+            return Finding::LikeBadPage;
+        }
+        Finding::FirstStrike
     }
 }
 
-/// The page, and its fallback pools.
+/// `last` is the control request, if there was one.
+fn examine_exit(host: &mut Host, attempt: &Attempt, last: &Attempt) -> Finding {
+    if !host.has_caused(last, attempt.ended) {
+        return Finding::BrokenProxy;
+    }
+    host.blame(attempt, attempt.ended);
+    match (attempt.is_gateway, attempt.keeps_exit()) {
+        (false, _) => Finding::RefusedExit,
+        (true, false) => Finding::RefusedAddress,
+        (true, true) => Finding::RefusedKeptAddress,
+    }
+}
+
+/// The decision.
 impl Retries {
-    fn strike(
+    /// These limits hold for every row of the table.
+    fn may_go_on(&self, host: &Host, attempt: &Attempt, owner: Owner) -> bool {
+        if !attempt.may_repeat || (owner == Owner::Host && host.is_down()) {
+            return false;
+        }
+        let ignores_patience = owner == Owner::Unknown || attempt.kind == Kind::RateLimited;
+        let seconds = if ignores_patience {
+            RETRY_DEADLINE
+        } else {
+            host.breaker.patience
+        };
+        self.failures <= self.limit || self.time.seconds < seconds
+    }
+
+    fn delay(&self, host: &Host, attempt: &Attempt, retry: Retry) -> Option<f64> {
+        let (random_pause, asked) = (1.0 + 2.0 * attempt.jitter, attempt.asked_pause());
+        let host_backoff = backoff(self.tries + 1).max(if self.tries > 1 { asked } else { 0.0 });
+        Some(match retry {
+            Retry::Never => return None,
+            Retry::AtOnce => 0.0,
+            Retry::AfterOneSecond => 1.0,
+            Retry::AfterRandomPause => random_pause,
+            Retry::AfterBackoff => backoff(self.failures),
+            Retry::AfterBackoffOrAsAsked => backoff(self.failures).max(asked),
+            Retry::AfterHostBackoff => host_backoff,
+            Retry::WithinStart => host_backoff.min(host.breaker.seconds_left_to_start()),
+            Retry::AfterLongPause => backoff(self.strikes.count_recent() + 1)
+                .max(random_pause)
+                .max(asked),
+        })
+    }
+
+    fn retry(
         &mut self,
         host: &mut Host,
         attempt: &Attempt,
-        is_last: bool,
-        is_confirmed: bool,
-    ) -> Decision {
-        self.strikes.push(attempt.clone());
-        let is_robots_txt_refused = self.is_robots_txt && attempt.is_refusal();
-        if !(attempt.has_control_page || is_confirmed || is_robots_txt_refused)
-            && host.streak.failures > 1
-        {
-            return self.host_fails(host, attempt);
-        }
-        let misses_control = attempt.has_control_page && !(is_confirmed || self.is_robots_txt);
-        if !is_last || misses_control {
-            return Decision::new(Owner::Unknown, Some(self.delay_after_strike(host, attempt)));
-        }
-        if self.strikes.len() == 1 {
-            return Decision::new(Owner::Unknown, None);
-        }
-        if is_confirmed {
-            host.forbidden_status = attempt.status;
-        }
-        Decision::new(Owner::Page, None)
-    }
-
-    fn uncleared_strikes(&self) -> impl Iterator<Item = &Attempt> {
-        self.strikes.iter().skip(self.cleared)
-    }
-
-    fn counted_strikes(&self, host: &Host) -> Vec<&Attempt> {
-        let mut strikes: Vec<_> = self
-            .uncleared_strikes()
-            .filter(|it| it.ended > host.recovered_at)
-            .collect();
-        if count(&strikes) < self.limit + MAX_FORGIVEN {
-            strikes.retain(|it| !host.forgives(it));
-        }
-        strikes
-    }
-
-    fn used_retries(&self, host: &Host) -> u32 {
-        self.used
-            + count(
-                self.counted_strikes(host)
-                    .iter()
-                    .filter(|it| !it.asks_to_wait()),
-            )
-    }
-
-    fn is_last_strike(&self, host: &Host, attempt: &Attempt) -> bool {
-        if !attempt.may_repeat {
-            return true;
-        }
-        let free_strikes = self.free_strikes(host, attempt);
-        if attempt.asks_to_wait() {
-            let most = if self.is_robots_txt {
-                ROBOTS_TXT_RATE_LIMITED_STRIKES
-            } else {
-                RATE_LIMITED_STRIKES
+        control: Option<&Attempt>,
+        row: &Row,
+        delay: f64,
+    ) -> Next {
+        let may_fall_back = attempt.has_fallback && !self.has_fallen_back;
+        let (fallbacks, breaker) = (&mut host.fallbacks, &host.breaker);
+        if may_fall_back && fallbacks.admit_early(breaker, row.owner, attempt.ended) {
+            return Next {
+                delay: Some(delay),
+                falls_back: true,
+                repeats_hop: false,
             };
-            return f64::from(count(self.uncleared_strikes()) + 1)
-                >= f64::from(most) + free_strikes;
         }
-        if f64::from(self.used_retries(host)) >= f64::from(self.limit) + free_strikes {
+        let restart = self.hops.choose(attempt, control, row);
+        let delay = if restart == Restart::FreeHop {
+            self.strikes.pardon();
+            delay.max(self.hops.free_delay(attempt))
+        } else {
+            delay
+        };
+        Next {
+            delay: Some(delay),
+            falls_back: false,
+            repeats_hop: restart != Restart::FirstUrl,
+        }
+    }
+
+    /// The page has no ordinary retry left.
+    fn last_resort(&self, host: &mut Host, attempt: &Attempt, owner: Owner) -> Next {
+        let may_fall_back = attempt.has_fallback && attempt.may_repeat;
+        let (fallbacks, breaker) = (&mut host.fallbacks, &host.breaker);
+        Next {
+            falls_back: may_fall_back
+                && fallbacks.admit_last(breaker, owner, attempt, self.has_fallen_back),
+            ..Next::default()
+        }
+    }
+
+    fn leaves_exit(
+        &self,
+        host: &Host,
+        attempt: &Attempt,
+        owner: Owner,
+        delay: Option<f64>,
+    ) -> bool {
+        if moves::retry_lacks_exit(host, attempt, owner, delay) {
             return true;
         }
-        let same = count(
-            self.counted_strikes(host)
-                .iter()
-                .filter(|it| it.status == attempt.status),
-        ) + 1;
-        if self.is_robots_txt {
-            return attempt.kind == Kind::Forbidden && same >= ROBOTS_TXT_STRIKES;
-        }
-        // Errors without a response and captchas come and go.
-        if attempt.status.unwrap_or(0) < 400 || attempt.has_rate || host.is_flaky(attempt.ended) {
+        if attempt.is_robots_txt {
             return false;
         }
-        if attempt.status == host.forbidden_status {
-            return same >= FORBIDDEN_STRIKES;
+        if attempt.has_session {
+            return moves::session_leaves(host, attempt, owner, self.tries == 1);
         }
-        same >= STRIKES && !attempt.is_gateway
-    }
-
-    /// Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway.
-    fn free_strikes(&self, host: &Host, attempt: &Attempt) -> f64 {
-        if !(attempt.is_gateway && host.is_flaky(attempt.ended)) {
-            return 0.0;
-        }
-        // Kept connections hide how many new ones are refused, but a long search for a good address shows it.
-        let of_new_addresses = 1.0 - 2.0 / f64::from(host.longest_search + 1);
-        let share = host.refused_share.max(of_new_addresses);
-        let share = share.clamp(BAD_LUCK, MAX_REFUSED_SHARE);
-        let refusals = count(
-            self.uncleared_strikes()
-                .chain([attempt])
-                .filter(|it| it.is_refusal()),
-        );
-        f64::from(refusals).min(BAD_LUCK.log(share).floor())
-    }
-
-    /// Whether other pages have served as the control: the exit of the last strike has worked since.
-    fn is_confirmed(&self, host: &Host, attempt: &Attempt) -> bool {
-        let Some(last) = self.counted_strikes(host).pop() else {
-            return false;
-        };
-        if attempt.is_gateway {
-            return host.worked_from > last.ended;
-        }
-        let exit = host.exit(&attempt.exit);
-        let is_working = exit.worked_from > exit.blamed_at && exit.failures + 1 < IN_A_ROW;
-        is_working && host.exit(&last.exit).worked_from > last.ended
-    }
-
-    fn delay_after_strike(&self, host: &Host, attempt: &Attempt) -> f64 {
-        let (now, strikes) = (attempt.ended, count(self.uncleared_strikes()));
-        if attempt.is_gateway && attempt.is_refusal() && !attempt.keeps_exit() && host.is_flaky(now)
-        {
-            return 0.0;
-        }
-        if attempt.asks_to_wait() && (self.tries > 1 || attempt.keeps_exit()) {
-            return (1.0 + 2.0 * attempt.jitter)
-                .max(backoff(strikes + 1))
-                .max(attempt.asked_pause());
-        }
-        if strikes > 1 {
-            return 1.0 + 2.0 * attempt.jitter;
-        }
-        // Meanwhile the exit serves other pages, which saves a control request.
-        let is_forbidden = attempt.status.is_some() && attempt.status == host.forbidden_status;
-        f64::from(is_forbidden && now < host.parallel_at + MEMORY)
-    }
-
-    fn falls_back(&self, host: &mut Host, attempt: &Attempt, decision: Decision) -> bool {
-        let now = attempt.ended;
-        if !(attempt.has_fallback && attempt.may_repeat) {
-            return false;
-        }
-        if decision.delay.is_some() {
-            let is_due = matches!(decision.owner, Owner::Host | Owner::Exit)
-                && host.seems_closed()
-                && !self.has_fallen_back;
-            return is_due && host.take_fallback_probe(now);
-        }
-        if decision.owner != Owner::Host {
-            return !attempt.has_session && (!attempt.is_block || host.take_block_probe(now));
-        }
-        if self.has_fallen_back && !(host.has_worked || host.is_rescued(now)) {
-            return false;
-        }
-        host.streak.fallback_failures < IN_A_ROW || host.take_fallback_probe(now)
+        moves::crawl_leaves(host, attempt, self.tries == 1 && delay.is_none())
     }
 }

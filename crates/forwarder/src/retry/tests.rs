@@ -21,6 +21,13 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     value.as_u64()?.try_into().ok()
 }
 
+fn named<T: std::fmt::Debug + Default>(states: [T; 2], name: &Value) -> T {
+    states
+        .into_iter()
+        .find(|it| *name == format!("{it:?}"))
+        .unwrap_or_default()
+}
+
 fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64)) -> Attempt {
     let (kind, status) = KINDS
         .into_iter()
@@ -40,6 +47,12 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
         is_gateway: step["isGateway"] == true,
         has_session: step["hasSession"] == true,
         has_login: step["hasLogin"] == true,
+        tie: named([Tie::UntilBanned, Tie::Required], &step["tie"]),
+        other_leases: named(
+            [OtherLeases::AllTried, OtherLeases::None],
+            &step["otherLeases"],
+        ),
+        is_robots_txt: step["page"] == "robots.txt",
         is_pausing: step["isPausing"] == true,
         has_rate: step["hasRate"] == true,
         has_control_page: step["hasControlPage"] == true,
@@ -47,6 +60,7 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
         may_repeat: step["mayRepeat"] != false,
         dead_hosts: number(&step["deadHosts"]).unwrap_or(0),
         jitter: step["jitter"].as_f64().unwrap_or(0.0),
+        ..Attempt::default()
     }
 }
 
@@ -55,6 +69,7 @@ struct Run {
     now: f64,
     retries: u32,
     pages: HashMap<String, Retries>,
+    first_steps: HashMap<String, Value>,
     leases: HashMap<String, LeaseBackoff>,
 }
 
@@ -68,9 +83,11 @@ impl Run {
                 .replace('#', &round.to_string())
         });
         let used = number(&step["usedRetries"]).unwrap_or(0);
-        let mut new = Retries::new(self.retries, used, name == "robots.txt");
-        (new.was_redirected, new.is_idempotent) =
-            (step["wasRedirected"] == true, step["isPost"] != true);
+        let new = Retries::new(self.retries, used);
+        let first = self
+            .first_steps
+            .entry(name.clone())
+            .or_insert_with(|| step.clone());
         let (host, page) = (&mut self.host, self.pages.entry(name).or_insert(new));
         let lease = self
             .leases
@@ -88,6 +105,8 @@ impl Run {
         self.now += step["seconds"].as_f64().unwrap_or(0.125);
         let mut sent = request(step, &exit, &step["kind"], (started, self.now));
         sent.status = number(&step["status"]).or(sent.status);
+        sent.was_redirected = first["wasRedirected"] == true;
+        sent.is_post = first["isPost"] == true;
         if sent.kind == Kind::Ok {
             let blamed: Vec<_> = page
                 .succeed(host, lease, &sent)
@@ -124,14 +143,20 @@ fn the_rule_passes_the_shared_cases() {
     let file: Value =
         serde_json::from_str(include_str!("../../../../testing/retry-cases.json")).unwrap();
     for case in file["cases"].as_array().unwrap() {
+        if case["onlyPython"] == true {
+            continue;
+        }
         let mut run = Run {
             host: Host::new(case["patience"].as_f64().unwrap_or(RETRY_DEADLINE)),
             now: 0.0,
             retries: number(&case["retries"]).unwrap_or(DEFAULT_RETRIES),
             pages: HashMap::new(),
+            first_steps: HashMap::new(),
             leases: HashMap::new(),
         };
-        run.host.has_worked = case["hostHasWorked"] == true;
+        if case["hostHasWorked"] == true {
+            run.host.breaker.note_success(Success::Elsewhere);
+        }
         for (index, given) in case["steps"].as_array().unwrap().iter().enumerate() {
             let mut step = case["defaults"].as_object().cloned().unwrap_or_default();
             step.extend(given.as_object().cloned().unwrap());

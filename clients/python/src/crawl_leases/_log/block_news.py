@@ -7,8 +7,8 @@ from time import monotonic
 from .._blocks.known import BLOCKS
 from .._blocks.table import ADVICE
 from .._responses.outcome import BANNED_STATUS
-from .._rule.attempt import LONGEST_GAP
-from .._rule.host import IN_A_ROW, MAX_EXITS, MEMORY
+from .._rule.attempt import IN_A_ROW, LONGEST_GAP
+from .._rule.host import MAX_EXITS, MEMORY
 
 log = logging.getLogger("crawl_leases")
 

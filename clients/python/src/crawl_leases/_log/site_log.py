@@ -9,8 +9,8 @@ from enum import Enum
 from typing import NamedTuple, TypeVar
 
 from .._lease.pace import MAX_PAUSE, Limit
-from .._rule.attempt import Kind
-from .._rule.host import IN_A_ROW, MAX_EXITS
+from .._rule.attempt import IN_A_ROW, Kind
+from .._rule.host import MAX_EXITS
 
 T = TypeVar("T")
 

@@ -58,7 +58,7 @@ class FailedAttempt:
     #: The result of its control request, if one was sent.
     control: Result | None
     at: float
-    #: Whether that has shown the exit to be as good as a new one, so that the page needs no further lease.
+    #: Without pacing, a good control request makes the exit as good as a new one, so the page needs no further lease.
     clears_exit: bool = False
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from .._lease.wanted import Wanted
 from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
 from .._responses.outcome import Outcome, Result
-from .._rule.host import IN_A_ROW
+from .._rule.attempt import IN_A_ROW
 from ..errors import LeaseError
 from .case import SAFE_METHODS, Case
 from .steps import AnonymousControl, Steps, Wait

@@ -13,7 +13,7 @@ from .._pool import Tried
 from .._responses.outcome import Result
 from .._rule.attempt import RETRY_DEADLINE
 from .._rule.backoff import NO_BACKOFF
-from .._rule.retry import RATE_LIMITED_STRIKES
+from .._rule.strikes import RATE_LIMITED_STRIKES
 from . import news
 from .case import Case, FailedAttempt, Ruling
 from .host_memory import HostMemory
@@ -100,7 +100,7 @@ class Fallback:
     def _succeed(self, case: Case, judge: Judge) -> None:
         memory, cause, url = case.memory, self._cause, case.address.url
         case.crawl.pool.feedback.set_backoff(case.ticket, NO_BACKOFF)
-        if memory.host.rescued_at == -math.inf:
+        if memory.host.fallbacks.rescued_at == -math.inf:
             log.warning("%s has failed in pool %s, and has come through pool %s", url, case.wanted.pool, self.pools[0])
         judge.end_fallback(case, has_come=True)
         if not self._is_pool_silent(case) or cause.outcome.is_rate_limit:

@@ -65,7 +65,7 @@ class Judge(ABC):
 
     def fallback_attempts(self, case: Case, *, is_pool_silent: bool) -> int:
         """Returns how many attempts the page gets in each fallback pool."""
-        return case.memory.host.fallback_attempts(monotonic())
+        return case.memory.host.fallbacks.attempts(monotonic())
 
     def end_fallback(self, case: Case, *, has_come: bool) -> None:
         self._retries.end_fallback(case.memory.host, monotonic(), has_come=has_come)
@@ -75,7 +75,6 @@ class Judge(ABC):
         ticket, feedback = case.ticket, case.crawl.pool.feedback
         if case.outcome.is_served:
             note_working_pool(case)
-        feedback.set_site_failing(ticket, False)
         feedback.set_backoff(ticket, NO_BACKOFF)
-        attempt = Attempt(ticket.exit.name, Kind.OK, ticket.started, monotonic(), dead_hosts=case.crawl.dead_hosts)
+        attempt = Attempt(ticket.exit.name, Kind.OK, ticket.started, monotonic())
         return self._retries.succeed(case.memory.host, attempt)

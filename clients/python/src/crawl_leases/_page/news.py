@@ -8,7 +8,7 @@ from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOM
 from .._log.site_log import Failure
 from .._responses.outcome import Outcome, Result, Verdict
 from .._rule.attempt import Kind
-from .._rule.retry import Decision, Owner
+from .._rule.table import Decision, Owner
 from .case import Case, kind_of
 
 log = logging.getLogger("crawl_leases")

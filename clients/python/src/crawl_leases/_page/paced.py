@@ -9,9 +9,10 @@ from time import monotonic
 from .._lease.pace import Refusal
 from .._pool import FEW_SITES, Ticket
 from .._responses.outcome import REFUSALS, Outcome, Result, Verdict
-from .._rule.attempt import Attempt
-from .._rule.host import IN_A_ROW
-from .._rule.retry import Decision, Owner, Retries
+from .._rule.attempt import IN_A_ROW, AnswerExit, Attempt
+from .._rule.breaker import Success
+from .._rule.retry import Retries
+from .._rule.table import Decision, LoginStep, Owner
 from . import news
 from .case import IDEMPOTENT, Case, FailedAttempt, Progress, Ruling, kind_of
 from .crawl import Crawl
@@ -83,18 +84,14 @@ class PacedJudge(Judge):
     def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling:
         ticket, host, pool = case.ticket, case.memory.host, case.crawl.pool
         failure = case.failure(control, monotonic())
-        if failure.control == Result.OK and ticket.can_pause and case.progress.failures:
-            failure = replace(failure, clears_exit=True)
         _adopt_knowledge_of_server(case)
         attempt = _attempt_of(case, case.outcome, has_fallback=fallback is not None)
         self._failures[attempt] = failure
         decision = self._retries.fail(host, attempt, _control_attempt_of(case, control) if control else None)
         pool.feedback.set_backoff(ticket, decision.backoff)
-        pool.feedback.set_site_failing(ticket, host.streak.failures >= IN_A_ROW)
-        progress = case.progress
-        if not attempt.returns_challenge:
-            decision, progress = _await_answer(case, *_keep_login(case, decision))
-        elif ticket.has_login and case.outcome.is_refusing_challenge:
+        if decision.login is LoginStep.GIVE_UP:
+            pool.feedback.give_up_login(ticket)
+        elif decision.login is LoginStep.AWAIT_ANSWER:
             pool.feedback.await_answer(ticket)
         if decision.pauses_exit:
             _pause(case.crawl, case.memory, failure)
@@ -103,7 +100,7 @@ class PacedJudge(Judge):
         cause = case._replace(outcome=control) if control and decision.owner is Owner.PROXY else case
         _log(cause, decision, returns_challenge=attempt.returns_challenge)
         _report(cause, decision, returns_challenge=attempt.returns_challenge)
-        progress = self._advance(case, progress, failure, decision)
+        progress = self._advance(case, failure, decision)
         if progress.takes_any_exit and case.wanted.session is None:
             pool.release(ticket)
         proxy_result = "OK" if failure.control == Result.OK else "Error" if decision.owner is Owner.PROXY else None
@@ -111,7 +108,8 @@ class PacedJudge(Judge):
             progress, decision.delay is not None, proxy_result, decision.falls_back, attempt.returns_challenge
         )
 
-    def _advance(self, case: Case, progress: Progress, failure: FailedAttempt, decision: Decision) -> Progress:
+    def _advance(self, case: Case, failure: FailedAttempt, decision: Decision) -> Progress:
+        progress, goes_back = case.progress, decision.login is LoginStep.FETCH_CHALLENGE
         host, failures, delay = case.memory.host, (*progress.failures, failure), decision.delay or 0
         # In a full pool, dead hosts would keep their leases while they wait for each other's exits.
         may_be_dead = decision.owner is Owner.HOST and not (host.streak.has_responded or host.is_open)
@@ -126,13 +124,15 @@ class PacedJudge(Judge):
             is_urgent=is_open_case and delay <= URGENT_SECONDS,
             takes_any_exit=may_be_dead and has_tried_enough and case.crawl.hosts > FEW_SITES,
             repeats_hop=decision.repeats_hop,
+            may_stay=goes_back or decision.login is LoginStep.STAY,
+            is_back_for_challenge=goes_back or progress.is_back_for_challenge,
         )
 
 
 def _adopt_knowledge_of_server(case: Case) -> None:
     is_target = case.address.hostname == case.wanted.target
     if case.ticket.has_learned_rate or (is_target and case.ticket.exit.host_has_worked):
-        case.memory.host.note_worked_elsewhere()
+        case.memory.host.breaker.note_success(Success.ELSEWHERE)
 
 
 def _attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> Attempt:
@@ -151,6 +151,9 @@ def _attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> 
         is_gateway=not ticket.exit.is_fixed,
         has_session=case.wanted.session is not None,
         has_login=ticket.has_login,
+        answer_exit=_answer_exit(case, outcome),
+        has_stayed=case.progress.may_stay,
+        is_overload=outcome.is_overload,
         is_pausing=ticket.is_pausing,
         has_rate=ticket.has_learned_rate,
         backoff=ticket.backoff,
@@ -169,31 +172,20 @@ def _control_attempt_of(case: Case, control: Outcome) -> Attempt:
     return replace(attempt, started=case.ended + 1e-6, ended=monotonic(), is_redirected_too=bool(control.redirect))
 
 
-def _keep_login(case: Case, decision: Decision) -> tuple[Decision, Progress]:
-    """Another exit would get the login form. So a crawl that has logged in stays, unless it may be banned."""
-    progress, outcome = case.progress, case.outcome
-    if decision.delay is None and decision.owner is not Owner.PAGE and progress.may_stay and case.sent.may_repeat:
-        # The page is not given up before it has tried another exit.
-        case.crawl.pool.feedback.give_up_login(case.ticket)
-        return replace(decision, delay=0.0, falls_back=False), progress._replace(may_stay=False)
-    may_be_page = decision.owner is Owner.UNKNOWN and outcome.status is not None and bool(progress.failures)
-    may_recover = outcome.is_overload or (outcome.result == Result.ERROR and not may_be_page)
-    return decision, progress._replace(may_stay=case.ticket.has_login and may_recover)
-
-
-def _await_answer(case: Case, decision: Decision, progress: Progress) -> tuple[Decision, Progress]:
-    """If the program gets a challenge as its last response, its next requests use that exit."""
-    gets_response = case.crawl.raise_option and decision.delay is None and not decision.falls_back
-    if not (case.outcome.is_challenge and gets_response) or case.address.is_robots_txt:
-        return decision, progress
-    if not case.ticket.has_login_elsewhere:
-        case.crawl.pool.feedback.await_answer(case.ticket)
-        return replace(decision, leaves_exit=False), progress
-    if progress.is_back_for_challenge or not (case.outcome.is_refusing_challenge and case.sent.may_repeat):
-        return decision, progress
-    # The program's answer will go through the kept exit, so it needs the challenge of that one.
-    progress = progress._replace(is_back_for_challenge=True, may_stay=True)
-    return replace(decision, owner=Owner.UNKNOWN, delay=0.0, leaves_exit=False), progress
+def _answer_exit(case: Case, outcome: Outcome) -> AnswerExit:
+    if not outcome.is_challenge:
+        return AnswerExit.NONE
+    ticket = case.ticket
+    keeps_exit = ticket.has_login or case.wanted.session is not None
+    if keeps_exit and not case.retries_challenge:
+        # For other challenges, the login counts those that the program ignores.
+        return AnswerExit.THIS if ticket.has_login and outcome.is_refusing_challenge else AnswerExit.NONE
+    if case.crawl.raise_option is None or case.address.is_robots_txt:
+        return AnswerExit.NONE
+    if not ticket.has_login_elsewhere:
+        return AnswerExit.THIS
+    can_go_back = outcome.is_refusing_challenge and case.sent.may_repeat and not case.progress.is_back_for_challenge
+    return AnswerExit.KEPT if can_go_back else AnswerExit.NONE
 
 
 def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:

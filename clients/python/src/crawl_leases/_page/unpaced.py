@@ -11,7 +11,7 @@ from time import monotonic
 from .._lease.holding import MAX_ERRORS
 from .._pool import Ticket
 from .._responses.outcome import REFUSALS, Outcome, Result, Verdict
-from .._rule.host import PROMISING_FALLBACK_ATTEMPTS
+from .._rule.fallbacks import PROMISING_FALLBACK_ATTEMPTS
 from .._rule.site_record import MIN_REFUSALS, Blackout, Streak
 from .._rule.unpaced import Evidence, classify, needs_control
 from . import news

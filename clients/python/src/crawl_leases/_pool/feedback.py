@@ -59,9 +59,6 @@ class Feedback:
     def set_backoff(self, ticket: Ticket, backoff: LeaseBackoff) -> None:
         use_of(ticket).member.set_backoff(backoff)
 
-    def set_site_failing(self, ticket: Ticket, is_failing: bool) -> None:
-        use_of(ticket).site.set_failing(is_failing)
-
     def suspect(self, ticket: Ticket) -> None:
         """A response that looked good has turned out to be a failure."""
         with self._lock:

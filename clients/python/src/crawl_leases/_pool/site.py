@@ -79,8 +79,6 @@ class Site:
         self.queue = Queue()
         self.spread = Spread(wanted, capacity.max_leases, rotates_from_start=bool(rotation and rotation.is_from_start))
         self.page_times = PageTimes()
-        #: Whether its last requests have all failed. In a full pool, other sites then come first.
-        self.is_failing = False
         self._capacity = capacity
         self._rotation = rotation
         self._total_limit = TotalLimit(capacity.requests_per_lease)
@@ -124,9 +122,6 @@ class Site:
         self.supply.add(holding)
         if self._rotation is not None:
             self._rotation.note_new_lease()
-
-    def set_failing(self, is_failing: bool) -> None:
-        self.is_failing = is_failing
 
     def remove_leases_of_retries(self) -> list[Member]:
         """Retries may have leased more than the maximum. Returns the leases to release."""

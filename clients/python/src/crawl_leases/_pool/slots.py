@@ -23,8 +23,6 @@ LOGIN_IDLE_SECONDS, FEW_SITES = 300.0, 8
 FULL_SECONDS = 15.0
 #: The seconds that a site waits for one of these slots before it joins the server's queue.
 QUEUE_AFTER = 5.0
-#: The same for a site whose requests fail, while other sites need a slot.
-FAILING_QUEUE_AFTER = 60.0
 #: The seconds that a retry waits for another site's exit that is known to work, if its own exits may be broken.
 SLOW_HANDOVER_SECONDS = 15.0
 
@@ -52,7 +50,7 @@ class Slots:
         full: set[Source] = set()
         for site in self._queue:
             pool, waited = site.wanted.source, now - site.queue.last_progress
-            if site.supply.is_asking or self._lets_others_pass(site):
+            if site.supply.is_asking:
                 continue
             is_new = not site.supply.members and waited <= QUEUE_AFTER
             if is_new and (pool in full or self._count_free(pool, now) <= unconfirmed):
@@ -67,13 +65,9 @@ class Slots:
     def note_release(self) -> None:
         """One slot is free, so one of the sites that the server has denied may ask again before its time."""
         for site in self._queue:
-            if site.supply.is_paused and site.supply.awaits_release and not self._lets_others_pass(site):
+            if site.supply.is_paused and site.supply.awaits_release:
                 site.supply.resume()
                 return
-
-    def _lets_others_pass(self, site: Site) -> bool:
-        is_patient = monotonic() < site.queue.last_progress + FAILING_QUEUE_AFTER
-        return site.is_failing and is_patient and self._has_working_rival(site)
 
     def _count_free(self, pool: Source, now: float) -> float:
         sites = [site for site in self._sites if site.wanted.source == pool]
@@ -86,9 +80,6 @@ class Slots:
         slots = max(slots, sum(len(supply.ready) for supply in supplies))
         self._full[pool] = until, slots
         return slots - sum(supply.taken_slots for supply in supplies)
-
-    def _has_working_rival(self, site: Site) -> bool:
-        return any(not other.is_failing and other.needs_slot and _compete(other, site) for other in self._sites)
 
     # --- Who gives one back --------------------------------------------------------------------
 
@@ -108,9 +99,6 @@ class Slots:
     def _idle_seconds(self, site: Site, member: Member, is_stuck: dict[Site, bool], now: float) -> float:
         """Returns how long this lease may stay without a request."""
         is_kept, has_waiters = member is site.kept, bool(site.queue.waiters)
-        is_in_the_way = site.is_failing and member.turn > now and not is_kept
-        if is_in_the_way and self._has_working_rival(site):
-            return 0
         if now < member.visit.keep_until:
             return math.inf
         if has_waiters and (member.holding.is_changing or member.visit.is_leaving or member.turn > now):

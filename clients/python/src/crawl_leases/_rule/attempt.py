@@ -10,6 +10,8 @@ from .backoff import NO_BACKOFF, LeaseBackoff
 DEFAULT_RETRIES, RETRY_DEADLINE = 5, 300.0
 #: A longer gap between two attempts is a wait for a lease or a budget, so the rest of it does not count as time.
 LONGEST_GAP = 20.0
+#: The consecutive failures that are worth a control request, or another exit.
+IN_A_ROW = 3
 
 
 class Kind(StrEnum):
@@ -27,6 +29,33 @@ class Kind(StrEnum):
     RATE_LIMITED = "RateLimited"
     #: A 503 with Retry-After, which may be a rate limit or an outage.
     BUSY = "Busy"
+
+
+class Tie(StrEnum):
+    """How firmly a session keeps its exit. Only the forwarder has sessions that are not LOOSE."""
+
+    LOOSE = "Loose"
+    #: It has had a response or a connection without a turn, so it may have logged in.
+    UNTIL_BANNED = "UntilBanned"
+    REQUIRED = "Required"
+
+
+class OtherLeases(StrEnum):
+    """Whether a retry can get another lease. Only the forwarder limits the leases of retries."""
+
+    AVAILABLE = "Available"
+    ALL_TRIED = "AllTried"
+    #: Under a limit for all exits together, the crawl has only one lease.
+    NONE = "None"
+
+
+class AnswerExit(StrEnum):
+    """The exit through which the program would answer a challenge, if that is the last response of its page."""
+
+    NONE = "None"
+    THIS = "This"
+    #: Another exit, which has the crawl's login.
+    KEPT = "Kept"
 
 
 @dataclass(frozen=True, eq=False)
@@ -53,6 +82,13 @@ class Attempt:
     #: Whether the lease has a session, or belongs to a crawl that may have logged in.
     has_session: bool = False
     has_login: bool = False
+    tie: Tie = Tie.LOOSE
+    other_leases: OtherLeases = OtherLeases.AVAILABLE
+    answer_exit: AnswerExit = AnswerExit.NONE
+    #: Whether the last decision has kept this attempt on the exit of the login.
+    has_stayed: bool = False
+    #: Whether the site itself has failed or asks for a pause, so that the same exit will probably work again.
+    is_overload: bool = False
     #: Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     is_pausing: bool = False
     has_rate: bool = False
@@ -67,6 +103,10 @@ class Attempt:
     dead_hosts: int = 0
     #: A random number from 0 to 1.
     jitter: float = 0.0
+
+    @property
+    def has_response(self) -> bool:
+        return self.kind not in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE)
 
     @property
     def is_refusal(self) -> bool:
@@ -88,7 +128,7 @@ class Attempt:
     @property
     def remaining_backoff(self) -> LeaseBackoff:
         """A response of the site shows that the proxy works."""
-        return self.backoff if self.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL, Kind.NO_RESPONSE) else NO_BACKOFF
+        return NO_BACKOFF if self.has_response else self.backoff
 
     @property
     def asked_pause(self) -> float:
@@ -100,11 +140,11 @@ class Stopwatch:
     """The time since the first of a row of failures, without waits for a lease or a budget."""
 
     seconds: float = 0.0
-    last_failure: float | None = None
+    _last_failure: float | None = None
     _asked_pause: float = 0.0
 
     def add(self, attempt: Attempt) -> None:
-        last = attempt.started if self.last_failure is None else self.last_failure
+        last = attempt.started if self._last_failure is None else self._last_failure
         longest = attempt.ended - attempt.started + LONGEST_GAP + self._asked_pause
         self.seconds += min(max(0.0, attempt.ended - last), longest)
-        self.last_failure, self._asked_pause = max(last, attempt.ended), attempt.asked_pause
+        self._last_failure, self._asked_pause = max(last, attempt.ended), attempt.asked_pause

@@ -14,7 +14,7 @@ use crate::fleet::hosts::{Extent, HostRecord};
 use crate::fleet::leases::{await_replacement, failure_report};
 use crate::fleet::pace::LOOK_INTERVAL;
 use crate::fleet::usage::Usage;
-use crate::retry::{Decision, IN_A_ROW, Kind, LeaseBackoff, Owner, Retries};
+use crate::retry::{Decision, IN_A_ROW, Kind, LeaseBackoff, OtherLeases, Owner, Retries, Tie};
 
 /// The server hears of a host that has failed so often in a row, and again after so many seconds.
 const REPORTED_FAILURES: u32 = 16;
@@ -51,7 +51,7 @@ impl Attempts {
                 continue;
             };
             // The page has come without this redirect, so the exit that fetched its target is not at fault.
-            self.retries.strikes.retain(|it| *it != refused.attempt);
+            self.retries.strikes.withdraw(&refused.attempt);
             step.host.lock().rule.blame(&step.attempt, self.now());
             blamed.push((step, refused));
         }
@@ -62,8 +62,9 @@ impl Attempts {
             })
         };
         // With --no-pace, the rule takes each exit for a gateway, but the lease still leaves one that was refused.
-        let is_unpaced =
-            |it: &Reported| it.exit.pacer.is_none() && self.retries.strikes.contains(&it.attempt);
+        let is_unpaced = |it: &Reported| {
+            it.exit.pacer.is_none() && self.retries.strikes.all().contains(&it.attempt)
+        };
         let refusals = self.suspects.iter().map(|it| &it.last);
         blamed.extend(
             refusals
@@ -85,7 +86,7 @@ impl Attempts {
             step.record_success();
             self.fleet.with_backoff(step.lease, LeaseBackoff::reset);
             if !last.is_of_fallback {
-                step.host.lock().rule.record(&step.attempt, 1);
+                step.host.lock().rule.record(&step.attempt, false);
             }
         }
         if last.report.redirect.is_some() {
@@ -94,9 +95,6 @@ impl Attempts {
     }
 
     pub(super) async fn fail(&mut self, mut usage: Usage, last: &mut Reported) -> Option<Decision> {
-        self.retries.was_redirected = self.was_redirected || !self.redirects.is_empty();
-        self.retries.is_idempotent = !last.report.response.is_post;
-        self.retries.is_robots_txt = last.report.response.is_robots_txt;
         if Box::pin(self.retries_challenge(&usage, last)).await? {
             (last.attempt.is_challenge, last.attempt.has_login) = (false, false);
         }
@@ -115,6 +113,12 @@ impl Attempts {
             last.attempt.is_pausing = last.has_paused();
             None
         };
+        self.note_failure(last);
+        if last.attempt.has_session {
+            last.attempt.tie = self.tie(&usage);
+        } else {
+            last.attempt.other_leases = self.other_leases(last);
+        }
         let (decision, proxy_failures) = {
             let host = &mut self.host.lock().rule;
             self.fleet.with_backoff(last.lease, |lease| {
@@ -129,7 +133,6 @@ impl Attempts {
                 )
             })
         };
-        self.note_failure(last);
         if decision.owner != Owner::Proxy && last.attempt.kind != Kind::NoTunnel {
             let redirects: Vec<_> = last
                 .attempt
@@ -159,8 +162,7 @@ impl Attempts {
             decision,
             proxy_failures,
         );
-        let leaves_exit = self.leaves_exit(&usage, last, decision);
-        self.report(last, failure, leaves_exit).await;
+        self.report(last, failure, decision.leaves_exit).await;
         Some(decision)
     }
 
@@ -179,7 +181,7 @@ impl Attempts {
         }
         let (name, answer, now, mut host) =
             (&self.to.host, &last.answer, self.now(), self.host.lock());
-        if decision.owner == Owner::Host && decision.delay.is_none() && !host.rule.has_worked {
+        if decision.owner == Owner::Host && decision.delay.is_none() && !host.rule.has_worked() {
             self.fleet.hosts.lock().give_up(name, now);
         }
         if let Some(block) = block {
@@ -195,7 +197,7 @@ impl Attempts {
             self.fleet.log.warn("FailingHost", &text);
         }
         if !host.rule.is_open()
-            || host.rule.streak.failures < REPORTED_FAILURES
+            || host.rule.streak().failures < REPORTED_FAILURES
             || now < host.next_report
         {
             return None;
@@ -212,8 +214,8 @@ impl Attempts {
         block: BlockName,
         decision: Decision,
     ) -> Option<Failure> {
-        let (name, streak, now) = (&self.to.host, &host.rule.streak, self.now());
-        let is_given_up = decision.delay.is_none() && !self.retries.is_robots_txt;
+        let (name, streak, now) = (&self.to.host, host.rule.streak(), self.now());
+        let is_given_up = decision.delay.is_none() && !last.attempt.is_robots_txt;
         // While the proxies were failing, the exits that are not blocked could not show it.
         let seconds = streak.seconds().min(now - host.proxy_failed_at);
         let may_be_page = matches!(decision.owner, Owner::Page | Owner::Unknown);
@@ -245,36 +247,31 @@ impl Attempts {
         (failures >= IN_A_ROW).then(|| Failure::new(FailureOwner::Proxy, name, answer))
     }
 
-    fn leaves_exit(&self, usage: &Usage, last: &Reported, decision: Decision) -> bool {
-        let is_forbidden = last.attempt.kind == Kind::Forbidden;
-        if self.selection.session.is_none() {
-            // A page that searches for an exit that is not banned may have tried as many leases as a crawl can have.
-            let is_searching = is_forbidden
-                && decision.owner == Owner::Host
-                && decision.delay.is_some_and(|it| it <= 0.0);
-            // Under a limit for all exits together, it has only one lease.
-            let pace = last.pacer().and_then(Pacer::outlook);
-            let has_one_lease = pace.is_some_and(|it| it.is_shared_by_exits);
-            return decision.leaves_exit
-                || (is_forbidden
-                    && has_one_lease
-                    && !self.host.lock().rule.has_served_page
-                    && decision.delay.is_some())
-                || (is_searching && self.tried.len() >= self.fleet.config.leases_per_paced_site);
+    fn tie(&self, usage: &Usage) -> Tie {
+        if self.requires_own_exit() {
+            Tie::Required
+        } else if self
+            .fleet
+            .table
+            .lock()
+            .state
+            .may_have_logged_in(&usage.visit)
+        {
+            Tie::UntilBanned
+        } else {
+            Tie::Loose
         }
-        // Unless its exit is at fault, a session moves only as long as it cannot have logged in.
-        let is_new = || {
-            decision.delay.is_some()
-                && !self
-                    .fleet
-                    .table
-                    .lock()
-                    .state
-                    .may_have_logged_in(&usage.visit)
-        };
-        let has_reason = decision.owner == Owner::Proxy
-            || (is_forbidden && (decision.owner == Owner::Exit || is_new()));
-        decision.leaves_exit && has_reason && !self.requires_own_exit()
+    }
+
+    fn other_leases(&self, last: &Reported) -> OtherLeases {
+        let pace = last.pacer().and_then(Pacer::outlook);
+        if pace.is_some_and(|it| it.is_shared_by_exits) {
+            OtherLeases::None
+        } else if self.tried.len() >= self.fleet.config.leases_per_paced_site {
+            OtherLeases::AllTried
+        } else {
+            OtherLeases::Available
+        }
     }
 
     fn requires_own_exit(&self) -> bool {

@@ -100,7 +100,7 @@ async fn find_answer(
         host,
         redirects: Vec::new(),
         restart: Restart::FirstUrl,
-        retries: Retries::new(DEFAULT_RETRIES, 0, false),
+        retries: Retries::new(DEFAULT_RETRIES, 0),
         not_before: Duration::ZERO,
         is_probe: false,
         proxies_fail_since: None,

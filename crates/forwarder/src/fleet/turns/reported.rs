@@ -13,7 +13,7 @@ use crate::fleet::exit::{Exit, GENERATION_MARK};
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::usage::Usage;
 use crate::plan::LeaseId;
-use crate::retry::{Attempt, Kind};
+use crate::retry::{Attempt, Kind, Success};
 use crate::turn_request::TurnRequest;
 use crate::user::EXIT_KEY;
 
@@ -130,9 +130,10 @@ impl Attempts {
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen = exit.turns.lock().end(&self.to.domain, began_at, response);
         self.fleet.monitor.count_report(response.result?);
+        let was_redirected = self.was_redirected || !self.redirects.is_empty();
         // If a page that has worked is now redirected too, it has probably met the same refusal.
         let is_redirected =
-            self.retries.was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
+            was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
         let (kind, status, answer) = match (seen, tested.filter(|_| is_redirected)) {
             (Some(failure), _) => (failure.kind, None, failure.answer),
             (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
@@ -142,7 +143,13 @@ impl Attempts {
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
         let is_gateway = !pacer.is_some_and(Pacer::can_pause);
         let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
-        self.host.lock().rule.has_worked |= has_rate || (grant.host_has_worked && is_own_host);
+        if has_rate || (grant.host_has_worked && is_own_host) {
+            self.host
+                .lock()
+                .rule
+                .breaker
+                .note_success(Success::Elsewhere);
+        }
         let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
         let is_block = response.block.is_some()
             || tested.is_some_and(|it| is_redirected && it.attempt.is_block);
@@ -167,6 +174,9 @@ impl Attempts {
             is_challenge: response.is_challenge,
             redirected_exit: redirect.map(|it| it.attempt.exit.clone()),
             is_redirected_too: is_redirected,
+            was_redirected,
+            is_post: response.is_post,
+            is_robots_txt: response.is_robots_txt,
             is_gateway,
             has_session: self.selection.session.is_some(),
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),

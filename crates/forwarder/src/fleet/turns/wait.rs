@@ -71,7 +71,7 @@ impl Attempts {
     fn needs_other_lease(&self) -> bool {
         let host = &self.host.lock().rule;
         let may_be_dead =
-            !host.has_worked && !host.streak.has_responded && host.streak.failures > 0;
+            !host.has_worked() && !host.streak().has_responded() && host.streak().failures > 0;
         let is_contested = || self.fleet.table.lock().state.waiting_connections() > 0;
         !(host.is_open() || (may_be_dead && is_contested()))
     }

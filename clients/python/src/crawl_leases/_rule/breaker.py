@@ -1,0 +1,156 @@
+"""The circuit breaker of a host. While no page comes, it holds the pages back and lets one probe through at a time."""
+
+import math
+from dataclasses import dataclass, field
+from enum import Enum, IntEnum, auto
+
+from .attempt import IN_A_ROW, RETRY_DEADLINE, Attempt, Kind, Stopwatch
+from .backoff import MAX_BACKOFF, backoff
+
+#: The consecutive failures that open it, and the pages that must be among them if the host has served nothing.
+BREAKER_FAILURES, BREAKER_PAGES = 64, 6
+#: The seconds that a host which has never worked gets to start. In a crawl with many dead hosts, they shrink.
+START_SECONDS, SHORTEST_START = 15.0, 3.0
+#: The seconds to the next probe if the last one has paused its exit. The server needs to hear of each to find a ban.
+PAUSED_PROBE_SECONDS = 1.0
+
+
+class Phase(Enum):
+    CLOSED = auto()
+    #: Pages wait, and one at a time tests the host.
+    OPEN = auto()
+    #: Pages no longer wait, and get one attempt each.
+    DOWN = auto()
+
+
+class Success(IntEnum):
+    """The best that a host is known to have done."""
+
+    NONE = auto()
+    #: The server knows of a page of another crawl, which may have come through a fallback pool.
+    ELSEWHERE = auto()
+    #: It has answered this crawl, but perhaps only for robots.txt, which many defences let through.
+    RESPONSE = auto()
+    PAGE = auto()
+
+
+class LastResponse(Enum):
+    NONE = auto()
+    RATE_LIMIT = auto()
+    #: A 503.
+    UNAVAILABLE = auto()
+    #: A known block page, while nothing suggests that the block will pass.
+    LASTING_BLOCK = auto()
+    OTHER = auto()
+
+
+@dataclass
+class Streak:
+    """The failures of a host since its last success."""
+
+    failures: int = 0
+    pages: int = 0
+    time: Stopwatch = field(default_factory=Stopwatch)
+    last_response: LastResponse = LastResponse.NONE
+
+    @property
+    def has_responded(self) -> bool:
+        return self.last_response is not LastResponse.NONE
+
+    @property
+    def is_busy(self) -> bool:
+        return self.last_response in (LastResponse.RATE_LIMIT, LastResponse.UNAVAILABLE)
+
+
+@dataclass
+class _Probes:
+    #: An attempt that began before this time is no probe.
+    since: float
+    failures: int = 0
+    next_at: float = -math.inf
+
+
+class Breaker:
+    def __init__(self, patience: float) -> None:
+        """`patience` is the user's limit for the wait of a page, unless the host asks for fewer requests."""
+        self.patience = min(patience, RETRY_DEADLINE)
+        self.success = Success.NONE
+        self.streak = Streak()
+        self._start_seconds = START_SECONDS
+        #: It is None while the breaker is closed.
+        self._probes: _Probes | None = None
+
+    @property
+    def phase(self) -> Phase:
+        if self._probes is None:
+            return Phase.CLOSED
+        return Phase.DOWN if self.streak.time.seconds >= self._longest_wait() else Phase.OPEN
+
+    @property
+    def seconds_left_to_start(self) -> float:
+        return max(0.0, self._start_seconds - self.streak.time.seconds)
+
+    def note_success(self, success: Success) -> None:
+        self.success = max(self.success, success)
+
+    def close(self) -> None:
+        self.streak, self._probes = Streak(), None
+
+    def fail(self, attempt: Attempt, *, is_new_page: bool) -> None:
+        streak = self.streak
+        streak.failures += 1
+        streak.pages += is_new_page
+        streak.time.add(attempt)
+        if attempt.has_response:
+            streak.last_response = self._classify(attempt)
+        self._start_seconds = START_SECONDS / (1 + attempt.dead_hosts)
+        if self._probes is None and self._should_open():
+            self._probes = _Probes(attempt.started)
+
+    def take_probe(self, now: float) -> float:
+        """Returns 0 if a probe may start now, and otherwise the seconds until the next one. The breaker is open."""
+        assert self._probes is not None
+        if now < self._probes.next_at:
+            return self._probes.next_at - now
+        # If this probe hangs or gets no lease, another one follows it.
+        self._probes.since, self._probes.next_at = now, now + MAX_BACKOFF
+        return 0
+
+    def plan_probe(self, failed: Attempt, *, pauses_exit: bool) -> None:
+        probes = self._probes
+        if probes is None or failed.started < probes.since:
+            return
+        if failed.kind is Kind.PROXY_ERROR:
+            probes.next_at = failed.ended  # This probe has not reached the host.
+            return
+        probes.failures += 1
+        delay = PAUSED_PROBE_SECONDS if pauses_exit else max(backoff(probes.failures + 2), failed.asked_pause)
+        probes.since, probes.next_at = failed.ended, failed.ended + delay
+
+    def _classify(self, attempt: Attempt) -> LastResponse:
+        if attempt.is_block:
+            may_pass = attempt.has_rate or self.success is Success.PAGE
+            return LastResponse.OTHER if may_pass else LastResponse.LASTING_BLOCK
+        if attempt.kind is Kind.RATE_LIMITED:
+            return LastResponse.RATE_LIMIT
+        return LastResponse.UNAVAILABLE if attempt.status == 503 else LastResponse.OTHER
+
+    def _should_open(self) -> bool:
+        streak = self.streak
+        if streak.failures >= IN_A_ROW and streak.time.seconds >= self._outage_seconds():
+            return True
+        if self.success >= Success.RESPONSE:
+            return streak.failures >= BREAKER_FAILURES
+        if streak.pages < BREAKER_PAGES:
+            return False
+        return streak.failures >= BREAKER_FAILURES or not streak.has_responded
+
+    def _outage_seconds(self) -> float:
+        return RETRY_DEADLINE if self.streak.last_response is LastResponse.RATE_LIMIT else self.patience
+
+    def _longest_wait(self) -> float:
+        if self.streak.last_response is LastResponse.LASTING_BLOCK:
+            return START_SECONDS
+        if self.success is not Success.NONE or self.streak.is_busy:
+            return self._outage_seconds()
+        return START_SECONDS if self.streak.has_responded else max(SHORTEST_START, self._start_seconds)

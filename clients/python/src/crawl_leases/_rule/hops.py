@@ -1,0 +1,51 @@
+"""Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect."""
+
+from enum import Enum, auto
+
+from .._lease.pace import MAX_PAUSE
+from .attempt import Attempt, Kind
+from .backoff import backoff
+from .table import Owner
+
+#: The free retries of a hop before its chain starts again at the first URL.
+HOP_RETRIES = 3
+
+
+class Restart(Enum):
+    FIRST_URL = auto()
+    #: The hop is retried as the table says.
+    HOP = auto()
+    #: The hop gets one of its free retries, after a backoff. Its strikes so far no longer count.
+    FREE_HOP = auto()
+
+
+class Hops:
+    def __init__(self, limit: int) -> None:
+        self._limit = min(HOP_RETRIES, limit)
+        self._retries = 0
+
+    def choose(self, attempt: Attempt, control: Attempt | None, owner: Owner, *, pauses_exit: bool) -> Restart:
+        if attempt.redirected_exit is None:
+            return Restart.FIRST_URL
+        is_control_redirected = control is not None and control.is_redirected_too
+        if is_control_redirected or attempt.retry_after > MAX_PAUSE:
+            self._retries = HOP_RETRIES  # The redirect itself is the refusal.
+            return Restart.FIRST_URL
+        if attempt.kind is not Kind.FORBIDDEN:
+            return Restart.HOP if pauses_exit else self._take_retry(self._limit)
+        # A session would only meet this block again, and a control request will show whether the redirect is at fault.
+        may_be_page = owner is Owner.UNKNOWN and attempt.has_control_page and self._retries < HOP_RETRIES
+        if attempt.is_block and attempt.has_session and may_be_page:
+            return Restart.HOP
+        if attempt.has_session or attempt.exit != attempt.redirected_exit:
+            return self._take_retry(1)
+        return Restart.FIRST_URL
+
+    def free_delay(self, attempt: Attempt) -> float:
+        return max(backoff(self._retries + 2), attempt.asked_pause)
+
+    def _take_retry(self, limit: int) -> Restart:
+        if self._retries >= limit:
+            return Restart.FIRST_URL
+        self._retries += 1
+        return Restart.FREE_HOP

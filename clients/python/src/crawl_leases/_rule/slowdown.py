@@ -1,0 +1,38 @@
+"""Spaces the requests to an overloaded host through a gateway, for which the server learns no rate."""
+
+import math
+
+from .attempt import IN_A_ROW, Attempt, Kind
+
+OVERLOAD_STATUS = (502, 504)
+#: Each overload doubles the seconds between two attempts within these bounds.
+SHORTEST_INTERVAL, LONGEST_INTERVAL = 0.125, 1.0
+#: Each success shortens them by this factor, until they are negligible.
+SPEED_UP, NEGLIGIBLE_INTERVAL = 0.95, SHORTEST_INTERVAL / 8
+
+
+class Slowdown:
+    def __init__(self) -> None:
+        #: The overloads since the last success.
+        self._overloads = 0
+        self._interval = 0.0
+        self._slowed_at = self._next_start = -math.inf
+
+    def succeed(self) -> None:
+        self._overloads = 0
+        self._interval = SPEED_UP * self._interval if self._interval > NEGLIGIBLE_INTERVAL else 0.0
+
+    def fail(self, attempt: Attempt) -> None:
+        is_overload = attempt.kind is Kind.SERVER_ERROR and attempt.status in OVERLOAD_STATUS
+        if not (is_overload and attempt.is_gateway):
+            return
+        self._overloads += 1
+        if self._overloads >= IN_A_ROW and attempt.started > self._slowed_at:
+            self._interval = min(max(2 * self._interval, SHORTEST_INTERVAL), LONGEST_INTERVAL)
+            self._slowed_at = attempt.ended
+
+    def take_turn(self, now: float) -> float:
+        if now < self._next_start:
+            return self._next_start - now
+        self._next_start = now + self._interval
+        return 0

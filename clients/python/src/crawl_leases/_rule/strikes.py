@@ -1,0 +1,81 @@
+"""A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets."""
+
+from .attempt import Attempt, Kind
+from .host import Host
+
+#: The strikes with the same status: usually, and once another page has proved bad with that status.
+STRIKES, BAD_STATUS_STRIKES = 3, 2
+#: The strikes of a page that is told to wait. They use none of its retries.
+RATE_LIMITED_STRIKES = 11
+#: All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and if it is told to wait.
+ROBOTS_TXT_STRIKES, ROBOTS_TXT_RATE_LIMITED_STRIKES = 2, 3
+#: The most strikes that are forgiven because their exits have since refused good pages too.
+MAX_FORGIVEN = 10
+#: Through a gateway with banned addresses, a page gets this multiple of the longest successful search, up to a limit.
+SEARCH_FACTOR, MAX_FREE_STRIKES = 4, 64
+
+
+class Strikes:
+    def __init__(self, limit: int, used: int, *, is_robots_txt: bool) -> None:
+        self._limit, self._used, self._is_robots_txt = limit, used, is_robots_txt
+        self.all: list[Attempt] = []
+        #: Those since the last free retry of a redirect's hop.
+        self.recent: list[Attempt] = []
+
+    def add(self, attempt: Attempt) -> None:
+        self.all.append(attempt)
+        self.recent.append(attempt)
+
+    def pardon(self) -> None:
+        self.recent = []
+
+    def used_retries(self, host: Host) -> int:
+        return self._used + sum(not strike.asks_to_wait for strike in self._counted(host))
+
+    def would_be_last(self, host: Host, attempt: Attempt) -> bool:
+        if not attempt.may_repeat:
+            return True
+        free = self._free(host, attempt)
+        if attempt.asks_to_wait:
+            most = ROBOTS_TXT_RATE_LIMITED_STRIKES if self._is_robots_txt else RATE_LIMITED_STRIKES
+            return len(self.recent) + 1 >= most + free
+        if self.used_retries(host) >= self._limit + free:
+            return True
+        enough = self._enough_with_status(host, attempt)
+        same = sum(strike.status == attempt.status for strike in self._counted(host)) + 1
+        return enough is not None and same >= enough
+
+    def have_others_worked(self, host: Host, attempt: Attempt) -> bool:
+        """Whether other pages have served as the control, because the exit of the last strike has worked since."""
+        if not (strikes := self._counted(host)):
+            return False
+        if attempt.is_gateway:
+            return host.worked_from > strikes[-1].ended
+        exit = host.exit(attempt.exit)
+        if exit.needs_control or not exit.has_worked:
+            return False
+        return host.exit(strikes[-1].exit).worked_from > strikes[-1].ended
+
+    def _enough_with_status(self, host: Host, attempt: Attempt) -> int | None:
+        """Returns how many strikes with this status show a bad page, or None if the page gets all its retries."""
+        if self._is_robots_txt:
+            return ROBOTS_TXT_STRIKES if attempt.kind is Kind.FORBIDDEN else None
+        if attempt.status is None or attempt.status < 400:
+            return None  # Errors without a response and captchas come and go.
+        if attempt.has_rate or host.is_flaky(attempt.ended):
+            return None
+        if attempt.status == host.bad_status:
+            return BAD_STATUS_STRIKES
+        return None if attempt.is_gateway else STRIKES
+
+    def _counted(self, host: Host) -> list[Attempt]:
+        if len(self.recent) >= self._limit + MAX_FORGIVEN:
+            return self.recent
+        return [it for it in self.recent if it.is_gateway or it.ended > host.exit(it.exit).blamed_at]
+
+    def _free(self, host: Host, attempt: Attempt) -> int:
+        """Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway."""
+        if not (attempt.is_gateway and host.is_flaky(attempt.ended)):
+            return 0
+        refusals = sum(strike.is_refusal for strike in [*self.recent, attempt])
+        return min(refusals, SEARCH_FACTOR * host.longest_search, MAX_FREE_STRIKES)

@@ -1,0 +1,141 @@
+"""The table of the rule for failures: what a failed attempt can show, and what follows from it.
+
+`Retries.fail` in retry.py chooses the first finding that applies, in the order below.
+"""
+
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+from typing import NamedTuple
+
+from .backoff import LeaseBackoff
+
+
+class Owner(StrEnum):
+    PROXY = "Proxy"
+    HOST = "Host"
+    EXIT = "Exit"
+    PAGE = "Page"
+    #: The attempt is a strike. It belongs to the exit if the page comes later.
+    UNKNOWN = "Unknown"
+
+
+class Finding(Enum):
+    #: The proxy is unreachable or says 402, 407 or 429. Or it opens no tunnel to a host that has worked, or cuts a
+    #: control request too while most exits have no cuts.
+    BROKEN_PROXY = auto()
+
+    # The site refuses the exit. That is shown by a refused control request, by a 429 at a page's first attempt, or by a
+    # further refusal of an exit that is already blamed. At a gateway, only the control request counts.
+
+    #: The exit has a fixed address.
+    REFUSED_EXIT = auto()
+    #: It is a gateway, whose next connection has another address.
+    REFUSED_ADDRESS = auto()
+    #: It is a gateway at which a session or a login keeps its address.
+    REFUSED_KEPT_ADDRESS = auto()
+
+    # Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has failed at least twice in a
+    # row and has served no page that a control request could repeat.
+
+    #: It answers 429 or 503, or has worked before and now has an open circuit breaker.
+    BUSY_HOST = auto()
+    #: It answers 403, the page has not had this address before, and fewer than 64 attempts have failed.
+    SEARCH_FOR_EXIT = auto()
+    #: The page has retries left, or the host has been failing for less than its 15 seconds to start.
+    STARTING_HOST = auto()
+    DEAD_HOST = auto()
+
+    # The failure is a strike. strikes.py says how many of them a page gets.
+
+    #: It is the last strike, but also the only one, because the request must not be repeated.
+    ONLY_STRIKE = auto()
+    #: It is the last strike, and other pages or a control request have worked meanwhile.
+    BAD_PAGE = auto()
+    #: A gateway's address is refused, and good pages have lately met that too.
+    BAD_LUCK = auto()
+    #: The page gets a 429, or a 503 with Retry-After, and it has failed before or keeps its exit.
+    TOLD_TO_WAIT = auto()
+    FURTHER_STRIKE = auto()
+    #: It is the first strike, another page has proved bad with this status, and the crawl has parallel requests.
+    LIKE_BAD_PAGE = auto()
+    FIRST_STRIKE = auto()
+
+
+class Retry(Enum):
+    """When the next attempt begins."""
+
+    NEVER = auto()
+    AT_ONCE = auto()
+    #: Meanwhile the exit serves other pages, which saves a control request.
+    AFTER_ONE_SECOND = auto()
+    #: After one to three seconds.
+    AFTER_RANDOM_PAUSE = auto()
+    #: At once after the first two failures, and then after 1, 2, 4, 8 and 16 seconds.
+    AFTER_BACKOFF = auto()
+    #: The same, or after Retry-After if that is longer.
+    AFTER_BACKOFF_OR_AS_ASKED = auto()
+    #: At once after the first failure, and then after 1, 2, 4, 8 and 16 seconds, or after Retry-After.
+    AFTER_HOST_BACKOFF = auto()
+    #: The same, but no later than the end of the host's time to start.
+    WITHIN_START = auto()
+    #: After the longest of a random pause, a backoff for the strikes, and Retry-After.
+    AFTER_LONG_PAUSE = auto()
+
+
+class Row(NamedTuple):
+    owner: Owner
+    retry: Retry
+    #: Whether the server hears of the refusal, so that the exit pauses.
+    pauses_exit: bool = False
+
+
+TABLE = {
+    Finding.BROKEN_PROXY: Row(Owner.PROXY, Retry.AFTER_BACKOFF),
+    Finding.REFUSED_EXIT: Row(Owner.EXIT, Retry.AT_ONCE, pauses_exit=True),
+    Finding.REFUSED_ADDRESS: Row(Owner.EXIT, Retry.AT_ONCE),
+    Finding.REFUSED_KEPT_ADDRESS: Row(Owner.EXIT, Retry.AFTER_BACKOFF_OR_AS_ASKED),
+    Finding.BUSY_HOST: Row(Owner.HOST, Retry.AFTER_HOST_BACKOFF),
+    Finding.SEARCH_FOR_EXIT: Row(Owner.HOST, Retry.AT_ONCE),
+    Finding.STARTING_HOST: Row(Owner.HOST, Retry.WITHIN_START),
+    Finding.DEAD_HOST: Row(Owner.HOST, Retry.NEVER),
+    Finding.ONLY_STRIKE: Row(Owner.UNKNOWN, Retry.NEVER),
+    Finding.BAD_PAGE: Row(Owner.PAGE, Retry.NEVER),
+    Finding.BAD_LUCK: Row(Owner.UNKNOWN, Retry.AT_ONCE),
+    Finding.TOLD_TO_WAIT: Row(Owner.UNKNOWN, Retry.AFTER_LONG_PAUSE),
+    Finding.FURTHER_STRIKE: Row(Owner.UNKNOWN, Retry.AFTER_RANDOM_PAUSE),
+    Finding.LIKE_BAD_PAGE: Row(Owner.UNKNOWN, Retry.AFTER_ONE_SECOND),
+    Finding.FIRST_STRIKE: Row(Owner.UNKNOWN, Retry.AT_ONCE),
+}
+
+
+class LoginStep(StrEnum):
+    """What follows for a crawl without a session that may have logged in."""
+
+    NONE = "None"
+    #: The next attempt goes through the exit of the login.
+    STAY = "Stay"
+    #: The crawl gives that exit up, and the page gets another attempt.
+    GIVE_UP = "GiveUp"
+    #: The program gets this exit's challenge, so its next requests go there.
+    AWAIT_ANSWER = "AwaitAnswer"
+    #: The program will answer through the exit of the login, so the page fetches the challenge of that one.
+    FETCH_CHALLENGE = "FetchChallenge"
+
+
+@dataclass(frozen=True)
+class Decision:
+    """It is final. The caller only carries it out."""
+
+    owner: Owner
+    #: Seconds until the next attempt, or None if the page is given up.
+    delay: float | None
+    #: The backoff of the lease from now on.
+    backoff: LeaseBackoff
+    pauses_exit: bool = False
+    #: Whether the lease takes another exit, without a cooldown.
+    leaves_exit: bool = False
+    #: Whether the page tries the fallback pools before its next attempt, or before it is given up.
+    falls_back: bool = False
+    #: Whether the next attempt repeats only the hop of a redirect, through the exit that got the redirect.
+    repeats_hop: bool = False
+    login: LoginStep = LoginStep.NONE

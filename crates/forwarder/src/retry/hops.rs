@@ -1,0 +1,76 @@
+//! Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect.
+
+use super::attempt::{Attempt, Kind, MAX_PAUSE};
+use super::backoff::backoff;
+use super::table::{Owner, Row};
+
+/// The free retries of a hop before its chain starts again at the first URL.
+const HOP_RETRIES: u32 = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restart {
+    FirstUrl,
+    /// The hop is retried as the table says.
+    Hop,
+    /// The hop gets one of its free retries, after a backoff. Its strikes so far no longer count.
+    FreeHop,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Hops {
+    limit: u32,
+    retries: u32,
+}
+
+impl Hops {
+    pub(super) fn new(limit: u32) -> Self {
+        Self {
+            limit: limit.min(HOP_RETRIES),
+            retries: 0,
+        }
+    }
+
+    pub(super) fn choose(
+        &mut self,
+        attempt: &Attempt,
+        control: Option<&Attempt>,
+        row: &Row,
+    ) -> Restart {
+        let Some(redirected_exit) = &attempt.redirected_exit else {
+            return Restart::FirstUrl;
+        };
+        if control.is_some_and(|it| it.is_redirected_too) || attempt.retry_after > MAX_PAUSE {
+            self.retries = HOP_RETRIES; // The redirect itself is the refusal.
+            return Restart::FirstUrl;
+        }
+        if attempt.kind != Kind::Forbidden {
+            return if row.pauses_exit {
+                Restart::Hop
+            } else {
+                self.take_retry(self.limit)
+            };
+        }
+        // A session would only meet this block again, and a control request will show whether the redirect is at fault.
+        let may_be_page =
+            row.owner == Owner::Unknown && attempt.has_control_page && self.retries < HOP_RETRIES;
+        if attempt.is_block && attempt.has_session && may_be_page {
+            return Restart::Hop;
+        }
+        if attempt.has_session || attempt.exit != *redirected_exit {
+            return self.take_retry(1);
+        }
+        Restart::FirstUrl
+    }
+
+    pub(super) fn free_delay(&self, attempt: &Attempt) -> f64 {
+        backoff(self.retries + 2).max(attempt.asked_pause())
+    }
+
+    fn take_retry(&mut self, limit: u32) -> Restart {
+        if self.retries >= limit {
+            return Restart::FirstUrl;
+        }
+        self.retries += 1;
+        Restart::FreeHop
+    }
+}

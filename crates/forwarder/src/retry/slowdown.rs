@@ -1,0 +1,52 @@
+//! Spaces the requests to an overloaded host through a gateway, for which the server learns no rate.
+
+use super::attempt::{Attempt, IN_A_ROW, Kind};
+
+const OVERLOAD_STATUS: [Option<u16>; 2] = [Some(502), Some(504)];
+/// Each overload doubles the seconds between two attempts within these bounds.
+const SHORTEST_INTERVAL: f64 = 0.125;
+const LONGEST_INTERVAL: f64 = 1.0;
+/// Each success shortens them by this factor, until they are negligible.
+const SPEED_UP: f64 = 0.95;
+const NEGLIGIBLE_INTERVAL: f64 = SHORTEST_INTERVAL / 8.0;
+
+#[derive(Debug, Default)]
+pub(super) struct Slowdown {
+    /// The overloads since the last success.
+    overloads: u32,
+    interval: f64,
+    slowed_at: f64,
+    next_start: f64,
+}
+
+impl Slowdown {
+    pub(super) fn succeed(&mut self) {
+        self.overloads = 0;
+        self.interval = if self.interval > NEGLIGIBLE_INTERVAL {
+            SPEED_UP * self.interval
+        } else {
+            0.0
+        };
+    }
+
+    pub(super) fn fail(&mut self, attempt: &Attempt) {
+        let is_overload =
+            attempt.kind == Kind::ServerError && OVERLOAD_STATUS.contains(&attempt.status);
+        if !(is_overload && attempt.is_gateway) {
+            return;
+        }
+        self.overloads += 1;
+        if self.overloads >= IN_A_ROW && attempt.started > self.slowed_at {
+            self.interval = (2.0 * self.interval).clamp(SHORTEST_INTERVAL, LONGEST_INTERVAL);
+            self.slowed_at = attempt.ended;
+        }
+    }
+
+    pub(super) fn take_turn(&mut self, now: f64) -> f64 {
+        if now < self.next_start {
+            return self.next_start - now;
+        }
+        self.next_start = now + self.interval;
+        0.0
+    }
+}

@@ -1,0 +1,133 @@
+//! A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets.
+
+use super::attempt::{Attempt, Kind};
+use super::host::Host;
+
+/// The strikes with the same status: usually, and once another page has proved bad with that status.
+const STRIKES: u32 = 3;
+const BAD_STATUS_STRIKES: u32 = 2;
+/// The strikes of a page that is told to wait. They use none of its retries.
+pub(crate) const RATE_LIMITED_STRIKES: u32 = 11;
+/// All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and if it is told to wait.
+const ROBOTS_TXT_STRIKES: u32 = 2;
+const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;
+/// The most strikes that are forgiven because their exits have since refused good pages too.
+const MAX_FORGIVEN: u32 = 10;
+/// Through a gateway with banned addresses, a page gets this multiple of the longest successful search, up to a limit.
+const SEARCH_FACTOR: u32 = 4;
+const MAX_FREE_STRIKES: u32 = 64;
+
+pub(super) fn count<T>(items: impl IntoIterator<Item = T>) -> u32 {
+    items.into_iter().map(|_| 1).sum()
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Strikes {
+    limit: u32,
+    used: u32,
+    all: Vec<Attempt>,
+    /// Those since the last free retry of a redirect's hop.
+    recent: Vec<Attempt>,
+}
+
+impl Strikes {
+    pub(super) fn new(limit: u32, used: u32) -> Self {
+        Self {
+            limit,
+            used,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn all(&self) -> &[Attempt] {
+        &self.all
+    }
+
+    pub(super) fn count_recent(&self) -> u32 {
+        count(&self.recent)
+    }
+
+    pub(super) fn add(&mut self, attempt: &Attempt) {
+        self.all.push(attempt.clone());
+        self.recent.push(attempt.clone());
+    }
+
+    pub(super) fn pardon(&mut self) {
+        self.recent.clear();
+    }
+
+    /// The page has come, and a redirect explains this strike, so its exit is not to be blamed.
+    pub(crate) fn withdraw(&mut self, strike: &Attempt) {
+        self.all.retain(|it| it != strike);
+    }
+
+    pub(super) fn would_be_last(&self, host: &Host, attempt: &Attempt) -> bool {
+        if !attempt.may_repeat {
+            return true;
+        }
+        let free = self.free(host, attempt);
+        if attempt.asks_to_wait() {
+            let most = if attempt.is_robots_txt {
+                ROBOTS_TXT_RATE_LIMITED_STRIKES
+            } else {
+                RATE_LIMITED_STRIKES
+            };
+            return self.count_recent() + 1 >= most + free;
+        }
+        let used_retries = self.used + count(self.counted(host).filter(|it| !it.asks_to_wait()));
+        if used_retries >= self.limit + free {
+            return true;
+        }
+        let same = count(self.counted(host).filter(|it| it.status == attempt.status)) + 1;
+        enough_with_status(host, attempt).is_some_and(|enough| same >= enough)
+    }
+
+    /// Whether other pages have served as the control, because the exit of the last strike has worked since.
+    pub(super) fn have_others_worked(&self, host: &Host, attempt: &Attempt) -> bool {
+        let Some(last) = self.counted(host).last() else {
+            return false;
+        };
+        if attempt.is_gateway {
+            return host.worked_from > last.ended;
+        }
+        let exit = host.exit(&attempt.exit);
+        if exit.needs_control() || !exit.has_worked() {
+            return false;
+        }
+        host.exit(&last.exit).worked_from > last.ended
+    }
+
+    fn counted(&self, host: &Host) -> impl Iterator<Item = &Attempt> {
+        let all_count = self.count_recent() >= self.limit + MAX_FORGIVEN;
+        self.recent.iter().filter(move |it| {
+            all_count || it.is_gateway || it.ended > host.exit(&it.exit).blamed_at
+        })
+    }
+
+    /// Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway.
+    fn free(&self, host: &Host, attempt: &Attempt) -> u32 {
+        if !(attempt.is_gateway && host.is_flaky(attempt.ended)) {
+            return 0;
+        }
+        let strikes = self.recent.iter().chain([attempt]);
+        let most = (SEARCH_FACTOR * host.longest_search).min(MAX_FREE_STRIKES);
+        count(strikes.filter(|it| it.is_refusal())).min(most)
+    }
+}
+
+/// Returns how many strikes with this status show a bad page, or `None` if the page gets all its retries.
+fn enough_with_status(host: &Host, attempt: &Attempt) -> Option<u32> {
+    if attempt.is_robots_txt {
+        return (attempt.kind == Kind::Forbidden).then_some(ROBOTS_TXT_STRIKES);
+    }
+    if attempt.status? < 400 {
+        return None; // Errors without a response and captchas come and go.
+    }
+    if attempt.has_rate || host.is_flaky(attempt.ended) {
+        return None;
+    }
+    if attempt.status == host.bad_status {
+        return Some(BAD_STATUS_STRIKES);
+    }
+    (!attempt.is_gateway).then_some(STRIKES)
+}

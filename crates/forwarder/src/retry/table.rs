@@ -1,0 +1,125 @@
+//! The table of the rule for failures: what a failed attempt can show, and what follows from it.
+//!
+//! [`super::Retries::fail`] chooses the first finding that applies, in the order below.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    Proxy,
+    Host,
+    Exit,
+    Page,
+    /// The attempt is a strike. It belongs to the exit if the page comes later.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// The proxy is unreachable or says 402, 407 or 429. Or it opens no tunnel to a host that has worked, or cuts a
+    /// control request too while most exits have no cuts.
+    BrokenProxy,
+
+    // The site refuses the exit. That is shown by a refused control request, by a 429 at a page's first attempt, or by a
+    // further refusal of an exit that is already blamed. At a gateway, only the control request counts.
+    /// The exit has a fixed address.
+    RefusedExit,
+    /// It is a gateway, whose next connection has another address.
+    RefusedAddress,
+    /// It is a gateway at which a session or a login keeps its address.
+    RefusedKeptAddress,
+
+    // Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has failed at least twice in a
+    // row and has served no page that a control request could repeat.
+    /// It answers 429 or 503, or has worked before and now has an open circuit breaker.
+    BusyHost,
+    /// It answers 403, the page has not had this address before, and fewer than 64 attempts have failed.
+    SearchForExit,
+    /// The page has retries left, or the host has been failing for less than its 15 seconds to start.
+    StartingHost,
+    DeadHost,
+
+    // The failure is a strike. strikes.rs says how many of them a page gets.
+    /// It is the last strike, but also the only one, because the request must not be repeated.
+    OnlyStrike,
+    /// It is the last strike, and other pages or a control request have worked meanwhile.
+    BadPage,
+    /// A gateway's address is refused, and good pages have lately met that too.
+    BadLuck,
+    /// The page gets a 429, or a 503 with `Retry-After`, and it has failed before or keeps its exit.
+    ToldToWait,
+    FurtherStrike,
+    /// It is the first strike, another page has proved bad with this status, and the crawl has parallel requests.
+    LikeBadPage,
+    FirstStrike,
+}
+
+/// When the next attempt begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    Never,
+    AtOnce,
+    /// Meanwhile the exit serves other pages, which saves a control request.
+    AfterOneSecond,
+    /// After one to three seconds.
+    AfterRandomPause,
+    /// At once after the first two failures, and then after 1, 2, 4, 8 and 16 seconds.
+    AfterBackoff,
+    /// The same, or after `Retry-After` if that is longer.
+    AfterBackoffOrAsAsked,
+    /// At once after the first failure, and then after 1, 2, 4, 8 and 16 seconds, or after `Retry-After`.
+    AfterHostBackoff,
+    /// The same, but no later than the end of the host's time to start.
+    WithinStart,
+    /// After the longest of a random pause, a backoff for the strikes, and `Retry-After`.
+    AfterLongPause,
+}
+
+pub(super) struct Row {
+    pub(super) owner: Owner,
+    pub(super) retry: Retry,
+    /// Whether the server hears of the refusal, so that the exit pauses.
+    pub(super) pauses_exit: bool,
+}
+
+impl Finding {
+    pub(super) fn row(self) -> Row {
+        #[expect(clippy::match_same_arms, reason = "each finding has its own row")]
+        let (owner, retry) = match self {
+            Self::BrokenProxy => (Owner::Proxy, Retry::AfterBackoff),
+            Self::RefusedExit => (Owner::Exit, Retry::AtOnce),
+            Self::RefusedAddress => (Owner::Exit, Retry::AtOnce),
+            Self::RefusedKeptAddress => (Owner::Exit, Retry::AfterBackoffOrAsAsked),
+            Self::BusyHost => (Owner::Host, Retry::AfterHostBackoff),
+            Self::SearchForExit => (Owner::Host, Retry::AtOnce),
+            Self::StartingHost => (Owner::Host, Retry::WithinStart),
+            Self::DeadHost => (Owner::Host, Retry::Never),
+            Self::OnlyStrike => (Owner::Unknown, Retry::Never),
+            Self::BadPage => (Owner::Page, Retry::Never),
+            Self::BadLuck => (Owner::Unknown, Retry::AtOnce),
+            Self::ToldToWait => (Owner::Unknown, Retry::AfterLongPause),
+            Self::FurtherStrike => (Owner::Unknown, Retry::AfterRandomPause),
+            Self::LikeBadPage => (Owner::Unknown, Retry::AfterOneSecond),
+            Self::FirstStrike => (Owner::Unknown, Retry::AtOnce),
+        };
+        Row {
+            owner,
+            retry,
+            pauses_exit: self == Self::RefusedExit,
+        }
+    }
+}
+
+/// It is final. The caller only carries it out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decision {
+    pub(crate) owner: Owner,
+    /// Seconds until the next attempt, or `None` if the page is given up.
+    pub(crate) delay: Option<f64>,
+    /// Whether the refusal is reported, so that the exit pauses.
+    pub(crate) pauses_exit: bool,
+    /// Whether the lease takes another exit, without a cooldown.
+    pub(crate) leaves_exit: bool,
+    /// Whether the page tries the fallback pools before its next attempt, or before it is given up.
+    pub(crate) falls_back: bool,
+    /// Whether the next attempt repeats only the hop of a redirect, through the exit that got the redirect.
+    pub(crate) repeats_hop: bool,
+}
