@@ -16,6 +16,7 @@ from . import job
 from .compare import compare
 from .kinds import KINDS
 from .lease_server import ServerFiles, compile_seeded_random
+from .mechanisms import MECHANISMS
 from .results import Result, read_results, summary
 
 DEFAULT_SEEDS = "0-1"
@@ -39,6 +40,12 @@ def _processes() -> int:
     return int(text)
 
 
+def _mechanism() -> str:
+    if (name := os.environ.get("WITHOUT", "")) and name not in MECHANISMS:
+        sys.exit(f"error: WITHOUT must name one of these mechanisms: {', '.join(MECHANISMS)}")
+    return name
+
+
 def _server_program() -> Path:
     built = Path(os.environ.get("CARGO_TARGET_DIR") or "target", "debug/examples/simulated_server")
     if not (program := REPOSITORY / (os.environ.get("SIMULATED_SERVER") or built)).is_file():
@@ -55,7 +62,7 @@ def _baseline() -> list[Result] | None:
         sys.exit(f"error: BASELINE must name the results of an earlier run: {error}")
 
 
-def _simulate(cases: list[tuple[str, int]], program: Path, processes: int) -> Iterator[Result]:
+def _simulate(cases: list[tuple[str, int]], program: Path, processes: int, without: str) -> Iterator[Result]:
     variant, prints_log = os.environ.get("VARIANT", ""), os.environ.get("LOG") == "1"
     forks = multiprocessing.get_context("fork")
     with (
@@ -65,7 +72,7 @@ def _simulate(cases: list[tuple[str, int]], program: Path, processes: int) -> It
         server = ServerFiles(program, compile_seeded_random(Path(folder)))
         jobs = []
         for kind, seed in cases:
-            jobs += [job.Job(kind, seed, variant, server, prints_log), job.Job(kind, seed, variant, None)]
+            jobs += [job.Job(kind, seed, variant, server, prints_log, without), job.Job(kind, seed, variant, None)]
         figures = pool.imap(job.run, jobs)
         for kind, seed in cases:
             yield Result(kind, seed, KINDS[kind](seed).description, next(figures), next(figures))
@@ -73,10 +80,11 @@ def _simulate(cases: list[tuple[str, int]], program: Path, processes: int) -> It
 
 def main() -> None:
     cases, processes, baseline, program = _selected_cases(), _processes(), _baseline(), _server_program()
+    without = _mechanism()
     file, started = REPOSITORY / (os.environ.get("RESULTS") or DEFAULT_RESULTS), time.perf_counter()
     file.parent.mkdir(parents=True, exist_ok=True)
     with file.open("w") as output:
-        for result in _simulate(cases, program, processes):
+        for result in _simulate(cases, program, processes, without):
             print(result, flush=True)
             print(result.to_json(), file=output, flush=True)
     results = read_results(file)

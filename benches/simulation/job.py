@@ -13,6 +13,7 @@ from . import clock
 from .crawl import SETUP_SECONDS, Crawl
 from .kinds import KINDS
 from .lease_server import ServerFiles
+from .mechanisms import turn_off
 from .repeatable import make_repeatable
 from .results import Figures
 
@@ -28,6 +29,8 @@ class Job(NamedTuple):
     #: Without a server, the crawl uses round robin.
     server: ServerFiles | None
     prints_log: bool = False
+    #: The name of a mechanism that is turned off.
+    without: str = ""
 
 
 class _Log(logging.Handler):
@@ -54,6 +57,8 @@ def run(job: Job) -> Figures:
     make_repeatable(seed)
     loop = clock.VirtualLoop()
     try:
+        if job.without:
+            turn_off(job.without)
         crawl = Crawl(KINDS[job.kind](job.seed), seed)
         figures = loop.run_until_complete(crawl.with_our_client(job.server) if job.server else crawl.with_round_robin())
     except BaseException:

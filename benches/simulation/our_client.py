@@ -1,4 +1,4 @@
-"""Connects the real client to the simulation. No other file of the simulation imports the client's private modules."""
+"""Connects the real client to the simulation. Only this file and mechanisms.py know its private names."""
 
 import asyncio
 import re

@@ -20,14 +20,16 @@ KINDS = [
     "rate-limit/real-nginx",
     "sessions/limits",
     "posts/limits",
+    "bad-luck/no-retries",
     "special/mostly-banned",
     "special/second-crawler-falls-back",
 ]
 
 
-def simulate(folder, kinds, variant=""):
+def simulate(folder, kinds, variant="", without=""):
     file = folder / "results.jsonl"
     settings = {"KINDS": f"^({'|'.join(kinds)})$", "SEEDS": "0", "VARIANT": variant, "JOBS": "1", "BASELINE": ""}
+    settings["WITHOUT"] = without
     paths = {"RESULTS": str(file), "PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}
     subprocess.run([sys.executable, "-m", "simulation"], env=os.environ | settings | paths, check=True)
     return {result.kind: result for result in read_results(file)}
@@ -74,6 +76,16 @@ def test_no_post_is_carried_out_twice(results):
 def test_a_closed_site_is_crawled_through_the_fallback_pool(results):
     ours = results["special/second-crawler-falls-back"].ours
     assert ours.lost == 0 < ours.paid_requests
+
+
+def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism(results, tmp_path):
+    (without,) = simulate(tmp_path, ["bad-luck/no-retries"], without="leave-address").values()
+    assert results[without.kind].ours.lost == 1 < without.ours.lost
+
+
+def test_each_mechanism_can_be_turned_off():
+    code = "from simulation.mechanisms import *; [*map(turn_off, MECHANISMS)]"
+    subprocess.run([sys.executable, "-c", code], env={"PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}, check=True)
 
 
 def result(kind, seed=0, **figures):

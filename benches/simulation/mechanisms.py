@@ -1,0 +1,53 @@
+"""Turns one mechanism of the rule for failures off, so that a comparison shows its effect."""
+
+import math
+from collections.abc import Callable
+from pkgutil import resolve_name
+from typing import Any
+from unittest import mock
+
+RULE = "crawl_leases._rule."
+
+
+def _always(value: object) -> Callable[..., object]:
+    return lambda *_, **__: value
+
+
+def _state(name: str) -> Callable[..., Any]:
+    """The name is looked up late, because BENCH_CLIENT_SOURCE may name a client without it."""
+    return lambda *_, **__: resolve_name(RULE + name)
+
+
+_never = _always(False)
+
+#: For each mechanism, these names of the rule get other values.
+MECHANISMS: dict[str, dict[str, object]] = {
+    "control-connect": {"retry.Retries.needs_control_connect": _never},
+    "leave-proxy": {"moves.leaves_broken_proxy": _never},
+    "breaker": {"breaker.Breaker._should_open": _never},
+    "start-time": {"breaker.START_SECONDS": 0, "breaker.SHORTEST_START": 0},
+    "dead-hosts": {"attempt.Attempt.dead_hosts": property(_always(0), lambda *_: None)},
+    "search": {"retry.BREAKER_FAILURES": 0, "moves.SEARCH_FAILURES": ()},
+    "leave-address": {"moves.crawl_leaves": _never, "moves.session_leaves": _never},
+    "blame-at-once": {"retry.Retries._blames_exit_at_once": lambda _, host, attempt: attempt.is_pausing},
+    "early-control": {"host.ExitRecord.needs_control": False, "retry.GATEWAY_IN_A_ROW": math.inf},
+    "cuts": {"host.Host.has_caused": lambda _, failed, now: failed.has_response},
+    "slowdown": {"slowdown.LONGEST_INTERVAL": 0},
+    "few-strikes": {"strikes.STRIKES": None, "strikes.BAD_STATUS_STRIKES": None},
+    "others-as-control": {"strikes.Strikes.have_others_worked": _never, "host.Host.has_parallel_requests": _never},
+    "bad-luck": {"host.Host.is_flaky": _never, "strikes.MAX_FORGIVEN": -math.inf},
+    "robots-txt": {
+        f"{name}._is_robots_txt": property(_never, lambda *_: None) for name in ("retry.Retries", "strikes.Strikes")
+    },
+    "hops": {"hops.Hops.choose": _state("hops.Restart.FIRST_URL")},
+    "logins": {"logins.step_before_retry": _state("table.LoginStep.NONE")},
+    "challenges": {"attempt.Attempt.returns_challenge": False},
+    "early-fallback": {"fallbacks.Fallbacks.admit_early": _never},
+    "fallback-ration": {"fallbacks._Ration.take": _always(True)},
+}
+
+
+def turn_off(mechanism: str) -> None:
+    """This lasts until the process ends. A property takes the place of a field, which its class need not have."""
+    for name, value in MECHANISMS[mechanism].items():
+        mock.patch(RULE + name, value, create=isinstance(value, property)).start()
