@@ -213,6 +213,9 @@ impl Retries {
             };
         }
         if evidence.blames_exit {
+            if control.is_some() && !attempt.is_gateway {
+                self.strikes.pardon();
+            }
             return examine_exit(host, attempt, control.unwrap_or(attempt));
         }
         self.strikes.add(attempt);

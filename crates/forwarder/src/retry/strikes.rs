@@ -26,7 +26,7 @@ pub(crate) struct Strikes {
     limit: u32,
     used: u32,
     all: Vec<Attempt>,
-    /// Those since the last free retry of a redirect's hop.
+    /// Those since the last pardon, which follows a fixed exit's failed control request or a hop's free retry.
     recent: Vec<Attempt>,
 }
 

@@ -137,6 +137,8 @@ class Retries:
             is_host_up = host.has_worked and not host.is_open
             return Finding.BROKEN_PROXY if is_host_up else self._examine_host(host, attempt, is_new_exit=is_new_exit)
         if evidence.blames_exit:
+            if control is not None and not attempt.is_gateway:
+                self._strikes.pardon()
             return _examine_exit(host, attempt, control or attempt)
         self._strikes.add(attempt)
         is_robots_txt_refused = self._is_robots_txt and attempt.is_refusal

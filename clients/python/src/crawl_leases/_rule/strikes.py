@@ -19,7 +19,7 @@ class Strikes:
     def __init__(self, limit: int, used: int, *, is_robots_txt: bool) -> None:
         self._limit, self._used, self._is_robots_txt = limit, used, is_robots_txt
         self.all: list[Attempt] = []
-        #: Those since the last free retry of a redirect's hop.
+        #: Those since the last pardon, which follows a fixed exit's failed control request or a hop's free retry.
         self.recent: list[Attempt] = []
 
     def add(self, attempt: Attempt) -> None:
