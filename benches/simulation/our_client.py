@@ -45,7 +45,7 @@ class OurClient:
             return await self._adapter.fetch(request, request.method, request.url)
         except ConfigurationError:
             raise
-        except (LeaseError, PageRefused) as error:
+        except (LeaseError, PageRefused, TimeoutError) as error:
             raise NoResponse(repr(error)) from error
 
     async def close(self) -> None:

@@ -83,6 +83,11 @@ def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism
     assert results[without.kind].ours.lost == 1 < without.ours.lost
 
 
+def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
+    cases = simulate(tmp_path, ["deadline/(outages|closed|proxies)"]).values()
+    assert 5 <= max(case.ours.longest_call for case in cases) < 6
+
+
 def test_each_mechanism_can_be_turned_off():
     code = "from simulation.mechanisms import *; [*map(turn_off, MECHANISMS)]"
     subprocess.run([sys.executable, "-c", code], env={"PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}, check=True)

@@ -30,6 +30,7 @@ TROUBLES: dict[str, tuple[Sequence[Behaviour], Sequence[Behaviour]]] = {
 }
 #: With such pages, even a single thread exceeds a rate limit.
 QUICK_PAGE_SECONDS = 0.1
+DEADLINE = 5
 OPTIONS: list[dict[str, Any]] = [
     {"retries": 0},
     {"retries": 2},
@@ -97,6 +98,14 @@ def _options(case: Case, chance: Random) -> Scenario:
     return Scenario.of(case, options=options)
 
 
+def _deadline(case: Case, chance: Random) -> Scenario:
+    """One of the other usages gets a deadline."""
+    scenario = chance.choice([_one_thread, _sessions, _posts, _links, _two_pools, _unpaced])(case, chance)
+    for crawler in scenario.crawlers:
+        crawler.options = crawler.options | {"deadline": DEADLINE}
+    return scenario
+
+
 class Usage(NamedTuple):
     build: Callable[[Case, Random], Scenario]
     pools: Sequence[str] = ALL_POOLS
@@ -115,6 +124,7 @@ USAGES = {
     "two-pools": Usage(_two_pools, LISTS),
     "unpaced": Usage(_unpaced),
     "options": Usage(_options),
+    "deadline": Usage(_deadline, LISTS),
 }
 
 

@@ -6,6 +6,8 @@ import type { Failure, Limit, State } from "./site-log.js";
 import { Counts, FEW_REQUESTS, isProblem, SiteLog, STATES, stateOf } from "./site-log.js";
 
 const LINE_MS = 60_000;
+/** The seconds after which a page that still waits says why. */
+export const LONG_WAIT = 10;
 /** With more busy sites, the log has their total and so many of the worst. It also limits the announcements of a minute. */
 const FEW_LINES = 5;
 /** So many sites are remembered. The total also counts those that were forgotten. */
@@ -39,6 +41,8 @@ export class CrawlLog {
   #minute = new Counts(Infinity);
   #hasNamedProxy = false;
   #announcements = 0;
+  /** The hosts for which a long wait was explained, each with whether that page had failed. */
+  readonly #longWaits = new Set<string>();
   /** It is missing while the crawl is idle. */
   #timer?: NodeJS.Timeout;
   #isOver = false;
@@ -72,6 +76,22 @@ export class CrawlLog {
     const [site, minute] = this.#site(host, seconds());
     site.wait(reason, seconds());
     if (reason) this.#announce(site, minute);
+  }
+
+  /** A page has reached its deadline. */
+  expire(host: string, started: number): void {
+    const [site, minute] = this.#site(host, started);
+    site.wait(undefined, seconds());
+    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.expired++;
+  }
+
+  /** The first page of a host speaks for the others. A wait among pages that arrive is no problem. */
+  tellOfLongWait(host: string, reason: string, advice: string, hasFailed: boolean): void {
+    const key = `${host} ${hasFailed}`;
+    if (this.#longWaits.size >= FEW_LINES || this.#longWaits.has(key)) return;
+    this.#longWaits.add(key);
+    const line = `a request for ${host} has waited for ${LONG_WAIT} seconds, because ${reason}. ${advice}`;
+    this.#write(line, hasFailed || !this.#total.pages);
   }
 
   keepsRefusing(host: string): boolean {

@@ -111,8 +111,8 @@ export function hooks(given: Hooks, timeoutMs: number, robots?: RobotsFiles): Ho
       const marked = retriedByUs.get(request);
       retriedByUs.delete(request);
       // A browser may also have crashed, or waited too long for an image.
-      const isOfBrowser =
-        "page" in context && !marked?.status && !(error instanceof LeaseError) && !isNetworkError(error);
+      const isOurs = error instanceof LeaseError || error instanceof DOMException;
+      const isOfBrowser = "page" in context && !marked?.status && !isOurs && !isNetworkError(error);
       // Crawlee 3 sets loadedUrl once it has accepted the status, so a later error is one of the program's handler.
       const isGivenUp = marked && marked.loadedUrl === request.loadedUrl && !isOfBrowser;
       if (isGivenUp && !(await deservesRetry(context, marked.status, error, given))) request.noRetry = true;

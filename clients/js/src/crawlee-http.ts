@@ -2,6 +2,7 @@
 
 import { buffer } from "node:stream/consumers";
 import { needsBody } from "./blocks.js";
+import { anySignal } from "./deadline.js";
 import {
   type GotError,
   type GotRequest,
@@ -73,11 +74,23 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       isDownload(reply) || (!onRedirect && !crawl.hasRule && reply.status < 300 && !needsBody(reply));
     // With throwHttpErrors, only the error of the last response is for the program.
     const httpErrors = new WeakMap<GotResponse, Error>();
-    const send = async (request: GotRequest, user: string): Promise<Reply<GotResponse>> => {
-      const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), followRedirect: false, isStream, signal };
+    const send = async (
+      request: GotRequest,
+      user: string,
+      _exit: string,
+      deadline?: AbortSignal,
+    ): Promise<Reply<GotResponse>> => {
+      const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), followRedirect: false, isStream };
       const responseType = request.responseType === "buffer" ? "buffer" : "text";
       const timeout = { request: isStream ? timeoutMs : Math.max(timeoutMs, SEND_REQUEST_MS), ...request.timeout };
-      const sent = { throwHttpErrors: false, ...request, ...fixed, responseType, timeout };
+      const sent = {
+        throwHttpErrors: false,
+        ...request,
+        ...fixed,
+        responseType,
+        timeout,
+        signal: anySignal(signal, deadline),
+      };
       const value = await (isStream ? client.stream(sent) : client.sendRequest(sent)).catch((error: GotError) => {
         if (error.name !== "HTTPError" || !error.response) throw error;
         httpErrors.set(error.response, error);
@@ -153,9 +166,18 @@ export function wrapClient4(
     },
     async sendRequest(request, { signal, ...given } = {}) {
       await checkProxy(new URL(request.url).protocol);
-      const send = async ({ request, given }: Request4, user: string): Promise<Reply<Response>> => {
+      const send = async (
+        { request, given }: Request4,
+        user: string,
+        _exit: string,
+        deadline?: AbortSignal,
+      ): Promise<Reply<Response>> => {
         const fixed = { proxyUrl: turns.forwarder.proxyUrl(user), timeoutMillis: given.timeoutMillis ?? timeoutMs };
-        const value = await client.sendRequest(request.clone(), { ...given, ...fixed, signal });
+        const value = await client.sendRequest(request.clone(), {
+          ...given,
+          ...fixed,
+          signal: anySignal(signal, deadline),
+        });
         const reply = { url: value.url, status: value.status, headers: Object.fromEntries(value.headers), value };
         if (isDownload(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
         return { ...reply, body: Buffer.from(await value.arrayBuffer()) };

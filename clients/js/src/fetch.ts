@@ -1,6 +1,7 @@
 import { type ConnectionOptions, createSecureContext } from "node:tls";
 import * as undici from "undici";
 import { warn } from "./crawl-log.js";
+import { anySignal } from "./deadline.js";
 import { checkIntegrity, fetchLocally, headersOf, nextRequest } from "./fetch-standard.js";
 import { LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
@@ -129,11 +130,12 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const { cache, credentials, integrity, mode } = given;
     const settings = { referrer, referrerPolicy, ...init, cache, credentials, integrity, mode, signal: source };
     const sender = {
-      send: (request: HttpRequest, user: string) => send(request, user, settings),
+      send: (request: HttpRequest, user: string, _exit: string, deadline?: AbortSignal) =>
+        send(request, user, { ...settings, signal: anySignal(source, deadline) }),
       isLocal: (error: unknown) => INVALID_REQUEST.test(`${(error as { cause?: { code?: string } }).cause?.code}`),
       follow: (chain: HttpRequest[], reply: Reply<undici.Response>) => nextRequest(chain, reply, given.redirect),
       signal,
-      place: newPlace(signal),
+      place: newPlace(),
     };
     const body = given.body ? Buffer.from(await given.arrayBuffer()) : undefined;
     const request = { url: given.url, method: given.method, headers: headersOf(given, init.headers), body };

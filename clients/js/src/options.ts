@@ -26,6 +26,8 @@ export interface LeaseOptions {
   raiseRefused?: boolean;
   /** For how many seconds a request asks again if the forwarder has no exit. By default there is no limit. */
   wait?: number;
+  /** The most seconds for a page, with all its waits, retries and redirects. By default there is no limit. */
+  deadline?: number;
   /** The forwarder's URL. The default is `HTTPS_PROXY` if that is on loopback, or else `http://127.0.0.1:3128`. */
   forwarder?: string;
 }
@@ -39,7 +41,7 @@ export function check(isValid: unknown, problem: string): asserts isValid {
 
 export function checkOptions(options: LeaseOptions): void {
   const { pool, selector = {}, session, site, ...rest } = options;
-  const { rule, knownBlocks, raiseRefused, wait = 0, forwarder: _, ...others } = rest;
+  const { rule, knownBlocks, raiseRefused, wait = 0, deadline = Infinity, forwarder: _, ...others } = rest;
   const [unknown] = Object.keys(others);
   check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
   check(!unknown, `there is no option ${unknown}. The options are listed in docs/nodejs.md`);
@@ -57,4 +59,5 @@ export function checkOptions(options: LeaseOptions): void {
   }
   check(!rule || typeof rule === "function", "rule must be a function");
   check(typeof wait === "number" && wait >= 0, "wait must be a number of seconds, 0 or more");
+  check(typeof deadline === "number" && deadline > 0, "deadline must be a number of seconds above 0");
 }

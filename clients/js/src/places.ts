@@ -2,7 +2,7 @@
 
 /** The place of one page. After `leave` or `lend`, it must `enter` again before it loads. */
 export interface Place {
-  enter(host: string): Promise<void>;
+  enter(host: string, signal?: AbortSignal): Promise<void>;
   leave(): void;
   /** Like `leave`, but only a page that returns from a wait or a redirect may take the place, and no new page. */
   lend(): void;
@@ -11,7 +11,7 @@ export interface Place {
 type Line = Set<() => void>;
 
 /** Returns a source of places, of which each host has so many. Pages that have had a place before get the next one first. */
-export function hostPlaces(concurrency: number): (signal?: AbortSignal) => Place {
+export function hostPlaces(concurrency: number): () => Place {
   const hosts = new Map<string, { running: number; lent: number; returning: Line; arriving: Line }>();
   function admit(name: string): void {
     const host = hosts.get(name);
@@ -24,7 +24,7 @@ export function hostPlaces(concurrency: number): (signal?: AbortSignal) => Place
     }
     if (host.running + host.lent === 0) hosts.delete(name);
   }
-  return (signal) => {
+  return () => {
     let held: { name: string; as: "running" | "lent" } | undefined;
     let isReturning = false;
     function move(to: typeof held): void {
@@ -35,7 +35,7 @@ export function hostPlaces(concurrency: number): (signal?: AbortSignal) => Place
       held = to;
       if (from) admit(from.name);
     }
-    async function enter(name: string): Promise<void> {
+    async function enter(name: string, signal?: AbortSignal): Promise<void> {
       if (held?.name === name && held.as === "running") return;
       signal?.throwIfAborted();
       const host = hosts.get(name) ?? { running: 0, lent: 0, returning: new Set(), arriving: new Set() };

@@ -46,6 +46,7 @@ const VERDICTS = {
   manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
   manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
   manyRefusals: "The site has refused many requests{advice}",
+  manyExpired: "Many pages have reached their deadline, so raise it or fetch fewer pages at a time.",
   suspect:
     'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same answer.',
   atLimit: "{limit}",
@@ -91,6 +92,8 @@ export class Counts {
   refused = 0;
   errors = 0;
   lost = 0;
+  /** The pages that have reached their deadline. */
+  expired = 0;
   /** How many of the refusals were known blocks, and the `block` of the last one. */
   blocked = 0;
   block?: string;
@@ -133,6 +136,7 @@ export class Counts {
     const figures = isSummary ? [`${pages(this.pages)} in ${Math.ceil(seconds)} s`] : [];
     figures.push(`${rounded(this.pages / seconds)} pages/s`);
     if (this.lost) figures.push(`${pages(this.lost)} failed`);
+    if (this.expired) figures.push(`${pages(this.expired)} past the deadline`);
     if (this.refused) figures.push(`${share(this.refused)} refused (${[...this.refusedWith].join(", ")})`);
     const error = this.lastError;
     if (error)
@@ -253,11 +257,12 @@ export class SiteLog {
   #state(counts: Counts, banned: number): State {
     const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
     if (this.waitsFor) return "noProxy";
-    if (!counts.requests) return "stalled";
+    if (!counts.requests && !counts.expired) return "stalled";
     if (banned >= IN_A_ROW && 2 * banned > this.#exits.size) return "mostlyBanned";
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
+    if (counts.expired > MANY_LOST * counts.pages) return "manyExpired";
     return counts.isSuspect ? "suspect" : isAtLimit ? "atLimit" : "healthy";
   }
 }

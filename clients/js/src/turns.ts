@@ -3,7 +3,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Block } from "./block-table.js";
 import { adviceFor, warnOfBlock, warnOfRetriedChallenge } from "./block-warnings.js";
 import { BLOCK_HEADER, findBlock, type Head, isChallenge } from "./blocks.js";
-import { crawlLog, seconds } from "./crawl-log.js";
+import { crawlLog, LONG_WAIT, seconds } from "./crawl-log.js";
+import { anySignal, Deadline } from "./deadline.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
@@ -53,7 +54,7 @@ export interface Reply<T> extends Omit<SiteResponse, "text"> {
 export type Loaded<R, T> = Reply<T> & { chain: R[]; block?: string };
 
 export interface Sender<R, T> {
-  send(request: R, user: string, exit: string): Promise<Reply<T>>;
+  send(request: R, user: string, exit: string, deadline?: AbortSignal): Promise<Reply<T>>;
   signal?: AbortSignal;
   browser?: boolean;
   place?: Place;
@@ -83,7 +84,12 @@ interface Attempt<T> {
 interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   /** The host of the page's next request. */
   target: string;
+  deadline: Deadline;
   fallbackDeadline: number;
+  /** These say why the page takes long. */
+  isSending?: boolean;
+  lastFailure?: string;
+  obstacle?: string;
 }
 
 export function resultOf(status: number): Result {
@@ -179,11 +185,42 @@ export class Turns<R extends { url: string; method: string }> {
     return block ? { isGood: false, result: "Banned", block } : { isGood: !isRefusal(status) };
   }
 
+  async load<T>(first: R, sender: Sender<R, T>): Promise<Loaded<R, T>> {
+    const [target, started] = [hostOf(first.url), seconds()];
+    const deadline = new Deadline(target, this.options.deadline);
+    const signal = anySignal(sender.signal, deadline.signal);
+    const asking: Asking = { target, signal, place: sender.place, deadline, fallbackDeadline: Infinity };
+    const notice = setTimeout(() => this.#tellOfLongWait(asking), 1000 * LONG_WAIT).unref();
+    try {
+      return await this.#load(first, { ...sender, signal }, asking);
+    } finally {
+      deadline.clear();
+      clearTimeout(notice);
+      if (deadline.hasPassed) crawlLog.expire(asking.target, started);
+    }
+  }
+
+  #tellOfLongWait({ target, deadline, lastFailure, obstacle, isSending }: Asking): void {
+    if (isSending && !lastFailure) return;
+    let reason = obstacle ? `no proxy is free ("${obstacle}")` : "other requests or the site's rate hold it back";
+    if (lastFailure) reason = `its last attempt has failed ("${lastFailure}")`;
+    let advice = deadline.signal ? "Its deadline bounds the wait." : "To bound such waits, set deadline.";
+    if (lastFailure === "status 403") {
+      advice += ' If your program handles a 403 itself, as for an expired token, let a rule return "OK" for it.';
+    }
+    crawlLog.tellOfLongWait(target, reason, advice, Boolean(lastFailure));
+  }
+
   /** `behind` is a block that has redirected to the first request and was given up, so the page gets one attempt. */
-  async load<T>(first: R, sender: Sender<R, T>, behind?: { chain: R[]; block: Block }): Promise<Loaded<R, T>> {
+  async #load<T>(
+    first: R,
+    sender: Sender<R, T>,
+    asking: Asking,
+    behind?: { chain: R[]; block: Block },
+  ): Promise<Loaded<R, T>> {
     const { signal, browser, place } = sender;
-    const asking: Asking = { target: hostOf(first.url), signal, place, fallbackDeadline: Infinity };
-    await place?.enter(asking.target);
+    asking.target = hostOf(first.url);
+    await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
     let turn = await this.#take(asking).catch((error) => {
       clearInterval(stall);
@@ -212,7 +249,9 @@ export class Turns<R extends { url: string; method: string }> {
         let control = turn.action === "Control" ? this.#nextControl(host) : undefined;
         if (turn.anonymous) control = (sender.withoutLogin ?? withoutLoginHeaders<R>)(control ?? request);
         const [sent, started, hasFailed] = [turn, seconds(), Boolean(refused)];
-        const attempt = await this.#attempt(control ?? request, turn, sender, behind?.block);
+        asking.isSending = true;
+        const attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
+        asking.isSending = false;
         const { reply, report, block } = attempt;
         const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
         const countSuccess = (isPage: boolean) => crawlLog.succeed(host, started, address, sent.limit, isPage);
@@ -230,7 +269,9 @@ export class Turns<R extends { url: string; method: string }> {
             const isLost = answer.action === "Stop" && !(behind || isForProgram || isRobotsTxt(request));
             const isRetry = (hasFailed && !hasControlFailed) || isRobotsTxt(request);
             const facts = { proxy: proxyOf(sent), isLost, isRetry, lacksControl: !this.#controls.has(host) };
-            crawlLog.fail(host, started, address, { ...describe(attempt, answer, browser), ...facts });
+            const failure = { ...describe(attempt, answer, browser), ...facts };
+            asking.lastFailure = failure.answer;
+            crawlLog.fail(host, started, address, failure);
             if (block && !isForProgram && crawlLog.keepsRefusing(host)) warnOfBlock(host, block, "everyExit", browser);
           };
         }
@@ -242,12 +283,13 @@ export class Turns<R extends { url: string; method: string }> {
           // If a redirect stays on its host, only its end shows whether that host serves this exit.
           if (!hop || hostOf(hop.url) !== host) countSuccess(!hop && !isRobotsTxt(request));
           if (!hop) {
+            asking.deadline.clear();
             await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
             return marked(reply, chain);
           }
           next = [...chain, hop];
           asking.target = hostOf(hop.url);
-          await place?.enter(asking.target);
+          await place?.enter(asking.target, signal);
           const retry = SAFE_METHODS.includes(request.method);
           const fields = { id: turn.id, ...report, retry, target: asking.target };
           const redirect = asking.target + new URL(hop.url).pathname.slice(0, MAX_PATH_LENGTH);
@@ -265,7 +307,7 @@ export class Turns<R extends { url: string; method: string }> {
         }
         next = start;
         asking.target = hostOf((start.at(-1) as R).url);
-        await place?.enter(asking.target);
+        await place?.enter(asking.target, signal);
         const idempotent = IDEMPOTENT_METHODS.includes(request.method);
         const retry = !behind && (idempotent || (refused.hadNoEffect && !sender.followsRedirects));
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
@@ -283,14 +325,18 @@ export class Turns<R extends { url: string; method: string }> {
         });
       } while (turn.action !== "Stop");
     } catch (error) {
-      await finish();
-      throw signal?.aborted ? signal.reason : error;
+      const { deadline, isSending } = asking;
+      // The proxy may hang, so the forwarder hears of a request that the deadline has cut off.
+      if (deadline.hasPassed) void finish(isSending ? { result: "Error", retry: false } : {});
+      else await finish();
+      const hasLastResponse = deadline.hasPassed && refused?.reply?.body !== undefined && !browser;
+      if (!hasLastResponse) throw signal?.aborted ? signal.reason : error;
     } finally {
       clearInterval(stall);
     }
     if (!refused) throw new LeaseError("NoResponse", turn.message ?? `this page of ${asking.target} was given up`);
     const { reply, error, report, chain, block } = refused;
-    if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, blockPages > 1, sender);
+    if (reply && block) return this.#giveUpBlock(marked(reply, chain, block), block, blockPages > 1, sender, asking);
     if (reply && (reply.status >= 400 || this.options.raiseRefused === false)) return marked(reply, chain);
     if (reply) {
       const text = `your rule still says ${report.result} for this page of ${asking.target}, whose status is ${reply.status}`;
@@ -306,7 +352,7 @@ export class Turns<R extends { url: string; method: string }> {
   }
 
   /** The program may answer the challenge itself, so it gets the page that it would get without the table. */
-  async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>) {
+  async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
     const { chain } = page;
     const request = chain.at(-1) as R;
     const host = hostOf(request.url);
@@ -317,7 +363,7 @@ export class Turns<R extends { url: string; method: string }> {
       throw Object.assign(new LeaseError("PageRefused", text), { block: block.name });
     }
     const hop = await sender.follow?.(chain, page);
-    return hop ? this.load(hop, sender, { chain, block }) : page;
+    return hop ? this.#load(hop, sender, asking, { chain, block }) : page;
   }
 
   /** Looks for a block that is not known. */
@@ -330,10 +376,16 @@ export class Turns<R extends { url: string; method: string }> {
     site.add(turn.exitIP ?? turn.exit, proxyOf(turn), request.url, reply, isComparable ? reply.body : undefined);
   }
 
-  async #attempt<T>(request: R, turn: Turn, sender: Sender<R, T>, behind?: Block): Promise<Attempt<T>> {
+  async #attempt<T>(
+    request: R,
+    turn: Turn,
+    sender: Sender<R, T>,
+    deadline: Deadline,
+    behind?: Block,
+  ): Promise<Attempt<T>> {
     let reply: Reply<T>;
     try {
-      reply = await sender.send(request, turn.user, turn.exitIP ?? turn.user);
+      reply = await deadline.race(sender.send(request, turn.user, turn.exitIP ?? turn.user, deadline.signal));
       // The forwarder answers in a site's place only for plain HTTP. A site that imitates it must not end the crawl.
       const error = reply.url.startsWith("http:") && forwarderError(reply.headers);
       if (error && !FATAL_REASONS.includes(error.reason)) throw error;
@@ -359,6 +411,7 @@ export class Turns<R extends { url: string; method: string }> {
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
         const patience = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
         if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
+        asking.obstacle = error.message;
         if (this.forwarder.hasAnswered) crawlLog.wait(target, error.message);
         await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
       }
@@ -378,6 +431,7 @@ export class Turns<R extends { url: string; method: string }> {
     const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
     const wait = async () => {
       while (turn.seconds) {
+        asking.obstacle = turn.message;
         if (turn.message) crawlLog.wait(target, turn.message);
         const error = parseError(turn.error ?? "");
         if (error) this.#checkFallbackDeadline(asking, error);
@@ -401,14 +455,14 @@ export class Turns<R extends { url: string; method: string }> {
    * Frees the page's place while it waits. Above `maxWaitingPages`, no new page may take that place. But a waiting page
    * still can, because the forwarder may choose any of them to test whether the host is back.
    */
-  async #stepAside({ place, target }: Asking, wait: () => Promise<void>): Promise<void> {
+  async #stepAside({ place, target, signal }: Asking, wait: () => Promise<void>): Promise<void> {
     if (!place) return wait();
     if (this.#waitingPages++ < this.maxWaitingPages) place.leave();
     else place.lend();
     try {
       await wait();
     } finally {
-      await place.enter(target).finally(() => this.#waitingPages--);
+      await place.enter(target, signal).finally(() => this.#waitingPages--);
     }
   }
 

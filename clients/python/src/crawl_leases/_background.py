@@ -75,9 +75,9 @@ def call(function: Callable[..., object], *arguments: object) -> None:
     loop().call_soon_threadsafe(function, *arguments)
 
 
-def wait(future: concurrent.futures.Future[T]) -> T:
+def wait(future: concurrent.futures.Future[T], timeout: float | None = None) -> T:
     try:
-        return future.result()
+        return future.result(timeout)
     except BaseException:
         # KeyboardInterrupt, for example.
         future.cancel()

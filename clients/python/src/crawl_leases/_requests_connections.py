@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from functools import cache
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, proxy
 
 from requests import PreparedRequest, Response
 from requests.adapters import HTTPAdapter
 
+from ._page.deadline import running_deadline
 from ._responses.proxy_errors import TunnelFailure, record_failure
 
 
@@ -23,9 +24,25 @@ class _Progress:
 _progress: ContextVar[_Progress] = ContextVar("progress")
 
 
+def _read_until_deadline(socket: Any, file: Any) -> None:
+    """A timeout counts for each read, so a response that trickles in would never reach it."""
+    timeout, readinto, weak_file = socket.gettimeout(), type(file).readinto, proxy(file)
+
+    def read_in_time(buffer: Any) -> Any:
+        deadline = running_deadline.get()
+        if deadline.has_passed:
+            raise TimeoutError
+        socket.settimeout(deadline.shorten(timeout))
+        return readinto(weak_file, buffer)
+
+    file.readinto = read_in_time
+
+
 class _WatchedResponse(HTTPResponse):
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
+    def __init__(self, socket: Any, *arguments: Any, **options: Any) -> None:
+        super().__init__(socket, *arguments, **options)
+        if running_deadline.get().is_set:
+            _read_until_deadline(socket, self.fp.raw)
         progress = _progress.get()
         if progress.failure is None:
             progress.response = self
@@ -45,11 +62,19 @@ def _watched(kind: type[HTTPConnection]) -> type:
     def connect(self: HTTPConnection) -> None:
         progress = _progress.get()
         progress.failure = TunnelFailure(None)
+        self.timeout = running_deadline.get().shorten(self.timeout)
         kind.connect(self)
         progress.failure = None
 
+    def send(self: HTTPConnection, data: Any) -> None:
+        if self.sock is not None and (deadline := running_deadline.get()).is_set:
+            if deadline.has_passed:
+                raise TimeoutError
+            self.sock.settimeout(deadline.shorten(self.sock.gettimeout()))
+        kind.send(self, data)
+
     # The name appears in urllib3's messages.
-    return type(kind.__name__, (kind,), {"connect": connect, "response_class": _WatchedResponse})
+    return type(kind.__name__, (kind,), {"connect": connect, "send": send, "response_class": _WatchedResponse})
 
 
 class ExitAdapter(HTTPAdapter):

@@ -4,6 +4,7 @@ async with lease_session(LeaseMiddleware("eu")) as session, session.get("https:/
     page = await response.text()
 """
 
+import asyncio
 import uuid
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -26,6 +27,7 @@ from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
+from ._page.deadline import running_deadline
 from ._pool import LOGIN_HEADERS, Ticket
 from ._private import aiohttp as private
 from ._responses.meter import Meter, content_length
@@ -85,6 +87,7 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         _measure(attempt, response, meter)
         if self._reads_body:
             private.refill(response, await response.read())
+        _end_body_at_deadline(response)
         return response
 
     def request_headers(self, request: _Request) -> Mapping[str, str]:
@@ -122,10 +125,23 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
     def is_streaming(self, response: ClientResponse) -> bool:
         return not response.closed
 
+    def timeout_error(self, message: str, request: _Request) -> Exception:
+        """It is both a TimeoutError and a ClientError."""
+        return aiohttp.ServerTimeoutError(message)
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(
             error, aiohttp.ClientConnectorError | aiohttp.ClientHttpProxyError | aiohttp.ConnectionTimeoutError
         )
+
+
+def _end_body_at_deadline(response: ClientResponse) -> None:
+    """The program reads the body after the middleware has returned."""
+    if response.connection is None or (seconds := running_deadline.get().shorten()) is None:
+        return
+    error = aiohttp.ServerTimeoutError("the body has not come within the deadline")
+    timer = asyncio.get_running_loop().call_later(seconds, response.content.set_exception, error)
+    response.connection.add_callback(timer.cancel)
 
 
 def _failure_to_connect(error: Exception, request: ClientRequest, proxy: URL) -> TunnelFailure | None:

@@ -22,7 +22,9 @@ from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._blocks.known import decompress
+from ._httpx_deadline import ShrinkingTimeouts, reading_until_deadline
 from ._page.case import SAFE_METHODS
+from ._page.deadline import running_deadline
 from ._pool import LOGIN_HEADERS, Ticket
 from ._private import httpx as private
 from ._responses.meter import Meter
@@ -89,6 +91,8 @@ def _attempt_of(request: httpx.Request, meter: Meter, trace: object) -> httpx.Re
         file.seek(position)
     stream = _MeteredStream(request.stream, meter) if "transfer-encoding" in request.headers else request.stream
     extensions = {**request.extensions, "trace": trace}
+    if running_deadline.get().is_set:
+        extensions["timeout"] = ShrinkingTimeouts(extensions.get("timeout", {}))
     return httpx.Request(request.method, request.url, headers=request.headers, stream=stream, extensions=extensions)
 
 
@@ -111,8 +115,19 @@ def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> 
 
 
 def _read_raw(response: httpx.Response) -> bytes:
-    with closing(cast(_MeteredStream, response.stream)) as stream:
-        return b"".join(stream)
+    with closing(cast(_MeteredStream, response.stream)) as stream, reading_until_deadline(response):
+        return b"".join(map(_unless_too_late, stream))
+
+
+def _unless_too_late(chunk: bytes) -> bytes:
+    if running_deadline.get().has_passed:
+        raise TimeoutError
+    return chunk
+
+
+def _must_read_in_time() -> bool:
+    """The client would read the body only after the transport has returned, where no deadline holds."""
+    return running_deadline.get().is_set and not private.is_streamed()
 
 
 async def _read_raw_async(response: httpx.Response) -> bytes:
@@ -156,6 +171,9 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         """`text` would fix the encoding before the client or the program has set it."""
         return twin_of(response)
 
+    def timeout_error(self, message: str, request: httpx.Request) -> Exception:
+        return httpx.ReadTimeout(message, request=request)
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
 
@@ -174,7 +192,7 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         vars(hop).update(vars(earlier))
 
     def is_streaming(self, response: httpx.Response) -> bool:
-        return not (response.is_closed or self._reads_body)
+        return not (response.is_closed or self._reads_body or isinstance(response.stream, httpx.ByteStream))
 
 
 class _Blocking(_Httpx[httpx.HTTPTransport]):
@@ -193,6 +211,8 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             _load(response, _read_raw(response), started)
+        elif _must_read_in_time():
+            response.stream = httpx.ByteStream(_read_raw(response))
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:
@@ -218,6 +238,8 @@ class _Async(_Httpx[httpx.AsyncHTTPTransport]):
         _measure(request, response, meter)
         if self._reads_body:
             _load(response, await _read_raw_async(response), started)
+        elif _must_read_in_time():
+            response.stream = httpx.ByteStream(await _read_raw_async(response))
         return response
 
     async def body(self, response: httpx.Response) -> bytes | None:

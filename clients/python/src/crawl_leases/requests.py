@@ -155,6 +155,9 @@ class _Requests(Library[_Request, Response, _Transport]):
     def is_streaming(self, response: Response) -> bool:
         return getattr(response.raw, "connection", None) is not None
 
+    def timeout_error(self, message: str, request: _Request) -> Exception:
+        return exceptions.ReadTimeout(message, request=request[0])
+
     def was_not_sent(self, error: Exception) -> bool:
         # ProxyError also stands for a proxy that closes the connection after it has got the request.
         signs = ("NewConnectionError", "NameResolutionError", "ConnectTimeoutError", "Tunnel connection failed")

@@ -23,7 +23,7 @@ from . import _versions
 
 _versions.require("scrapy")
 
-from scrapy import Request, signals
+from scrapy import Request, exceptions, signals
 from scrapy.crawler import Crawler
 from scrapy.exceptions import IgnoreRequest
 from scrapy.http import Response
@@ -33,6 +33,7 @@ from scrapy.utils.defer import deferred_from_coro
 from scrapy.utils.httpobj import urlparse_cached
 from scrapy.utils.misc import load_object
 from twisted.internet.defer import Deferred
+from twisted.internet.error import TimeoutError as TwistedTimeoutError
 
 from . import _background
 from ._lease.exit import hide_password
@@ -42,6 +43,7 @@ from ._log.crawl_log import CrawlLog
 from ._page.acquire import Acquire
 from ._page.case import IDEMPOTENT, Sent
 from ._page.crawl import Crawl
+from ._page.deadline import Deadline, deadline_seconds
 from ._page.page import Page
 from ._page.steps import (
     AnonymousControl,
@@ -88,6 +90,10 @@ CLOSING_PATIENCE = 1.0
 MAX_SCHEDULED = 10_000
 
 
+#: The error of a download that times out. Before Scrapy 2.15, it is that of Twisted.
+_TimeoutError: type[Exception] = getattr(exceptions, "DownloadTimeoutError", TwistedTimeoutError)
+
+
 class _IgnoredPage(PageRefused, IgnoreRequest):
     """Scrapy calls the errback, and logs no traceback."""
 
@@ -107,6 +113,7 @@ class LeaseMiddleware:
         is_fixed = settings.get("CRAWL_LEASES_REQUESTS_PER_PROXY") is not None
         self._requests_per_lease = number("CRAWL_LEASES_REQUESTS_PER_PROXY", 1, 1) if is_fixed else None
         self._retry_times = number("CRAWL_LEASES_RETRY_TIMES", 5, 0)
+        self._deadline = _configured_deadline(crawler)
         self._retry_priority = settings.getint("RETRY_PRIORITY_ADJUST")
         self._retries_errors = settings.getbool("RETRY_ENABLED")
         self._network_errors = tuple(map(load_object, settings.getlist("RETRY_EXCEPTIONS")))
@@ -178,7 +185,7 @@ class LeaseMiddleware:
             # The spider may have yielded one object twice.
             if ticket is not None and request not in self._downloads.active:
                 cursor.answer(ticket)
-                self._downloads.start(request, Download(ticket, place, page, cursor))
+                self._downloads.start(request, Download(ticket, place, page, cursor, page.deadline))
                 self._advice.observe(request, ticket)
                 return None
         except BaseException as error:
@@ -188,6 +195,8 @@ class LeaseMiddleware:
             return self._stop.turn_back(request)
         if ticket is not None:
             page.abandon(ticket)
+        elif page.is_out_of_time:
+            raise self._expire(request, page)
         elif self._stop.gives_up(request):
             return self._stop.turn_back(request)
         again = self._reschedule(request, page)
@@ -225,6 +234,10 @@ class LeaseMiddleware:
             return None
         if not download.was_sent or isinstance(exception, IgnoreRequest):
             page.abandon(download.ticket, was_sent=download.was_sent)
+            return None
+        if page.deadline.has_passed and isinstance(exception, _TimeoutError):
+            page.cut_off(download.ticket)
+            self._expire(request, page)
             return None
         if download.cursor is not None and isinstance(step := download.cursor.step, Confirm) and step.outcome:
             return self._decide(request, download, step.outcome)
@@ -275,6 +288,7 @@ class LeaseMiddleware:
                 lambda verdict: self._count(f"verdict/{verdict.name.lower()}"),
                 "CRAWL_LEASES_BANNED_STATUS",
                 retries=self._retry_times,
+                deadline=self._deadline,
                 raise_option=None if self._refused_pages.raises_for_blocks else SETTING,
                 dialect="scrapy",
             )
@@ -308,7 +322,7 @@ class LeaseMiddleware:
             raise
 
     async def _take(self, request: Request, page: Page, step: Acquire) -> Ticket | None:
-        if self._stop.gives_up(request):
+        if self._stop.gives_up(request) or page.is_out_of_time:
             return None
         started = monotonic()
         taken_or_held: Future[None] = _background.Future()
@@ -318,6 +332,11 @@ class LeaseMiddleware:
                 taken_or_held.set_result(None)
 
         def gives_up() -> bool:
+            if page.progress.failures:
+                page.tell_of_long_wait()
+            if page.deadline.is_set and not self._stop.has_begun:
+                # It keeps its place. Otherwise ever more pages would start, and reach their deadline in a queue.
+                return page.deadline.has_passed
             if not taken_or_held.done() and self._is_held_back(step):
                 wake()
             if not self._stop.has_begun:
@@ -383,11 +402,14 @@ class LeaseMiddleware:
             await self._investigate(request, download, self._downloads.read_error(download, exception))
 
     async def _investigate(self, request: Request, download: Download, outcome: Outcome) -> None:
+        if download.deadline.has_passed:
+            return
         if (cursor := download.cursor) is not None and isinstance(cursor.step, Send):
             cursor.answer(self._sent(request, download, outcome))
             await cursor.run_checks(partial(self._check, request, download))
 
     async def _check(self, failed: Request, download: Download, step: Check) -> object:
+        deadline = download.deadline
         match step:
             case Wait(future):
                 return await _without_blocking(future)
@@ -396,12 +418,15 @@ class LeaseMiddleware:
                 return None
             case Control(ticket, request):
                 with self._downloads.contexts.without_counting(download.browser, failed):
-                    turn = self._pool.wait_turn(ticket, lambda: self._stop.gives_up(request))
-                    return await self._download_control(request, ticket) if await _without_blocking(turn) else None
+                    turn = self._pool.wait_turn(ticket, lambda: self._stop.gives_up(request) or deadline.has_passed)
+                    if not await _without_blocking(turn):
+                        return None
+                    control = await self._download_control(request, ticket, deadline)
+                    return None if deadline.has_passed else control
             case AnonymousControl(ticket, request):
                 anonymous = _control_request(request)
                 anonymous.meta["dont_merge_cookies"] = True
-                return await self._download_control(anonymous, ticket, is_anonymous=True)
+                return await self._download_control(anonymous, ticket, deadline, is_anonymous=True)
 
     def _is_network_error(self, exception: Exception) -> bool:
         return isinstance(exception, self._network_errors) or is_navigation_error(exception)
@@ -455,9 +480,11 @@ class LeaseMiddleware:
             return False
         return outcome.result != Result.OK and not outcome.was_turned_away
 
-    async def _download_control(self, request: Request, ticket: Ticket, *, is_anonymous: bool = False) -> Outcome:
+    async def _download_control(
+        self, request: Request, ticket: Ticket, deadline: Deadline, *, is_anonymous: bool = False
+    ) -> Outcome:
         """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
-        download = Download(ticket, self._place(request), is_anonymous=is_anonymous)
+        download = Download(ticket, self._place(request), deadline=deadline, is_anonymous=is_anonymous)
         self._downloads.start(request, download)
         self._count("control_requests")
         with suppress(Exception):
@@ -479,6 +506,11 @@ class LeaseMiddleware:
         sign = LoginSign.of(request.method, request.headers, download.response.headers if download.response else {})
         cursor.answer(Final(sign, partial(_control_request, request), changed))
         outcome, control, tries_again, returns_challenge = cursor.expect(Done)
+        # Without an error status to pass on, the retry raises the timeout, where other middlewares can see it.
+        if tries_again and page.is_out_of_time and (outcome.status or 0) >= 400:
+            self._expire(request, page)
+            self._mark_block(request, page, outcome)
+            return None
         if tries_again:
             if download.browser is not None:
                 self._downloads.contexts.close_page(download.browser, request)
@@ -500,9 +532,15 @@ class LeaseMiddleware:
         if outcome.redirect:
             # The cache has stored the redirect, which looked OK.
             retry.meta[REFRESH] = True
-        adjustment = 1 if progress.is_urgent else max(1, progress.retries) * self._retry_priority
+        is_urgent = progress.is_urgent or page.deadline.is_set
+        adjustment = 1 if is_urgent else max(1, progress.retries) * self._retry_priority
         scheduling.set_priority(retry, request.priority + adjustment)
         return retry
+
+    def _expire(self, request: Request, page: Page) -> Exception:
+        self._count("gave_up")
+        self._built_in_retries.forbid(request)
+        return _TimeoutError(page.expire())
 
     def _give_up(self, request: Request, page: Page, outcome: Outcome) -> None:
         self._count("gave_up")
@@ -558,6 +596,14 @@ def _configured_source(crawler: Crawler) -> Source:
         with suppress(ValueError):
             selector = json.loads(selector or "null")
     return source_of(pool, selector, names)
+
+
+def _configured_deadline(crawler: Crawler) -> float:
+    seconds = crawler.settings.get("CRAWL_LEASES_DEADLINE")
+    if isinstance(seconds, str):
+        with suppress(ValueError):
+            seconds = float(seconds)
+    return deadline_seconds("CRAWL_LEASES_DEADLINE", seconds)
 
 
 def _switch(crawler: Crawler, name: str) -> bool:

@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
@@ -22,6 +23,7 @@ from .._log.crawl_log import CrawlLog
 from .._page.acquire import Acquire
 from .._page.case import IDEMPOTENT, SAFE_METHODS, Sent
 from .._page.crawl import Crawl
+from .._page.deadline import Deadline, deadline_seconds, running_deadline
 from .._page.page import Page
 from .._page.redirects import RedirectChain
 from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Control, Cursor, Done, Final, Wait
@@ -58,6 +60,7 @@ class Options(TypedDict, total=False):
     pace: bool
     rotate: bool | None
     wait: float | None
+    deadline: float | None
     ttl: float
     client: Client | None
 
@@ -84,7 +87,8 @@ class _Redirect(NamedTuple):
     crawl: object
     target: str
     chain: RedirectChain[_Call]
-    first_response: Any
+    #: The first request of the program's call, and its response.
+    first: tuple[Any, Any]
 
 
 class Adapter(Generic[Request, Response, Transport]):
@@ -106,6 +110,7 @@ class Adapter(Generic[Request, Response, Transport]):
         pace: bool = True,
         rotate: bool | None = None,
         wait: float | None = None,
+        deadline: float | None = None,
         ttl: float = 300,
         client: Client | None = None,
     ) -> None:
@@ -130,6 +135,7 @@ class Adapter(Generic[Request, Response, Transport]):
         self._rotation = None if rotate is False else policy
         self._pace = pace
         self._wait = math.inf if wait is None else whole_seconds("wait", wait)
+        self._deadline = deadline_seconds("deadline", deadline)
         self._ttl = whole_seconds("ttl", ttl)
         self._client = client or Client()
         self._lock = _background.lock()
@@ -154,28 +160,44 @@ class Adapter(Generic[Request, Response, Transport]):
         page = Page(crawl, wanted, url)
         call = own = _Call(request, method, url, can_resend, is_stream)
         redirect = self._claim_redirect(crawl, page, call)
-        if chain := redirect.chain if redirect else None:
+        chain = redirect.chain if redirect and self._pace and method in SAFE_METHODS else None
+        if chain:
             page = chain.add_hop(page, call)
+        elif redirect:
+            page.share_deadline(redirect.chain.first[0])
+        #: With a deadline, the last refusal is kept until another response has come.
+        kept: tuple[Page, _Call, Attempted] | None = None
         response: Response | Exception
         resumed = None
         while True:
-            ticket, response, outcome, tries_again, resumed = await self._attempt(page, call, resumed)
+            attempted = None if page.is_out_of_time else await self._attempt(page, call, resumed)
+            if attempted is None:
+                message = page.expire()
+                if kept is None:
+                    on_give_up()
+                    raise self._library.timeout_error(message, request)
+                page, call, (_, response, outcome, _, _) = kept
+                break
+            ticket, response, outcome, tries_again, resumed = attempted
+            if page.deadline.is_set and self._can_keep(attempted):
+                kept = page, call, attempted
             if tries_again and chain and chain.may_restart(outcome):
                 chain.restart(outcome)
                 page, call = chain.first
             elif not tries_again:
-                if not (self._pace and outcome.result == Result.OK and outcome.redirect):
+                if not (outcome.result == Result.OK and outcome.redirect):
                     break
                 may_restart = call.method in SAFE_METHODS and call.can_resend
                 chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
                 chain.follow(page, ticket, outcome.redirect)
                 # A new query may have a token that is valid only for this exit.
                 if chain.next is None or chain.next[1].url != self._location(call, response):
-                    first_response = redirect.first_response if redirect else response
-                    _last_redirect.set([_Redirect(crawl, outcome.redirect, chain, first_response)])
+                    first = redirect.first if redirect else (request, response)
+                    _last_redirect.set([_Redirect(crawl, outcome.redirect, chain, first)])
                     break
                 page, call = chain.next
-            await self._discard(response)
+            if kept is None or kept[2] is not attempted:
+                await self._discard(response)
         raises = self._raises_for(outcome)
         # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
         if raises or (outcome.result != Result.OK and not (outcome.block and outcome.looks_like_success)):
@@ -200,9 +222,13 @@ class Adapter(Generic[Request, Response, Transport]):
         except IndexError:
             return None
         is_target = last.crawl is crawl and unquote(last.target) == unquote(page.address.host_and_path)
-        if not is_target or call.method not in SAFE_METHODS:
-            return None
-        return last if self._library.follows(call.request, last.chain.first[1].request, last.first_response) else None
+        return last if is_target and self._library.follows(call.request, *last.first) else None
+
+    def _can_keep(self, attempted: Attempted) -> bool:
+        """A body that is still on its way would hold its connection during the retries."""
+        if isinstance(attempted.response, Exception) or attempted.outcome.result == Result.OK:
+            return False
+        return not (self._library.shows_one_response or self._library.is_streaming(attempted.response))
 
     def _raises_for(self, outcome: Outcome) -> bool:
         """Programs from before `raise_refused` expect PageRefused only for the pages that they call bans themselves."""
@@ -213,28 +239,42 @@ class Adapter(Generic[Request, Response, Transport]):
     def _location(self, call: _Call, response: Any) -> str:
         return urljoin(call.url, self._library.head(response)[1]["location"])
 
-    async def _attempt(self, page: Page, call: _Call, resumed: Request | None) -> Attempted:
-        """Drives the steps of one attempt. It sends `resumed` instead of the call's request, if that is set."""
+    async def _attempt(self, page: Page, call: _Call, resumed: Request | None) -> Attempted | None:
+        """Drives the steps of one attempt, which sends `resumed` if that is set. Returns None at the deadline."""
         cursor = Cursor(page.attempt())
-        ticket = await self._acquire(page, cursor.expect(Acquire))
+        if (ticket := await self._acquire(page, cursor.expect(Acquire))) is None:
+            return None
         cursor.answer(ticket)
         route, request = self._routes.choose(ticket), call.request if resumed is None else resumed
         response: Response | Exception | None = None
+        token = running_deadline.set(page.deadline)
         try:
-            response, outcome = await self._send(
-                page.crawl, ticket, request, call.url, route, has_body=not call.is_stream
-            )
-            hop, last_method = self._library.last_hop(response) or (None, call.method)
-            if hop is not request:
-                page.note_own_redirect(None if hop is None else ticket)
-            may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
-            may_be_ban = page.redirects_to_refusal(call.method, outcome)
-            cursor.answer(Sent(call.request, call.method, outcome, may_repeat, self._library.dialect == "playwright"))
-            await cursor.run_checks(partial(self._check, page, call.url, route, hop is not None))
-        except BaseException:
+            async with self._time_limit(page.deadline):
+                response, outcome = await self._send(
+                    page.crawl, ticket, request, call.url, route, has_body=not call.is_stream
+                )
+                hop, last_method = self._library.last_hop(response) or (None, call.method)
+                if hop is not request:
+                    page.note_own_redirect(None if hop is None else ticket)
+                may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
+                may_be_ban = page.redirects_to_refusal(call.method, outcome)
+                in_browser = self._library.dialect == "playwright"
+                cursor.answer(Sent(call.request, call.method, outcome, may_repeat, in_browser))
+                await cursor.run_checks(partial(self._check, page, call.url, route, hop is not None))
+        except BaseException as error:
+            is_deadline = isinstance(error, TimeoutError) and page.deadline.has_passed
+            if is_deadline and response is None:
+                page.cut_off(ticket)
+                return None
             page.abandon(ticket, was_sent=True)
+            if is_deadline:
+                return Attempted(ticket, response, outcome, tries_again=True, resumed=None)
             await self._discard(response)
             raise
+        finally:
+            running_deadline.reset(token)
+        if page.progress.failures and outcome.result != Result.OK:
+            page.tell_of_long_wait()
         self._routes.give_back(route, ticket, has_worked=outcome.result == Result.OK and not may_be_ban)
         headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
         sign = LoginSign.of(call.method, self._library.request_headers(call.request), headers)
@@ -243,15 +283,19 @@ class Adapter(Generic[Request, Response, Transport]):
         resumes = hop is not None and self._resumes_at_hop(page, call, outcome)
         return Attempted(ticket, response, done.outcome, done.tries_again, hop if resumes else None)
 
+    def _time_limit(self, deadline: Deadline) -> AbstractAsyncContextManager[object]:
+        """A library that blocks cannot be interrupted, so it shortens its own timeouts."""
+        return asyncio.timeout(deadline.shorten()) if deadline.is_set and not self._library.blocks else nullcontext()
+
     async def _check(self, page: Page, url: str, route: str, was_redirected: bool, step: Check) -> object:
         match step:
             case Wait(future):
-                return await self._result(future)
+                return await self._result(future, page.deadline.shorten())
             case CloseIdleConnections():
                 await self._routes.close_idle()
                 return None
             case Control(ticket, request):
-                if not await self._result(page.crawl.pool.wait_turn(ticket)):
+                if not await self._result(page.crawl.pool.wait_turn(ticket), page.deadline.shorten()):
                     return None
                 response, outcome = await self._send(page.crawl, ticket, request, url, route)
                 if was_redirected and outcome.result != Result.OK and self._library.last_hop(response):
@@ -310,21 +354,23 @@ class Adapter(Generic[Request, Response, Transport]):
                     log,
                     retries=self._retries,
                     patience=self._patience,
+                    deadline=self._deadline,
                     raise_option=None if self._raises else "raise_refused=True",
                     dialect=self._library.dialect,
                 )
             return self._crawls[os.getpid()]
 
-    async def _acquire(self, page: Page, step: Acquire) -> Ticket:
+    async def _acquire(self, page: Page, step: Acquire) -> Ticket | None:
         patience, pool = self._patience, page.crawl.pool
-        deadline = monotonic() + patience - step.seconds_waited
+        gives_up_at = monotonic() + patience - step.seconds_waited
 
         def gives_up() -> bool:
-            nonlocal deadline
+            nonlocal gives_up_at
+            page.tell_of_long_wait()
             # A request that waits for the pace has a proxy.
             if patience < math.inf and step.is_held_back:
-                deadline = monotonic() + patience
-            return monotonic() > deadline
+                gives_up_at = monotonic() + patience
+            return monotonic() > gives_up_at or page.deadline.has_passed
 
         acquiring = step.start(gives_up)
         try:
@@ -332,14 +378,19 @@ class Adapter(Generic[Request, Response, Transport]):
         except BaseException:
             pool.cancel(acquiring)
             raise
+        if page.deadline.has_passed:
+            pool.cancel(acquiring)
+            return None
         if ticket is None:
             message = f"no proxy for {page.wanted.target} became free in time"
             raise pool.obstacle(step.wanted) or NoProxyAvailable(message, {}, retry_after=1)
         return ticket
 
-    async def _result(self, future: "Future[T]") -> T:
+    async def _result(self, future: "Future[T]", blocking_timeout: float | None = None) -> T:
         """If the wait is interrupted, the future is cancelled."""
-        return _background.wait(future) if self._library.blocks or future.done() else await asyncio.wrap_future(future)
+        if self._library.blocks or future.done():
+            return _background.wait(future, blocking_timeout)
+        return await asyncio.wrap_future(future)
 
     async def _send(
         self, crawl: Crawl, ticket: Ticket, request: Request, url: str, route_name: str, *, has_body: bool = True
@@ -363,6 +414,8 @@ class Adapter(Generic[Request, Response, Transport]):
         finally:
             self._routes.leave(route)
         if isinstance(response, Exception):
+            if running_deadline.get().has_passed:
+                raise TimeoutError
             return response, self.codes.read_error(NetworkError(response), ticket.exit)
         try:
             ruling = await self._apply_rule(response) if has_body else None

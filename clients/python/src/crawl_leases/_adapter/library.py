@@ -18,6 +18,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
 
     #: Whether the methods block instead of suspending.
     blocks: ClassVar[bool] = False
+    #: Whether each attempt takes the place of the last response, as in the tab of a browser.
+    shows_one_response: ClassVar[bool] = False
     #: No response came.
     network_errors: ClassVar[tuple[type[Exception], ...]]
     #: The library for which the warning about an unknown block prints a rule.
@@ -46,6 +48,10 @@ class Library(ABC, Generic[Request, Response, Transport]):
     @abstractmethod
     def was_not_sent(self, error: Exception) -> bool:
         """Whether the site cannot have got the request."""
+
+    def timeout_error(self, message: str, request: Request) -> Exception:
+        """Returns an error that the program's handler for the library's timeouts catches."""
+        return TimeoutError(message)
 
     async def body(self, response: Response) -> bytes | None:
         """Returns the whole decompressed body, which may be a block page, unless the program streams it."""

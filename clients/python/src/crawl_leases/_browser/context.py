@@ -120,9 +120,10 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
                         await result_of(goto("about:blank"))
         return response.original
 
-    async def _attempt(self, page: Page, call: Any, resumed: Navigation | None) -> Attempted:
+    async def _attempt(self, page: Page, call: Any, resumed: Navigation | None) -> Attempted | None:
         """The rule for failures would let a session wait two minutes for a broken proxy."""
-        attempted = await super()._attempt(page, call, resumed)
+        if (attempted := await super()._attempt(page, call, resumed)) is None:
+            return None
         self._may_search &= attempted.outcome.result != Result.OK
         if self._may_search and attempted.outcome.is_proxy_at_fault:
             page.crawl.pool.reports.replace_exit(attempted.ticket, {"result": "OK"})

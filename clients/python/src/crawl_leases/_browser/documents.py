@@ -10,6 +10,7 @@ from time import monotonic
 from typing import Any
 
 from .._blocks.known import BLOCKS, Helps
+from .._page.deadline import running_deadline
 from .._responses.outcome import Outcome, Result
 
 POLL_MILLISECONDS = 20
@@ -76,7 +77,7 @@ class Documents:
         start = monotonic()
         while self.parsed is None or self.parsed is shown:
             end = max(start + (RELOAD_SECONDS if may_reload else 0), min(self._loading_until, start + LOAD_SECONDS))
-            if monotonic() >= end:
+            if monotonic() >= end or running_deadline.get().has_passed:
                 return None
             # The sync API delivers events only during its own calls.
             await result_of(self._page.wait_for_timeout(POLL_MILLISECONDS))

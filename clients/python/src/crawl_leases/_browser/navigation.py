@@ -5,12 +5,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from importlib import import_module
 from time import monotonic
 from typing import Any
 from urllib.parse import urlsplit
 
 from .._adapter.library import Library
 from .._blocks.known import needs_body
+from .._page.deadline import running_deadline
 from .._pool import Ticket
 from .._responses.meter import Meter
 from ..errors import ConfigurationError, LeaseError
@@ -18,6 +20,8 @@ from .documents import POLL_MILLISECONDS, Documents, result_of
 
 #: Chromium shows its error page a moment after an error, which would interrupt the next navigation.
 ERROR_PAGE, ERROR_PAGE_SECONDS = "chrome-error:", 5.0
+#: Playwright's default timeout in milliseconds. It does not show whether the program has set another default.
+DEFAULT_TIMEOUT = 30_000
 #: Browsers name a network error only in its message. They abort a navigation for a download or another navigation.
 NETWORK_ERROR = re.compile(r"Page\.goto: (net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_)")
 
@@ -77,9 +81,18 @@ class Tab:
 running_tab: ContextVar[Tab] = ContextVar("running_tab")
 
 
+def _in_time(options: dict[str, Any]) -> dict[str, Any]:
+    """Returns the options of a navigation, with a timeout that ends by the deadline."""
+    left, timeout = running_deadline.get().shorten(), options.get("timeout")
+    if left is None or 0 < (DEFAULT_TIMEOUT if timeout is None else timeout) < 1000 * left:
+        return options
+    return options | {"timeout": 1000 * left}
+
+
 class Browser(Library[Navigation, SiteResponse, None]):
     network_errors = (NoResponse,)
     dialect = "playwright"
+    shows_one_response = True
 
     def __init__(self, failures: Mapping[str | None, Exception], *, has_rule: bool) -> None:
         """`failures` are those of the relay."""
@@ -96,7 +109,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         if (response := tab.reloaded) is None:
             response = await self._navigate(tab, request)
         elif (state := request.options.get("wait_until")) != "commit":
-            await result_of(tab.page.wait_for_load_state(state, timeout=request.options.get("timeout")))
+            await result_of(tab.page.wait_for_load_state(state, timeout=_in_time(request.options).get("timeout")))
         body, text, is_gone = b"", "", False
         # Neither can be read while the page's script is taking it elsewhere.
         if response is tab.documents.parsed and needs_body(response.status, response.headers):
@@ -116,7 +129,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         tab.shown, request.was_sent = request, True
         documents.forget()
         try:
-            response = await result_of(tab.goto(request.url, **request.options))
+            response = await result_of(tab.goto(request.url, **_in_time(request.options)))
         except Exception as caught:
             error = caught
         else:
@@ -155,6 +168,12 @@ class Browser(Library[Navigation, SiteResponse, None]):
 
     async def discard(self, response: SiteResponse) -> None:
         pass
+
+    def timeout_error(self, message: str, request: Navigation) -> Exception:
+        """A fork of Playwright has its own class."""
+        package = type(running_tab.get().page).__module__.partition(".")[0]
+        error: Exception = import_module(f"{package}.async_api").TimeoutError(message)
+        return error
 
     def was_not_sent(self, error: Exception) -> bool:
         return False

@@ -15,6 +15,7 @@ from curl_cffi.requests import exceptions
 
 from .._adapter.library import Library, twin_of
 from .._lease.exit import Exit
+from .._page.deadline import running_deadline
 from .._pool import Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
 from .._responses.proxy_errors import is_unsent_by_curl
@@ -50,6 +51,15 @@ class _Handle(Curl):
             count_body(self.getinfo(CurlInfo.SIZE_DOWNLOAD_T))
 
 
+def _shortened(timeout: Any) -> Any:
+    """curl_cffi adds the two parts of a pair up, and takes 0 for no limit."""
+    shorten = running_deadline.get().shorten
+    if not isinstance(timeout, tuple):
+        return shorten(timeout or None)
+    total = shorten(sum(timeout) or None)
+    return min(timeout[0], total), total - min(timeout[0], total)
+
+
 class CurlLibrary(Library[Request, Response, T]):
     dialect = "curl_cffi"
     #: HTTPError stands for a broken response here, because an attempt raises nothing for its status.
@@ -82,8 +92,11 @@ class CurlLibrary(Library[Request, Response, T]):
         return response  # type: ignore[no-any-return]
 
     async def _perform(self, session: Any, request: Request) -> Any:
+        arguments = request.arguments | {"allow_redirects": False}
+        if self.blocks and running_deadline.get().is_set:
+            arguments["timeout"] = _shortened(request.arguments.get("timeout", session.timeout))
         try:
-            sent = session.request(request.method, request.url, **request.arguments | {"allow_redirects": False})
+            sent = session.request(request.method, request.url, **arguments)
             return sent if self.blocks else await sent
         except exceptions.HTTPError as error:
             # curl does not decode the body of a redirect that it follows.
@@ -115,6 +128,9 @@ class CurlLibrary(Library[Request, Response, T]):
 
     def is_streaming(self, response: Any) -> bool:
         return response.curl.count_body is not None
+
+    def timeout_error(self, message: str, request: Request) -> Exception:
+        return exceptions.Timeout(message, CurlECode.OPERATION_TIMEDOUT)
 
     def was_not_sent(self, error: Exception) -> bool:
         return is_unsent_by_curl(error)

@@ -20,6 +20,8 @@ from .site_log import FEW_REQUESTS, Counts, Failure, SiteLog, State, state_of
 log = logging.getLogger("crawl_leases")
 
 LINE_SECONDS = 60.0
+#: The seconds after which a page that still waits says why.
+LONG_WAIT = 10
 #: With more busy sites than this, the log has their total and so many of the worst. It is also the most problems that
 #: are announced within a minute.
 FEW_LINES = 5
@@ -45,6 +47,8 @@ class CrawlLog:
         self._total, self._minute = Counts(math.inf), Counts(math.inf)
         self._has_named_proxy = False
         self._announcements = 0
+        #: The hosts for which a long wait was explained, each with whether that page had failed.
+        self._long_waits: set[tuple[str, bool]] = set()
         #: When the next lines are written. It is infinite while the crawl is idle.
         self._due = math.inf
 
@@ -102,6 +106,23 @@ class CrawlLog:
             site, minute = self._site(host, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
                 counts.drop()
+
+    def expire(self, host: str, started: float) -> None:
+        """A page has reached its deadline."""
+        with self._lock:
+            site, minute = self._site(host, started)
+            site.wait(None, monotonic())
+            for counts in (minute, site.total, self._minute, self._total):
+                counts.expire()
+
+    def tell_of_long_wait(self, host: str, reason: str, advice: str, *, has_failed: bool) -> None:
+        """The first page of a host speaks for the others. A wait among pages that arrive is no problem."""
+        with self._lock:
+            if len(self._long_waits) < FEW_LINES and (host, has_failed) not in self._long_waits:
+                self._long_waits.add((host, has_failed))
+                name = self._site(host, monotonic())[0].host
+                line = f"a request for {name} has waited for {LONG_WAIT} seconds, because {reason}. {advice}"
+                self._write(line, is_problem=has_failed or not self._total.pages)
 
     def wait(self, host: str, reason: str | None) -> None:
         """Requests get no proxy for this reason. Without one, they have not ended for a long time."""

@@ -63,6 +63,7 @@ class State(Enum):
     MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
     MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
     MANY_REFUSALS = "The site has refused many requests{advice}"
+    MANY_EXPIRED = "Many pages have reached their deadline, so raise it or fetch fewer pages at a time."
     SUSPECT = SUSPICION
     AT_LIMIT = "{limit}"
     HEALTHY = "The crawl is healthy, so there is nothing to do."
@@ -109,6 +110,8 @@ class Counts:
     lost: int = 0
     #: The requests that a stop of Scrapy could neither finish nor save.
     dropped: int = 0
+    #: The pages that have reached their deadline.
+    expired: int = 0
     #: How many of the refusals were known blocks, and the `block` of the last one.
     blocked: int = 0
     block: str = ""
@@ -124,6 +127,9 @@ class Counts:
 
     def suspect(self) -> None:
         self.is_suspect = True
+
+    def expire(self) -> None:
+        self.expired += 1
 
     def drop(self) -> None:
         self.dropped += 1
@@ -157,6 +163,8 @@ class Counts:
         figures.append(f"{_rounded(self.pages / seconds)} pages/s")
         if self.lost:
             figures.append(f"{_pages(self.lost)} failed")
+        if self.expired:
+            figures.append(f"{_pages(self.expired)} past the deadline")
         if self.dropped:
             figures.append(f"{_pages(self.dropped)} dropped at the stop")
         if self.refused:
@@ -291,11 +299,12 @@ class SiteLog:
         conditions = {
             State.NO_PROXY: self.waits_for,
             State.DROPPED: counts.dropped,
-            State.STALLED: not counts.requests,
+            State.STALLED: not (counts.requests or counts.expired),
             State.MOSTLY_BANNED: banned >= IN_A_ROW and 2 * banned > len(self._exits),
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
+            State.MANY_EXPIRED: counts.expired > MANY_LOST * counts.pages,
             State.SUSPECT: counts.is_suspect,
             State.AT_LIMIT: is_at_limit,
         }

@@ -6,10 +6,11 @@ import math
 from .._blocks.known import BLOCKS
 from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES, advice_for
 from .._log.site_log import Failure
-from .._responses.outcome import Outcome, Result, Verdict
+from .._responses.outcome import BANNED_STATUS, Outcome, Result, Verdict
 from .._rule.attempt import Kind
 from .._rule.table import Decision, Owner
 from .case import Case, kind_of
+from .crawl import Crawl
 
 log = logging.getLogger("crawl_leases")
 
@@ -56,6 +57,17 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
 
 def _exit_of(case: Case) -> str | None:
     return case.ticket.exit.name if case.ticket.exit.is_fixed else None
+
+
+def tell_of_long_wait(crawl: Crawl, host: str, reason: str, last: Outcome | None) -> None:
+    """This function needs no lock."""
+    option = "CRAWL_LEASES_DEADLINE" if crawl.dialect == "scrapy" else "deadline"
+    advice = f"To bound such waits, set {option}." if crawl.deadline == math.inf else f"Its {option} bounds the wait."
+    if last is not None and last.result == Result.BANNED and last.status == BANNED_STATUS and not last.block:
+        advice += (
+            f" If your program handles a 403 itself, as for an expired token, set {crawl.banned_status_option}=[]."
+        )
+    crawl.log.tell_of_long_wait(host, reason, advice, has_failed=last is not None)
 
 
 def note_working_pool(case: Case) -> None:

@@ -7,6 +7,7 @@ from time import monotonic
 from .. import _background
 from .._lease.holding import COUNTED_AS
 from .._lease.wanted import Wanted
+from .._log.crawl_log import LONG_WAIT
 from .._pool import HANDOVER_SECONDS, Ticket
 from .._responses.outcome import Outcome, Result
 from .._responses.tunnel import control_connect
@@ -16,6 +17,7 @@ from . import challenges, news
 from .acquire import Acquire
 from .case import IDEMPOTENT, SAFE_METHODS, Address, Case, Progress, Ruling, Sent
 from .crawl import Crawl
+from .deadline import Deadline
 from .fallback import Fallback
 from .judge import Judge
 from .known_pages import GoodPage
@@ -31,6 +33,8 @@ class Page:
         """`by_host` says that the leases serve all hosts of a domain, each of which has its own pace."""
         self.crawl, self.wanted, self.address = crawl, wanted, Address.of(url)
         self.progress = Progress(retries)
+        self.deadline = Deadline(monotonic(), crawl.deadline)
+        self._has_told_of_wait = False
         self._memory = crawl.memory_of(wanted, self.address.origin)
         self._paced_host = self.address.hostname if by_host else None
         rule = Retries(crawl.retries, retries, is_robots_txt=self.address.is_robots_txt)
@@ -83,6 +87,50 @@ class Page:
     def _judge_for(self, ticket: Ticket) -> Judge:
         """This is the one place that chooses the rule for `pace=False`."""
         return self._paced if ticket.is_paced else self._unpaced
+
+    # --- The deadline --------------------------------------------------------------------------
+
+    def share_deadline(self, first: "Page") -> None:
+        """This page is a hop of the other one."""
+        self.deadline = first.deadline
+
+    @property
+    def is_out_of_time(self) -> bool:
+        """Whether its next attempt could not begin before the deadline."""
+        return max(monotonic(), self.progress.waits_until) >= self.deadline.end
+
+    def cut_off(self, ticket: Ticket) -> None:
+        """The deadline has ended an attempt. If its proxy hangs, no retry will find that out, so the lease moves on."""
+        has_had_time = monotonic() > ticket.started + self.deadline.seconds / 2
+        if has_had_time and self.wanted.session is None and not ticket.has_login:
+            self.crawl.pool.reports.replace_exit(ticket, {"result": "OK"})
+        self.abandon(ticket, was_sent=True)
+
+    def expire(self) -> str:
+        """The page ends for its deadline. Returns the message of the error."""
+        self.crawl.log.expire(self.address.hostname, self.deadline.began)
+        seconds, reason = self.deadline.seconds, self._reason_for_wait()
+        message = f"{self.address.url} has not come within its deadline of {seconds:g} s"
+        return f"{message}, because {reason}" if reason else message
+
+    def tell_of_long_wait(self) -> None:
+        """Any thread may call this while the page waits."""
+        if self._has_told_of_wait or monotonic() < self.deadline.began + LONG_WAIT:
+            return
+        self._has_told_of_wait = True
+        last = self.progress.failures[-1].outcome if self.progress.failures else None
+        reason = self._reason_for_wait() or "other requests or the site's rate hold it back"
+        news.tell_of_long_wait(self.crawl, self.address.hostname, reason, last)
+
+    def _reason_for_wait(self) -> str | None:
+        if self.progress.failures:
+            return f'its last attempt has failed ("{self.progress.failures[-1].outcome.answer}")'
+        if self._memory.host.is_open:
+            return "no proxy gets a page from this host"
+        if self.crawl.pool.is_held_back(self.wanted):
+            return None
+        obstacle = self.crawl.pool.obstacle(self.wanted)
+        return f'no proxy is free ("{obstacle}")' if obstacle else None
 
     # --- Redirects -----------------------------------------------------------------------------
 

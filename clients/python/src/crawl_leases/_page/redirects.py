@@ -42,6 +42,7 @@ class RedirectChain(Generic[R]):
     def add_hop(self, page: Page, request: R) -> Page:
         """Returns the page of the hop's earlier attempts, if there is one."""
         self._requests[self._path] = request
+        page.share_deadline(self.first[0])
         if self._followed:
             page.follow_redirect(self._followed[-1].ticket)
         return self._pages.setdefault(self._path, page)

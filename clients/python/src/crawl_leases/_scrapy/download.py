@@ -20,6 +20,7 @@ from scrapy.utils.misc import load_object
 from .._blocks.known import decompress
 from .._browser.documents import may_pass
 from .._lease.exit import Exit
+from .._page.deadline import NO_DEADLINE, Deadline
 from .._page.page import Page
 from .._page.steps import Cursor
 from .._pool import LOGIN_HEADERS, Pool, Ticket
@@ -48,6 +49,7 @@ class Download:
     #: The page, and how far its attempt has got. A control request has neither.
     page: Page | None = None
     cursor: Cursor | None = None
+    deadline: Deadline = NO_DEADLINE
     was_sent: bool = False
     has_temporary_file: bool = False
     #: Whether it is a control request that must not show the spider's login.
@@ -213,6 +215,9 @@ class Downloads:
             # A subclass or a later middleware has chosen another proxy, which must not get the password.
             return
         download.was_sent = True
+        if download.deadline.is_set:
+            timeout = download.deadline.shorten(request.meta.get("download_timeout") or None)
+            download.override(request, {"download_timeout": timeout})
         self._pool().feedback.note_sent(download.ticket)
         request.meta["proxy"] = server
         request.headers.pop("Proxy-Authorization", None)

@@ -1,0 +1,48 @@
+"""The time by which a page ends, with all its waits, retries and redirects."""
+
+import math
+from contextvars import ContextVar
+from time import monotonic
+from typing import NamedTuple
+
+from ..errors import ConfigurationError
+
+#: A timeout ends this number of seconds after the deadline, so that a timer's rounding cannot hide its cause.
+MARGIN = 0.02
+
+
+class Deadline(NamedTuple):
+    began: float
+    seconds: float
+
+    @property
+    def is_set(self) -> bool:
+        return self.seconds < math.inf
+
+    @property
+    def end(self) -> float:
+        return self.began + self.seconds
+
+    @property
+    def has_passed(self) -> bool:
+        return monotonic() >= self.end
+
+    def shorten(self, timeout: float | None = None) -> float | None:
+        """Returns a timeout that ends by the deadline. None stands for no limit."""
+        if not self.is_set:
+            return timeout
+        left = max(0.0, self.end - monotonic()) + MARGIN
+        return left if timeout is None else min(timeout, left)
+
+
+NO_DEADLINE = Deadline(0, math.inf)
+#: The deadline of the request that this thread or task is sending. A library that blocks shortens its timeouts by it.
+running_deadline: ContextVar[Deadline] = ContextVar("running_deadline", default=NO_DEADLINE)
+
+
+def deadline_seconds(name: str, seconds: object) -> float:
+    if seconds is None:
+        return math.inf
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds > 0:
+        raise ConfigurationError(f"{name} must be a number of seconds above 0, or None for no limit, not {seconds!r}")
+    return seconds

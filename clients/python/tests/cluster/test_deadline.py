@@ -1,0 +1,153 @@
+"""Each of these pages would take minutes without its deadline."""
+
+import socket
+import threading
+from contextlib import suppress
+
+import httpx
+import pytest
+import requests
+from crawling.node import connect
+from crawling.run import crawl
+from crawling.web import FORBIDDEN
+from curl_cffi.requests.exceptions import Timeout as CurlTimeout
+from test_adapters import client, each_library
+from test_nodejs import CHEERIO, FETCH, launch_options, run
+
+from crawl_leases import ConfigurationError, lease
+from crawl_leases.httpx import LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+DEADLINE = 4
+COME_BACK_LATER = (429, {"Retry-After": "100"}, "Later")
+
+
+def times_out(library):
+    errors = {"requests": requests.Timeout, "httpx": httpx.TimeoutException, "curl_cffi": CurlTimeout}
+    return pytest.raises(errors.get(library.removeprefix("async "), TimeoutError), match="within its deadline")
+
+
+@each_library
+def test_the_program_gets_the_last_response_or_the_timeout_of_its_library(library, web, shop):
+    hanging = web.site()
+    shop.page, hanging.delay = COME_BACK_LATER, 600
+    with client(library, "six", deadline=DEADLINE) as get:
+        assert get(shop.https) == 429
+        with times_out(library):
+            get(hanging.https)
+
+
+@pytest.mark.parametrize("library", ["requests", "aiohttp"])
+def test_the_wait_for_a_proxy_counts(library, shop):
+    with lease("one", target=shop.host), client(library, "one", deadline=1) as get, times_out(library):
+        get(shop.http)
+
+
+@pytest.mark.parametrize(
+    ("library", "status"), [("requests", 302), ("httpx", 307), ("aiohttp", 302), ("curl_cffi", 307)]
+)
+def test_redirects_share_one_deadline(library, status, shop):
+    shop.delay, shop.policy = 0.5, lambda visit: (status, {"Location": f"{visit.path}x"}, "")
+    with client(library, "six", deadline=2) as get, times_out(library):
+        get(f"{shop.http}/x", b"form")
+
+
+def test_the_next_page_leaves_a_proxy_that_hangs(shop):
+    exits = []
+    shop.latency = lambda exit: exits.append(exit) or (600 if exit == exits[0] else 0)
+    with client("requests", "six", deadline=DEADLINE) as get:
+        with times_out("requests"):
+            get(shop.http)
+        assert get(shop.http) == 200
+
+
+@pytest.fixture
+def trickling(web):
+    """The URL of a page whose body comes byte by byte."""
+    ended = threading.Event()
+
+    def serve():
+        with suppress(OSError), web._tls.wrap_socket(server.accept()[0], server_side=True) as connection:
+            connection.recv(4096)
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
+            while not ended.wait(0.1):
+                connection.sendall(b".")
+
+    with socket.create_server((web.new_host(), 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        yield "https://{}:{}/".format(*server.getsockname())
+        ended.set()
+
+
+def test_requests_ends_a_body_that_trickles(trickling, shop):
+    with LeaseSession("six", deadline=2) as session, times_out("requests"):
+        session.get(trickling, verify=False)
+
+
+def test_httpx_ends_a_body_that_trickles(trickling, shop):
+    with httpx.Client(transport=LeaseTransport("six", verify=False, deadline=2)) as session, times_out("httpx"):
+        session.get(trickling)
+
+
+def test_a_program_may_read_a_stream_after_the_deadline(trickling, shop):
+    with LeaseSession("six", deadline=DEADLINE) as session:
+        assert session.get(trickling, verify=False, stream=True).raw.read(50) == 50 * b"."
+
+
+def test_the_first_warning_about_an_expired_token_names_both_options(shop, caplog):
+    with LeaseSession("six", deadline=12) as session:
+        session.get(shop.http)
+        shop.page = FORBIDDEN
+        assert session.get(shop.http).status_code == 403
+    assert all(word in caplog.messages[0] for word in ("status 403", "deadline", "banned_status=[]"))
+
+
+@pytest.mark.parametrize("seconds", [0, -1, "30", True, float("nan")])
+def test_a_deadline_is_a_positive_number(seconds):
+    with pytest.raises(ConfigurationError, match="deadline must be a number of seconds above 0"):
+        LeaseSession("six", deadline=seconds)
+
+
+def test_a_spider_gets_its_other_pages(web, shop, tmp_path):
+    limited, hanging = web.site(), web.site()
+    limited.page, hanging.delay = COME_BACK_LATER, 600
+    urls = [f"{site.http}/" for site in (shop, limited, hanging)]
+    spider = crawl(tmp_path, urls, CRAWL_LEASES_DEADLINE=str(DEADLINE))
+    assert spider.parsed == {urls[0]} and "Timeout" in str(spider.results[urls[2]]) and urls[1] in spider.results
+    assert len(hanging.visits) == 1 and "1 page past the deadline" in spider.log
+
+
+def test_a_browser_raises_the_timeout_of_playwright(shop):
+    from playwright import sync_api
+
+    from crawl_leases.playwright import lease_context
+
+    options, shop.delay = launch_options(), 600
+    with sync_api.sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=options["executablePath"], args=options["args"])
+        with (
+            lease_context(browser, "six", deadline=2) as context,
+            pytest.raises(sync_api.TimeoutError, match="deadline"),
+        ):
+            context.new_page().goto(shop.http)
+
+
+def test_a_page_ends_at_its_deadline_in_node(web, shop):
+    limited, hanging = web.site(), web.site()
+    limited.page, hanging.delay = COME_BACK_LATER, 600
+    text = """
+        assert.throws(() => leaseFetch({ deadline: 0 }), /deadline must be/);
+        const fetch = leaseFetch({ deadline, concurrency: 1 });
+        const [good, limited, hanging] = urls;
+        assert.equal(await (await fetch(limited)).text(), "Later");
+        await Promise.all([1, 2].map(() => assert.rejects(fetch(hanging), { name: "TimeoutError" })));
+        assert.equal((await fetch(good)).status, 200);
+        const ends = [];
+        await leaseCrawler(CheerioCrawler, { deadline }, {
+            requestHandler() {},
+            failedRequestHandler: ({ request }, { name }) => void ends.push([name, request.retryCount <= 1]),
+        }).run([hanging, good]);
+        assert.deepEqual(ends, [["TimeoutError", true]]);"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + CHEERIO + text, urls=[it.http for it in (shop, limited, hanging)], deadline=DEADLINE)
