@@ -42,7 +42,7 @@ class Crawl:
             fleet = Fleet(server, scenario.pools, scenario.website.is_offline)
             async with asyncio.TaskGroup() as group:
                 services = [group.create_task(server.keep_exchanging()), group.create_task(fleet.keep_probing())]
-                await self._run(lambda _, crawler: our_client.OurClient(self._network, scenario.pools[0].name, crawler))
+                await self._run(lambda _, crawler: our_client.OurClient(self._network, scenario.pools[0], crawler))
                 for service in services:
                     service.cancel()
             return self._figures(server.requests)

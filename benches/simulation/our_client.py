@@ -19,6 +19,7 @@ from .lease_server import LeaseServer
 from .scenario import Crawler
 from .world.messages import NoResponse, NoTunnel, Request, Response
 from .world.network import Network, Transport
+from .world.pools import Pool
 
 KUBECONFIG = Path(__file__).with_name("kubeconfig.json")
 
@@ -36,9 +37,10 @@ def install(server: LeaseServer, network: Network) -> None:
 
 
 class OurClient:
-    def __init__(self, network: Network, pool: str, crawler: Crawler) -> None:
+    def __init__(self, network: Network, pool: Pool, crawler: Crawler) -> None:
         library = _RedirectingLibrary(network) if crawler.hides_redirects else _Library(network)
-        self._adapter = Adapter(library, pool, client=Client(KUBECONFIG), **crawler.options)
+        options: dict[str, Any] = pool.proxies.case.adapter_options | crawler.options
+        self._adapter = Adapter(library, pool.name, client=Client(KUBECONFIG), **options)
 
     async def send(self, request: Request) -> Response:
         try:

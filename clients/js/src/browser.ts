@@ -20,7 +20,7 @@ export function isNetworkError(error: unknown): boolean {
   return /net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_/.test(`${error}`);
 }
 
-interface Hooks extends Pick<Sender<Navigation, unknown>, "defer"> {
+interface Hooks extends Pick<Sender<Navigation, unknown>, "defer" | "isOfCrawler"> {
   prepare(user: string): unknown;
   cache: BrowserCache;
   /** It is set for a session that is no account, and whose program wants no block page, not even a challenge. */
@@ -91,7 +91,15 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       error.name === "TimeoutError"
         ? documents.latest?.status() === 200
         : !isNetworkError(error) && error.name !== "LeaseError";
-    const sender = { send, isLocal, defer: hooks.defer, place, browser: true, signal: closed.signal };
+    const sender = {
+      send,
+      isLocal,
+      defer: hooks.defer,
+      isOfCrawler: hooks.isOfCrawler,
+      place,
+      browser: true,
+      signal: closed.signal,
+    };
     place = undefined;
     const reply = await turns.load({ url, method: "GET" }, sender);
     // The caller must not take the page of a control request for its own.

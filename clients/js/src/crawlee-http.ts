@@ -114,7 +114,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     // Only navigations are streams. A handler keeps its place, so that no more handlers run than Crawlee allows.
     const place = isStream ? newPlace() : undefined;
     const withoutLogin = (request: GotRequest) => ({ ...withoutLoginHeaders(request), cookieJar: undefined });
-    const sender = { send, follow, withoutLogin, signal: stop, place, isLocal: isInvalidRequest };
+    const sender = { send, follow, withoutLogin, signal: stop, place, isOfCrawler: true, isLocal: isInvalidRequest };
     const { value, chain, body } = await turns.load(request, sender);
     const [requestUrl, ...redirectUrls] = chain.map(({ url }) => new URL(url));
     Object.assign(value, { requestUrl, redirectUrls });
@@ -190,7 +190,14 @@ export function wrapClient4(
       const page = { url: request.url, method: request.method, request, given };
       // Only navigations have a signal, unless a handler passes its own.
       const place = signal && newPlace();
-      const reply = await turns.load(page, { send, withoutLogin, signal, place, followsRedirects: true });
+      const reply = await turns.load(page, {
+        send,
+        withoutLogin,
+        signal,
+        place,
+        isOfCrawler: true,
+        followsRedirects: true,
+      });
       return reply.body ? toResponse(reply, reply.value.redirected) : reply.value;
     },
   };

@@ -168,7 +168,13 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () =>
     relays.delete(pool.getPageId(page));
     // The report waits for the end of the page, so that the request handler can go on using the exit.
     const reports: (() => unknown)[] = [];
-    takeTurns(page, turns, { prepare: relay.use, cache, defer: (report) => reports.push(report), place: newPlace() });
+    takeTurns(page, turns, {
+      prepare: relay.use,
+      cache,
+      defer: (report) => reports.push(report),
+      place: newPlace(),
+      isOfCrawler: true,
+    });
     const goto = page.goto;
     page.goto = async (url, options) => {
       await reports.pop()?.();

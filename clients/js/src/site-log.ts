@@ -37,6 +37,7 @@ const VERDICTS = {
   proxiesFail:
     'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",
+  badCertificate: 'No proxy gets a page ("{answer}"), so check the certificate and the authorities that you trust.',
   hostDown: `No proxy gets a page ("{answer}"), so check the host's name and whether it is up; more proxies would not help.`,
   blockPages: "The site answers every request with {block}",
   refusesAll:
@@ -82,6 +83,7 @@ export interface Failure {
   isRetry?: boolean;
   /** Whether the site has served no page that a control request could repeat. */
   lacksControl?: boolean;
+  isBadCertificate?: boolean;
 }
 
 /** The requests of a minute, or of a whole crawl. */
@@ -267,7 +269,8 @@ export class SiteLog {
   }
 }
 
-export function stateOf({ kind, block }: Failure): State {
+export function stateOf({ kind, block, isBadCertificate }: Failure): State {
+  if (isBadCertificate) return "badCertificate";
   if (kind === "ProxyError") return "proxiesFail";
   return block ? "blockPages" : kind === "Forbidden" || kind === "RateLimited" ? "refusesAll" : "hostDown";
 }

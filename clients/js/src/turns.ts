@@ -18,6 +18,9 @@ export const LOGIN_HEADERS = ["cookie", "authorization"];
 /** Errors that waiting can remove, unless all their causes are permanent. */
 const TEMPORARY_REASON = /^(NoProxyAvailable|NoForwarder|LeaseAPIUnavailable|ProxyUnreachable|\w+Exceeded|TooMany\w+)$/;
 const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "SessionExitGone", "RotatingExit"];
+/** How Node.js, rustls, Chromium and Firefox say that they do not accept a certificate. */
+const BAD_CERTIFICATE =
+  /^(\w+_)?CERT(_\w+)? |^UNABLE_TO_VERIFY_LEAF|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT/;
 /** A forwarder that is started together with the crawler gets so long to begin listening. */
 const START_SECONDS = 5;
 const ASK_AGAIN_MS = 1000;
@@ -58,6 +61,8 @@ export interface Sender<R, T> {
   signal?: AbortSignal;
   browser?: boolean;
   place?: Place;
+  /** Whether a crawler's other pages go on while this one waits. */
+  isOfCrawler?: boolean;
   /** Returns the request that follows a redirect. `chain` has the requests so far, and ends with that of the reply. */
   follow?(chain: R[], reply: Reply<T>): Promise<R | undefined> | R | undefined;
   /** Returns a copy of the request that sends and stores no cookie, if it takes more than to remove headers. */
@@ -132,13 +137,22 @@ function proxyOf({ proxy, exitIP, exit }: Turn): string {
   return proxy ?? exitIP ?? exit;
 }
 
+function isBadCertificate(error: unknown): boolean {
+  const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
+  return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${cause?.code ?? code} ${error}`);
+}
+
 /** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
 function describe({ reply, error, report, block }: Attempt<unknown>, answer: Partial<Turn>, inBrowser?: boolean) {
   if (!reply || answer.failure) {
     const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
     const detail = /^[A-Z_\d]{5,60}$/.exec(`${cause?.code ?? code}`) ? ` (${cause?.code ?? code})` : "";
     const text = answer.failure?.answer ?? (error instanceof LeaseError ? error.message : "no response");
-    return { kind: answer.failure?.kind ?? "NoResponse", answer: text + detail } as const;
+    return {
+      kind: answer.failure?.kind ?? "NoResponse",
+      answer: text + detail,
+      isBadCertificate: isBadCertificate(error),
+    } as const;
   }
   const kinds = { Banned: "Forbidden", RateLimited: "RateLimited", Error: "ServerError", OK: "ServerError" } as const;
   const advice = block && adviceFor(block, inBrowser).replace(/^./, (first) => first.toLowerCase());
@@ -312,7 +326,14 @@ export class Turns<R extends { url: string; method: string }> {
         const retry = !behind && (idempotent || (refused.hadNoEffect && !sender.followsRedirects));
         const fields = { id: turn.id, ...report, retry, browser, control: retry && this.#controls.has(host) };
         const mayBeOutage = !refused.reply && performance.now() < outageEnd;
-        const offered = { hop: turn.hop, anonymousControl: turn.anonymousControl };
+        const impatient = !sender.isOfCrawler && this.options.wait === undefined;
+        // These fields are as new as anonymousControl, and an older forwarder would refuse them.
+        const newest = turn.anonymousControl && {
+          anonymousControl: true,
+          impatient,
+          badCertificate: isBadCertificate(attempt.error),
+        };
+        const offered = { hop: turn.hop, ...newest };
         const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge, ...offered };
         turn = await this.#ask(asking, fields, newFields, countFailure).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;

@@ -35,6 +35,9 @@ pub(crate) struct Response {
     pub(crate) is_last_attempt: bool,
     pub(crate) is_post: bool,
     pub(crate) is_robots_txt: bool,
+    pub(crate) is_bad_certificate: bool,
+    /// Whether a program waits for this call, and has not said for how long.
+    pub(crate) is_impatient: bool,
     pub(crate) is_of_browser: bool,
 }
 
@@ -70,6 +73,9 @@ impl Response {
     /// What has happened, for messages.
     pub(crate) fn quote(self) -> String {
         match (self.status, self.block) {
+            (None, _) if self.is_bad_certificate => {
+                "the site's certificate is not accepted".to_owned()
+            },
             (None, _) => "no complete response came".to_owned(),
             (Some(status), Some(block)) => {
                 format!("the site answers {status} with a block page ({block})")

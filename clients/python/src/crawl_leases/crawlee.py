@@ -48,6 +48,7 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
     """Each response and each error gets its request as `lease_hop`."""
 
     dialect = "crawlee"
+    has_own_queue = True
     network_errors = (ProxyError, TimeoutError, impit.HTTPError)
 
     def __init__(self, arguments: dict[str, Any]) -> None:

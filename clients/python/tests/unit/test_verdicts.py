@@ -135,6 +135,9 @@ class Simulation:
             use.member.keeper.succeed(use.started, self.now)
             use.member.began, use.member.witnessed = None, False
 
+    def has_worked_since(self, ticket, time):
+        return False
+
     def count(self, ticket, **counts):
         pass
 

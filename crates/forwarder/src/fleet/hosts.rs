@@ -40,6 +40,8 @@ pub(super) struct Hosts {
     given_up: VecDeque<(String, f64)>,
     /// When each host last sent a block page to a client of plain HTTP.
     blocked_at: HashMap<String, f64>,
+    /// By proxy: when its latest successful request to any host began.
+    worked_from: HashMap<String, f64>,
     /// The blocks of which the user has been warned.
     warned: HashMap<(String, BlockName), Extent>,
 }
@@ -66,6 +68,20 @@ impl Hosts {
                 .entry(key)
                 .or_insert_with(|| Arc::new(Mutex::new(new()))),
         )
+    }
+
+    pub(super) fn record_success(&mut self, proxy: &str, started: f64) {
+        if let Some(latest) = self.worked_from.get_mut(proxy) {
+            *latest = latest.max(started);
+        } else {
+            self.worked_from
+                .retain(|_, at| started < *at + RETRY_DEADLINE);
+            self.worked_from.insert(proxy.to_owned(), started);
+        }
+    }
+
+    pub(super) fn has_worked_since(&self, proxy: &str, time: f64) -> bool {
+        self.worked_from.get(proxy).is_some_and(|at| *at > time)
     }
 
     pub(super) fn record_block(&mut self, host: &str, now: f64) {

@@ -61,6 +61,8 @@ pub(crate) struct Attempt {
     /// Whether the response is a known block page, and whether only a browser can pass that. Its kind is `Forbidden`.
     pub(crate) is_block: bool,
     pub(crate) is_challenge: bool,
+    /// Whether the client has not accepted the site's certificate. Its kind is `NoResponse`.
+    pub(crate) is_bad_certificate: bool,
     /// Whether the request follows a redirect, which may have been the refusal of another exit.
     pub(crate) was_redirected: bool,
     /// For a response to the hop of a redirect, this is the exit that got the redirect.
@@ -84,6 +86,10 @@ pub(crate) struct Attempt {
     /// Whether its method is not idempotent.
     pub(crate) is_post: bool,
     pub(crate) is_robots_txt: bool,
+    /// Whether a program waits for this call, and has not said for how long.
+    pub(crate) is_impatient: bool,
+    /// Whether an exit has served another host since it has failed this page.
+    pub(crate) exit_serves_others: bool,
     /// How many hosts the crawler has given up in the last five minutes without a page.
     pub(crate) dead_hosts: u32,
     /// A random number from 0 to 1.

@@ -37,7 +37,7 @@ pub(super) enum LastResponse {
     #[default]
     None,
     RateLimit,
-    /// A 503.
+    /// A 503 that is worth a wait.
     Unavailable,
     /// A known block page, while nothing suggests that the block will pass.
     LastingBlock,
@@ -175,9 +175,12 @@ impl Breaker {
                 LastResponse::LastingBlock
             };
         }
+        // Without `Retry-After`, nothing shows that a host which has never worked will ever do so.
+        let is_hopeless =
+            attempt.is_impatient && self.success == Success::None && !attempt.asks_to_wait();
         match (attempt.kind, attempt.status) {
             (Kind::RateLimited, _) => LastResponse::RateLimit,
-            (_, Some(503)) => LastResponse::Unavailable,
+            (_, Some(503)) if !is_hopeless => LastResponse::Unavailable,
             _ => LastResponse::Other,
         }
     }

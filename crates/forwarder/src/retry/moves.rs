@@ -46,6 +46,10 @@ pub(super) fn crawl_leaves(host: &Host, attempt: &Attempt, is_only_try: bool) ->
     if attempt.has_login {
         return false;
     }
+    if attempt.is_bad_certificate {
+        // This proxy may replace certificates.
+        return host.has_served() && !host.exit(&attempt.exit).has_worked();
+    }
     let is_searching = !host.has_served() && SEARCH_FAILURES.contains(&host.streak().failures);
     let is_new_refusal =
         attempt.kind == Kind::Forbidden && host.exit(&attempt.exit).failures < IN_A_ROW;

@@ -47,6 +47,7 @@ pub(crate) struct Retries {
     pub(crate) strikes: Strikes,
     hops: Hops,
     has_fallen_back: bool,
+    has_had_bad_certificate: bool,
     /// Whether its last failure was a known block page.
     was_blocked: bool,
     /// Clients say this only when an attempt has failed.
@@ -160,7 +161,7 @@ impl Retries {
 impl Retries {
     /// If that CONNECT fails too, the kind of the attempt is [`Kind::ProxyError`].
     pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
-        if attempt.kind != Kind::NoTunnel || host.is_down() {
+        if attempt.kind != Kind::NoTunnel || host.is_down() || is_unreachable(host, attempt) {
             return false;
         }
         host.streak().failures >= IN_A_ROW || !host.has_worked()
@@ -168,7 +169,10 @@ impl Retries {
 
     /// Whether to request a page that has worked before through the same exit.
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
-        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel) || !attempt.has_control_page {
+        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
+            || attempt.is_bad_certificate
+            || !attempt.has_control_page
+        {
             return false;
         }
         if attempt.is_robots_txt || attempt.returns_challenge() || host.is_down() {
@@ -198,6 +202,14 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Finding {
+        if attempt.is_bad_certificate {
+            let is_repeated = std::mem::replace(&mut self.has_had_bad_certificate, true);
+            return if is_repeated {
+                Finding::BadCertificate
+            } else {
+                Finding::DoubtfulCertificate
+            };
+        }
         let evidence = self.evidence(host, attempt, control);
         let is_new_exit = self.exits.insert(attempt.exit.clone());
         self.record(host, attempt, control);
@@ -230,7 +242,10 @@ impl Retries {
 
     fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
         let (blames_exit, others_work) = match control {
-            Some(control) => (control.kind != Kind::Ok, control.kind == Kind::Ok),
+            Some(control) => {
+                let has_failed = control.kind != Kind::Ok && !may_be_used_link(attempt, control);
+                (has_failed, !has_failed)
+            },
             None => (
                 self.blames_exit_at_once(host, attempt),
                 self.strikes.have_others_worked(host, attempt),
@@ -266,12 +281,20 @@ impl Retries {
                 attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
             self.tries += 1 + u32::from(is_slow && attempt.dead_hosts > 0);
         }
-        if let Some(control) = control {
+        if let Some(control) = control.filter(|it| !may_be_used_link(attempt, it)) {
             host.record(control, false);
         }
     }
 
     fn examine_host(&self, host: &Host, attempt: &Attempt, is_new_exit: bool) -> Finding {
+        let has_retries = self.used + self.tries <= self.limit;
+        if is_unreachable(host, attempt) {
+            return if has_retries {
+                Finding::UnreachableHost
+            } else {
+                Finding::DeadHost
+            };
+        }
         if attempt.asks_to_wait() || (host.is_open() && host.has_worked()) {
             return Finding::BusyHost;
         }
@@ -292,10 +315,10 @@ impl Retries {
                 return Finding::StartingHost;
             }
         }
-        if self.used + self.tries > self.limit {
-            Finding::DeadHost
-        } else {
+        if has_retries {
             Finding::StartingHost
+        } else {
+            Finding::DeadHost
         }
     }
 
@@ -327,6 +350,15 @@ impl Retries {
         }
         Finding::FirstStrike
     }
+}
+
+fn is_unreachable(host: &Host, attempt: &Attempt) -> bool {
+    attempt.kind == Kind::NoTunnel && attempt.exit_serves_others && !host.has_worked()
+}
+
+/// A control request that is refused in another way than the page proves nothing against the exit.
+fn may_be_used_link(attempt: &Attempt, control: &Attempt) -> bool {
+    control.kind == Kind::Forbidden && attempt.kind != Kind::Forbidden
 }
 
 /// `last` is the control request, if there was one.
@@ -409,7 +441,8 @@ impl Retries {
 
     /// The page has no ordinary retry left.
     fn last_resort(&self, host: &mut Host, attempt: &Attempt, owner: Owner) -> Next {
-        let may_fall_back = attempt.has_fallback && attempt.may_repeat;
+        let may_fall_back =
+            attempt.has_fallback && attempt.may_repeat && !attempt.is_bad_certificate;
         let (fallbacks, breaker) = (&mut host.fallbacks, &host.breaker);
         Next {
             falls_back: may_fall_back

@@ -14,6 +14,9 @@ pub(crate) enum Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
+    /// The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
+    DoubtfulCertificate,
+    BadCertificate,
     /// The proxy is unreachable or says 402, 407 or 429. Or it opens no tunnel to a host that has worked, or cuts a
     /// control request too while most exits have no cuts.
     BrokenProxy,
@@ -29,7 +32,9 @@ pub(super) enum Finding {
 
     // Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has failed at least twice in a
     // row and has served no page that a control request could repeat.
-    /// It answers 429 or 503, or has worked before and now has an open circuit breaker.
+    /// It has never worked, an exit that opened no tunnel to it has since served another host, and retries are left.
+    UnreachableHost,
+    /// It answers 429 or a 503 that is worth a wait, or has worked before and now has an open circuit breaker.
     BusyHost,
     /// It answers 403, the page has not had this address before, and fewer than 64 attempts have failed.
     SearchForExit,
@@ -84,10 +89,13 @@ impl Finding {
     pub(super) fn row(self) -> Row {
         #[expect(clippy::match_same_arms, reason = "each finding has its own row")]
         let (owner, retry) = match self {
+            Self::DoubtfulCertificate => (Owner::Unknown, Retry::AtOnce),
+            Self::BadCertificate => (Owner::Page, Retry::Never),
             Self::BrokenProxy => (Owner::Proxy, Retry::AfterBackoff),
             Self::RefusedExit => (Owner::Exit, Retry::AtOnce),
             Self::RefusedAddress => (Owner::Exit, Retry::AtOnce),
             Self::RefusedKeptAddress => (Owner::Exit, Retry::AfterBackoffOrAsAsked),
+            Self::UnreachableHost => (Owner::Host, Retry::AtOnce),
             Self::BusyHost => (Owner::Host, Retry::AfterHostBackoff),
             Self::SearchForExit => (Owner::Host, Retry::AtOnce),
             Self::StartingHost => (Owner::Host, Retry::WithinStart),

@@ -355,6 +355,7 @@ class Adapter(Generic[Request, Response, Transport]):
                     retries=self._retries,
                     patience=self._patience,
                     deadline=self._deadline,
+                    is_impatient=self._wait == math.inf and not self._library.has_own_queue,
                     raise_option=None if self._raises else "raise_refused=True",
                     dialect=self._library.dialect,
                 )

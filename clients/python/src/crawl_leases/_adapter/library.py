@@ -20,6 +20,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
     blocks: ClassVar[bool] = False
     #: Whether each attempt takes the place of the last response, as in the tab of a browser.
     shows_one_response: ClassVar[bool] = False
+    #: Whether it is a crawler whose other pages go on while one waits.
+    has_own_queue: ClassVar[bool] = False
     #: No response came.
     network_errors: ClassVar[tuple[type[Exception], ...]]
     #: The library for which the warning about an unknown block prints a rule.

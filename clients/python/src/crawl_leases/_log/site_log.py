@@ -48,6 +48,7 @@ class State(Enum):
         '{proxy} ("{answer}").'
     )
     NO_PROXY = ""
+    BAD_CERTIFICATE = 'No proxy gets a page ("{answer}"), so check the certificate and the authorities that you trust.'
     HOST_DOWN = (
         'No proxy gets a page ("{answer}"), so check the host\'s name and whether it is up; more proxies would not '
         "help."
@@ -90,6 +91,7 @@ class Failure(NamedTuple):
     is_retry: bool = False
     #: Whether the site has served no page that a control request could repeat.
     lacks_control: bool = False
+    is_bad_certificate: bool = False
 
     @property
     def may_be_page(self) -> bool:
@@ -314,6 +316,8 @@ class SiteLog:
 def state_of(failure: Failure) -> State:
     if failure.kind is Kind.PROXY_ERROR:
         return State.PROXIES_FAIL
+    if failure.is_bad_certificate:
+        return State.BAD_CERTIFICATE
     if failure.block:
         return State.BLOCK_PAGES
     return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN

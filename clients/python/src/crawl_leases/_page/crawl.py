@@ -28,11 +28,14 @@ class Crawl:
         retries: int = DEFAULT_RETRIES,
         patience: float = math.inf,
         deadline: float = math.inf,
+        is_impatient: bool = False,
         raise_option: str | None = None,
         dialect: str = "requests",
     ) -> None:
         """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
         self.retries, self.patience, self.deadline = retries, patience, deadline
+        #: Whether the program waits for each call, and has not said for how long.
+        self.is_impatient = is_impatient
         self.log = log
         #: When each host that has never worked was first given up. The oldest comes first.
         self._dead_hosts: OrderedDict[HostMemory, float] = OrderedDict()

@@ -50,7 +50,15 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
     is_lost = is_last and not (is_error_page or outcome.is_block_url or address.is_robots_txt)
     is_retry |= address.is_robots_txt
     failure = Failure(
-        kind, ticket.exit.label, outcome.answer, name, block, is_lost, is_retry, not case.has_control_page
+        kind,
+        ticket.exit.label,
+        outcome.answer,
+        name,
+        block,
+        is_lost,
+        is_retry,
+        not case.has_control_page,
+        outcome.is_bad_certificate,
     )
     case.crawl.log.fail(address.hostname, ticket.started, _exit_of(case), failure)
 

@@ -146,6 +146,7 @@ def _attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> 
         outcome.retry_after or 0,
         is_block=outcome.block is not None,
         is_challenge=outcome.is_challenge and not case.retries_challenge,
+        is_bad_certificate=outcome.is_bad_certificate,
         was_redirected=case.is_hop,
         redirected_exit=case.redirected.exit.name if case.redirected and outcome.has_passed_proxy else None,
         is_gateway=not ticket.exit.is_fixed,
@@ -161,6 +162,10 @@ def _attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> 
         has_fallback=has_fallback,
         may_repeat=case.sent.may_repeat,
         is_post=case.sent.method not in IDEMPOTENT,
+        is_impatient=case.crawl.is_impatient,
+        exit_serves_others=any(
+            case.crawl.pool.has_worked_since(it.ticket, it.at) for it in case.progress.failures if it.outcome.no_tunnel
+        ),
         dead_hosts=case.crawl.dead_hosts,
         jitter=random.random(),
     )
@@ -208,6 +213,8 @@ def _log(case: Case, decision: Decision, *, returns_challenge: bool) -> None:
     verdict, reason = _VERDICTS[decision.owner]
     if returns_challenge:
         reason = "the crawl keeps this exit"
+    elif case.outcome.is_bad_certificate:
+        reason = "waiting cannot mend that"
     elif not case.sent.may_repeat:
         reason = "this request may not be repeated"
     if decision.delay is None and not decision.falls_back:

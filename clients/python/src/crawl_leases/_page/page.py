@@ -305,6 +305,9 @@ def _read_control(case: Case, judge: Judge, page: GoodPage, control: Outcome) ->
         case = case._replace(outcome=control)
     else:
         control = judge.read_control(case, control)
+    if case.outcome.is_proxy_at_fault and control.result == Result.OK:
+        status = case.outcome.status
+        case = case._replace(outcome=Outcome(Result.ERROR, status, is_from_site=True, answer=f"status {status}"))
     if case.outcome.result != Result.OK and control.result in judge.distrusted:
         case.crawl.good_pages.distrust(case.control_key, page)
     return case, control

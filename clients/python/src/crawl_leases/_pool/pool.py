@@ -132,6 +132,10 @@ class Pool:
         site = self._sites.get(wanted)
         return self._api.outage or (denial_of(site) if site else None)
 
+    def has_worked_since(self, ticket: Ticket, time: float) -> bool:
+        """Whether a request to any host has begun on the proxy of this ticket since then, and has worked."""
+        return self._slots.proxy_worked_from(ticket.exit.proxy_uid) > time
+
     def is_held_back(self, wanted: Wanted) -> bool:
         """Whether requests wait for the pace or for the next turn of their crawl, and not for a proxy."""
         site = self._sites.get(wanted)

@@ -73,7 +73,7 @@ class Reports:
     def count_result(self, use: Use, result: str | None, ended: float) -> asyncio.Future[Any] | None:
         """Returns the report that this result causes, if any."""
         if result == "OK":
-            self._slots.note_success(use.site.wanted.source, use.exit.name, ended)
+            self._slots.note_success(use.site.wanted.source, use.exit, use.started, ended)
             use.visit.add_page(ended - use.started)
         holding, has_backoff = use.member.holding, use.pacer is not None
         reporting = holding.count(result, use.exit, use.started, ended, 0, use.host, has_backoff=has_backoff)

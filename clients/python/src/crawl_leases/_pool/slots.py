@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator
 from time import monotonic
 
 from .._kube.reasons import EndedBy
+from .._lease.exit import Exit
 from .._lease.wanted import Source
 from .login import LoginSign
 from .member import Member
@@ -37,6 +38,8 @@ class Slots:
         self._queue: list[Site] = []
         #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
         self._worked_at: dict[tuple[Source, str], float] = {}
+        #: By proxy: when its latest successful request began.
+        self._worked_from: dict[str, float] = {}
 
     # --- Who gets a slot -----------------------------------------------------------------------
 
@@ -117,12 +120,17 @@ class Slots:
 
     # --- Whether a retry gets the exit of another site -----------------------------------------
 
-    def note_success(self, pool: Source, exit: str, at: float) -> None:
-        self._worked_at[pool, exit] = at
+    def note_success(self, pool: Source, exit: Exit, started: float, ended: float) -> None:
+        self._worked_at[pool, exit.name] = ended
+        self._worked_from[exit.proxy_uid] = max(started, self.proxy_worked_from(exit.proxy_uid))
+
+    def proxy_worked_from(self, uid: str) -> float:
+        return self._worked_from.get(uid, -math.inf)
 
     def forget_old_successes(self) -> None:
         now = monotonic()
         self._worked_at = {key: at for key, at in self._worked_at.items() if now < at + IDLE_SECONDS}
+        self._worked_from = {uid: at for uid, at in self._worked_from.items() if now < at + IDLE_SECONDS}
 
     def forecast(self, site: Site, tried: Tried, *, is_api_down: bool) -> Outlook:
         """The retry has tried all exits that its site has."""

@@ -59,6 +59,7 @@ class Outcome:
     is_proxy_at_fault: bool = False
     #: Whether the proxy was unreachable, so that this is no answer of the vendor.
     is_unreachable: bool = False
+    is_bad_certificate: bool = False
     #: The name of the known block that the response shows. The result is then BANNED.
     block: str | None = None
     #: Whether only a browser can pass that block.
@@ -230,7 +231,7 @@ class StatusCodes:
 
     def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
         """This also takes the password out of the exception."""
-        outcome = Outcome(Result.ERROR, answer=error.explain(exit))
+        outcome = Outcome(Result.ERROR, is_bad_certificate=error.is_bad_certificate, answer=error.explain(exit))
         if not self.paces or error.head is None:
             return outcome
         is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS

@@ -27,6 +27,10 @@ AUTHORS = {"proxy-status": "error=", "x-squid-error": "ERR_", "server": "tinypro
 )
 #: Besides the header of RFC 9209, each vendor has its own, such as X-Error-Description or X-Webshare-Reason.
 ERROR_HEADER = re.compile(r"(?im)^(?:proxy-status|[\w-]{0,40}\b(?:err|reason)[\w-]*):[^\r\n]*")
+#: How OpenSSL, curl, rustls, Chromium and Firefox say that they do not accept a certificate.
+BAD_CERTIFICATE = re.compile(
+    r"certificate verify failed|curl: \(60\)|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT"
+)
 
 #: To load the CAs takes long.
 _tls = cache(ssl.create_default_context)
@@ -48,6 +52,8 @@ class NetworkError:
         line = re.match(r"HTTP/\S+ ([3-9]\d\d)([^\r\n]*)", self.head or "")
         self.status: int | None = int(line[1]) if line else None
         self._reason: str = line[2] if line else ""
+        #: The certificate of an https:// proxy does not count, because such a proxy is unreachable.
+        self.is_bad_certificate = failure is None and any(BAD_CERTIFICATE.search(str(it)) for it in self._causes)
 
     def explain(self, exit: Exit) -> str:
         """Returns what happened. The exception says the same afterwards, and no longer shows the password."""
@@ -59,6 +65,9 @@ class NetworkError:
         elif self.is_unreachable:
             numbers = [it.errno for it in self._causes if isinstance(it, OSError) and (it.errno or 0) > 0]
             answer = f"the proxy is unreachable ({os.strerror(numbers[-1] or 0) if numbers else kind})"
+        elif self.is_bad_certificate:
+            details = next((it.verify_message for it in self._causes if hasattr(it, "verify_message")), kind)
+            answer = f"the site's certificate is not accepted ({details})"
         else:
             answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
         hide_password(error, exit)

@@ -71,6 +71,8 @@ class Attempt:
     #: Whether the response is a known block page, and whether only a browser can pass that. Its kind is FORBIDDEN.
     is_block: bool = False
     is_challenge: bool = False
+    #: Whether the client has not accepted the site's certificate. Its kind is NO_RESPONSE.
+    is_bad_certificate: bool = False
     #: Whether the request follows a redirect, which may have been the refusal of another exit.
     was_redirected: bool = False
     #: For a response to the hop of a redirect, this is the exit that got the redirect.
@@ -99,6 +101,10 @@ class Attempt:
     may_repeat: bool = True
     #: Whether its method is not idempotent.
     is_post: bool = False
+    #: Whether a program waits for this call, and has not said for how long.
+    is_impatient: bool = False
+    #: Whether an exit has served another host since it has failed this page.
+    exit_serves_others: bool = False
     #: How many hosts the crawler has given up in the last five minutes without a page.
     dead_hosts: int = 0
     #: A random number from 0 to 1.

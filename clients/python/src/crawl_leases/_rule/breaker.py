@@ -37,7 +37,7 @@ class Success(IntEnum):
 class LastResponse(Enum):
     NONE = auto()
     RATE_LIMIT = auto()
-    #: A 503.
+    #: A 503 that is worth a wait.
     UNAVAILABLE = auto()
     #: A known block page, while nothing suggests that the block will pass.
     LASTING_BLOCK = auto()
@@ -133,7 +133,9 @@ class Breaker:
             return LastResponse.OTHER if may_pass else LastResponse.LASTING_BLOCK
         if attempt.kind is Kind.RATE_LIMITED:
             return LastResponse.RATE_LIMIT
-        return LastResponse.UNAVAILABLE if attempt.status == 503 else LastResponse.OTHER
+        # Without Retry-After, nothing shows that a host which has never worked will ever do so.
+        is_hopeless = attempt.is_impatient and self.success is Success.NONE and not attempt.asks_to_wait
+        return LastResponse.UNAVAILABLE if attempt.status == 503 and not is_hopeless else LastResponse.OTHER
 
     def _should_open(self) -> bool:
         streak = self.streak

@@ -47,7 +47,7 @@ class Retries:
         self._exits: set[str] = set()
         self._strikes = Strikes(limit, used, is_robots_txt=is_robots_txt)
         self._hops = Hops(limit)
-        self._has_fallen_back = False
+        self._has_fallen_back = self._has_had_bad_certificate = False
         #: Whether its last failure was a known block page.
         self._was_blocked = False
 
@@ -105,14 +105,17 @@ class Retries:
 
     def needs_control_connect(self, host: Host, attempt: Attempt) -> bool:
         """If that CONNECT fails too, the kind of the attempt is PROXY_ERROR."""
-        if attempt.kind is not Kind.NO_TUNNEL or host.is_down:
+        if attempt.kind is not Kind.NO_TUNNEL or host.is_down or _is_unreachable(host, attempt):
             return False
         return host.streak.failures >= IN_A_ROW or not host.has_worked
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit."""
-        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL) or not attempt.has_control_page:
+        if attempt.is_bad_certificate or not attempt.has_control_page:
             return False
+        if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL):
+            # Without TLS, a 402 may be the site's. If the control request works, the kind becomes SERVER_ERROR.
+            return attempt.status == 402
         if self._is_robots_txt or attempt.returns_challenge or host.is_down:
             return False
         evidence = self._evidence(host, attempt, None)
@@ -129,6 +132,9 @@ class Retries:
 
     def _examine(self, host: Host, attempt: Attempt, control: Attempt | None) -> Finding:
         """Adds the attempt to the records of the page and of the host, and returns what it shows."""
+        if attempt.is_bad_certificate:
+            is_repeated, self._has_had_bad_certificate = self._has_had_bad_certificate, True
+            return Finding.BAD_CERTIFICATE if is_repeated else Finding.DOUBTFUL_CERTIFICATE
         evidence, is_new_exit = self._evidence(host, attempt, control), attempt.exit not in self._exits
         self._record(host, attempt, control)
         if attempt.kind is Kind.PROXY_ERROR:
@@ -150,7 +156,8 @@ class Retries:
     def _evidence(self, host: Host, attempt: Attempt, control: Attempt | None) -> _Evidence:
         is_last = self._strikes.would_be_last(host, attempt)
         if control is not None:
-            return _Evidence(control.kind is not Kind.OK, control.kind is Kind.OK, is_last)
+            has_failed = control.kind is not Kind.OK and not _may_be_used_link(attempt, control)
+            return _Evidence(has_failed, not has_failed, is_last)
         others_work = self._strikes.have_others_worked(host, attempt)
         return _Evidence(self._blames_exit_at_once(host, attempt), others_work, is_last)
 
@@ -168,14 +175,18 @@ class Retries:
         self._was_blocked = attempt.is_block
         self._time.add(attempt)
         self._exits.add(attempt.exit)
-        if attempt.kind is not Kind.PROXY_ERROR:
-            host.record(attempt, is_new_page=not self._tries)
-            is_slow = attempt.status is None and attempt.ended > attempt.started + SLOW_SECONDS
-            self._tries += 2 if is_slow and attempt.dead_hosts else 1
-        if control is not None:
+        if attempt.kind is Kind.PROXY_ERROR:
+            return
+        host.record(attempt, is_new_page=not self._tries)
+        is_slow = attempt.status is None and attempt.ended > attempt.started + SLOW_SECONDS
+        self._tries += 2 if is_slow and attempt.dead_hosts else 1
+        if control is not None and not _may_be_used_link(attempt, control):
             host.record(control)
 
     def _examine_host(self, host: Host, attempt: Attempt, *, is_new_exit: bool) -> Finding:
+        has_retries = self._used + self._tries <= self._limit
+        if _is_unreachable(host, attempt):
+            return Finding.UNREACHABLE_HOST if has_retries else Finding.DEAD_HOST
         if attempt.asks_to_wait or (host.is_open and host.has_worked):
             return Finding.BUSY_HOST
         # A user who has lowered the retries wants no more attempts than that.
@@ -189,7 +200,7 @@ class Retries:
                 return Finding.SEARCH_FOR_EXIT
             if host.breaker.seconds_left_to_start:
                 return Finding.STARTING_HOST
-        return Finding.DEAD_HOST if self._used + self._tries > self._limit else Finding.STARTING_HOST
+        return Finding.STARTING_HOST if has_retries else Finding.DEAD_HOST
 
     def _examine_strike(self, host: Host, attempt: Attempt, evidence: _Evidence) -> Finding:
         misses_control = attempt.has_control_page and not (evidence.others_work or self._is_robots_txt)
@@ -251,7 +262,7 @@ class Retries:
         """The page has no ordinary retry left."""
         if logins.must_try_other_exit(attempt, owner):
             return _Next(0.0, LoginStep.GIVE_UP)
-        may_fall_back = attempt.has_fallback and attempt.may_repeat
+        may_fall_back = attempt.has_fallback and attempt.may_repeat and not attempt.is_bad_certificate
         if may_fall_back and host.fallbacks.admit_last(owner, attempt, is_second_time=self._has_fallen_back):
             return _Next(None, LoginStep.NONE, falls_back=True)
         login = logins.LAST_STEPS[attempt.answer_exit]
@@ -265,6 +276,15 @@ class Retries:
         if attempt.has_session:
             return moves.session_leaves(host, attempt, owner, is_first_try=self._tries == 1)
         return moves.crawl_leaves(host, attempt, is_only_try=self._tries == 1 and delay is None)
+
+
+def _is_unreachable(host: Host, attempt: Attempt) -> bool:
+    return attempt.kind is Kind.NO_TUNNEL and attempt.exit_serves_others and not host.has_worked
+
+
+def _may_be_used_link(attempt: Attempt, control: Attempt) -> bool:
+    """A control request that is refused in another way than the page proves nothing against the exit."""
+    return control.kind is Kind.FORBIDDEN and attempt.kind is not Kind.FORBIDDEN
 
 
 def _examine_exit(host: Host, attempt: Attempt, last: Attempt) -> Finding:

@@ -20,6 +20,9 @@ class Owner(StrEnum):
 
 
 class Finding(Enum):
+    #: The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
+    DOUBTFUL_CERTIFICATE = auto()
+    BAD_CERTIFICATE = auto()
     #: The proxy is unreachable or says 402, 407 or 429. Or it opens no tunnel to a host that has worked, or cuts a
     #: control request too while most exits have no cuts.
     BROKEN_PROXY = auto()
@@ -37,7 +40,9 @@ class Finding(Enum):
     # Nothing can tell the exit from the page. Either no tunnel to the host opens, or it has failed at least twice in a
     # row and has served no page that a control request could repeat.
 
-    #: It answers 429 or 503, or has worked before and now has an open circuit breaker.
+    #: It has never worked, an exit that opened no tunnel to it has since served another host, and retries are left.
+    UNREACHABLE_HOST = auto()
+    #: It answers 429 or a 503 that is worth a wait, or has worked before and now has an open circuit breaker.
     BUSY_HOST = auto()
     #: It answers 403, the page has not had this address before, and fewer than 64 attempts have failed.
     SEARCH_FOR_EXIT = auto()
@@ -90,10 +95,13 @@ class Row(NamedTuple):
 
 
 TABLE = {
+    Finding.DOUBTFUL_CERTIFICATE: Row(Owner.UNKNOWN, Retry.AT_ONCE),
+    Finding.BAD_CERTIFICATE: Row(Owner.PAGE, Retry.NEVER),
     Finding.BROKEN_PROXY: Row(Owner.PROXY, Retry.AFTER_BACKOFF),
     Finding.REFUSED_EXIT: Row(Owner.EXIT, Retry.AT_ONCE, pauses_exit=True),
     Finding.REFUSED_ADDRESS: Row(Owner.EXIT, Retry.AT_ONCE),
     Finding.REFUSED_KEPT_ADDRESS: Row(Owner.EXIT, Retry.AFTER_BACKOFF_OR_AS_ASKED),
+    Finding.UNREACHABLE_HOST: Row(Owner.HOST, Retry.AT_ONCE),
     Finding.BUSY_HOST: Row(Owner.HOST, Retry.AFTER_HOST_BACKOFF),
     Finding.SEARCH_FOR_EXIT: Row(Owner.HOST, Retry.AT_ONCE),
     Finding.STARTING_HOST: Row(Owner.HOST, Retry.WITHIN_START),

@@ -96,6 +96,12 @@ class Case:
         return f"{self.client}, {self.scheme}, {pool}; site: {site}; proxies: {proxies}"
 
     @property
+    def adapter_options(self) -> dict[str, int]:
+        """A call waits for a new host that answers 503 without Retry-After only if the program asks for that."""
+        is_unexplained = self.outage and self.outage.answer == answers.UNAVAILABLE and not self.outage.after_pages
+        return {"wait": 300} if is_unexplained else {}
+
+    @property
     def is_gateway(self) -> bool:
         return self.pool in GATEWAYS
 

@@ -92,7 +92,7 @@ def with_round_robin(case: Case, folder: Path, time_limit: float, settings: dict
 
 def with_our_client(case: Case, folder: Path, time_limit: float) -> Crawl:
     with Network(case) as network, _pool(case, network) as pool, pod() as kubeconfig:
-        crawl, job = Crawl(network), {"client": case.client, "pool": pool}
+        crawl, job = Crawl(network), {"client": case.client, "pool": pool, "options": case.adapter_options}
         environment = {"KUBECONFIG": kubeconfig}
         with _logs(crawl, folder) as log, ExitStack() as stack:
             if case.client == "fetch":

@@ -3,8 +3,8 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { leaseFetch } from "crawl-leases/fetch";
 
-const { urls, forwarder } = JSON.parse(readFileSync(process.argv[2], "utf8"));
-const fetch = leaseFetch({ forwarder, tls: { rejectUnauthorized: false } });
+const { urls, forwarder, options } = JSON.parse(readFileSync(process.argv[2], "utf8"));
+const fetch = leaseFetch({ ...options, forwarder, tls: { rejectUnauthorized: false } });
 
 async function load(url) {
   try {

@@ -85,7 +85,7 @@ def _crawl_with_threads(job: dict[str, Any]) -> None:
 
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")
-    with adapter.LeaseSession(job["pool"]) as session, ThreadPoolExecutor(THREADS) as threads:
+    with adapter.LeaseSession(job["pool"], **job["options"]) as session, ThreadPoolExecutor(THREADS) as threads:
         _wait_for_start()
         threads.map(fetch, job["urls"])
 
@@ -101,7 +101,7 @@ async def _crawl_with_async_curl(job: dict[str, Any]) -> None:
             _hand_over(url, error=repr(error))
 
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
-    async with AsyncLeaseSession(job["pool"]) as session:
+    async with AsyncLeaseSession(job["pool"], **job["options"]) as session:
         _wait_for_start()
         await asyncio.gather(*map(fetch, job["urls"]))
 

@@ -99,6 +99,10 @@ impl Attempts {
             (last.attempt.is_challenge, last.attempt.has_login) = (false, false);
         }
         last.attempt.is_pausing = last.has_paused();
+        last.attempt.exit_serves_others = self
+            .failed_tunnels
+            .iter()
+            .any(|(proxy, at)| self.fleet.hosts.lock().has_worked_since(proxy, *at));
         let needs_connect = Retries::needs_control_connect(&self.host.lock().rule, &last.attempt);
         if needs_connect && !control_connect(&self.fleet.config, &usage.exit.grant()).await {
             last.attempt.kind = Kind::ProxyError;

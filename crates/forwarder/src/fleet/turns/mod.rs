@@ -107,6 +107,7 @@ async fn find_answer(
         tried: Vec::new(),
         lasting_tried: 0,
         suspects: Vec::new(),
+        failed_tunnels: Vec::new(),
         last_answer: None,
     };
     tokio::spawn(attempts.run());
@@ -146,6 +147,8 @@ struct Attempts {
     /// So many of them stay in the list after the next failure.
     lasting_tried: usize,
     suspects: Vec<Suspect>,
+    /// The proxies that have opened no tunnel for the page, each with the time of that failure.
+    failed_tunnels: Vec<(String, f64)>,
     /// What the proxy or the site has answered, if the last attempt has failed.
     last_answer: Option<String>,
 }
@@ -234,6 +237,10 @@ impl Attempts {
         self.tried.extend(leases.enumerate());
         if last.attempt.kind != retry::Kind::ProxyError {
             self.lasting_tried = self.tried.len();
+        }
+        if last.attempt.kind == retry::Kind::NoTunnel {
+            self.failed_tunnels
+                .push((last.proxy.clone(), last.attempt.ended));
         }
         self.last_answer = Some(last.answer.clone());
     }

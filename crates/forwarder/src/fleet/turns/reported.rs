@@ -42,6 +42,7 @@ pub(super) struct Reported {
     pub(super) lease: LeaseId,
     pub(super) exit: Arc<Exit>,
     pub(super) address: String,
+    pub(super) proxy: String,
     pub(super) is_of_fallback: bool,
     /// It is set if the request has kept the pace of its lease.
     pub(super) turn: Option<Turn>,
@@ -175,6 +176,8 @@ impl Attempts {
             redirected_exit: redirect.map(|it| it.attempt.exit.clone()),
             is_redirected_too: is_redirected,
             was_redirected,
+            is_bad_certificate: response.is_bad_certificate && kind == Kind::NoResponse,
+            is_impatient: response.is_impatient,
             is_post: response.is_post,
             is_robots_txt: response.is_robots_txt,
             is_gateway,
@@ -198,6 +201,7 @@ impl Attempts {
             lease: visit.lease,
             exit: Arc::clone(exit),
             address: visit.exit.address().to_owned(),
+            proxy: visit.exit.proxy.name.clone(),
             is_of_fallback: fallback.is_some(),
             turn: usage.turn,
         };
@@ -253,6 +257,10 @@ impl Attempts {
         }
         if is_ok && reported.report.redirect.is_none() {
             reported.record_success();
+            self.fleet
+                .hosts
+                .lock()
+                .record_success(&reported.proxy, attempt.started);
             self.record_page(reported);
             self.fleet.table.lock().state.record_page(reported.lease);
             if let Some(pacer) = &exit.pacer {
