@@ -9,7 +9,7 @@ from functools import partial
 from http.client import HTTPResponse
 from io import BytesIO
 from typing import Any, Unpack
-from weakref import WeakKeyDictionary, finalize
+from weakref import WeakKeyDictionary
 
 from . import _versions
 
@@ -179,8 +179,6 @@ class LeaseAdapter(BaseAdapter):
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
         self._adapter = Adapter(_Requests(), self._pool, **self._options)
-        # Nobody closes the copy that a pool of processes makes for each task.
-        finalize(self, self._adapter.release_soon).atexit = False
 
     def send(
         self,

@@ -13,6 +13,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 from urllib.parse import unquote, urljoin, urlsplit
+from weakref import finalize
 
 from .. import _background
 from .._lease.exit import hide_password
@@ -316,6 +317,7 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._lock:
             if crawl := self._crawls.pop(os.getpid(), None):
                 self._closed_in_process = os.getpid()
+                self._finalizer.detach()
         releasing = crawl.pool.close() if crawl else None
         if crawl:
             crawl.log.close_shared()
@@ -324,11 +326,6 @@ class Adapter(Generic[Request, Response, Transport]):
             releasing.result()
         elif releasing:
             await asyncio.shield(asyncio.wrap_future(releasing))
-
-    def release_soon(self) -> None:
-        """Releases the leases of an adapter that is garbage. It may interrupt any code, so it waits for nothing."""
-        if crawl := self._crawls.pop(os.getpid(), None):
-            crawl.pool.close()
 
     def _may_repeat(self, method: str, response: Response | Exception, outcome: Outcome) -> bool:
         if self._retries == 0 or outcome.is_block_url:
@@ -349,8 +346,11 @@ class Adapter(Generic[Request, Response, Transport]):
             if os.getpid() not in self._crawls:
                 self._routes.forget()
                 api, log = self._client.api(), CrawlLog.open_shared(was_closed=self._closed_in_process == os.getpid())
+                pool = Pool(api, *self._limits, rotation=self._rotation, on_wait=log.wait)
+                self._finalizer = finalize(self, pool.close_soon)
+                self._finalizer.atexit = False
                 self._crawls[os.getpid()] = Crawl(
-                    Pool(api, *self._limits, rotation=self._rotation, on_wait=log.wait),
+                    pool,
                     log,
                     retries=self._retries,
                     patience=self._patience,

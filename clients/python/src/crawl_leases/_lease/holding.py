@@ -129,7 +129,8 @@ class Holding:
     ) -> None:
         self._api = api
         self._wanted = wanted
-        self._on_change = on_change
+        #: One for each pool that uses the lease.
+        self._listeners = [on_change]
         #: Seconds for which a change of the exit waits for the end of an outage.
         self._patience = max(patience, wanted.wait)
         self.state: State = Unheld(LeaseError("the lease is not held: use it in a `with` block"))
@@ -170,6 +171,24 @@ class Holding:
     async def release(self) -> None:
         if releasing := self.start_release():
             await wait_for_releases(self._api, {releasing})
+
+    @property
+    def users(self) -> int:
+        return len(self._listeners)
+
+    def join(self, on_change: Callable[[], None]) -> None:
+        self._listeners.append(on_change)
+
+    def leave(self, on_change: Callable[[], None]) -> asyncio.Task[Any] | None:
+        """The last user releases the lease."""
+        if self.users == 1:
+            return self.start_release()
+        self._listeners.remove(on_change)
+        return None
+
+    def _on_change(self) -> None:
+        for listener in self._listeners:
+            listener()
 
     @property
     def is_changing(self) -> bool:

@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary, WeakSet
 from .. import _background
 from .._kube import cluster
 from .._kube.api import Api
+from .._workers import at_worker_exit
 from ..errors import ConfigurationError, LeaseError
 from .exit import Exit
 from .holding import Holding
@@ -195,6 +196,7 @@ class _Lease:
 
     def _start(self) -> "Future[None]":
         self._process = os.getpid()
+        at_worker_exit(_release_all)
         self._holding = Holding(self._client.api(), self._wanted)
         return _background.submit(self._acquire(self._holding))
 

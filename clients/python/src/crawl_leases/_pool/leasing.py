@@ -40,6 +40,13 @@ class Leasing:
         site.supply.expect(holding)
         self._creating[site] = _background.keep_running(self._create(site, holding))
 
+    def join(self, site: Site, holding: Holding) -> None:
+        """The site uses another pool's lease in place of the one that it was waiting for."""
+        self.cancel_create(site)
+        holding.join(self._on_change)
+        site.add_lease(holding)
+        self._on_change()
+
     def cancel_create(self, site: Site) -> None:
         site.supply.resume()
         if (holding := site.supply.incoming) is not None:
@@ -67,7 +74,7 @@ class Leasing:
 
     def release(self, members: list[Member]) -> None:
         for member in members:
-            self.track(member.holding.start_release())
+            self.track(member.holding.leave(self._on_change))
 
     def release_shares(self, site: Site, members: list[Member]) -> None:
         """After each release, the site's other leases ask for their new shares of its total limit."""
@@ -78,7 +85,7 @@ class Leasing:
                     pacer.report_soon()
 
         for member in members:
-            if releasing := member.holding.start_release():
+            if releasing := member.holding.leave(self._on_change):
                 self.track(releasing)
                 releasing.add_done_callback(ask_for_shares)
 

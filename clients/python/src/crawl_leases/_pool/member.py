@@ -128,4 +128,9 @@ class Member:
 
     @property
     def can_rotate(self) -> bool:
-        return self.holding.rotates and self.exit.is_fixed and self.visit.requests > 0
+        return self.holding.rotates and self.exit.is_fixed and self.visit.requests > 0 and not self.is_shared
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether other adapters use this lease too. Their logins must not move."""
+        return self.holding.users > 1

@@ -18,6 +18,7 @@ from .. import _background
 from .._kube.api import Api
 from .._lease.holding import wait_for_releases
 from .._lease.wanted import Wanted
+from .._workers import at_worker_exit
 from ..errors import LeaseError
 from .capacity import MAX_PACED, Capacity
 from .dead_peer import PeerWatch
@@ -27,6 +28,7 @@ from .obstacles import EXPLAIN_AFTER, OnWait, denial_of, log_wait
 from .reports import Reports
 from .retry_exits import Outlook, Tried
 from .rotation import Policy, Rotation
+from .sharing import find_share, wants_share
 from .site import Demand, Plan, Site, Use
 from .slots import Slots
 from .ticket import Ticket, ticket_for, use_of
@@ -39,6 +41,10 @@ TICK_SECONDS, LOG_SECONDS = 0.25, 1.0
 
 #: The pools that were not closed, with the ID of their process.
 _open: "WeakKeyDictionary[Pool, int]" = WeakKeyDictionary()
+#: The releases that are under way. The process waits for them before it ends, even if a signal interrupts its exit.
+_closing: "set[_background.Future[None]]" = set()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_closing.clear)
 
 
 class Pool:
@@ -70,6 +76,7 @@ class Pool:
         #: The next update. It is due at once, or at the next turn for which a request waits.
         self._next_update: asyncio.Handle | None = None
         _open[self] = os.getpid()
+        at_worker_exit(_close_all)
 
     # --- For any thread ------------------------------------------------------------------------
 
@@ -121,7 +128,14 @@ class Pool:
         return _background.submit(_wait_turn(use_of(ticket), gives_up))
 
     def close(self) -> "_background.Future[None]":
-        return _background.submit(self._close())
+        _closing.add(closing := _background.submit(self._close()))
+        closing.add_done_callback(_closing.discard)
+        return closing
+
+    def close_soon(self) -> None:
+        """It may interrupt any code, so it waits for nothing. A child process leaves the leases of its parent alone."""
+        if _open.get(self) == os.getpid():
+            self.close()
 
     @property
     def is_closed(self) -> bool:
@@ -248,6 +262,8 @@ class Pool:
         """Returns when they need the next update."""
         wanting, wake_at = [], math.inf
         for site in sites:
+            if len(_open) > 1 and wants_share(site) and (holding := find_share(self._same_sites(site))):
+                self._leasing.join(site, holding)
             if site.only_needs_lease:
                 wanting.append(site)  # A broad crawl has hundreds of these, so they skip their plans.
                 continue
@@ -269,6 +285,11 @@ class Pool:
             self._leasing.cancel_create(site)
         if site.supply.is_pending and self._needs_explanation(site):
             self._leasing.explain(site)
+
+    def _same_sites(self, site: Site) -> list[Site]:
+        """Returns the sites with the same wish in all pools of this process that have the same identity."""
+        pools = [pool for reference in _open.keyrefs() if (pool := reference()) and pool._api is self._api]
+        return [pool._sites[site.wanted] for pool in pools if site.wanted in pool._sites]
 
     def _forecast(self, site: Site, tried: Tried) -> Outlook:
         return self._slots.forecast(site, tried, is_api_down=self._api.outage is not None)
@@ -300,5 +321,7 @@ async def _wait_turn(use: Use, gives_up: Callable[[], bool]) -> bool:
 @atexit.register
 def _close_all() -> None:
     """For programs that do not close their adapter, and for a spider that was interrupted twice."""
-    for closing in [pool.close() for pool, process in list(_open.items()) if process == os.getpid()]:
+    for pool in list(_open):
+        pool.close_soon()
+    for closing in list(_closing):
         _background.wait_at_exit(closing)

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Mapping
+from dataclasses import replace
 from time import monotonic
 from typing import Any
 
@@ -90,10 +91,14 @@ class Reports:
         if use.overlaps:
             use.visit.note_refused_overlap(refusal.at)
         if use.pacer is not None:
-            use.pacer.refuse(use.host, refusal)
+            use.pacer.refuse(use.host, replace(refusal, may_move=False) if use.member.is_shared else refusal)
 
     def _replace(self, site: Site, member: Member, exit: Exit, report: Mapping[str, Any]) -> None:
         self.flush()
-        if reporting := member.holding.start_replace(exit, report):
+        if member not in site.supply.members and member.holding.has_exit(exit):
+            return  # The site has already left this lease to others.
+        if member.is_shared and report["result"] == "OK":
+            self._leasing.release(site.supply.remove([member] if member.holding.has_exit(exit) else []))
+        elif reporting := member.holding.start_replace(exit, report):
             reporting.add_done_callback(lambda _: self._leasing.expire_explanation(site))
             self._leasing.track(reporting)

@@ -1,0 +1,68 @@
+"""A program never waits for a lease that it holds itself. The fixture `shop` fails if a test leaves one behind."""
+
+import gc
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import httpx
+import pytest
+from crawling.system import objects, wait_for
+
+from crawl_leases import NoProxyAvailable
+from crawl_leases.httpx import LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+WITH_COOKIE = (200, {"Set-Cookie": "visitor=1"}, "Hello")
+WORKERS = """
+import multiprocessing, sys
+from crawl_leases.requests import LeaseSession
+
+session = LeaseSession("six")
+
+def fetch(url):
+    return session.get(url).status_code
+
+if __name__ == "__main__":
+    with multiprocessing.get_context(sys.argv[2]).Pool(2) as workers:
+        assert workers.map(fetch, 6 * [sys.argv[1]]) == 6 * [200]
+        if sys.argv[3] == "join":
+            workers.close()
+            workers.join()
+"""
+
+
+def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop):
+    shop.page = WITH_COOKIE
+    with ExitStack() as stack:
+        sessions = [stack.enter_context(LeaseSession("six", wait=20)) for _ in range(10)]
+        for open_from in (0, 0, 6):
+            for number, session in enumerate(sessions):
+                session.get(f"{shop.http}/{number}") if number >= open_from else session.close()
+        wait_for("the release of the leases that nobody shares", lambda: len(objects("proxyleases")) == 4)
+    assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
+
+
+def test_a_named_session_shares_no_lease(shop):
+    shop.page = WITH_COOKIE
+    with LeaseSession("one") as visitor, LeaseSession("one", session="account", wait=0) as account:
+        visitor.get(shop.http)
+        with pytest.raises(NoProxyAvailable):
+            account.get(shop.http)
+
+
+@pytest.mark.parametrize("new", [lambda: LeaseSession("six"), lambda: httpx.Client(transport=LeaseTransport("six"))])
+def test_a_session_that_is_garbage_releases_its_leases(shop, new):
+    shop.page, session = WITH_COOKIE, new()
+    assert [session.get(shop.http).status_code for _ in range(2)] == [200, 200]
+    del session
+    gc.collect()
+    wait_for("the release", lambda: not objects("proxyleases"))
+
+
+@pytest.mark.parametrize("end", ["join", "terminate"])
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, start, end):
+    (tmp_path / "workers.py").write_text(WORKERS)
+    subprocess.run([sys.executable, tmp_path / "workers.py", shop.http, start, end], check=True, timeout=120)
+    assert not objects("proxyleases")
