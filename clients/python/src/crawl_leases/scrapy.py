@@ -281,6 +281,7 @@ class LeaseMiddleware:
                 lambda wanted: slots.requests_per_exit(wanted.target or ""),
                 self._rotation,
                 self._log.wait,
+                self._log.limit,
             )
             self._crawl = Crawl(
                 pool,
@@ -337,6 +338,8 @@ class LeaseMiddleware:
             if page.deadline.is_set and not self._stop.has_begun:
                 # It keeps its place. Otherwise ever more pages would start, and reach their deadline in a queue.
                 return page.deadline.has_passed
+            if self._pool.is_in_moving_line(step.wanted) and not (step.is_fallback or self._stop.has_begun):
+                return False
             if not taken_or_held.done() and self._is_held_back(step):
                 wake()
             if not self._stop.has_begun:

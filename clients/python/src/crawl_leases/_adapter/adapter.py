@@ -346,7 +346,7 @@ class Adapter(Generic[Request, Response, Transport]):
             if os.getpid() not in self._crawls:
                 self._routes.forget()
                 api, log = self._client.api(), CrawlLog.open_shared(was_closed=self._closed_in_process == os.getpid())
-                pool = Pool(api, *self._limits, rotation=self._rotation, on_wait=log.wait)
+                pool = Pool(api, *self._limits, rotation=self._rotation, on_wait=log.wait, on_limit=log.limit)
                 self._finalizer = finalize(self, pool.close_soon)
                 self._finalizer.atexit = False
                 self._crawls[os.getpid()] = Crawl(

@@ -132,6 +132,17 @@ class CrawlLog:
             if reason:
                 self._announce(site, minute)
 
+    def limit(self, host: str | None, limit: str) -> None:
+        """One of our own limits has held this host back for a second. None stands for the whole crawl."""
+        with self._lock:
+            if host is None:
+                self._minute.hold_back(limit)
+                self._total.hold_back(limit)
+            else:
+                site, minute = self._site(host, monotonic())
+                minute.hold_back(limit)
+                site.total.hold_back(limit)
+
     def name_setting(self, host: str | None, setting: str) -> None:
         """This setting of Scrapy holds back the host. None stands for all hosts that were not named."""
         self._settings[host] = setting
@@ -203,6 +214,7 @@ class CrawlLog:
             figures = ", ".join(total.figures(until, is_summary=is_summary))
             line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} sites: {figures}. "
             line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
+            setting = total.own_limit(until) or setting
             self._write(line + (f" The speed is limited by {setting}." if setting else ""), is_problem=problems > 0)
             order = [site for site in order[:FEW_LINES] if lines[site][0] is not State.HEALTHY]
         for state, line in map(lines.__getitem__, order):

@@ -4,6 +4,7 @@ The npm package writes the same lines in `site-log.ts`. Both pass testing/log-ca
 """
 
 import math
+from collections import Counter
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple, TypeVar
@@ -18,8 +19,8 @@ T = TypeVar("T")
 FAILING_SECONDS = 10.0
 #: The log keeps the reason for a wait until requests have been ending for so many seconds without another wait.
 WAIT_SECONDS = 10.0
-#: Fewer requests than this say little.
-FEW_REQUESTS = 10
+#: Fewer requests than this say little, and so does a shorter wait for one of our limits.
+FEW_REQUESTS, FEW_SECONDS = 10, 2
 #: These shares change the verdict: of pages that fail, of requests that fail, and of pages that wait for a limit.
 MANY_LOST, MANY_FAILED, MANY_HELD_BACK = 0.1, 0.25, 0.2
 #: An exit counts as banned after so many refusals in a row. One is enough if it has never worked.
@@ -123,12 +124,22 @@ class Counts:
     limit: Limit | None = None
     last_error: Failure | None = None
     last_lost: Failure | None = None
+    #: For how many seconds each of our own limits has held requests back.
+    _own_limits: Counter[str] = field(default_factory=Counter)
 
     def begin(self, since: float) -> None:
         self.since = since
 
     def suspect(self) -> None:
         self.is_suspect = True
+
+    def hold_back(self, limit: str) -> None:
+        self._own_limits[limit] += 1
+
+    def own_limit(self, until: float) -> str:
+        """Returns the limit of ours that has held the crawl back most, if that matters."""
+        matters = self._own_limits.total() > max(FEW_SECONDS, MANY_HELD_BACK * (until - self.since))
+        return self._own_limits.most_common(1)[0][0] if matters else ""
 
     def expire(self) -> None:
         self.expired += 1
@@ -272,6 +283,7 @@ class SiteLog:
     def describe(self, counts: Counts, now: float, setting: str = "") -> tuple[State, str]:
         """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
         is_summary = counts is self.total
+        setting = setting or counts.own_limit(self.ended if is_summary else now)
         failure = self.lasting_failure(is_over=is_summary)
         bans = [refusals[-1] for refusals in self._exits.values() if len(refusals) == BANNED]
         banned = len(bans)

@@ -52,7 +52,7 @@ class Leasing:
         if (holding := site.supply.incoming) is not None:
             self._creating.pop(site).cancel()
             self.track(holding.start_release())
-            site.supply.expect(None)
+        site.supply.expect(None)
         if not site.supply.is_pending:
             site.supply.forget_denial()
 

@@ -24,7 +24,7 @@ from .capacity import MAX_PACED, Capacity
 from .dead_peer import PeerWatch
 from .feedback import Feedback
 from .leasing import Leasing
-from .obstacles import EXPLAIN_AFTER, OnWait, denial_of, log_wait
+from .obstacles import EXPLAIN_AFTER, OnLimit, OnWait, denial_of, log_limit, log_line, log_wait
 from .reports import Reports
 from .retry_exits import Outlook, Tried
 from .rotation import Policy, Rotation
@@ -56,6 +56,7 @@ class Pool:
         library_limit: Callable[[Wanted], int] = lambda _: MAX_PACED,
         rotation: Policy | None = None,
         on_wait: OnWait = lambda _host, _reason: None,
+        on_limit: OnLimit = lambda _host, _limit: None,
     ) -> None:
         """Without `requests_per_lease`, the sites choose it. `library_limit` says how many requests the HTTP library
         sends through one exit at a time; more would wait there, and miss their turns."""
@@ -64,7 +65,7 @@ class Pool:
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
         self._rotation = rotation
-        self._on_wait = on_wait
+        self._on_wait, self._on_limit = on_wait, on_limit
         self._lock = _background.lock()
         self._sites: dict[Wanted, Site] = {}
         self._slots = Slots(self._sites.values())
@@ -144,7 +145,12 @@ class Pool:
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
         site = self._sites.get(wanted)
-        return self._api.outage or (denial_of(site) if site else None)
+        return self._api.outage or ((denial_of(site) or self._slots.denial_of_line(site)) if site else None)
+
+    def is_in_moving_line(self, wanted: Wanted) -> bool:
+        """Whether a request for another host would wait in the same way, and for longer."""
+        site = self._sites.get(wanted)
+        return site is not None and self._slots.is_in_moving_line(site)
 
     def has_worked_since(self, ticket: Ticket, time: float) -> bool:
         """Whether a request to any host has begun on the proxy of this ticket since then, and has worked."""
@@ -252,11 +258,20 @@ class Pool:
             self._slots.forget_old_successes()
             if monotonic() > logged_at + LOG_SECONDS:
                 logged_at = monotonic()
-                for site in self._sites.values():
-                    log_wait(site, self._api.outage, logged_at, self._on_wait)
+                self._tell_log(logged_at)
             for site in self._sites.values():
                 site.queue.dismiss_impatient()
             self._update_soon()
+
+    def _tell_log(self, now: float) -> None:
+        line = []
+        for site in self._sites.values():
+            if self._slots.is_in_moving_line(site):
+                line.append(site)
+            else:
+                log_wait(site, self._api.outage, self._slots.denial_of_line(site), now, self._on_wait)
+                log_limit(site, self._on_limit)
+        log_line(line, self._slots, self._on_limit)
 
     def _update_sites(self, sites: list[Site]) -> float:
         """Returns when they need the next update."""

@@ -79,7 +79,7 @@ class Site:
         self.queue = Queue()
         self.spread = Spread(wanted, capacity.max_leases, rotates_from_start=bool(rotation and rotation.is_from_start))
         self.page_times = PageTimes()
-        self._capacity = capacity
+        self.capacity = capacity
         self._rotation = rotation
         self._total_limit = TotalLimit(capacity.requests_per_lease)
         self._spares = Spares()
@@ -183,7 +183,7 @@ class Site:
     @property
     def _most_leases(self) -> int:
         """This includes the extra leases of a crawl that waits for a rate."""
-        return self._rotation.most_leases if self._rotation else self._capacity.max_leases
+        return self._rotation.most_leases if self._rotation else self.capacity.max_leases
 
     def _rotate(self, rotation: Rotation, ready: list[Member]) -> list[Member]:
         """Returns the leases that the crawl no longer needs."""
@@ -227,7 +227,7 @@ class Site:
 
     def _with_room(self, members: list[Member]) -> list[Member]:
         """The site gets no more requests at a time than it would get from a pool with enough proxies."""
-        capacity = self._capacity
+        capacity = self.capacity
         running = sum([member.requests for member in self.supply.members])
         has_extras = self._most_leases > capacity.max_leases
         if has_extras and running >= capacity.requests_per_lease * capacity.max_leases:
@@ -236,7 +236,7 @@ class Site:
         return [member for member in members if capacity.has_room(member, may_share=may_share)]
 
     def _lacks_exits(self) -> bool:
-        if self.supply.denial is not None or self.supply.is_pending:
+        if self.supply.denial is not None or self.supply.is_pending or self.supply.is_in_line:
             return True
         return any(member.visit.standing.has_failed and not member.requests for member in self.supply.members)
 
@@ -251,7 +251,7 @@ class Site:
     def _needs_lease(self, ready: list[Member], kept: Member | None, *, waits_for_turn: bool) -> bool:
         if any(map(self.may_grow_for, self.retries_without_exit)):
             return True
-        members, most = self.supply.members, self._most_leases if waits_for_turn else self._capacity.max_leases
+        members, most = self.supply.members, self._most_leases if waits_for_turn else self.capacity.max_leases
         if kept is not None or self._total_limit.is_capped or len(members) >= most:
             return False
         rotating = sum(member.visit.is_leaving and not member.requests for member in ready)

@@ -1,12 +1,14 @@
 """Shares the slots of the proxies among a crawler's sites: which one may create a lease, and which gives one back."""
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterator
 from time import monotonic
 
 from .._kube.reasons import EndedBy
 from .._lease.exit import Exit
 from .._lease.wanted import Source
+from ..errors import LeaseError
 from .login import LoginSign
 from .member import Member
 from .retry_exits import HANDOVER_SECONDS, Outlook, Tried
@@ -24,6 +26,10 @@ LOGIN_IDLE_SECONDS, FEW_SITES = 300.0, 8
 FULL_SECONDS = 15.0
 #: The seconds that a site waits for one of these slots before it joins the server's queue.
 QUEUE_AFTER = 5.0
+#: In a crawl of many sites, these are the seconds between two sites that do so.
+TEST_SECONDS = 1.0
+#: The creates for one pool that are under way at a time. With more, a slow API would answer none of them in time.
+MAX_CREATES = 16
 #: The seconds that a retry waits for another site's exit that is known to work, if its own exits may be broken.
 SLOW_HANDOVER_SECONDS = 15.0
 
@@ -36,6 +42,9 @@ class Slots:
         self._full: dict[Source, tuple[float, int]] = {}
         #: The sites that want another lease, in the order in which they have asked.
         self._queue: list[Site] = []
+        self._next_test = -math.inf
+        #: By pool: when it last granted a lease.
+        self._granted_at: dict[Source, float] = {}
         #: By pool and exit: when a response last came, if that is less than IDLE_SECONDS ago.
         self._worked_at: dict[tuple[Source, str], float] = {}
         #: By proxy: when its latest successful request began.
@@ -46,24 +55,61 @@ class Slots:
     def admit(self, wanting: list[Site], unconfirmed: int) -> Iterator[Site]:
         """Yields the sites that may create a lease now. The `unconfirmed` releases still take their slots.
 
-        In a full pool, a new site first waits here for a release, because the server's queue costs twice the requests.
+        In a full pool, sites wait here for a release, because the server's queue costs twice the requests.
         """
         now, present = monotonic(), set(wanting)
         self._queue = [site for site in dict.fromkeys(self._queue + wanting) if site in present]
+        if not (candidates := [site for site in self._queue if not site.supply.is_asking]):
+            return
+        creates = Counter(site.wanted.source for site in self._sites if site.supply.loads_api)
         full: set[Source] = set()
-        for site in self._queue:
-            pool, waited = site.wanted.source, now - site.queue.last_progress
-            if site.supply.is_asking:
-                continue
-            is_new = not site.supply.members and waited <= QUEUE_AFTER
-            if is_new and (pool in full or self._count_free(pool, now) <= unconfirmed):
-                full.add(pool)
+        for site in candidates:
+            pool = site.wanted.source
+            if creates[pool] >= MAX_CREATES or self._must_wait_for_slot(site, full, unconfirmed, now):
+                site.supply.join_line()
             else:
+                creates[pool] += 1
                 yield site
+
+    def _must_wait_for_slot(self, site: Site, full: set[Source], unconfirmed: int, now: float) -> bool:
+        """`full` collects the pools that are found to have no free slot."""
+        pool = site.wanted.source
+        if site.supply.members and (site.is_stuck or not self.has_many_sites):
+            return False
+        if pool not in full and self._count_free(pool, now) > unconfirmed:
+            return False
+        full.add(pool)
+        if now <= site.queue.last_progress + QUEUE_AFTER or (self.has_many_sites and now < self._next_test):
+            return True
+        # Only the server knows whether other crawlers have released slots.
+        self._next_test = now + TEST_SECONDS
+        return False
+
+    @property
+    def has_many_sites(self) -> bool:
+        return len(self._sites) > FEW_SITES
+
+    def is_in_moving_line(self, site: Site) -> bool:
+        """Whether the site of a broad crawl only waits until others have had their slots."""
+        if not self.has_many_sites or not (site.supply.is_in_line or site.supply.loads_api or site.supply.is_at_quota):
+            return False
+        return monotonic() < self._granted_at.get(site.wanted.source, -math.inf) + FULL_SECONDS
+
+    def denial_of_line(self, site: Site) -> LeaseError | None:
+        """A site in the line has not asked the server, so it gets the reason of one that has."""
+        if not site.supply.is_in_line:
+            return None
+        others = (it.supply for it in list(self._sites) if it.wanted.source == site.wanted.source)
+        return next((it.denial for it in others if it.lacks_first_slot and it.awaits_release), None)
+
+    def slots_if_full(self, pool: Source) -> int | None:
+        until, slots = self._full.get(pool, (0.0, 0))
+        return slots if monotonic() <= until else None
 
     def note_grant(self, site: Site) -> None:
         """If it wants yet another lease, it joins the end of the queue."""
         self._queue = [other for other in self._queue if other is not site]
+        self._granted_at[site.wanted.source] = monotonic()
 
     def note_release(self) -> None:
         """One slot is free, so one of the sites that the server has denied may ask again before its time."""
@@ -89,7 +135,7 @@ class Slots:
     @property
     def has_kept_lease(self) -> bool:
         """Whether a site has a lease that it releases only for a site that certainly needs the slot."""
-        return len(self._sites) <= FEW_SITES and any(site.kept for site in self._sites)
+        return not self.has_many_sites and any(site.kept for site in self._sites)
 
     def find_idle(self, needy: list[Site]) -> Iterator[tuple[Site, Member]]:
         """Yields the leases to release. `needy` has the sites that need a slot."""
@@ -106,7 +152,7 @@ class Slots:
             return math.inf
         if has_waiters and (member.holding.is_changing or member.visit.is_leaving or member.turn > now):
             return math.inf
-        has_login = is_kept and len(self._sites) <= FEW_SITES
+        has_login = is_kept and not self.has_many_sites
         rivals = [other for other in is_stuck if other is not site and _may_use_slot(other, site, member)]
         if has_login:
             rivals = [other for other in rivals if other.supply.lacks_first_slot]

@@ -20,6 +20,8 @@ class Supply:
         self.members: list[Member] = []
         #: The lease that is being created. A site has at most one of these.
         self.incoming: Holding | None = None
+        #: Whether it wants another lease, but has to let the crawler's other sites ask first.
+        self.is_in_line = False
         self._paused_until = -math.inf
         #: Why there are no more leases, and when the server has said so.
         self.denial: LeaseError | None = None
@@ -58,8 +60,20 @@ class Supply:
             return True
         return any(member.holding.is_pending for member in self.members)
 
+    @property
+    def loads_api(self) -> bool:
+        """Whether its create has had no answer yet, or waits in the server's queue for any slot of the pool."""
+        if self.incoming is None:
+            return False
+        if not self.incoming.is_pending:
+            return True
+        return not self.members and (self.denial is None or self.lacks_first_slot)
+
+    def join_line(self) -> None:
+        self.is_in_line = True
+
     def expect(self, holding: Holding | None) -> None:
-        self.incoming = holding
+        self.incoming, self.is_in_line = holding, False
 
     def add(self, holding: Holding) -> None:
         self.members.append(Member(holding, holding.exit))
@@ -131,7 +145,7 @@ class Supply:
     @property
     def may_lack_slot(self) -> bool:
         """Whether the release of another site's lease may let it grow."""
-        if self.size == 0 or self.is_at_quota:
+        if self.size == 0 or self.is_at_quota or self.is_in_line:
             return True
         return self.is_pending and (not self.denial_ends or self._are_proxies_in_use)
 
