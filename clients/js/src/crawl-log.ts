@@ -48,10 +48,17 @@ export class CrawlLog {
   #isOver = false;
 
   /** `exit` is missing at a gateway. Redirects, robots.txt and control requests are no pages. */
-  succeed(host: string, started: number, exit: string | undefined, limit: Limit | undefined, isPage: boolean): void {
+  succeed(
+    host: string,
+    started: number,
+    exit: string | undefined,
+    limit: Limit | undefined,
+    isPage: boolean,
+    status = 200,
+  ): void {
     const [site, minute] = this.#site(host, started);
     site.succeed(exit, started, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.succeed(limit, isPage);
+    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.succeed(limit, isPage, status);
   }
 
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {

@@ -47,6 +47,7 @@ const VERDICTS = {
   manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
   manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
   manyRefusals: "The site has refused many requests{advice}",
+  mostly4xx: "Most pages have the status {status}, so check your URLs, headers and keys.",
   manyExpired: "Many pages have reached their deadline, so raise it or fetch fewer pages at a time.",
   suspect:
     'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same answer.',
@@ -102,15 +103,22 @@ export class Counts {
   /** Whether a response has looked like one about which `UnknownBlocks` has warned. */
   isSuspect = false;
   readonly refusedWith = new Set<string | undefined>();
+  /** The pages that are errors such as 401 or 404, which we neither retry nor count as refusals. */
+  errorPages = 0;
+  readonly #statuses = new Map<number, number>();
   limit?: Limit;
   lastError?: Failure;
   lastLost?: Failure;
 
   constructor(public since: number) {}
 
-  succeed(limit: Limit | undefined, isPage: boolean): void {
+  succeed(limit: Limit | undefined, isPage: boolean, status: number): void {
     this.requests++;
     if (isPage) this.pages++;
+    if (isPage && status >= 400) {
+      this.errorPages++;
+      this.#statuses.set(status, (this.#statuses.get(status) ?? 0) + 1);
+    }
     if (limit?.heldBack) this.heldBack++;
     this.limit = limit ?? this.limit;
   }
@@ -128,6 +136,14 @@ export class Counts {
     if (failure.isLost) [this.lost, this.lastLost] = [this.lost + 1, failure];
   }
 
+  /** The most frequent statuses of the error pages. */
+  get errorStatuses(): number[] {
+    return [...this.#statuses]
+      .sort((a, b) => b[1] - a[1])
+      .map(([status]) => status)
+      .slice(0, MAX_NAMES);
+  }
+
   isMany(failed: number): boolean {
     return failed > MANY_FAILED * this.requests && (failed >= FEW_REQUESTS || !this.pages);
   }
@@ -137,6 +153,8 @@ export class Counts {
     const share = (count: number) => `${Math.ceil((100 * count) / this.requests)}%`;
     const figures = isSummary ? [`${pages(this.pages)} in ${Math.ceil(seconds)} s`] : [];
     figures.push(`${rounded(this.pages / seconds)} pages/s`);
+    if (this.errorPages)
+      figures.push(`${pages(this.errorPages)} with an error status (${this.errorStatuses.join(", ")})`);
     if (this.lost) figures.push(`${pages(this.lost)} failed`);
     if (this.expired) figures.push(`${pages(this.expired)} past the deadline`);
     if (this.refused) figures.push(`${share(this.refused)} refused (${[...this.refusedWith].join(", ")})`);
@@ -246,6 +264,7 @@ export class SiteLog {
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
+      status: counts.errorStatuses[0],
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
     const verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
@@ -264,6 +283,7 @@ export class SiteLog {
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
+    if (counts.pages >= FEW_REQUESTS && 2 * counts.errorPages > counts.pages) return "mostly4xx";
     if (counts.expired > MANY_LOST * counts.pages) return "manyExpired";
     return counts.isSuspect ? "suspect" : isAtLimit ? "atLimit" : "healthy";
   }

@@ -268,7 +268,8 @@ export class Turns<R extends { url: string; method: string }> {
         asking.isSending = false;
         const { reply, report, block } = attempt;
         const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
-        const countSuccess = (isPage: boolean) => crawlLog.succeed(host, started, address, sent.limit, isPage);
+        const countSuccess = (isPage: boolean) =>
+          crawlLog.succeed(host, started, address, sent.limit, isPage, reply?.status);
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
         const isForProgram = challenge && this.forwarder.hasSession;
         if (reply && isForProgram && isRefusal(reply.status) && !browser) {

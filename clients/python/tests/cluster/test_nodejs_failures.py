@@ -62,8 +62,9 @@ def test_the_log_has_the_same_lines_as_in_python():
                     now += every;
                     if (suspect) log.suspect(host, request[1]);
                     if (wait !== undefined) log.wait(host, wait);
+                    else if (step.expired) log.expire(host, request[1]);
                     else if (failure) log.fail(...request, failure);
-                    else if (host) log.succeed(...request, limit, true);
+                    else if (host) log.succeed(...request, limit, true, step.status);
                 }
             }
             assert.deepEqual(written, lines, name);

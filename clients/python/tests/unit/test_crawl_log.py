@@ -39,6 +39,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
             exit = exits[number % len(exits)]
             if "wait" in step:
                 log.wait(host, step["wait"])
+            elif "expired" in step:
+                log.expire(host, started)
             elif fields := step.get("failure"):
                 fields = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
                 log.fail(host, started, exit, Failure(Kind(fields.pop("kind")), **fields))
@@ -46,7 +48,7 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                 if "suspect" in step:
                     log.suspect(host, started)
                 limit = Limit(*step["limit"].values()) if "limit" in step else None
-                log.succeed(host, started, exit, limit, is_page=True)
+                log.succeed(host, started, exit, limit, is_page=True, status=step.get("status", 200))
     assert [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records] == case["lines"]
 
 

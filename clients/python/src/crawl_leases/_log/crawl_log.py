@@ -73,13 +73,15 @@ class CrawlLog:
             if not self._users and self._total.requests >= self._earlier_requests + FEW_REQUESTS:
                 self.end()
 
-    def succeed(self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool) -> None:
+    def succeed(
+        self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool, status: int = 200
+    ) -> None:
         """`exit` is None at a gateway. Redirects, robots.txt and control requests are no pages."""
         with self._lock:
             site, minute = self._site(host, started)
             site.succeed(exit, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
-                counts.succeed(limit, is_page)
+                counts.succeed(limit, is_page, status)
 
     def fail(self, host: str, started: float, exit: str | None, failure: Failure) -> None:
         with self._lock:

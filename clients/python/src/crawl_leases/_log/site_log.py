@@ -65,6 +65,7 @@ class State(Enum):
     MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
     MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
     MANY_REFUSALS = "The site has refused many requests{advice}"
+    MOSTLY_4XX = "Most pages have the status {status}, so check your URLs, headers and keys."
     MANY_EXPIRED = "Many pages have reached their deadline, so raise it or fetch fewer pages at a time."
     SUSPECT = SUSPICION
     AT_LIMIT = "{limit}"
@@ -121,6 +122,8 @@ class Counts:
     #: Whether a response has looked like one about which `UnknownBlocks` has warned.
     is_suspect: bool = False
     refused_with: list[str] = field(default_factory=list)
+    #: By status: the pages that are errors such as 401 or 404, which we neither retry nor count as refusals.
+    error_pages: Counter[int] = field(default_factory=Counter)
     limit: Limit | None = None
     last_error: Failure | None = None
     last_lost: Failure | None = None
@@ -147,9 +150,11 @@ class Counts:
     def drop(self) -> None:
         self.dropped += 1
 
-    def succeed(self, limit: Limit | None, is_page: bool) -> None:
+    def succeed(self, limit: Limit | None, is_page: bool, status: int) -> None:
         self.requests += 1
         self.pages += is_page
+        if is_page and status >= 400:
+            self.error_pages[status] += 1
         if limit is not None:
             self.limit = limit
             self.held_back += limit.holds_back
@@ -174,6 +179,9 @@ class Counts:
         seconds = max(1.0, until - self.since)
         figures = [f"{_pages(self.pages)} in {math.ceil(seconds)} s"] if is_summary else []
         figures.append(f"{_rounded(self.pages / seconds)} pages/s")
+        if self.error_pages:
+            statuses = ", ".join(str(status) for status, _ in self.error_pages.most_common(MAX_NAMES))
+            figures.append(f"{_pages(self.error_pages.total())} with an error status ({statuses})")
         if self.lost:
             figures.append(f"{_pages(self.lost)} failed")
         if self.expired:
@@ -299,7 +307,8 @@ class SiteLog:
         usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
         block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
-        verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
+        status = max(counts.error_pages, key=counts.error_pages.__getitem__, default=None)
+        verdict = state.value.format(status=status, limit=limit, advice=advice, **cause._asdict() if cause else {})
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
@@ -318,6 +327,7 @@ class SiteLog:
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
+            State.MOSTLY_4XX: 2 * counts.error_pages.total() > counts.pages >= FEW_REQUESTS,
             State.MANY_EXPIRED: counts.expired > MANY_LOST * counts.pages,
             State.SUSPECT: counts.is_suspect,
             State.AT_LIMIT: is_at_limit,

@@ -34,7 +34,9 @@ def level_of_loss(case: Case, *, is_common: bool = False) -> int:
 def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
     ticket, address = case.ticket, case.address
     is_page = is_page and not (address.is_robots_txt or outcome.redirect)
-    case.crawl.log.succeed(address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page)
+    case.crawl.log.succeed(
+        address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page, status=outcome.status or 0
+    )
 
 
 def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_last: bool = False) -> None:
