@@ -88,6 +88,21 @@ def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
     assert 5 <= max(case.ours.longest_call for case in cases) < 6
 
 
+def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
+    (case,) = simulate(tmp_path, ["ordinary/slow-api"]).values()
+    assert case.ours.lost == 0 and case.ours.api_requests <= 3.5 * case.ours.requests
+
+
+@pytest.mark.parametrize(
+    ("kind", "advice"), [("ordinary/many-tasks", "Raise requests_per_proxy"), ("ordinary/hundred-domains", "50 slots")]
+)
+def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice):
+    monkeypatch.setenv("LOG", "1")
+    simulate(tmp_path, [kind])
+    (summary,) = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
+    assert advice in summary
+
+
 def test_each_mechanism_can_be_turned_off():
     code = "from simulation.mechanisms import *; [*map(turn_off, MECHANISMS)]"
     subprocess.run([sys.executable, "-c", code], env={"PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}, check=True)
