@@ -249,6 +249,8 @@ export class Turns<R extends { url: string; method: string }> {
     let start = [...(behind?.chain ?? []), first];
     let next = start;
     let refused: (Attempt<T> & { chain: R[] }) | undefined;
+    /** Whether a POST has been sent again since that refusal, which then no longer says what has happened. */
+    let isRefusalStale = false;
     let blockPages = 0;
     let hasControlFailed = false;
     // The forwarder's answer to the report, or to that of the control request, says whether the page has failed.
@@ -264,6 +266,7 @@ export class Turns<R extends { url: string; method: string }> {
         if (turn.anonymous) control = (sender.withoutLogin ?? withoutLoginHeaders<R>)(control ?? request);
         const [sent, started, hasFailed] = [turn, seconds(), Boolean(refused)];
         asking.isSending = true;
+        isRefusalStale ||= !control && !IDEMPOTENT_METHODS.includes(request.method);
         const attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
         asking.isSending = false;
         const { reply, report, block } = attempt;
@@ -312,7 +315,7 @@ export class Turns<R extends { url: string; method: string }> {
           continue;
         }
         await reply?.discard?.();
-        if (!refused || !control) refused = { ...attempt, chain };
+        if (!refused || !control) [refused, isRefusalStale] = [{ ...attempt, chain }, false];
         if (block && !control) blockPages++;
         if (isForProgram && !control && !this.forwarder.knowsNewFields && (browser || !isRefusal(reply?.status ?? 0))) {
           // An older forwarder would retry the challenge and might move the session, so it gets the turn back unused.
@@ -351,7 +354,7 @@ export class Turns<R extends { url: string; method: string }> {
       // The proxy may hang, so the forwarder hears of a request that the deadline has cut off.
       if (deadline.hasPassed) void finish(isSending ? { result: "Error", retry: false } : {});
       else await finish();
-      const hasLastResponse = deadline.hasPassed && refused?.reply?.body !== undefined && !browser;
+      const hasLastResponse = deadline.hasPassed && refused?.reply?.body !== undefined && !(browser || isRefusalStale);
       if (!hasLastResponse) throw signal?.aborted ? signal.reason : error;
     } finally {
       clearInterval(stall);

@@ -24,9 +24,14 @@ class _Progress:
 _progress: ContextVar[_Progress] = ContextVar("progress")
 
 
+def _timeout_of(socket: Any) -> Any:
+    """urllib3's wrapper for pyOpenSSL can only set it."""
+    return getattr(socket, "socket", socket).gettimeout()
+
+
 def _read_until_deadline(socket: Any, file: Any) -> None:
     """A timeout counts for each read, so a response that trickles in would never reach it."""
-    timeout, readinto, weak_file = socket.gettimeout(), type(file).readinto, proxy(file)
+    timeout, readinto, weak_file = _timeout_of(socket), type(file).readinto, proxy(file)
 
     def read_in_time(buffer: Any) -> Any:
         deadline = running_deadline.get()
@@ -70,7 +75,7 @@ def _watched(kind: type[HTTPConnection]) -> type:
         if self.sock is not None and (deadline := running_deadline.get()).is_set:
             if deadline.has_passed:
                 raise TimeoutError
-            self.sock.settimeout(deadline.shorten(self.sock.gettimeout()))
+            self.sock.settimeout(deadline.shorten(_timeout_of(self.sock)))
         kind.send(self, data)
 
     # The name appears in urllib3's messages.

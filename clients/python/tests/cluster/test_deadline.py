@@ -53,6 +53,13 @@ def test_redirects_share_one_deadline(library, status, shop):
         get(f"{shop.http}/x", b"form")
 
 
+def test_a_post_that_was_sent_again_does_not_get_its_earlier_refusal(shop):
+    shop.ban_first(1, (429, {}, "Slow down"))
+    shop.delay, shop.refusal_delay = 600, 0
+    with client("requests", "six", deadline=DEADLINE) as post, times_out("requests"):
+        post(shop.http, b"order")
+
+
 def test_the_next_page_leaves_a_proxy_that_hangs(shop):
     exits = []
     shop.latency = lambda exit: exits.append(exit) or (600 if exit == exits[0] else 0)

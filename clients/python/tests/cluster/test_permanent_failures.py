@@ -61,7 +61,7 @@ def test_a_used_link_is_no_evidence_against_an_exit(shop):
     shop.policy = lambda visit: FORBIDDEN if "link" in visit.path and requests_for(shop, visit.path)[1:] else None
     with LeaseSession("six") as session:
         assert [session.get(shop.http + path).status_code for path in ("/link1", "/crash", "/link2")] == [200, 500, 200]
-    assert len(requests_for(shop, "/crash")) == 3
+    assert len(requests_for(shop, "/crash")) == 6
 
 
 @pytest.mark.parametrize(("options", "status"), [({}, 503), ({"wait": 300}, 200)])

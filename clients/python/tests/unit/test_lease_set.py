@@ -162,3 +162,13 @@ def test_at_the_quota_a_release_causes_one_create_however_many_sites_wait(monkey
     monkeypatch.setattr(slots, "QUEUE_AFTER", 60)
     run(crawl, api := CountingApi(1, QUOTA))
     assert api.creates <= 2 * 40
+
+
+def test_a_burst_of_new_hosts_takes_no_idle_lease_while_slots_are_free():
+    async def crawl(leases):
+        leases.finish(first := await take(leases))
+        hosts = [replace(WANTED, target=f"host{number}.test") for number in range(2 * slots.MAX_CREATES)]
+        await asyncio.gather(*(take(leases, host) for host in hosts))
+        assert first.present_exit is not None
+
+    run(crawl, FakeApi(100))

@@ -153,7 +153,7 @@ impl Breaker {
         let Some(probes) = self.probes.as_mut().filter(|it| failed.started >= it.since) else {
             return;
         };
-        if failed.kind == Kind::ProxyError {
+        if failed.kind == Kind::ProxyError || failed.is_bad_certificate {
             probes.next_at = failed.ended; // This probe has not reached the host.
             return;
         }

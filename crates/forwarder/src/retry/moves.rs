@@ -48,7 +48,7 @@ pub(super) fn crawl_leaves(host: &Host, attempt: &Attempt, is_only_try: bool) ->
     }
     if attempt.is_bad_certificate {
         // This proxy may replace certificates.
-        return host.has_served() && !host.exit(&attempt.exit).has_worked();
+        return host.worked_from > host.exit(&attempt.exit).worked_from;
     }
     let is_searching = !host.has_served() && SEARCH_FAILURES.contains(&host.streak().failures);
     let is_new_refusal =

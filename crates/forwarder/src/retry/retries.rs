@@ -242,10 +242,10 @@ impl Retries {
 
     fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
         let (blames_exit, others_work) = match control {
-            Some(control) => {
-                let has_failed = control.kind != Kind::Ok && !may_be_used_link(attempt, control);
-                (has_failed, !has_failed)
+            Some(control) if may_be_used_link(attempt, control) => {
+                (false, self.tries >= self.limit)
             },
+            Some(control) => (control.kind != Kind::Ok, control.kind == Kind::Ok),
             None => (
                 self.blames_exit_at_once(host, attempt),
                 self.strikes.have_others_worked(host, attempt),
@@ -356,7 +356,7 @@ fn is_unreachable(host: &Host, attempt: &Attempt) -> bool {
     attempt.kind == Kind::NoTunnel && attempt.exit_serves_others && !host.has_worked()
 }
 
-/// A control request that is refused in another way than the page proves nothing against the exit.
+/// A control request that is refused in another way than the page proves nothing, so the page gets its retries.
 fn may_be_used_link(attempt: &Attempt, control: &Attempt) -> bool {
     control.kind == Kind::Forbidden && attempt.kind != Kind::Forbidden
 }

@@ -1,6 +1,6 @@
 //! The table of the rule for failures: what a failed attempt can show, and what follows from it.
 //!
-//! [`super::Retries::fail`] chooses the first finding that applies, in the order below.
+//! `Retries::examine` chooses the first finding that applies, in the order below.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
@@ -22,7 +22,8 @@ pub(super) enum Finding {
     BrokenProxy,
 
     // The site refuses the exit. That is shown by a refused control request, by a 429 at a page's first attempt, or by a
-    // further refusal of an exit that is already blamed. At a gateway, only the control request counts.
+    // further refusal of an exit that is already blamed. At a gateway, only the control request counts. A 429
+    // does not count behind a redirect, or if it asks for a pause of over two minutes.
     /// The exit has a fixed address.
     RefusedExit,
     /// It is a gateway, whose next connection has another address.
@@ -47,7 +48,7 @@ pub(super) enum Finding {
     OnlyStrike,
     /// It is the last strike, and other pages or a control request have worked meanwhile.
     BadPage,
-    /// A gateway's address is refused, and good pages have lately met that too.
+    /// A gateway's address is refused, and the host is flaky. Up to 64 of these strikes use no retry.
     BadLuck,
     /// The page gets a 429, or a 503 with `Retry-After`, and it has failed before or keeps its exit.
     ToldToWait,
@@ -57,7 +58,7 @@ pub(super) enum Finding {
     FirstStrike,
 }
 
-/// When the next attempt begins.
+/// When the next attempt begins. The pause that a site asks for counts up to two minutes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     Never,
@@ -74,7 +75,7 @@ pub(super) enum Retry {
     AfterHostBackoff,
     /// The same, but no later than the end of the host's time to start.
     WithinStart,
-    /// After the longest of a random pause, a backoff for the strikes, and `Retry-After`.
+    /// After the longest of a random pause, 1, 2, 4, 8 and 16 seconds from the second strike on, and `Retry-After`.
     AfterLongPause,
 }
 

@@ -31,6 +31,9 @@ use crate::secret_bindings::{self as bindings, SERVERS};
 use crate::session::{KubeFlags, Session, parse_namespace};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
+/// A crawl of many hosts needs a slot for each host that it is fetching. `maxLeasesPerTarget` still protects each site.
+const SLOTS_PER_PROXY: u32 = 20;
+
 const EXAMPLES: &str = "\
 Examples:
   # Create a pool, or give it a changed list
@@ -202,10 +205,13 @@ impl CreatePool {
             "external": {"listFrom": {"secretRef": {"name": self.name, "key": "proxies"}}},
             "template": {"spec": {"mode": "External"}},
         });
+        // A printed manifest may be applied to an existing pool, which has to keep its slots and its interval.
+        let is_new = existing.is_none() && self.dry_run != Some(DryRun::Client);
+        if is_new {
+            spec["template"]["spec"]["maxLeases"] = json!(SLOTS_PER_PROXY);
+        }
         if let Some(price) = &self.price_per_gb {
             spec["pricePerGB"] = json!(price);
-            // A printed manifest may be applied to an existing pool, which has to keep its interval.
-            let is_new = existing.is_none() && self.dry_run != Some(DryRun::Client);
             if is_new && price_of(price).is_some() {
                 spec["template"]["spec"]["healthCheck"]["healthyIntervalSeconds"] =
                     json!(HEALTHY_INTERVAL_SECONDS);

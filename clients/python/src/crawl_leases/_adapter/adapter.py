@@ -171,7 +171,11 @@ class Adapter(Generic[Request, Response, Transport]):
         response: Response | Exception
         resumed = None
         while True:
-            attempted = None if page.is_out_of_time else await self._attempt(page, call, resumed)
+            attempted = None
+            if not page.is_out_of_time:
+                if call.method not in IDEMPOTENT:
+                    kept = None  # The site may carry this attempt out, so its earlier refusal would mislead.
+                attempted = await self._attempt(page, call, resumed)
             if attempted is None:
                 message = page.expire()
                 if kept is None:
@@ -347,7 +351,7 @@ class Adapter(Generic[Request, Response, Transport]):
                 self._routes.forget()
                 api, log = self._client.api(), CrawlLog.open_shared(was_closed=self._closed_in_process == os.getpid())
                 pool = Pool(api, *self._limits, rotation=self._rotation, on_wait=log.wait, on_limit=log.limit)
-                self._finalizer = finalize(self, pool.close_soon)
+                self._finalizer = finalize(self, _close_garbage, os.getpid(), pool, log)
                 self._finalizer.atexit = False
                 self._crawls[os.getpid()] = Crawl(
                     pool,
@@ -461,6 +465,13 @@ class Adapter(Generic[Request, Response, Transport]):
     async def _discard(self, response: Response | Exception | None) -> None:
         if response is not None and not isinstance(response, Exception):
             await self._library.discard(response)
+
+
+def _close_garbage(process: int, pool: Pool, log: CrawlLog) -> None:
+    """It may interrupt any code, so it takes no lock. A child process leaves the leases of its parent alone."""
+    if process == os.getpid():
+        pool.close()
+        _background.call(log.close_shared)
 
 
 def _status_codes(option: str, codes: Collection[int] | None) -> set[int] | None:

@@ -133,11 +133,6 @@ class Pool:
         closing.add_done_callback(_closing.discard)
         return closing
 
-    def close_soon(self) -> None:
-        """It may interrupt any code, so it waits for nothing. A child process leaves the leases of its parent alone."""
-        if _open.get(self) == os.getpid():
-            self.close()
-
     @property
     def is_closed(self) -> bool:
         return self not in _open
@@ -277,7 +272,7 @@ class Pool:
         """Returns when they need the next update."""
         wanting, wake_at = [], math.inf
         for site in sites:
-            if len(_open) > 1 and wants_share(site) and (holding := find_share(self._same_sites(site))):
+            if len(_open) > 1 and wants_share(site) and (holding := find_share(site, self._same_sites(site))):
                 self._leasing.join(site, holding)
             if site.only_needs_lease:
                 wanting.append(site)  # A broad crawl has hundreds of these, so they skip their plans.
@@ -336,7 +331,8 @@ async def _wait_turn(use: Use, gives_up: Callable[[], bool]) -> bool:
 @atexit.register
 def _close_all() -> None:
     """For programs that do not close their adapter, and for a spider that was interrupted twice."""
-    for pool in list(_open):
-        pool.close_soon()
+    for pool, process in list(_open.items()):
+        if process == os.getpid():
+            pool.close()
     for closing in list(_closing):
         _background.wait_at_exit(closing)

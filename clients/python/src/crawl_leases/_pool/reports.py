@@ -98,6 +98,7 @@ class Reports:
         if member not in site.supply.members and member.holding.has_exit(exit):
             return  # The site has already left this lease to others.
         if member.is_shared and report["result"] == "OK":
+            self._track(member.holding.start_report(exit, report))
             self._leasing.release(site.supply.remove([member] if member.holding.has_exit(exit) else []))
         elif reporting := member.holding.start_replace(exit, report):
             reporting.add_done_callback(lambda _: self._leasing.expire_explanation(site))

@@ -13,6 +13,7 @@ from .login import LoginSign
 from .member import Member
 from .retry_exits import HANDOVER_SECONDS, Outlook, Tried
 from .site import Site
+from .supply import Line
 
 #: The seconds after which a lease without requests is released.
 IDLE_SECONDS = 30.0
@@ -65,8 +66,10 @@ class Slots:
         full: set[Source] = set()
         for site in candidates:
             pool = site.wanted.source
-            if creates[pool] >= MAX_CREATES or self._must_wait_for_slot(site, full, unconfirmed, now):
-                site.supply.join_line()
+            if creates[pool] >= MAX_CREATES:
+                site.supply.join_line(Line.FOR_API)
+            elif self._must_wait_for_slot(site, full, unconfirmed, now):
+                site.supply.join_line(Line.FOR_SLOT)
             else:
                 creates[pool] += 1
                 yield site
@@ -121,12 +124,15 @@ class Slots:
     def _count_free(self, pool: Source, now: float) -> float:
         sites = [site for site in self._sites if site.wanted.source == pool]
         until, slots = self._full.get(pool, (0.0, 1))
-        if now > until:
+        supplies = [site.supply for site in sites]
+        held = sum(len(supply.ready) for supply in supplies)
+        # A further grant casts doubt on the pool being full, because a site may have waited for another reason.
+        if now > until or held > slots:
             if not any(site.supply.is_asking and not site.supply.members and site.needs_slot for site in sites):
+                self._full[pool] = 0.0, slots
                 return math.inf
             until = now + FULL_SECONDS
-        supplies = [site.supply for site in sites]
-        slots = max(slots, sum(len(supply.ready) for supply in supplies))
+        slots = max(slots, held)
         self._full[pool] = until, slots
         return slots - sum(supply.taken_slots for supply in supplies)
 

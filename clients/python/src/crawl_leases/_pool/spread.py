@@ -35,7 +35,7 @@ class Spread:
     def kept(self, members: list[Member], waiting: int) -> Member | None:
         """Returns the lease that has the login, if the running and the `waiting` requests need only that one."""
         member = self.login.member
-        if member is None or self._mode in (Mode.SESSION, Mode.ANY_EXIT):
+        if member not in members or self._mode in (Mode.SESSION, Mode.ANY_EXIT):
             return None
         return None if self._is_parallel(members, waiting) else member
 

@@ -1,6 +1,7 @@
 """The leases that a site has, the one that it is asking for, and the server's reason if it gets no more."""
 
 import math
+from enum import Enum, auto
 from time import monotonic
 
 from .._kube.api import exceeds_quota, is_outage
@@ -15,13 +16,21 @@ IN_USE = frozenset({EndedBy.RELEASE_IN_POOL, EndedBy.RELEASE_FOR_TARGET})
 PAUSE_SECONDS = 1.0
 
 
+class Line(Enum):
+    """Why a site that wants another lease has to let the crawler's other sites ask first."""
+
+    FOR_API = auto()
+    FOR_SLOT = auto()
+
+
 class Supply:
     def __init__(self) -> None:
         self.members: list[Member] = []
         #: The lease that is being created. A site has at most one of these.
         self.incoming: Holding | None = None
-        #: Whether it wants another lease, but has to let the crawler's other sites ask first.
-        self.is_in_line = False
+        self._line: Line | None = None
+        #: The lease that it has last removed. Other adapters may still share that one.
+        self.last_left: Holding | None = None
         self._paused_until = -math.inf
         #: Why there are no more leases, and when the server has said so.
         self.denial: LeaseError | None = None
@@ -69,11 +78,15 @@ class Supply:
             return True
         return not self.members and (self.denial is None or self.lacks_first_slot)
 
-    def join_line(self) -> None:
-        self.is_in_line = True
+    @property
+    def is_in_line(self) -> bool:
+        return self._line is not None
+
+    def join_line(self, line: Line) -> None:
+        self._line = line
 
     def expect(self, holding: Holding | None) -> None:
-        self.incoming, self.is_in_line = holding, False
+        self.incoming, self._line = holding, None
 
     def add(self, holding: Holding) -> None:
         self.members.append(Member(holding, holding.exit))
@@ -82,6 +95,7 @@ class Supply:
     def remove(self, members: list[Member]) -> list[Member]:
         """Returns its argument, because the caller has to release these leases."""
         if members:
+            self.last_left = members[-1].holding
             self.members = [member for member in self.members if member not in members]
         return members
 
@@ -145,7 +159,9 @@ class Supply:
     @property
     def may_lack_slot(self) -> bool:
         """Whether the release of another site's lease may let it grow."""
-        if self.size == 0 or self.is_at_quota or self.is_in_line:
+        if self.is_in_line:
+            return self._line is Line.FOR_SLOT
+        if self.size == 0 or self.is_at_quota:
             return True
         return self.is_pending and (not self.denial_ends or self._are_proxies_in_use)
 

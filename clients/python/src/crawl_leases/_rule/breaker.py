@@ -120,7 +120,7 @@ class Breaker:
         probes = self._probes
         if probes is None or failed.started < probes.since:
             return
-        if failed.kind is Kind.PROXY_ERROR:
+        if failed.kind is Kind.PROXY_ERROR or failed.is_bad_certificate:
             probes.next_at = failed.ended  # This probe has not reached the host.
             return
         probes.failures += 1

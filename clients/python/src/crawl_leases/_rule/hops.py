@@ -5,7 +5,7 @@ from enum import Enum, auto
 from .._lease.pace import MAX_PAUSE
 from .attempt import Attempt, Kind
 from .backoff import backoff
-from .table import Owner
+from .table import Owner, Row
 
 #: The free retries of a hop before its chain starts again at the first URL.
 HOP_RETRIES = 3
@@ -24,7 +24,7 @@ class Hops:
         self._limit = min(HOP_RETRIES, limit)
         self._retries = 0
 
-    def choose(self, attempt: Attempt, control: Attempt | None, owner: Owner, *, pauses_exit: bool) -> Restart:
+    def choose(self, attempt: Attempt, control: Attempt | None, row: Row) -> Restart:
         if attempt.redirected_exit is None:
             return Restart.FIRST_URL
         is_control_redirected = control is not None and control.is_redirected_too
@@ -32,9 +32,9 @@ class Hops:
             self._retries = HOP_RETRIES  # The redirect itself is the refusal.
             return Restart.FIRST_URL
         if attempt.kind is not Kind.FORBIDDEN:
-            return Restart.HOP if pauses_exit else self._take_retry(self._limit)
+            return Restart.HOP if row.pauses_exit else self._take_retry(self._limit)
         # A session would only meet this block again, and a control request will show whether the redirect is at fault.
-        may_be_page = owner is Owner.UNKNOWN and attempt.has_control_page and self._retries < HOP_RETRIES
+        may_be_page = row.owner is Owner.UNKNOWN and attempt.has_control_page and self._retries < HOP_RETRIES
         if attempt.is_block and attempt.has_session and may_be_page:
             return Restart.HOP
         if attempt.has_session or attempt.exit != attempt.redirected_exit:

@@ -40,7 +40,7 @@ def crawl_leaves(host: Host, attempt: Attempt, *, is_only_try: bool) -> bool:
     if attempt.has_login:
         return False
     if attempt.is_bad_certificate:
-        return host.has_served and not host.exit(attempt.exit).has_worked  # This proxy may replace certificates.
+        return host.worked_from > host.exit(attempt.exit).worked_from  # This proxy may replace certificates.
     is_searching = not host.has_served and host.streak.failures in SEARCH_FAILURES
     is_new_refusal = attempt.kind is Kind.FORBIDDEN and host.exit(attempt.exit).failures < IN_A_ROW
     return (is_searching and is_new_refusal) or _is_bad_address(host, attempt)

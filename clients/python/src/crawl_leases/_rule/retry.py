@@ -156,8 +156,9 @@ class Retries:
     def _evidence(self, host: Host, attempt: Attempt, control: Attempt | None) -> _Evidence:
         is_last = self._strikes.would_be_last(host, attempt)
         if control is not None:
-            has_failed = control.kind is not Kind.OK and not _may_be_used_link(attempt, control)
-            return _Evidence(has_failed, not has_failed, is_last)
+            if _may_be_used_link(attempt, control):
+                return _Evidence(False, self._tries >= self._limit, is_last)
+            return _Evidence(control.kind is not Kind.OK, control.kind is Kind.OK, is_last)
         others_work = self._strikes.have_others_worked(host, attempt)
         return _Evidence(self._blames_exit_at_once(host, attempt), others_work, is_last)
 
@@ -252,7 +253,7 @@ class Retries:
         may_fall_back = attempt.has_fallback and not self._has_fallen_back
         if may_fall_back and host.fallbacks.admit_early(row.owner, attempt.ended):
             return _Next(delay, login, falls_back=True)
-        restart = self._hops.choose(attempt, control, row.owner, pauses_exit=row.pauses_exit)
+        restart = self._hops.choose(attempt, control, row)
         if restart is Restart.FREE_HOP:
             self._strikes.pardon()
             return _Next(max(delay, self._hops.free_delay(attempt)), login, repeats_hop=True)
@@ -283,7 +284,7 @@ def _is_unreachable(host: Host, attempt: Attempt) -> bool:
 
 
 def _may_be_used_link(attempt: Attempt, control: Attempt) -> bool:
-    """A control request that is refused in another way than the page proves nothing against the exit."""
+    """A control request that is refused in another way than the page proves nothing, so the page gets its retries."""
     return control.kind is Kind.FORBIDDEN and attempt.kind is not Kind.FORBIDDEN
 
 

@@ -1,6 +1,6 @@
 """The table of the rule for failures: what a failed attempt can show, and what follows from it.
 
-`Retries.fail` in retry.py chooses the first finding that applies, in the order below.
+`Retries._examine` in retry.py chooses the first finding that applies, in the order below.
 """
 
 from dataclasses import dataclass
@@ -28,7 +28,8 @@ class Finding(Enum):
     BROKEN_PROXY = auto()
 
     # The site refuses the exit. That is shown by a refused control request, by a 429 at a page's first attempt, or by a
-    # further refusal of an exit that is already blamed. At a gateway, only the control request counts.
+    # further refusal of an exit that is already blamed. At a gateway, only the control request counts. A 429
+    # does not count behind a redirect, or if it asks for a pause of over two minutes.
 
     #: The exit has a fixed address.
     REFUSED_EXIT = auto()
@@ -56,7 +57,7 @@ class Finding(Enum):
     ONLY_STRIKE = auto()
     #: It is the last strike, and other pages or a control request have worked meanwhile.
     BAD_PAGE = auto()
-    #: A gateway's address is refused, and good pages have lately met that too.
+    #: A gateway's address is refused, and the host is flaky. Up to 64 of these strikes use no retry.
     BAD_LUCK = auto()
     #: The page gets a 429, or a 503 with Retry-After, and it has failed before or keeps its exit.
     TOLD_TO_WAIT = auto()
@@ -67,7 +68,7 @@ class Finding(Enum):
 
 
 class Retry(Enum):
-    """When the next attempt begins."""
+    """When the next attempt begins. The pause that a site asks for counts up to two minutes."""
 
     NEVER = auto()
     AT_ONCE = auto()
@@ -83,7 +84,7 @@ class Retry(Enum):
     AFTER_HOST_BACKOFF = auto()
     #: The same, but no later than the end of the host's time to start.
     WITHIN_START = auto()
-    #: After the longest of a random pause, a backoff for the strikes, and Retry-After.
+    #: After the longest of a random pause, 1, 2, 4, 8 and 16 seconds from the second strike on, and Retry-After.
     AFTER_LONG_PAUSE = auto()
 
 
