@@ -1,6 +1,7 @@
 """A program never waits for a lease that it holds itself. The fixture `shop` fails if a test leaves one behind."""
 
 import gc
+import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -64,5 +65,8 @@ def test_a_session_that_is_garbage_releases_its_leases(shop, new):
 @pytest.mark.parametrize("start", ["fork", "spawn"])
 def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, start, end):
     (tmp_path / "workers.py").write_text(WORKERS)
-    subprocess.run([sys.executable, tmp_path / "workers.py", shop.http, start, end], check=True, timeout=120)
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    subprocess.run(
+        [sys.executable, tmp_path / "workers.py", shop.http, start, end], env=environment, check=True, timeout=120
+    )
     assert not objects("proxyleases")
