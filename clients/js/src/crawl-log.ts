@@ -98,7 +98,8 @@ export class CrawlLog {
     if (this.#longWaits.size >= FEW_LINES || this.#longWaits.has(key)) return;
     this.#longWaits.add(key);
     const line = `a request for ${host} has waited for ${LONG_WAIT} seconds, because ${reason}. ${advice}`;
-    this.#write(line, hasFailed || !this.#total.pages);
+    const hasOwnWarning = this.#sites.get(host)?.total.blocked;
+    this.#write(line, (hasFailed || !this.#total.pages) && !hasOwnWarning);
   }
 
   keepsRefusing(host: string): boolean {

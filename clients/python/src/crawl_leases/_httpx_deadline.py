@@ -1,8 +1,9 @@
 """Makes the blocking transport of httpx end its waits by the deadline of the page."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
+from weakref import proxy
+
+from httpx import ReadTimeout
 
 from ._page.deadline import running_deadline
 
@@ -14,16 +15,14 @@ class ShrinkingTimeouts(dict[str, Any]):
         return running_deadline.get().shorten(super().get(step, default))
 
 
-@contextmanager
-def reading_until_deadline(response: Any) -> Iterator[None]:
-    """With HTTP/1, the whole body is one step, so a body that trickles in would never time out."""
-    stream, deadline = response.extensions.get("network_stream"), running_deadline.get()
-    if stream is None or not deadline.is_set or response.http_version == "HTTP/2":
-        yield
-        return
-    # The connection may serve another page as soon as the body has ended, so each read looks up its own deadline.
-    stream.read = lambda size, timeout=None: type(stream).read(stream, size, running_deadline.get().shorten(timeout))
-    try:
-        yield
-    finally:
-        vars(stream).pop("read", None)
+def read_until_deadline(stream: Any) -> None:
+    """A timeout counts for each read, so a response that trickles in would never reach it."""
+    read, weak_stream = type(stream).read, proxy(stream)
+
+    def read_in_time(max_bytes: int, timeout: float | None = None) -> Any:
+        deadline = running_deadline.get()
+        if deadline.has_passed:
+            raise ReadTimeout("the deadline has passed")
+        return read(weak_stream, max_bytes, deadline.shorten(timeout))
+
+    stream.read = read_in_time

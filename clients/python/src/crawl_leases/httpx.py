@@ -22,7 +22,7 @@ from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._blocks.known import decompress
-from ._httpx_deadline import ShrinkingTimeouts, reading_until_deadline
+from ._httpx_deadline import ShrinkingTimeouts, read_until_deadline
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
 from ._pool import LOGIN_HEADERS, Ticket
@@ -80,6 +80,11 @@ class _Trace:
             self._failure = None if 200 <= status < 300 else TunnelFailure.refusal(status, reason, headers)
         return self._callback(event, details) if self._callback else None
 
+    def note_blocking(self, event: str, details: dict[str, Any]) -> Any:
+        if running_deadline.get().is_set and event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+            read_until_deadline(details["return_value"])
+        return self.note(event, details)
+
     async def note_async(self, event: str, details: dict[str, Any]) -> None:
         result = self.note(event, details)
         if self._callback:
@@ -115,14 +120,8 @@ def _measure(request: httpx.Request, response: httpx.Response, meter: Meter) -> 
 
 
 def _read_raw(response: httpx.Response) -> bytes:
-    with closing(cast(_MeteredStream, response.stream)) as stream, reading_until_deadline(response):
-        return b"".join(map(_unless_too_late, stream))
-
-
-def _unless_too_late(chunk: bytes) -> bytes:
-    if running_deadline.get().has_passed:
-        raise TimeoutError
-    return chunk
+    with closing(cast(_MeteredStream, response.stream)) as stream:
+        return b"".join(stream)
 
 
 def _must_read_in_time() -> bool:
@@ -207,7 +206,7 @@ class _Blocking(_Httpx[httpx.HTTPTransport]):
     async def send(self, transport: httpx.HTTPTransport, request: httpx.Request, meter: Meter) -> httpx.Response:
         started = monotonic()
         with _Trace(request) as trace:
-            response = transport.handle_request(_attempt_of(request, meter, trace.note))
+            response = transport.handle_request(_attempt_of(request, meter, trace.note_blocking))
         _measure(request, response, meter)
         if self._reads_body:
             _load(response, _read_raw(response), started)

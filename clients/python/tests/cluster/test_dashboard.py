@@ -178,7 +178,7 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
             page.goto(process.url)
             expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
             # Earlier tests may have paid for a little traffic.
-            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d\.\d\d"))
+            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d+\.\d\d"))
             costs = '[data-title="Machines a day"], [data-title="Traffic today"]'
             expect(row(page, f"{namespace()}/vms").locator(costs)).to_have_text(["60.00", "0.00"])
             expect(pool_row(page).locator(costs)).to_have_text(["no price", "0.00"])

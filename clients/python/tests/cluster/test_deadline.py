@@ -71,13 +71,13 @@ def test_the_next_page_leaves_a_proxy_that_hangs(shop):
 
 @pytest.fixture
 def trickling(web):
-    """The URL of a page whose body comes byte by byte."""
+    """The URL of a page whose body comes byte by byte. With the path /head, a header does so."""
     ended = threading.Event()
 
     def serve():
         with suppress(OSError), web._tls.wrap_socket(server.accept()[0], server_side=True) as connection:
-            connection.recv(4096)
-            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
+            end = b"X-Slow: " if b"/head" in connection.recv(4096) else b"\r\n"
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n" + end)
             while not ended.wait(0.1):
                 connection.sendall(b".")
 
@@ -87,14 +87,16 @@ def trickling(web):
         ended.set()
 
 
-def test_requests_ends_a_body_that_trickles(trickling, shop):
+@pytest.mark.parametrize("path", ["head", "body"])
+def test_requests_ends_a_response_that_trickles(trickling, shop, path):
     with LeaseSession("six", deadline=2) as session, times_out("requests"):
-        session.get(trickling, verify=False)
+        session.get(trickling + path, verify=False)
 
 
-def test_httpx_ends_a_body_that_trickles(trickling, shop):
+@pytest.mark.parametrize("path", ["head", "body"])
+def test_httpx_ends_a_response_that_trickles(trickling, shop, path):
     with httpx.Client(transport=LeaseTransport("six", verify=False, deadline=2)) as session, times_out("httpx"):
-        session.get(trickling)
+        session.get(trickling + path)
 
 
 def test_a_program_may_read_a_stream_after_the_deadline(trickling, shop):

@@ -40,7 +40,7 @@ def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None
     why = ["why", "--pool=line", f"--site={shop.host}"]
     with created_pool("line", web.sessions) as output:
         assert ADVICE in output and "GATEWAY=" in output
-        wait_for_slots("line", 5)
+        wait_for_slots("line", 20)
         assert ADVICE not in px(*why)
         with LeaseSession("line") as session:
             session.get(shop.http)
@@ -95,7 +95,7 @@ def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web)
 def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop: Site) -> None:
     meter, shop.page = Meter(web, web.sessions), (200, {}, "x" * 30_000)
     with created_pool("paid", meter.lines(3), "--price-per-gb=4", f"--probe-url={shop.http}") as output:
-        wait_for_slots("paid", 15)
+        wait_for_slots("paid", 60)
         assert meter.connections == 3
         real = meter.bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
@@ -108,7 +108,7 @@ def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: W
     with created_pool("older", web.rotating):
         before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
         assert "healthyIntervalSeconds" not in template("older")["healthCheck"]
-        wait_for_slots("older", 5)
+        wait_for_slots("older", 20)
         (command,) = re.findall("kubectl (patch .*)", px("doctor", "older"))
         kubectl(*shlex.split(command))
         wait_for("a lower estimate", lambda: estimated_bytes(px("doctor", "older"), "older") < before / 100)

@@ -122,9 +122,10 @@ class CrawlLog:
         with self._lock:
             if len(self._long_waits) < FEW_LINES and (host, has_failed) not in self._long_waits:
                 self._long_waits.add((host, has_failed))
-                name = self._site(host, monotonic())[0].host
-                line = f"a request for {name} has waited for {LONG_WAIT} seconds, because {reason}. {advice}"
-                self._write(line, is_problem=has_failed or not self._total.pages)
+                site, _ = self._site(host, monotonic())
+                line = f"a request for {site.host} has waited for {LONG_WAIT} seconds, because {reason}. {advice}"
+                has_own_warning = site.total.blocked > 0
+                self._write(line, is_problem=(has_failed or not self._total.pages) and not has_own_warning)
 
     def wait(self, host: str, reason: str | None) -> None:
         """Requests get no proxy for this reason. Without one, they have not ended for a long time."""

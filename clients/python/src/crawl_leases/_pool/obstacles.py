@@ -1,6 +1,7 @@
 """Says why the requests of a site get no proxy, and which of our own limits holds a crawl back."""
 
 from collections.abc import Callable
+from time import monotonic
 
 from ..errors import LeaseError, NoProxyAvailable
 from .login import LoginSign
@@ -23,6 +24,7 @@ ONE_EXIT = (
     "the rate of one exit, because it sends a cookie or an Authorization header. If it has not logged in, pass "
     "rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)"
 )
+MORE_SLOTS = "Add proxies or raise their maxLeases, or their maxLeasesPerTarget if the hosts share a domain"
 REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY)"
 
 #: It gets the host and the reason.
@@ -79,8 +81,8 @@ def log_line(line: list[Site], slots: Slots, on_limit: OnLimit) -> None:
     if quota := next((site.supply.denial for site in line if site.supply.is_at_quota), None):
         on_limit(None, f"a quota: {quota}")
     elif count := slots.slots_if_full(first.wanted.source):
-        on_limit(None, f"the {count} slots that it gets in the pool. Raise maxLeases of the proxies, or add more")
-    else:
+        on_limit(None, f"the {count} slots that it gets in the pool. {MORE_SLOTS}")
+    elif monotonic() > first.queue.last_progress + EXPLAIN_AFTER:
         on_limit(None, "the lease API, which needs long to grant leases")
 
 
