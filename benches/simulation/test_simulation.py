@@ -26,9 +26,9 @@ KINDS = [
 ]
 
 
-def simulate(folder, kinds, variant="", without=""):
+def simulate(folder, kinds, variant="", without="", seed="0"):
     file = folder / "results.jsonl"
-    settings = {"KINDS": f"^({'|'.join(kinds)})$", "SEEDS": "0", "VARIANT": variant, "JOBS": "1", "BASELINE": ""}
+    settings = {"KINDS": f"^({'|'.join(kinds)})$", "SEEDS": seed, "VARIANT": variant, "JOBS": "1", "BASELINE": ""}
     settings["WITHOUT"] = without
     paths = {"RESULTS": str(file), "PYTHONPATH": os.pathsep.join(map(str, FOLDERS))}
     subprocess.run([sys.executable, "-m", "simulation"], env=os.environ | settings | paths, check=True)
@@ -84,7 +84,8 @@ def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism
 
 
 def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
-    cases = simulate(tmp_path, ["deadline/(outages|closed|proxies)"]).values()
+    """With this seed, the program follows the redirect of a ban that was given up."""
+    cases = simulate(tmp_path, ["deadline/(bans|outages|closed|proxies)"], seed="209").values()
     assert 5 <= max(case.ours.longest_call for case in cases) < 6
 
 

@@ -87,7 +87,9 @@ class Attempted(NamedTuple):
 class _Redirect(NamedTuple):
     crawl: object
     target: str
-    chain: RedirectChain[_Call]
+    page: Page
+    #: It is None if the redirect is a refusal that was given up.
+    chain: RedirectChain[_Call] | None
     #: The first request of the program's call, and its response.
     first: tuple[Any, Any]
 
@@ -165,7 +167,7 @@ class Adapter(Generic[Request, Response, Transport]):
         if chain:
             page = chain.add_hop(page, call)
         elif redirect:
-            page.share_deadline(redirect.chain.first[0])
+            page.share_deadline(redirect.page)
         #: With a deadline, the last refusal is kept until another response has come.
         kept: tuple[Page, _Call, Attempted] | None = None
         response: Response | Exception
@@ -197,8 +199,6 @@ class Adapter(Generic[Request, Response, Transport]):
                 chain.follow(page, ticket, outcome.redirect)
                 # A new query may have a token that is valid only for this exit.
                 if chain.next is None or chain.next[1].url != self._location(call, response):
-                    first = redirect.first if redirect else (request, response)
-                    _last_redirect.set([_Redirect(crawl, outcome.redirect, chain, first)])
                     break
                 page, call = chain.next
             if kept is None or kept[2] is not attempted:
@@ -213,6 +213,10 @@ class Adapter(Generic[Request, Response, Transport]):
             await self._discard(response)
             raise PageRefused(page.address.url, outcome.status or 0, outcome.block)
         self._library.mark(response, outcome.block)
+        if outcome.redirect:
+            first = redirect.first if redirect else (request, response)
+            open_chain = chain if outcome.result == Result.OK else None
+            _last_redirect.set([_Redirect(crawl, outcome.redirect, page, open_chain, first)])
         if chain and not outcome.redirect:
             chain.end(outcome)
         if chain and call is not own:
