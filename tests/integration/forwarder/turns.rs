@@ -51,7 +51,8 @@ async fn fetch(
 async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() {
     let fleet = Fleet::start("forwarder-turns-page", |_| {}).await;
     let (forwarder, shop, other) = (fleet.forwarder(&[]).await, site(1).await, site(2).await);
-    for (user, attempts) in [("-", 3), ("-", 2), ("account-7", 3)] {
+    // The session knows what the crawl has learned about the host.
+    for (user, attempts) in [("-", 3), ("-", 2), ("account-7", 2)] {
         let forbids = |action: &str, _: &str| if action == "Control" { 200 } else { 403 };
         let requests = fetch(&forwarder, user, shop, forbids).await;
         assert_eq!(
