@@ -36,9 +36,26 @@ pub(crate) fn binding_id(binding: &Binding) -> Id {
     id_of(&format!("{}/{}", binding.proxy_uid, binding.token))
 }
 
-/// The successes, errors, bytes, refusals and tunnels. A list keeps the stored records small.
+/// The successes, errors, bytes, refusals, tunnels and error pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
-struct Totals([i64; 5]);
+#[serde(from = "StoredTotals", into = "StoredTotals")]
+struct Totals([i64; 6]);
+
+/// A list keeps the stored records small. It lacks the error pages, because they only count for the speed of a crawl, which
+/// leaves out the first report after a restart.
+type StoredTotals = [i64; 5];
+
+impl From<StoredTotals> for Totals {
+    fn from([ok, errors, bytes, refusals, tunnels]: StoredTotals) -> Self {
+        Self([ok, errors, bytes, refusals, tunnels, 0])
+    }
+}
+
+impl From<Totals> for StoredTotals {
+    fn from(Totals([stored @ .., _error_pages]): Totals) -> Self {
+        stored
+    }
+}
 
 impl Totals {
     fn of(counts: RequestCounts) -> Self {
@@ -50,21 +67,24 @@ impl Totals {
             bytes,
             refusals.into(),
             tunnels.into(),
+            counts.error_pages.unwrap_or(0).into(),
         ])
     }
 
     fn counts(self) -> RequestCounts {
-        let [ok, errors, bytes, refusals, tunnels] = self.0;
-        let [ok, errors, refusals, tunnels] =
-            [ok, errors, refusals, tunnels].map(|it| i32::try_from(it).unwrap_or(i32::MAX));
+        let [ok, errors, bytes, refusals, tunnels, error_pages] = self.0;
+        let [ok, errors, refusals, tunnels, error_pages] =
+            [ok, errors, refusals, tunnels, error_pages]
+                .map(|it| i32::try_from(it).unwrap_or(i32::MAX));
         let mut counts = RequestCounts::new(Traffic { ok, errors, bytes }, refusals.unsigned_abs());
         counts.tunnels = (tunnels > 0).then_some(tunnels.unsigned_abs());
+        counts.error_pages = (error_pages > 0).then_some(error_pages.unsigned_abs());
         counts
     }
 
-    /// Tunnels are a part of the successes, so they add nothing to the daily sums by themselves.
+    /// Tunnels and error pages are a part of the successes, so they add nothing to the daily sums by themselves.
     fn is_usage(self) -> bool {
-        let [counts @ .., _tunnels] = self.0;
+        let [counts @ .., _tunnels, _error_pages] = self.0;
         counts != [0; 4]
     }
 

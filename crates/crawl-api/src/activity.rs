@@ -23,6 +23,11 @@ pub struct SiteActivity {
     pub pages_per_second: Rate,
     /// Those of them that are HTTPS tunnels whose responses nobody has seen.
     pub tunnels_per_second: Rate,
+    /// Those of the pages that had a status from 400 to 499. Clients before 0.6.0 do not report them.
+    pub error_pages_per_second: Rate,
+    /// Up to three of their statuses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub error_statuses: Vec<String>,
     /// Requests that the site has refused, as the mean of the last minute.
     pub refusals_per_second: Rate,
     /// Requests without a response, as the mean of the last minute.

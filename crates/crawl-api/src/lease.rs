@@ -346,6 +346,10 @@ pub struct ProxyLeaseStatus {
     /// last renewal. If that host refuses every exit now, it is worth waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_has_worked: Option<bool>,
+    /// True if a rotation with `canRetry` has given the lease an exit that has recently failed at this site. Until a page has
+    /// come through it, send only requests that you can retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_trial: Option<bool>,
     /// How fast the holder may send requests, as of the grant or the last renewal. Responses to reports have later values.
     /// It is missing if the site has no limit, or if the lease does not have `spec.keepsPace`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

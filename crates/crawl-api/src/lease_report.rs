@@ -43,6 +43,14 @@ pub struct RequestCounts {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000_000))]
     pub tunnels: Option<u32>,
+    /// How many of `ok` had a status from 400 to 499. They only appear in the summary of the crawl.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000_000))]
+    pub error_pages: Option<u32>,
+    /// The status of the last of these pages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 400, max = 499))]
+    pub error_status: Option<u16>,
 }
 
 impl RequestCounts {
@@ -51,7 +59,7 @@ impl RequestCounts {
         Self {
             traffic,
             refusals,
-            tunnels: None,
+            ..Self::default()
         }
     }
 

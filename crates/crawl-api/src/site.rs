@@ -139,7 +139,7 @@ pub struct ProxySiteStatus {
     /// When the site last refused a request for its rate. A week later, the learned rate is forgotten.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_refusal_time: Option<Time>,
-    /// Requests a second that the leases which keep pace have sent recently, all together.
+    /// Requests a second that the leases which keep pace have sent in the last minute, all together. It is 0 once they have stopped.
     #[serde(default)]
     pub requests_per_second: Rate,
     /// The share of recent requests that the site refused for their rate, from 0 to 100.

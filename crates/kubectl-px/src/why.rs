@@ -239,6 +239,7 @@ fn render_summary(it: &SiteSummary) -> String {
                 .map(|it| format!("{} pages/s", short(it))),
         ),
         ("Refused", it.describe_refusals()),
+        ("4xx", it.describe_error_pages()),
         (
             "Limit",
             it.limit.as_ref().map(|limit| format!("{limit}, {reach}")),

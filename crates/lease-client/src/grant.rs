@@ -39,6 +39,8 @@ pub struct Grant {
     pub probe_target: Option<String>,
     /// Whether a lease of this namespace has recently got a page from the host of the target.
     pub host_has_worked: bool,
+    /// Whether an offer with `can_retry` has brought a bad exit. Until it has worked, send only requests that you can retry.
+    pub is_on_trial: bool,
     /// Whether the proxy is a gateway, and the credentials have the ID of `spec.session`.
     pub has_vendor_session: bool,
     allowed_targets: Vec<String>,
@@ -104,6 +106,7 @@ impl Grant {
             can_rotate: is_fixed && spec.crawl.is_some(),
             probe_target: status.probe_target,
             host_has_worked: status.host_has_worked == Some(true),
+            is_on_trial: status.on_trial == Some(true),
             has_vendor_session: status.vendor_session.is_some(),
             allowed_targets: status.allowed_targets,
             denied_targets: status.denied_targets,

@@ -11,27 +11,37 @@ const LIMITS: Sums = Sums([
     1 << 50,
     MAX_REQUESTS,
     MAX_REQUESTS,
+    MAX_REQUESTS,
 ]);
 
-/// The successes, errors, bytes, refusals and tunnels.
+/// The successes, errors, bytes, refusals, tunnels and error pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Sums([i64; 5]);
+struct Sums([i64; 6]);
 
 impl Sums {
     fn of(counts: RequestCounts) -> Self {
         let Traffic { errors, bytes, .. } = counts.traffic;
         let tunnels = i64::from(counts.tunnels.unwrap_or(0));
         let ok = i64::from(counts.seen_successes()) + tunnels;
-        let sums = [ok, errors.into(), bytes, counts.refusals.into(), tunnels];
+        let sums = [
+            ok,
+            errors.into(),
+            bytes,
+            counts.refusals.into(),
+            tunnels,
+            counts.error_pages.unwrap_or(0).into(),
+        ];
         Self(sums.map(|it| it.max(0)))
     }
 
     fn counts(self) -> RequestCounts {
-        let [ok, errors, bytes, refusals, tunnels] = self.0;
-        let [ok, errors, refusals, tunnels] =
-            [ok, errors, refusals, tunnels].map(|it| i32::try_from(it).unwrap_or_default());
+        let [ok, errors, bytes, refusals, tunnels, error_pages] = self.0;
+        let [ok, errors, refusals, tunnels, error_pages] =
+            [ok, errors, refusals, tunnels, error_pages]
+                .map(|it| i32::try_from(it).unwrap_or_default());
         let mut counts = RequestCounts::new(Traffic { ok, errors, bytes }, refusals.unsigned_abs());
         counts.tunnels = (tunnels > 0).then_some(tunnels.unsigned_abs());
+        counts.error_pages = (error_pages > 0).then_some(error_pages.unsigned_abs());
         counts
     }
 
@@ -61,6 +71,8 @@ pub(crate) struct Tally {
 struct State {
     totals: Sums,
     acknowledged: Sums,
+    /// The status of the last error page.
+    error_status: Option<u16>,
     /// The highest number that a report has got, and the highest one that the server has answered.
     sequence: i64,
     answered: i64,
@@ -82,6 +94,7 @@ impl Tally {
     pub(crate) fn add(&self, counts: RequestCounts) {
         let mut state = self.state.lock();
         state.totals = state.totals.join(Sums::of(counts), i64::saturating_add);
+        state.error_status = counts.error_status.or(state.error_status);
     }
 
     /// Whether anything has been counted or reported.
@@ -121,7 +134,9 @@ impl Tally {
         let mut sender = Sender::default();
         sender.id.clone_from(&self.sender_id);
         sender.sequence = kept.map_or(state.sequence, |it| it.sequence);
-        sender.totals = has_totals.then(|| state.totals.counts());
+        let mut totals = state.totals.counts();
+        totals.error_status = state.error_status;
+        sender.totals = has_totals.then_some(totals);
         sender.last = has_totals && state.is_last;
         sender
     }

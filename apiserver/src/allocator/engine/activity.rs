@@ -74,6 +74,7 @@ impl State {
         site: &str,
         pool: Candidates,
         requests: Requests,
+        error_status: Option<u16>,
     ) {
         let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
         let renewed = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
@@ -83,6 +84,9 @@ impl State {
             None => (requests, renewed),
         };
         let (record, end) = self.recent_requests(lease, site, pool);
+        if let Some(status) = error_status {
+            record.error_statuses.add(status.to_string(), end);
+        }
         let batch = record.add(Batch {
             requests,
             start: start.unwrap_or(end),
@@ -286,16 +290,18 @@ pub(crate) fn list(
         exits.count(&mut shown, bad_exits);
         if let Some(record) = state.recent_requests.get(&namespace, &site) {
             let now = state.now.as_secs_f64();
-            let rates = record.per_second(&found.last_batches, now);
+            let rates = record.speed.per_second(found.last_batches, now);
             let rounded = |rate: f64| Rate((rate * 1000.0).round() / 1000.0);
             shown.pages_per_second = rounded(rates.pages);
             shown.tunnels_per_second = rounded(rates.tunnels);
+            shown.error_pages_per_second = rounded(rates.error_pages);
             shown.refusals_per_second = rounded(rates.refusals);
             shown.errors_per_second = rounded(rates.errors);
             let age = |at: f64| std::time::Duration::try_from_secs_f64(now - at).ok();
             let age = record.last_page.and_then(age);
             shown.seconds_since_page = age.and_then(|it| it.as_secs().try_into().ok());
-            shown.refused_with = record.answers(now);
+            shown.refused_with = record.refused_with.recent(now);
+            shown.error_statuses = record.error_statuses.recent(now);
         }
         all.push((namespace, shown, found.failures));
     }

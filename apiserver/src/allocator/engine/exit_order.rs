@@ -95,8 +95,7 @@ impl State {
 
     /// A lease gets this proxy in an exchange. If [`Self::choose_bad`] has chosen it, that begins a trial.
     pub(super) fn count_trial(&mut self, uid: &str, next: ProxyId) {
-        if let Some(key) = self.exit_key(uid, next)
-            && self.proxies.bad_exits().get(&key).is_some()
+        if let Some(key) = self.bad_exit_key(uid, next)
             && !self.is_exit_refused(&key)
         {
             self.proxies
@@ -121,6 +120,12 @@ impl State {
             target: lease.target.clone().unwrap_or_else(|| ALL_TARGETS.into()),
             exit: Arc::clone(self.proxies.get(proxy)?.exit()),
         })
+    }
+
+    /// The exit of a proxy, if it is a bad one for the site of this lease.
+    pub(super) fn bad_exit_key(&self, uid: &str, proxy: ProxyId) -> Option<ExitKey> {
+        self.exit_key(uid, proxy)
+            .filter(|key| self.proxies.bad_exits().get(key).is_some())
     }
 
     fn is_exit_refused(&self, key: &ExitKey) -> bool {

@@ -34,6 +34,8 @@ pub struct Slot {
     pub share_of_ceiling: Option<Rate>,
     /// Whether the host of the lease has recently served a page to its namespace.
     pub host_has_worked: bool,
+    /// Whether a crawl that can retry gets this exit although it is a bad one.
+    pub is_on_trial: bool,
 }
 
 pub(crate) enum Create {
@@ -156,6 +158,7 @@ impl State {
             pace,
             share_of_ceiling: limited.and_then(|uid| self.share_of_ceiling(&uid)),
             host_has_worked,
+            is_on_trial: false,
         };
         let write = RecordWrite {
             session: session_write,

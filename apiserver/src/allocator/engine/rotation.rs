@@ -81,7 +81,9 @@ impl State {
             return Ok(Move::GiveWay);
         };
         self.count_trial(uid, next);
-        Ok(Move::Exchange(Some(self.exchange(uid, next, request)?)))
+        let is_on_trial = asked.can_retry && self.bad_exit_key(uid, next).is_some();
+        let exchange = self.exchange(uid, next, request, is_on_trial)?;
+        Ok(Move::Exchange(Some(exchange)))
     }
 
     /// The decision if nobody waits for the exit. It is `None` if no other exit can be had.
@@ -206,6 +208,7 @@ impl State {
         uid: &str,
         next: ProxyId,
         request: &LeaseRequest,
+        is_on_trial: bool,
     ) -> Result<Exchange, WritePending> {
         let info = self
             .proxies
@@ -240,6 +243,7 @@ impl State {
             pace,
             share_of_ceiling,
             host_has_worked,
+            is_on_trial,
         };
         let request = request.clone();
         let arrival = proxy.start_write(next, Effect::Arrive(Box::new(Arrival { lease, request })));

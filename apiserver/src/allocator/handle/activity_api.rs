@@ -11,10 +11,17 @@ use crate::allocator::model::lease::LeaseKey;
 
 impl Allocator {
     /// Counts the requests that a lease has sent since its last batch.
-    pub(crate) fn count_batch(&self, lease: &LeaseKey, site: &str, pool: Candidates, of: Requests) {
+    pub(crate) fn count_batch(
+        &self,
+        lease: &LeaseKey,
+        site: &str,
+        pool: Candidates,
+        of: Requests,
+        error_status: Option<u16>,
+    ) {
         if of != Requests::default() {
             self.0
-                .update(|state| state.count_batch(lease, site, pool, of));
+                .update(|state| state.count_batch(lease, site, pool, of, error_status));
         }
     }
 
@@ -48,7 +55,7 @@ impl Allocator {
     ) {
         self.0.update(|state| {
             let (record, now) = state.recent_requests(lease, site, pool);
-            record.add_answer(answer, now);
+            record.refused_with.add(answer, now);
         });
     }
 

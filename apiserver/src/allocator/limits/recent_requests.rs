@@ -17,32 +17,34 @@ const WINDOW: f64 = 60.0;
 const SLICE: f64 = 5.0;
 /// If a namespace has so many sites, the half that has been silent for longest is forgotten.
 const MAX_SITES: usize = 5000;
-/// A site remembers so many different answers of refusals.
+/// A site remembers so many different answers of refusals, and as many of error pages.
 const MAX_ANSWERS: usize = 3;
 
-/// Numbers of requests by their result. The tunnels are among the pages.
+/// Numbers of requests by their result. The tunnels and the error pages are among the pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Requests {
     pub(crate) pages: f64,
     pub(crate) tunnels: f64,
+    pub(crate) error_pages: f64,
     pub(crate) refusals: f64,
     pub(crate) errors: f64,
 }
 
 impl Requests {
-    pub(crate) fn new(totals: RequestTotals, tunnels: u32) -> Self {
+    pub(crate) fn new(totals: RequestTotals) -> Self {
         let number = |count| u32::try_from(count).unwrap_or(u32::MAX).into();
         Self {
             pages: number(totals.ok),
-            tunnels: tunnels.into(),
             refusals: number(totals.refusals),
             errors: number(totals.errors),
+            ..Self::default()
         }
     }
 
     fn add(&mut self, more: Self, factor: f64) {
         self.pages += more.pages * factor;
         self.tunnels += more.tunnels * factor;
+        self.error_pages += more.error_pages * factor;
         self.refusals += more.refusals * factor;
         self.errors += more.errors * factor;
     }
@@ -80,12 +82,45 @@ pub(crate) struct SiteRequests {
     pub(crate) pool: Candidates,
     pub(crate) last_page: Option<f64>,
     last_report: f64,
+    pub(crate) speed: Speed,
+    pub(crate) refused_with: Answers,
+    pub(crate) error_statuses: Answers,
+}
+
+impl SiteRequests {
+    pub(crate) fn add(&mut self, batch: Batch) -> Batch {
+        if batch.requests.pages > 0.0 {
+            self.last_page = Some(batch.end);
+        }
+        self.speed.add(batch)
+    }
+}
+
+/// Statuses or names of block pages, with the time at which each came last.
+#[derive(Debug, Default)]
+pub(crate) struct Answers(BTreeMap<String, f64>);
+
+impl Answers {
+    pub(crate) fn add(&mut self, answer: String, now: f64) {
+        self.0.retain(|_, at| now < *at + WINDOW);
+        if self.0.len() < MAX_ANSWERS || self.0.contains_key(&answer) {
+            self.0.insert(answer, now);
+        }
+    }
+
+    pub(crate) fn recent(&self, now: f64) -> Vec<String> {
+        let recent = self.0.iter().filter(|(_, at)| now < **at + WINDOW);
+        recent.map(|(answer, _)| answer.clone()).collect()
+    }
+}
+
+/// The requests of the last minute.
+#[derive(Debug, Default)]
+pub(crate) struct Speed {
     /// When the present crawl began, and when its last batch ended. A crawl that is younger than the window is not diluted.
     crawl: Option<(f64, f64)>,
     /// With the time at which each begins.
     slices: VecDeque<(f64, Requests)>,
-    /// With the time at which each came last.
-    answers: BTreeMap<String, f64>,
 }
 
 /// The start of the oldest slice that still counts.
@@ -93,16 +128,13 @@ fn window_start(now: f64) -> f64 {
     (now / SLICE).floor() * SLICE + SLICE - WINDOW
 }
 
-impl SiteRequests {
+impl Speed {
     /// Returns the batch, with a length that is not zero.
     pub(crate) fn add(&mut self, mut batch: Batch) -> Batch {
         batch.start = batch.start.min(batch.end - 0.001);
         let running = self.crawl.filter(|(_, end)| batch.start < end + WINDOW);
         let since = running.map_or(batch.start, |(since, _)| since.min(batch.start));
         self.crawl = Some((since, batch.end));
-        if batch.requests.pages > 0.0 {
-            self.last_page = Some(batch.end);
-        }
         let oldest = window_start(batch.end);
         self.slices.retain(|(start, _)| *start >= oldest);
         let mut next = self.slices.back().map_or(oldest, |it| it.0 + SLICE);
@@ -116,27 +148,19 @@ impl SiteRequests {
         batch
     }
 
-    pub(crate) fn add_answer(&mut self, answer: String, now: f64) {
-        self.answers.retain(|_, at| now < *at + WINDOW);
-        if self.answers.len() < MAX_ANSWERS || self.answers.contains_key(&answer) {
-            self.answers.insert(answer, now);
-        }
-    }
-
-    pub(crate) fn answers(&self, now: f64) -> Vec<String> {
-        let recent = self.answers.iter().filter(|(_, at)| now < **at + WINDOW);
-        recent.map(|(answer, _)| answer.clone()).collect()
-    }
-
     /// The requests a second. `last_batches` are those of the leases that still have a proxy.
-    pub(crate) fn per_second(&self, last_batches: &[Batch], now: f64) -> Requests {
+    pub(crate) fn per_second(
+        &self,
+        last_batches: impl IntoIterator<Item = Batch>,
+        now: f64,
+    ) -> Requests {
         let oldest = window_start(now);
         let since = self.crawl.map_or(oldest, |(since, _)| since.max(oldest));
         let (mut sum, factor) = (Requests::default(), (now - since).max(SLICE).recip());
         for (_, requests) in self.slices.iter().filter(|(start, _)| *start >= oldest) {
             sum.add(*requests, factor);
         }
-        for next in last_batches.iter().map(|it| it.next()) {
+        for next in last_batches.into_iter().map(Batch::next) {
             sum.add(next.requests, next.part(oldest, now) * factor);
         }
         sum
@@ -174,9 +198,9 @@ impl RecentRequests {
             pool: pool.clone(),
             last_page: None,
             last_report: now,
-            crawl: None,
-            slices: VecDeque::new(),
-            answers: BTreeMap::new(),
+            speed: Speed::default(),
+            refused_with: Answers::default(),
+            error_statuses: Answers::default(),
         });
         (record.pool, record.last_report) = (pool, now);
         record

@@ -20,7 +20,9 @@ impl LeaseStrategy {
 
     /// Counts the growth of a sender's running totals, and returns it.
     pub(super) fn count_totals(&self, binding: &Binding, sender: &Sender) -> Option<RequestCounts> {
-        let growth = self.usage.add_totals(binding, &sender.id, sender.totals?);
+        let totals = sender.totals?;
+        let mut growth = self.usage.add_totals(binding, &sender.id, totals);
+        growth.error_status = growth.error_pages.and(totals.error_status);
         self.past_bindings.log().note_totals(binding, sender.last);
         if growth != RequestCounts::default() {
             self.count_beside_usage(binding, growth);
@@ -31,10 +33,19 @@ impl LeaseStrategy {
     fn count_beside_usage(&self, binding: &Binding, counts: RequestCounts) {
         let requests = totals_of_traffic(counts);
         self.note_counts(binding, counts);
-        let recent = Requests::new(requests, counts.tunnels.unwrap_or(0));
+        let recent = Requests {
+            tunnels: counts.tunnels.unwrap_or(0).into(),
+            error_pages: counts.error_pages.unwrap_or(0).into(),
+            ..Requests::new(requests)
+        };
         let pool = binding.candidates();
-        self.allocator
-            .count_batch(&binding.lease, &binding.target, pool, recent);
+        self.allocator.count_batch(
+            &binding.lease,
+            &binding.target,
+            pool,
+            recent,
+            counts.error_status,
+        );
         self.metrics.count_traffic(counts.traffic);
         self.past_bindings.log().count_requests(binding, requests);
         self.traffic
@@ -51,7 +62,7 @@ impl LeaseStrategy {
         let spec = &report.spec;
         let in_traffic = report.event == Event::Response || spec.in_traffic == Some(true);
         let request = totals_of_report(counted_result(spec), in_traffic);
-        let (recent, pool) = (Requests::new(request, 0), binding.candidates());
+        let (recent, pool) = (Requests::new(request), binding.candidates());
         self.allocator
             .count_request(&binding.lease, target, pool, recent);
         self.traffic.add(&binding.proxy_uid, target, request);

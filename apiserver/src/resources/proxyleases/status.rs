@@ -291,6 +291,7 @@ pub fn set_granted(lease: &mut ProxyLease, slot: &Slot, holder: Holder, now: Tim
     let status = lease.status.get_or_insert_default();
     (status.pace, status.share_of_ceiling) = (slot.pace.clone(), slot.share_of_ceiling);
     status.host_has_worked = slot.host_has_worked.then_some(true);
+    status.on_trial = slot.is_on_trial.then_some(true);
 }
 
 /// Sets the session at a gateway, and the condition `SessionMoved` if the session has another exit than before.
@@ -346,7 +347,7 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
     };
     let mut status = lease.status.take().unwrap_or_default();
     status.phase = phase;
-    (status.pace, status.share_of_ceiling) = (None, None);
+    (status.pace, status.share_of_ceiling, status.on_trial) = (None, None, None);
     status.expires_at = status.expires_at.map(|end| end.min(api_time(now)));
     conditions::remove(&mut status.conditions, DRAINING);
     let bound = ConditionUpdate::new(BOUND, false, reason.name(), text);

@@ -351,3 +351,51 @@ async fn the_log_says_if_the_last_totals_have_not_come() {
     ]);
     assert_eq!(json!(lines), expected);
 }
+
+#[tokio::test]
+async fn error_pages_stay_pages_and_count_once_also_after_a_kill() {
+    let mut server = Server::start().await;
+    server.exits(1);
+    let held = server.held("a").await;
+    for sequences in [[1, 2, 2], [3, 4, 4]] {
+        for sequence in sequences {
+            let mut item = held.counts(sequence, 100 * sequence);
+            let totals = &mut item["body"]["spec"]["sender"]["totals"];
+            (totals["errorPages"], totals["errorStatus"]) = (json!(40 * sequence), json!(418));
+            server.clock.advance(Duration::from_secs(5));
+            server.send(item).await;
+        }
+        let path = format!("{BASE}/proxyusages?fieldSelector=metadata.name%3D1970-01-02");
+        let found = &server.read(&path).await.unwrap()["items"][0]["status"]["activity"][0];
+        let [errors, pages] =
+            ["errorPagesPerSecond", "pagesPerSecond"].map(|it| found[it].as_f64().unwrap());
+        assert!((errors / pages - 0.4).abs() < 0.01, "{found}");
+        assert_eq!(found["errorStatuses"], json!(["418"]));
+        assert_eq!(server.pages().await, u64::from(100 * sequences[2]));
+        server = server.killed(1).await;
+    }
+}
+
+#[tokio::test]
+async fn the_present_rate_of_a_site_is_right_while_its_lease_rotates() {
+    let server = Server::start().await;
+    server.exits(3);
+    server
+        .create_site(
+            "crawlers",
+            SITE,
+            &json!({"maxRequestsPerSecondPerExit": 10}),
+        )
+        .await;
+    let mut held = server.held("a").await;
+    let offer = json!({"rotation": {}, "pace": {"successes": 20, "milliseconds": 5000}});
+    for _ in 0..15 {
+        server.clock.advance(Duration::from_secs(5));
+        let answer = server.send(held.item(1, 20, &offer)).await;
+        held = Held::of("a", &answer["rotation"]["lease"]);
+        let rate = server.context.allocator.site_states()[0].1.present_rate;
+        assert!((rate - 4.0).abs() < 0.01, "{rate}");
+    }
+    server.clock.advance(Duration::from_secs(30));
+    assert!(server.context.allocator.site_states()[0].1.present_rate <= 0.0);
+}

@@ -258,6 +258,32 @@ async fn a_crawl_that_cannot_retry_keeps_its_exit_if_only_bad_ones_are_free() {
 }
 
 #[tokio::test]
+async fn a_lease_shows_that_its_exit_is_on_trial_and_can_leave_it_unused() {
+    let server = Server::start().await;
+    server.ever_slower_exits(3);
+    server.take_exit("a", &of_crawl()).await;
+    server.exits_after(&[proxy_failure()]).await;
+    let (trying, unused) = (
+        offer(&["canRetry"]),
+        json!({"result": "OK", "rotation": {}}),
+    );
+    for (report, is_trial) in [
+        (&trying, false),
+        (&trying, true),
+        (&unused, false),
+        (&trying, true),
+    ] {
+        let next = &server.report_status("a", report).await["rotation"]["lease"];
+        assert_eq!(
+            [number(next) == 0, next["onTrial"] == true],
+            [is_trial; 2],
+            "{next}"
+        );
+        server.clock.advance(MINUTE);
+    }
+}
+
+#[tokio::test]
 async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
     let server = Server::start().await;
     server.ever_slower_exits(3);

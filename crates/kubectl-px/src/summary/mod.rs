@@ -59,6 +59,9 @@ pub(crate) struct SiteSummary {
     pub(crate) refused_percent: Option<f64>,
     /// Status codes and names of block pages.
     pub(crate) refused_with: Vec<String>,
+    /// The share of the pages that have a status such as 401 or 404, if there are any.
+    pub(crate) error_pages_percent: Option<f64>,
+    pub(crate) error_statuses: Vec<String>,
     /// The limit that holds the crawl back now.
     pub(crate) limited_by: Option<RateLimit>,
     /// Such as `0.33/s for each proxy`. It need not be reached.
@@ -280,6 +283,8 @@ impl Evidence<'_> {
             errors_per_second: speed(activity.errors_per_second),
             refused_percent: self.percent(activity.refusals_per_second),
             refused_with: activity.refused_with.clone(),
+            error_pages_percent: self.error_pages_percent(),
+            error_statuses: activity.error_statuses.clone(),
             limited_by: self.limited_by(),
             limit,
             // A dead host tells nothing about the proxies.
@@ -309,6 +314,11 @@ impl Evidence<'_> {
             part.0,
             it.pages_per_second.0 + it.refusals_per_second.0 + it.errors_per_second.0,
         )
+    }
+
+    fn error_pages_percent(&self) -> Option<f64> {
+        let (it, pages) = (&self.activity, self.activity.pages_per_second.0);
+        percent(it.error_pages_per_second.0.min(pages), pages).filter(|it| *it > 0.0)
     }
 
     /// If the objects differ, a limit that more exits do not raise decides.
@@ -344,6 +354,12 @@ impl Evidence<'_> {
 }
 
 impl SiteSummary {
+    /// Such as `40% (418)`.
+    pub(crate) fn describe_error_pages(&self) -> Option<String> {
+        let percent = short(self.error_pages_percent?);
+        Some(format!("{percent}%{}", in_brackets(&self.error_statuses)))
+    }
+
     /// Such as `4% (429)`.
     pub(crate) fn describe_refusals(&self) -> Option<String> {
         // If no request gets a response, 0% would sound like good news.

@@ -93,6 +93,8 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         (json!({"refusalsPerSecond": 1, "errorsPerSecond": 2}), none, State::Healthy, "healthy"),
         (json!({"pagesPerSecond": 0.05, "errorsPerSecond": 0.05}), none, State::Healthy, "healthy"),
         (json!({"pagesPerSecond": 0, "errorsPerSecond": 0.05}), none, State::ManyErrors, "100% of the requests"),
+        (json!({"errorPagesPerSecond": 6.5, "errorStatuses": ["401"]}), &per_exit, State::Mostly4xx, "(401), so check your URLs"),
+        (json!({"errorPagesPerSecond": 2.6, "errorStatuses": ["418"]}), none, State::Healthy, "40% of the pages of example.com have an error status (418)"),
         (json!({"tunnelsPerSecond": 6.5}), none, State::OnlyTunnels, "nobody sees"),
     ];
     for (activity, status, state, words) in cases {
@@ -109,6 +111,29 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
         assert_eq!(found.exits.map(|it| it.working == 0), expected);
         let says_closed = found.facts.concat().contains("is closed");
         assert_eq!(says_closed, words == "uses a fallback pool", "{found:?}");
+    }
+}
+
+#[test]
+fn the_thresholds_are_those_of_the_crawlers_logs() {
+    let shared = include_str!("../../../../testing/health-cases.json");
+    let shared: Value = serde_json::from_str(shared).unwrap();
+    let cases = shared["cases"].as_array().unwrap().iter();
+    for case in cases.filter(|case| case["onlyInLogs"] != true) {
+        let number = |name: &str| u32::try_from(case[name].as_u64().unwrap_or(0)).unwrap();
+        let rate = |name| f64::from(number(name)) / 60.0;
+        let failure =
+            (number("downFor") > 0).then(|| json!({"host": "example.com", "answer": "timeout"}));
+        let activity = json!({"pagesPerSecond": rate("pages"), "errorPagesPerSecond": rate("errorPages"),
+            "refusalsPerSecond": rate("refusals") + rate("banned"), "errorsPerSecond": rate("errors"),
+            "proxies": number("working") + number("banned"), "bannedProxies": number("banned"),
+            "hostFailure": failure, "secondsSincePage": number("downFor") + verdict::REPORT_SECONDS});
+        let status = (number("heldBack") > 0).then(|| json!({"limitedBy": "SitePerExit"}));
+        assert_eq!(
+            json!(summary(&activity, &json!(status)).state),
+            case["state"],
+            "{case}"
+        );
     }
 }
 

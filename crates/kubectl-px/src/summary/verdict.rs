@@ -1,4 +1,6 @@
 //! Decides the state of a crawl, and says it in one sentence with a remedy.
+//!
+//! The logs of the Python client and the npm package have the same thresholds. All three pass testing/health-cases.json.
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_report::ReportedFailure;
@@ -13,13 +15,16 @@ use super::facts::is_on_trial;
 use super::{Evidence, UNKNOWN_SECONDS, in_brackets, short};
 use crate::doctor::Scope;
 
-/// Failed requests are many above this share, if there are so many of them in a minute. The crawlers' log has the same rule.
+/// Failed requests are many above this share.
 const MANY_FAILED_PERCENT: f64 = 25.0;
-const MANY_FAILED_PER_MINUTE: f64 = 10.0;
+/// Fewer requests than this in a minute say little.
+const FEW_REQUESTS: f64 = 10.0;
 /// While a crawl runs, a block page must have come through so many proxies before it is expected through all.
 const BLOCKED_PROXIES: i32 = 3;
 /// A failure decides the state only if no page has come for so long. Until then, it may be that of one proxy or one host.
-const QUIET_SECONDS: u32 = 15;
+const QUIET_SECONDS: u32 = 10 + REPORT_SECONDS;
+/// A crawler may take this long to report a page.
+pub(super) const REPORT_SECONDS: u32 = 5;
 
 /// How a crawl is going. The worst state comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -35,6 +40,7 @@ pub(crate) enum State {
     OnFallback,
     ManyErrors,
     ManyRefusals,
+    Mostly4xx,
     AtSiteLimit,
     AtCeiling,
     OnlyTunnels,
@@ -67,6 +73,7 @@ impl State {
             Self::OnFallback => "On a fallback pool",
             Self::ManyErrors => "Many errors",
             Self::ManyRefusals => "Many refusals",
+            Self::Mostly4xx => "Mostly 4xx",
             Self::AtSiteLimit => "Rate limited",
             Self::AtCeiling => "At your ceiling",
             Self::OnlyTunnels => "Only tunnels",
@@ -80,7 +87,7 @@ impl State {
     fn severity(self) -> Severity {
         if self <= Self::MostlyBanned {
             Severity::Fail
-        } else if self <= Self::ManyRefusals {
+        } else if self <= Self::Mostly4xx {
             Severity::Warn
         } else if self <= Self::Healthy {
             Severity::Ok
@@ -166,8 +173,7 @@ impl Evidence<'_> {
         let is_starting = it.leases > 0 && it.seconds_since_page.is_none();
         let has_stalled = it.pages_per_second.0 <= 0.0 && !is_starting;
         let are_many = |failed: Rate| {
-            self.percent(failed) > Some(MANY_FAILED_PERCENT)
-                && (failed.0 * 60.0 >= MANY_FAILED_PER_MINUTE || has_stalled)
+            self.percent(failed) > Some(MANY_FAILED_PERCENT) && (!are_few(failed) || has_stalled)
         };
         // More proxies are advised only for a host that has served a page.
         let reached =
@@ -176,12 +182,15 @@ impl Evidence<'_> {
             reached,
             Some(RateLimit::Ceiling | RateLimit::CeilingPerExit)
         );
+        let is_at_site_limit = reached.is_some() && !is_at_ceiling;
         if are_many(it.errors_per_second) {
             State::ManyErrors
-        } else if reached.is_some() && !is_at_ceiling {
-            State::AtSiteLimit
-        } else if self.has_speed && are_many(it.refusals_per_second) {
+        } else if self.has_speed && are_many(it.refusals_per_second) && !is_at_site_limit {
             State::ManyRefusals
+        } else if self.error_pages_percent() > Some(50.0) && !are_few(it.pages_per_second) {
+            State::Mostly4xx
+        } else if is_at_site_limit {
+            State::AtSiteLimit
         } else if is_at_ceiling {
             State::AtCeiling
         } else if !self.has_speed {
@@ -289,6 +298,10 @@ impl Evidence<'_> {
                 "{site} refuses {}% of the requests{answers}, so wait two minutes to learn whether that is a rate limit or a ban.",
                 share(it.refusals_per_second)
             ),
+            State::Mostly4xx => format!(
+                "Most pages of {site} have an error status{}, so check your URLs, headers and keys.",
+                in_brackets(&it.error_statuses)
+            ),
             State::AtSiteLimit | State::AtCeiling => self.explain_limit(state),
             State::OnlyTunnels => format!(
                 "The crawl of {site} uses HTTPS tunnels whose responses nobody sees, so let its client report them if you want bans to be noticed."
@@ -296,12 +309,7 @@ impl Evidence<'_> {
             State::Starting => format!(
                 "The crawl of {site} holds leases but has reported no page yet, so if that lasts, check that its crawler runs and read its log."
             ),
-            State::Healthy => match it.seconds_since_page {
-                Some(seconds @ QUIET_SECONDS..) if seconds != UNKNOWN_SECONDS => format!(
-                    "The crawl of {site} went well but has reported no page for {seconds} seconds, so check that its crawler still runs."
-                ),
-                _ => format!("The crawl of {site} is healthy, so there is nothing to do."),
-            },
+            State::Healthy => self.explain_health(),
             State::Unknown => format!(
                 "The speed of the crawl of {site} is unknown, because that needs lease-apiserver 0.5.0 and the permission to list proxyusages in the crawler's namespace."
             ),
@@ -336,6 +344,21 @@ impl Evidence<'_> {
                 )
             });
             top.map(|top| format!("{top} --site {site} --by exit"))
+        }
+    }
+
+    fn explain_health(&self) -> String {
+        let (it, site) = (&self.activity, &self.activity.site);
+        match (it.seconds_since_page, self.error_pages_percent()) {
+            (Some(seconds @ QUIET_SECONDS..), _) if seconds != UNKNOWN_SECONDS => format!(
+                "The crawl of {site} went well but has reported no page for {seconds} seconds, so check that its crawler still runs."
+            ),
+            (_, Some(percent)) if percent > MANY_FAILED_PERCENT => format!(
+                "{}% of the pages of {site} have an error status{}, so read in the crawler's log whether only some proxies get it.",
+                short(percent),
+                in_brackets(&it.error_statuses)
+            ),
+            _ => format!("The crawl of {site} is healthy, so there is nothing to do."),
         }
     }
 
@@ -417,6 +440,10 @@ impl Evidence<'_> {
             rate.unwrap_or_default()
         )
     }
+}
+
+fn are_few(requests: Rate) -> bool {
+    requests.0 * 60.0 < FEW_REQUESTS
 }
 
 /// Whether the answer is a status of the site that is no server error. Python and the forwarder each put their own words first.

@@ -106,6 +106,7 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
     if format == Format::Json {
         return format!("{:#}\n", json!(crawls));
     }
+    let has_4xx = crawls.iter().any(|it| it.error_pages_percent.is_some());
     let columns = vec![
         (if with_namespace { "NAMESPACE" } else { "" }, "namespace"),
         ("SITE", "site"),
@@ -116,6 +117,7 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         ("WORKING", "workingExits"),
         ("COST-TODAY", "costToday"),
         ("", "verdict"),
+        (if has_4xx { "4XX" } else { "" }, "errorPagesPercent"),
     ];
     let rows = crawls.iter().map(|it| {
         let cell = |text: Option<String>, value| Cell(text.unwrap_or_default(), value);
@@ -135,6 +137,7 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
             ),
             cell(it.cost_today.map(decimal_number), json!(it.cost_today)),
             Cell::plain(it.verdict.clone()),
+            cell(it.describe_error_pages(), json!(it.error_pages_percent)),
         ]
     });
     let mut text = Sheet {

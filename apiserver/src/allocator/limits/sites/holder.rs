@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crawl_api::pace::{HostPace, Pace, RateLimit};
 
 use super::shares::{Claim, Demand, Held};
+use crate::allocator::limits::recent_requests::Batch;
 
 /// A holder whose report is overdue by so many seconds has stopped reporting.
 const OVERDUE_SECONDS: f64 = 10.0;
@@ -31,6 +32,8 @@ pub(super) struct Holder {
     /// The last pace that it got, and when.
     pub(super) told: Option<(Pace, f64)>,
     pub(super) demand: Demand,
+    /// The turns in its last report, which may have been about its previous exit.
+    pub(super) last_batch: Option<Batch>,
     /// It keeps no pace, or has reported requests that it cannot count.
     pub(super) is_unpaced: bool,
     /// The hosts that it has sent to before its last report, if it keeps their paces apart.

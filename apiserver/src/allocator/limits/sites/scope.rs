@@ -7,6 +7,7 @@ use crawl_api::pace::{MAX_HOSTS, OTHER_HOSTS, RateLimit};
 
 use super::host::{Host, HostState};
 use crate::allocator::limits::host_records::LastFailure;
+use crate::allocator::limits::recent_requests::Speed;
 use crate::allocator::model::pool_info::{Closure, PoolKey};
 
 /// The share of refusals is that of about the last so many seconds of crawling.
@@ -63,6 +64,8 @@ pub(super) struct Scope {
     pub(super) refusals: u64,
     /// Successes and refusals that count less as they age, and when they were last counted.
     pub(super) recent: (f64, f64, f64),
+    /// The turns that its leases have used, whichever exits they had.
+    pub(super) speed: Speed,
 }
 
 impl Scope {

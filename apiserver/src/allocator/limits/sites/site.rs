@@ -11,6 +11,7 @@ use super::holder::{Holder, SiteLease, lowest};
 use super::host::{EXIT_MEMORY, Host, HostState, Refusal, Reporter, Verdict};
 use super::scope::{Scope, SiteLimits, SiteState};
 use super::shares::{self, Demand, Division, Held};
+use crate::allocator::limits::recent_requests::{Batch, Requests};
 
 /// A site with more leases keeps its divisions between reports. For fewer, they are computed for each pace.
 pub(super) const FEW_HOLDERS: usize = 128;
@@ -90,6 +91,7 @@ impl Site {
             held,
             told: None,
             demand: Demand::default(),
+            last_batch: None,
             hosts: None,
             most_of_exit: None,
             last_request: None,
@@ -130,11 +132,12 @@ impl Site {
 
     /// A lease exchanges its exit. Its share of the ceilings is free until its next pace.
     pub(super) fn change_exit(&mut self, uid: &Arc<str>, lease: SiteLease, now: f64) {
-        let hosts = self.holders.get_mut(uid).and_then(|it| it.hosts.take());
+        let holder = self.holders.get_mut(uid);
+        let kept = holder.map(|it| (it.hosts.take(), it.last_batch));
         self.leave(uid, now);
         self.join(uid, lease, Held::Rate(0.0));
         if let Some(holder) = self.holders.get_mut(uid) {
-            holder.hosts = hosts;
+            (holder.hosts, holder.last_batch) = kept.unwrap_or_default();
         }
     }
 
@@ -265,6 +268,17 @@ impl Site {
             holder.hosts = Some(used.map(|host| host.name.clone()).collect());
         }
         let lease = holder.lease.clone();
+        let batch = Batch {
+            requests: Requests {
+                pages: turns.into(),
+                ..Requests::default()
+            },
+            start: holder.last_batch.map_or(now - seconds, |last| last.end),
+            end: now,
+        };
+        for (_, scope) in self.scopes.iter_mut().filter(|(name, _)| lease.is_in(name)) {
+            holder.last_batch = Some(scope.speed.add(batch));
+        }
         self.count_claim(uid, 1.0);
         Some((lease, told_at))
     }
@@ -492,14 +506,17 @@ impl Site {
     pub(super) fn state(&self, namespace: &str, now: f64) -> Option<SiteState> {
         let scope = self.scopes.get(namespace)?;
         let holders = || self.holders.values().filter(|it| it.lease.is_in(namespace));
-        let reporting = holders().filter(|holder| holder.is_reporting(now));
+        let is_crawled = holders().any(|holder| holder.is_reporting(now));
+        let speed = scope
+            .speed
+            .per_second(holders().filter_map(|it| it.last_batch), now);
         let limits = holders().filter_map(|holder| holder.limited_by(now));
         let (successes, refusals, _) = scope.recent;
         Some(SiteState {
             hosts: scope.host_states(now),
             closed_pools: Vec::new(),
             failing_hosts: Vec::new(),
-            present_rate: reporting.map(|holder| holder.demand.used).sum(),
+            present_rate: if is_crawled { speed.pages } else { 0.0 },
             refused_share: refusals / (successes + refusals).max(f64::MIN_POSITIVE),
             limited_by: (self.reached_limit(namespace, now))
                 .or_else(|| limits.max_by_key(|limit| limit.yields_to_more_exits())),

@@ -80,7 +80,8 @@ function columns(data, histories, open) {
     h("a", { href: hrefWith({ open: isOpen(row) ? "none" : siteKey(row), exits: null }), "aria-expanded": String(isOpen(row)), title: row.site }, row.site),
     note(row.pool && row.poolNamespace === row.namespace ? poolOf(row) : [row.namespace, poolOf(row)].filter(Boolean).join(" · ")),
   ];
-  const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`)];
+  const errorPages = (row) => row.errorPagesPercent > 0 && note(`${percent(row.errorPagesPercent)} with ${row.errorStatuses.join(", ") || "4xx"}`);
+  const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`), errorPages(row)];
   // "0%" beside a dead host would look like good news.
   const hasOnlyErrors = (row) => row.errorsPerSecond > 0 && !row.pagesPerSecond && !row.refusalsPerSecond;
   const refused = (row) => (hasOnlyErrors(row) ? note("only errors") : [percent(row.refusedPercent), note(row.refusedPercent > 0 && row.refusedWith.join(", "))]);
