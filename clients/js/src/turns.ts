@@ -89,6 +89,8 @@ interface Attempt<T> {
 interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   /** The host of the page's next request. */
   target: string;
+  /** Whether that request may be sent twice. If not, the forwarder gives it no exit that is being tested. */
+  idempotent?: boolean;
   deadline: Deadline;
   fallbackDeadline: number;
   /** These say why the page takes long. */
@@ -234,6 +236,7 @@ export class Turns<R extends { url: string; method: string }> {
   ): Promise<Loaded<R, T>> {
     const { signal, browser, place } = sender;
     asking.target = hostOf(first.url);
+    asking.idempotent = IDEMPOTENT_METHODS.includes(first.method);
     await place?.enter(asking.target, signal);
     const stall = setInterval(() => crawlLog.wait(asking.target), STALLED_MS).unref();
     let turn = await this.#take(asking).catch((error) => {
@@ -307,6 +310,7 @@ export class Turns<R extends { url: string; method: string }> {
           }
           next = [...chain, hop];
           asking.target = hostOf(hop.url);
+          asking.idempotent = IDEMPOTENT_METHODS.includes(hop.method);
           await place?.enter(asking.target, signal);
           const retry = SAFE_METHODS.includes(request.method);
           const fields = { id: turn.id, ...report, retry, target: asking.target };
@@ -451,7 +455,7 @@ export class Turns<R extends { url: string; method: string }> {
   /** Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. */
   async #ask(asking: Asking, fields: object, newFields: object = {}, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
-    let turn = await this.forwarder.turn(fields, signal, { ...newFields, wait: true });
+    let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
     onAnswer?.(turn);
     const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
     const wait = async () => {

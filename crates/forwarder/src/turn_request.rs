@@ -38,6 +38,8 @@ pub(crate) struct Response {
     pub(crate) is_bad_certificate: bool,
     /// Whether a program waits for this call, and has not said for how long.
     pub(crate) is_impatient: bool,
+    /// Whether the client's deadline has ended the request, although that has had most of the page's time.
+    pub(crate) is_cut_off: bool,
     pub(crate) is_of_browser: bool,
 }
 

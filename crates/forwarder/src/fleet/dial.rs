@@ -64,7 +64,7 @@ pub(crate) enum AttemptError {
         problem: String,
         suspects_proxy: bool,
     },
-    /// The request cannot be sent through any exit.
+    /// The request cannot be sent through any exit, or nobody waits for it any more.
     Invalid(Refusal),
 }
 
@@ -119,13 +119,7 @@ pub(crate) async fn connect<A: Attempt>(
     to: &Destination,
     attempt: &mut A,
 ) -> Result<(Usage, A::Output), Refusal> {
-    let connection = plan::Connection {
-        to,
-        client_port: caller.port,
-        retry: None,
-        tried: None,
-        preferred_exit: None,
-    };
+    let connection = plan::Connection::new(to, caller.port);
     let pinned = pin(fleet, &mut caller, to)?;
     let (key, began_at) = (caller.route_key(fleet, to), fleet.clock.elapsed());
     let usage = match pinned {
@@ -214,6 +208,7 @@ async fn try_exit<A: Attempt>(
             Err(failure) => failure,
         };
         let is_timeout = matches!(failure, AttemptError::ProxyTimeout);
+        let may_be_paid_page = matches!(&failure, AttemptError::ErrorPage(it) if it.status() == Some(StatusCode::PAYMENT_REQUIRED));
         let is_certain = names_proxy_fault(&failure);
         let (refusal, blame, problem) = Box::pin(judge(usage, &grant, to, failure)).await;
         let may_work_now = match blame {
@@ -236,7 +231,13 @@ async fn try_exit<A: Attempt>(
             },
         };
         usage.watch_peer(true);
-        usage.note_failure(to, kind, attempt.failure_status(), problem);
+        usage.note_failure(
+            to,
+            kind,
+            attempt.failure_status(),
+            problem,
+            may_be_paid_page,
+        );
         let is_solved = may_work_now && blame == Blame::Credentials;
         return Err((refusal, if is_solved { Blame::Nobody } else { blame }));
     }
@@ -264,10 +265,16 @@ pub(crate) async fn dial_proxy(
         }
         Ok(connection)
     };
+    // Most libraries cannot abort a CONNECT, which would keep their process alive.
+    let given_up = Arc::clone(&usage.exit.turns.lock().given_up);
     tokio::select! {
         biased;
         () = usage.exit.worsened(), if !usage.is_pinned => Err(AttemptError::ExitWorsened),
         dialed = dial => dialed,
+        () = given_up.notified(), if usage.is_pinned => {
+            let text = format!("proxy {} has not answered before the client gave up", grant.proxy.name);
+            Err(AttemptError::Invalid(Kind::TargetTimeout.because(text)))
+        },
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crawl_api::target;
 use lease_client::{BlockName, Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts, Traffic};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::cooldowns::Cooldown;
 use crate::plan::{ExitIdentity, LimitedSites, Visit};
@@ -22,6 +22,8 @@ pub(crate) const EXIT_IP_HEADER: &str = "Px-Exit-IP";
 pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 /// In the user name of a turn, this comes between the name of the exit and [`TurnRecord::generation`].
 pub(super) const GENERATION_MARK: char = '_';
+/// The user name of a turn ends with this if its client is to get a 402. It begins with [`GENERATION_MARK`].
+pub(super) const PAID_PAGE_MARK: &str = "_paid";
 /// An exit remembers so many failed connections for the reports of its turns.
 const MAX_FAILURES: usize = 256;
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,6 +63,8 @@ pub(super) struct TurnRecord {
     pub(super) is_receiving: bool,
     /// It is part of their user name, so that clients open new connections when it changes.
     pub(super) generation: u32,
+    /// Wakes their connections that are not open yet, when the last open turn has ended without a response.
+    pub(super) given_up: Arc<Notify>,
     failures: VecDeque<SeenFailure>,
 }
 
@@ -72,6 +76,8 @@ pub(super) struct SeenFailure {
     pub(super) status: Option<u16>,
     pub(super) kind: Kind,
     pub(super) answer: String,
+    /// Whether it is a 402 for plain HTTP, which the site may have sent.
+    pub(super) may_be_paid_page: bool,
 }
 
 impl TurnRecord {
@@ -97,6 +103,9 @@ impl TurnRecord {
         response: Response,
     ) -> Option<SeenFailure> {
         self.open -= 1;
+        if self.open == 0 && response.status.is_none() {
+            self.given_up.notify_waiters();
+        }
         let fits = |it: &SeenFailure| {
             response.kind() != Kind::Ok
                 && response.block.is_none()
@@ -179,6 +188,13 @@ impl Exit {
 
     pub(super) fn count_traffic(&self, traffic: Traffic) {
         self.count(RequestCounts::new(traffic, 0));
+    }
+
+    pub(super) fn count_page(&self, status: Option<u16>) {
+        let mut counts = RequestCounts::default();
+        counts.error_status = status.filter(|it| (400..500).contains(it));
+        (counts.traffic.ok, counts.error_pages) = (1, counts.error_status.map(|_| 1));
+        self.count(counts);
     }
 
     pub(super) fn count_refusal(&self) {

@@ -174,6 +174,7 @@ fn build_status(
         allows: Arc::new(move |host| lists.allows(host)),
         is_draining,
         can_rotate: grant.can_rotate,
+        is_on_trial: grant.is_on_trial,
         cooldowns: cooldowns.collect(),
     }
 }

@@ -59,13 +59,7 @@ pub(crate) async fn report(
     };
     // Only a lease that has the exit can move its session. If the lease has given way, the session needs its turn first.
     let _turn = if report.is_rotation && would_return {
-        let connection = Connection {
-            to: &visit.to,
-            client_port: caller.port,
-            retry: None,
-            tried: None,
-            preferred_exit: None,
-        };
+        let connection = Connection::new(&visit.to, caller.port);
         Some(Box::pin(choose_exit(fleet, &visit.key, connection)).await?)
     } else {
         None

@@ -8,7 +8,9 @@ use lease_client::{BlockName, ReportResult, RequestCounts, Traffic, Turn};
 use tokio::sync::oneshot;
 
 use super::dead_peer::watch_peer;
-use super::exit::{Exit, GENERATION_MARK, MOVED_HEADER, SeenFailure, is_header_value};
+use super::exit::{
+    Exit, GENERATION_MARK, MOVED_HEADER, PAID_PAGE_MARK, SeenFailure, is_header_value,
+};
 use super::hosts::Extent;
 use super::shared::{Fleet, Reply};
 use crate::destination::Destination;
@@ -47,6 +49,8 @@ pub(crate) struct Usage {
     pub(super) turn: Option<Turn>,
     /// Its user name names the exit of a turn. The turn keeps the lease busy, and the connection itself does not.
     pub(super) is_pinned: bool,
+    /// Its turn is for a page that is known to answer 402 itself.
+    pub(crate) is_for_paid_page: bool,
     /// Its response is a proxy's own page, which has been counted as an error.
     pub(super) has_error_page: bool,
     moved_from: Option<Arc<ExitIdentity>>,
@@ -131,6 +135,7 @@ pub(super) fn pin(
     let Some(name) = caller.selection.exit.take() else {
         return Ok(None);
     };
+    let is_for_paid_page = name.ends_with(PAID_PAGE_MARK);
     let name = name.split(GENERATION_MARK).next().unwrap_or_default();
     let table = fleet.table.lock();
     let is_named = |exit: &&Arc<Exit>| exit.headers.first().is_some_and(|(_, own)| own == name);
@@ -158,7 +163,7 @@ pub(super) fn pin(
         has_failed_before: true,
     };
     let mut usage = Usage::new(fleet, admission, Some(exit))?;
-    usage.is_pinned = true;
+    (usage.is_pinned, usage.is_for_paid_page) = (true, is_for_paid_page);
     Ok(Some(usage))
 }
 
@@ -192,6 +197,7 @@ impl Usage {
             has_failed_before,
             turn: None,
             is_pinned: false,
+            is_for_paid_page: false,
             has_error_page: false,
             moved_from,
             has_response: AtomicBool::new(false),
@@ -219,10 +225,7 @@ impl Usage {
                 self.fleet
                     .name_block(&self.exit, &self.visit.to.host, block);
             },
-            (ReportResult::Ok, None) => self.exit.count_traffic(Traffic {
-                ok: 1,
-                ..Traffic::default()
-            }),
+            (ReportResult::Ok, None) => self.exit.count_page(Some(status)),
             (ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error, None) => {
                 self.exit.count_refusal();
             },
@@ -285,6 +288,7 @@ impl Usage {
         kind: retry::Kind,
         status: Option<u16>,
         answer: String,
+        may_be_paid_page: bool,
     ) {
         let (domain, at) = (to.domain.clone(), self.fleet.clock.elapsed());
         self.exit.turns.lock().add_failure(SeenFailure {
@@ -293,6 +297,7 @@ impl Usage {
             status,
             kind,
             answer,
+            may_be_paid_page,
         });
     }
 
@@ -300,7 +305,7 @@ impl Usage {
     pub(crate) fn note_unsigned_response(&self, to: &Destination, status: u16) {
         if matches!(status, 501 | 502 | 504..600) && self.exit.turns.lock().worked_from.is_none() {
             let answer = format!("the proxy or the site answers {status}");
-            self.note_failure(to, retry::Kind::NoTunnel, Some(status), answer);
+            self.note_failure(to, retry::Kind::NoTunnel, Some(status), answer, false);
         }
     }
 

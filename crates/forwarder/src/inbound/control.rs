@@ -17,7 +17,7 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, retry, idempotent, robotsTxt, badCertificate, impatient, browser, redirect, hop and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -159,6 +159,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "idempotent" => response.is_post = !flag()?,
             "robotsTxt" => response.is_robots_txt = flag()?,
             "badCertificate" => response.is_bad_certificate = flag()?,
+            "cutOff" => response.is_cut_off = flag()?,
             "impatient" => response.is_impatient = flag()?,
             "redirect" => request.redirect = value.split(['?', '#']).next().map(str::to_owned),
             "hop" => response.can_repeat_hop = flag()?,

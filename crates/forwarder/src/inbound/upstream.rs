@@ -240,7 +240,8 @@ impl Attempt for Forwarding {
             return Ok(Outcome::Response(Box::new((response, upstream))));
         }
         // Vendors answer 402 when an account is used up.
-        if proxy.is_none() || !(is_of_proxy || status == StatusCode::PAYMENT_REQUIRED) {
+        let is_used_up = status == StatusCode::PAYMENT_REQUIRED && !usage.is_for_paid_page;
+        if proxy.is_none() || !(is_of_proxy || is_used_up) {
             usage.record_response(status, response.headers());
             if proxy.is_some() {
                 usage.note_unsigned_response(to, status.as_u16());

@@ -17,6 +17,8 @@ pub(super) enum Action {
     Refuse(RouteId, ConnectionId, Refusal),
     /// Begins a request for a lease.
     Ask(RouteId, Purpose, Destination),
+    /// Lets a request that has waited in the line go to the server.
+    LeaveLine(RequestId),
     /// Repeats the create of a request. If the flag is set, the lease gets the host of the request as its target.
     AskAgain(RequestId, bool),
     /// Creates a lease that waits in the queue of the server.

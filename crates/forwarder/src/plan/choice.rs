@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::lease::{Lease, LeaseId, OfferStep};
-use super::request::{Purpose, Step};
+use super::request::{Connection, Purpose, Step};
 use super::route::Route;
 use super::state::State;
 use crate::destination::Destination;
@@ -28,6 +28,8 @@ pub(super) enum Fitness {
     Paused,
     /// Its proxy is unhealthy or being drained. This and the worse ones are *fallbacks*, which serve while no other is free.
     Draining,
+    /// Its exit is a bad one that has not worked yet, and the connection could not be retried.
+    OnTrial,
     /// Its proxy has recently failed to reach this destination.
     Avoided,
     /// The last attempt to connect to its proxy has failed.
@@ -87,25 +89,31 @@ pub(super) fn choose<'a>(
     to: &Destination,
     now: Duration,
 ) -> Option<Choice<'a>> {
-    choose_for_retry(state, route, to, &[], None, now)
+    choose_for_retry(state, route, Connection::new(to, 0), now)
 }
 
-/// Like [`choose`], for a page that these leases have refused.
+/// Like [`choose`], for a connection that may have been refused through some leases.
 pub(super) fn choose_for_retry<'a>(
     state: &'a State,
     route: &'a Route,
-    to: &Destination,
-    tried: &[LeaseId],
-    preferred_exit: Option<&str>,
+    connection: Connection<'_>,
     now: Duration,
 ) -> Option<Choice<'a>> {
+    let (to, tried) = (connection.to, connection.tried.unwrap_or_default());
     let own = state.leases_in(&route.leases);
     let borrowed = state.leases_in(&route.borrowed);
     let candidates = own
         .map(|lease| (lease, Fitness::Good))
         .chain(borrowed.map(|lease| (lease, Fitness::Borrowed)));
     let choices = candidates.filter_map(|((id, lease), at_best)| {
-        let fitness = compute_fitness(route, lease, to, now)?.max(at_best);
+        let mut fitness = compute_fitness(route, lease, to, now)?.max(at_best);
+        if lease.status.is_on_trial
+            && !lease.has_worked
+            && !connection.can_retry
+            && fitness != Fitness::Offered
+        {
+            fitness = fitness.max(Fitness::OnTrial);
+        }
         Some(Choice { id, lease, fitness })
     });
     let spreads = state.settings.spreads(&route.key);
@@ -114,7 +122,7 @@ pub(super) fn choose_for_retry<'a>(
             let is_main = usize::from(!lease.is_detour);
             return Some((*fitness, Duration::ZERO, (false, is_main), u64::MAX - id.0));
         }
-        if fitness.is_good() && preferred_exit == Some(lease.exit.address()) {
+        if fitness.is_good() && connection.preferred_exit == Some(lease.exit.address()) {
             return None; // This sorts before all other leases.
         }
         let load = if state.settings.rotates {

@@ -61,14 +61,7 @@ pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
 fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Duration) -> Verdict {
     let (to, settings) = (&connection.to, &state.settings);
     let waited = now.saturating_sub(connection.since);
-    let best = choose_for_retry(
-        state,
-        route,
-        to,
-        &connection.tried,
-        connection.preferred_exit.as_deref(),
-        now,
-    );
+    let best = choose_for_retry(state, route, connection.connection(), now);
     let needs_other = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
     match best {
         Some(_) if needs_other => {},
@@ -119,16 +112,17 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
     } else {
         Duration::ZERO
     };
-    match &request.refusal {
-        Some(refusal)
-            if request.is_hopeless(settings.wait) || waited >= settings.wait + extension =>
-        {
-            Verdict::Refuse(refusal.clone())
-        },
+    let may_wait =
+        waited < settings.wait + extension || state.is_in_moving_line(route, request, now);
+    if may_wait && !request.is_hopeless(settings.wait) {
+        return Verdict::Wait;
+    }
+    match state.refusal_for(route, request) {
+        Some(refusal) => Verdict::Refuse(refusal.clone()),
         None if waited >= settings.wait.max(API_TIMEOUT) => {
             Verdict::Refuse(Kind::LeaseAPIUnavailable.because("the lease API does not answer"))
         },
-        Some(_) | None => Verdict::Wait,
+        None => Verdict::Wait,
     }
 }
 

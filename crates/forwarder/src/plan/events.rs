@@ -92,14 +92,7 @@ impl State {
             2
         };
         let chosen = self.routes.get(&route_id).and_then(|route| {
-            let choice = choose_for_retry(
-                self,
-                route,
-                connection.to,
-                tried,
-                connection.preferred_exit,
-                now,
-            )?;
+            let choice = choose_for_retry(self, route, connection, now)?;
             let grows = is_growth_due(self, route, now);
             // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
             let waits_for_spare = (grows || !route.requests.is_empty())
@@ -123,6 +116,7 @@ impl State {
             retry: connection.retry,
             tried: tried.to_vec(),
             preferred_exit: connection.preferred_exit.map(str::to_owned),
+            can_retry: connection.can_retry,
             since: now,
         };
         self.waiting.insert((route_id, id), waiting);
@@ -292,6 +286,7 @@ impl State {
         status: ExitStatus,
         now: Duration,
     ) -> Option<LeaseId> {
+        let waited_for = self.update_line(id, None, now);
         let request = self.remove_request(id)?;
         let lease_id = LeaseId(self.next_number());
         let route = self.routes.get_mut(&request.route)?;
@@ -317,6 +312,7 @@ impl State {
             had_single_attempt: false,
             refused_at: None,
             began_as_spare: request.purpose == Purpose::Spare,
+            waited_for,
             is_in_contact: true,
             is_retired: false,
             paused_at: None,
@@ -345,6 +341,7 @@ impl State {
 
     /// A create was refused, or a lease has stopped waiting.
     pub(crate) fn record_refusal(&mut self, id: RequestId, refusal: Refusal, now: Duration) {
+        self.update_line(id, Some(&refusal), now);
         let waits_for_share = self.waits_for_share(id, &refusal, now);
         let Some(request) = self.requests.get_mut(&id) else {
             return;
@@ -480,6 +477,7 @@ impl State {
             to: to.clone(),
             spec,
             step: Step::Queued,
+            asked_at: now,
             refusal: None,
             wanted_until: now + LINGER,
             backoff: lease.backoff,

@@ -10,6 +10,7 @@ use lease_client::Outlook;
 
 use super::speed::VisitTimes;
 use crate::destination::Destination;
+use crate::refusal::Refusal;
 use crate::retry::LeaseBackoff;
 
 /// Identifies one grant of a proxy. A lease that gets another proxy also gets another ID, and later grants have greater ones.
@@ -67,6 +68,8 @@ pub(crate) struct ExitStatus {
     /// The proxy is unhealthy or being drained.
     pub(crate) is_draining: bool,
     pub(crate) can_rotate: bool,
+    /// The exit has recently failed, and the lease has got it in order to test it.
+    pub(crate) is_on_trial: bool,
     pub(crate) cooldowns: Vec<SiteCooldown>,
 }
 
@@ -82,6 +85,15 @@ pub(super) enum OfferStep {
     Sent,
 }
 
+/// One of our own limits that has held a turn back, for the log of its client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Bottleneck {
+    Slots,
+    Quota(Refusal),
+    LeaseApi,
+    LeasesPerSite,
+}
+
 pub(super) struct Lease {
     pub(super) exit: Arc<ExitIdentity>,
     pub(super) status: ExitStatus,
@@ -92,6 +104,8 @@ pub(super) struct Lease {
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
     pub(super) began_as_spare: bool,
+    /// What its request has waited for, until a turn has told its client.
+    pub(super) waited_for: Option<Bottleneck>,
     /// Whether the last request to the API about this lease has succeeded.
     pub(super) is_in_contact: bool,
     /// The last attempt to connect to its proxy has failed.

@@ -9,6 +9,7 @@
 //! | [`lease`], [`route`], [`request`], [`state`] | the data |
 //! | [`choice`] | which lease is the best one for a connection |
 //! | [`action`] | what a plan can ask for |
+//! | [`mod@line`] | which requests of a crawl of many sites may go to the server |
 //! | [`connections`] | serves or refuses connections that wait, or asks for a lease |
 //! | [`room`] | which lease gives way to somebody who waits |
 //! | [`requests`] | the next step of a request for a lease |
@@ -22,6 +23,7 @@ mod choice;
 mod connections;
 mod events;
 mod lease;
+mod line;
 mod pace;
 mod reports;
 mod request;
@@ -38,7 +40,7 @@ mod upkeep;
 
 pub(crate) use self::action::Offer;
 pub(crate) use self::events::{Admission, Arrival, Demand};
-pub(crate) use self::lease::{ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
+pub(crate) use self::lease::{Bottleneck, ExitIdentity, ExitStatus, LeaseId, SiteCooldown};
 pub(crate) use self::pace::Obstacle;
 pub(crate) use self::reports::ReportedConnection;
 pub(crate) use self::request::{Connection, ConnectionId, Retry};

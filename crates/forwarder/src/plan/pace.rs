@@ -11,7 +11,7 @@ use crawl_api::pace::MAX_PAUSE;
 use lease_client::Outlook;
 
 use super::choice::{choose_for_retry, compute_fitness};
-use super::lease::LeaseId;
+use super::lease::{Bottleneck, LeaseId};
 use super::request::Connection;
 use super::room::is_for_release;
 use super::route::{LimitedSites, RouteKey, Visit};
@@ -41,14 +41,7 @@ impl State {
         now: Duration,
     ) -> Option<Obstacle> {
         let route = self.routes.get(self.route_ids.get(key)?)?;
-        let Some(best) = choose_for_retry(
-            self,
-            route,
-            connection.to,
-            connection.tried?,
-            connection.preferred_exit,
-            now,
-        ) else {
+        let Some(best) = choose_for_retry(self, route, connection, now) else {
             let request = self.requests_of(route).find(|it| it.refusal.is_some())?;
             let obstacle = if is_for_release(&request.wait) {
                 Obstacle::Full
@@ -67,6 +60,28 @@ impl State {
             .stopped_until
             .checked_sub(now + SHORT_PAUSE)?;
         (pause < MAX_PAUSE).then_some(Obstacle::Pause(pause))
+    }
+
+    /// Returns which of our own limits has held back the turn that begins on this lease.
+    pub(crate) fn take_bottleneck(
+        &mut self,
+        id: LeaseId,
+        has_waited_for_pace: bool,
+    ) -> Option<Bottleneck> {
+        let (route, lease) = self.leases.get_mut(&id)?;
+        let (route, settings) = (self.routes.get(route)?, &self.settings);
+        // Only offers find the free exits for extra leases.
+        let most = if lease.status.can_rotate {
+            settings.leases_with_extras
+        } else {
+            settings.leases_without_extras()
+        };
+        let lacks_leases = has_waited_for_pace
+            && lease.pace.is_some_and(|it| !it.is_shared_by_exits)
+            && route.key.is_shared()
+            && route.leases.len() >= most;
+        let waited_for = lease.waited_for.take();
+        waited_for.or_else(|| lacks_leases.then_some(Bottleneck::LeasesPerSite))
     }
 
     /// A page has come through a lease, which may have given up its exit meanwhile. That ends the backoff of its successor.
@@ -175,7 +190,7 @@ impl State {
         connection: Connection<'_>,
         now: Duration,
     ) -> bool {
-        let (to, tried) = (connection.to, connection.tried.unwrap_or_default());
+        let to = connection.to;
         let (Some(route), Some((_, lease))) =
             (self.routes.get(&visit.route), self.leases.get(&visit.lease))
         else {
@@ -187,12 +202,10 @@ impl State {
         let stopped_until = lease.pace.map(|pace| pace.stopped_until);
         let stopped_for = stopped_until.unwrap_or_default().saturating_sub(now);
         self.settings.spreads(&route.key)
-            && choose_for_retry(self, route, to, tried, connection.preferred_exit, now).is_some_and(
-                |best| {
-                    best.id != visit.lease
-                        && best.fitness.is_good()
-                        && best.lease.wait_for_turn(to, now) <= stopped_for
-                },
-            )
+            && choose_for_retry(self, route, connection, now).is_some_and(|best| {
+                best.id != visit.lease
+                    && best.fitness.is_good()
+                    && best.lease.wait_for_turn(to, now) <= stopped_for
+            })
     }
 }

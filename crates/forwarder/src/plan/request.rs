@@ -35,6 +35,22 @@ pub(crate) struct Connection<'a> {
     pub(crate) tried: Option<&'a [LeaseId]>,
     /// The address of an exit that the turn waits for, as long as the route has a good lease of it.
     pub(crate) preferred_exit: Option<&'a str>,
+    /// Whether it is a turn that would be repeated after any failure, so that it may test a bad exit.
+    pub(crate) can_retry: bool,
+}
+
+impl<'a> Connection<'a> {
+    /// The first attempt of a connection that is no turn.
+    pub(crate) fn new(to: &'a Destination, client_port: u16) -> Self {
+        Self {
+            to,
+            client_port,
+            retry: None,
+            tried: None,
+            preferred_exit: None,
+            can_retry: false,
+        }
+    }
 }
 
 /// A [`Connection`] that has found no lease at once.
@@ -44,7 +60,21 @@ pub(super) struct WaitingConnection {
     pub(super) retry: Option<Retry>,
     pub(super) tried: Vec<LeaseId>,
     pub(super) preferred_exit: Option<String>,
+    pub(super) can_retry: bool,
     pub(super) since: Duration,
+}
+
+impl WaitingConnection {
+    pub(super) fn connection(&self) -> Connection<'_> {
+        Connection {
+            to: &self.to,
+            client_port: self.client_port,
+            retry: self.retry,
+            tried: Some(&self.tried),
+            preferred_exit: self.preferred_exit.as_deref(),
+            can_retry: self.can_retry,
+        }
+    }
 }
 
 /// Why a route asks for a lease.
@@ -62,6 +92,8 @@ pub(super) enum Purpose {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// It has sent no create yet, because many others are under way.
+    InLine,
     /// A create that does not wait is on its way. It comes first, because only a refusal has the reasons.
     Asking,
     /// The last create was refused.
@@ -78,6 +110,8 @@ pub(super) struct Request {
     pub(super) to: Destination,
     pub(super) spec: ProxyLeaseSpec,
     pub(super) step: Step,
+    /// When its step last became [`Step::Asking`].
+    pub(super) asked_at: Duration,
     /// What its connections are told if it takes too long.
     pub(super) refusal: Option<Refusal>,
     /// It goes on until this time, even if no connection waits for it.
@@ -86,6 +120,16 @@ pub(super) struct Request {
     pub(super) backoff: LeaseBackoff,
     pub(super) replaces: Option<LeaseId>,
     pub(super) wait: Wait,
+}
+
+/// What the requests of all sites have found out about one pool.
+#[derive(Default)]
+pub(super) struct Line {
+    /// The latest answer which said that the pool is full, and its time.
+    pub(super) full: Option<(Refusal, Duration)>,
+    /// The line counts as moving until this time, because a lease was granted.
+    pub(super) moves_until: Duration,
+    pub(super) is_api_slow: bool,
 }
 
 /// A lease of another client that waits for a proxy.

@@ -8,6 +8,7 @@ use super::action::Action;
 use super::choice::{Fitness, choose, compute_fitness, is_growth_due};
 use super::connections::{SHORT_WAIT, is_for};
 use super::lease::LeaseId;
+use super::line::plan_line;
 use super::request::{OtherWaiter, Purpose, Request, Step, Wait, WaiterId};
 use super::room::{has_idle_shared_lease, is_candidate};
 use super::route::{RequestId, Route};
@@ -52,6 +53,7 @@ pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
         let to = visited.chain(waiting).next()?;
         Some(Action::Ask(route.id, Purpose::Spare, to.clone()))
     }));
+    actions.extend(plan_line(state));
     actions.extend(plan_other_check(state, now));
     actions
 }
@@ -66,7 +68,7 @@ fn plan_step(
 ) -> Option<Action> {
     if request.purpose == Purpose::Spare {
         return match request.step {
-            Step::Asking => None,
+            Step::InLine | Step::Asking => None,
             Step::Denied => Some(Action::Queue(id)),
             Step::Queued => (now >= route.used_at + SHARE_WAIT).then_some(Action::Cancel(id)),
         };
@@ -94,10 +96,10 @@ fn plan_step(
         return (since_answer >= REFUSAL_LIFETIME).then_some(Action::Cancel(id));
     }
     match request.step {
-        Step::Asking => None,
-        Step::Denied | Step::Queued if !is_wanted(state, route, request, now) => {
+        Step::InLine | Step::Denied | Step::Queued if !is_wanted(state, route, request, now) => {
             Some(Action::Cancel(id))
         },
+        Step::InLine | Step::Asking => None,
         Step::Denied if wait.is_for_quota() => {
             // A lease that waits counts towards the quota, too. So the oldest request tries again, and the others follow it.
             let has_room = wait
@@ -128,7 +130,7 @@ fn is_wanted(state: &State, route: &Route, request: &Request, now: Duration) -> 
                 && now < request.wanted_until
         },
         Some(Fitness::Draining | Fitness::Failed) => true,
-        Some(Fitness::Avoided) | None => now < request.wanted_until,
+        Some(Fitness::OnTrial | Fitness::Avoided) | None => now < request.wanted_until,
     }
 }
 

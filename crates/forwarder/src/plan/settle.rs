@@ -117,9 +117,10 @@ impl State {
                 Some(Effect::Refuse(id, refusal))
             },
             Action::Ask(route, purpose, to) => self.ask(route, purpose, to, now),
+            Action::LeaveLine(id) => self.leave_line(id, now),
             Action::AskAgain(id, adds_target) => {
                 let request = self.requests.get_mut(&id)?;
-                request.step = Step::Asking;
+                (request.step, request.asked_at) = (Step::Asking, now);
                 if adds_target {
                     request.spec.target = Some(request.to.host.clone());
                     (request.refusal, request.wait.denial) = (None, None);
@@ -193,22 +194,11 @@ impl State {
 
     fn serve(&mut self, route: RouteId, id: ConnectionId, now: Duration) -> Option<Effect> {
         let waiting = self.waiting.get(&(route, id))?;
-        let lease = choose_for_retry(
-            self,
-            self.routes.get(&route)?,
-            &waiting.to,
-            &waiting.tried,
-            waiting.preferred_exit.as_deref(),
-            now,
-        )?
-        .id;
+        let lease = choose_for_retry(self, self.routes.get(&route)?, waiting.connection(), now)?.id;
         let waiting = self.waiting.remove(&(route, id))?;
         let connection = Connection {
-            to: &waiting.to,
-            client_port: waiting.client_port,
-            retry: waiting.retry,
             tried: None,
-            preferred_exit: None,
+            ..waiting.connection()
         };
         let admission = self.admit(route, lease, connection, now)?;
         Some(Effect::Serve(id, admission))
@@ -222,6 +212,10 @@ impl State {
         now: Duration,
     ) -> Option<Effect> {
         let route = self.routes.get(&route_id)?;
+        let joins_line = purpose == Purpose::Needed
+            && route.key.is_shared()
+            && route.leases.is_empty()
+            && self.has_many_sites();
         let leaves_exit = purpose == Purpose::Detour && !route.needs_lease_for(&to.domain);
         let session_exit = if leaves_exit {
             let mut visits = route.visits.iter().map(|record| &record.visit);
@@ -238,7 +232,8 @@ impl State {
             purpose,
             spec: self.build_spec(route, purpose, &to),
             to,
-            step: Step::Asking,
+            step: Step::InLine,
+            asked_at: now,
             refusal: None,
             wanted_until: if has_fallback { now + LINGER } else { now },
             wait: Wait::new(now, session_exit.map(|exit| exit.proxy.uid.clone())),
@@ -248,15 +243,25 @@ impl State {
             sites.retain(|(site, until)| *site != request.to.domain && now < *until);
             sites.push((request.to.domain.clone(), now + REMEMBER_DETOUR));
         }
+        let id = self.add_request(request);
+        if joins_line {
+            return None;
+        }
+        self.leave_line(id, now)
+    }
+
+    /// Sends the first create of a request, unless its answer is known.
+    fn leave_line(&mut self, id: RequestId, now: Duration) -> Option<Effect> {
+        let route = self.routes.get(&self.requests.get(&id)?.route)?;
         // The server has no queue for a quota, so a new request lines up behind our older ones.
-        let mut requests = self.requests.values();
-        if let Some(older) = requests.find(|older| older.wait.is_for_quota()) {
-            let refusal = older.refusal.clone()?;
-            let id = self.add_request(request);
+        let at_quota = self.requests.values().find(|it| it.wait.is_for_quota());
+        let known = at_quota.and_then(|it| it.refusal.as_ref());
+        if let Some(refusal) = known.or_else(|| self.known_denial(route, now)).cloned() {
             self.record_refusal(id, refusal, now);
             return None;
         }
-        let id = self.add_request(request);
+        let request = self.requests.get_mut(&id)?;
+        (request.step, request.asked_at) = (Step::Asking, now);
         self.order(id, 0, now)
     }
 
@@ -340,6 +345,10 @@ impl State {
             return;
         };
         self.route_ids.remove(&route.key);
+        let selection = &route.key.selection;
+        if !self.route_ids.keys().any(|it| it.selection == *selection) {
+            self.lines.remove(selection);
+        }
         self.sessions -= usize::from(!route.key.is_shared());
         if let Some(exit) = route.session_exit {
             if self.past_sessions.len() >= MAX_PAST_SESSIONS {

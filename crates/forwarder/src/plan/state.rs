@@ -7,8 +7,9 @@ use std::time::Duration;
 use crawl_api::lease::{PoolRef, ProxyLeaseSpec, SessionPolicy};
 
 use super::lease::{ExitIdentity, Lease, LeaseId};
-use super::request::{ConnectionId, OtherWaiter, Request, Wait, WaiterId, WaitingConnection};
+use super::request::{ConnectionId, Line, OtherWaiter, Request, Wait, WaiterId, WaitingConnection};
 use super::route::{LimitedSites, RequestId, Route, RouteId, RouteKey, Visit};
+use crate::user::Selection;
 
 /// The part of the configuration that decisions depend on.
 #[derive(Clone, Debug)]
@@ -73,6 +74,7 @@ pub(crate) struct State {
     /// Each lease, with the route that has asked for it.
     pub(super) leases: BTreeMap<LeaseId, (RouteId, Lease)>,
     pub(super) requests: BTreeMap<RequestId, Request>,
+    pub(super) lines: HashMap<Selection, Line>,
     pub(super) waiting: BTreeMap<(RouteId, ConnectionId), WaitingConnection>,
     /// By the name of the lease.
     pub(super) other_waiters: BTreeMap<String, OtherWaiter>,
@@ -102,6 +104,7 @@ impl State {
             sessions: 0,
             leases: BTreeMap::new(),
             requests: BTreeMap::new(),
+            lines: HashMap::new(),
             waiting: BTreeMap::new(),
             other_waiters: BTreeMap::new(),
             next_other_check: Duration::ZERO,

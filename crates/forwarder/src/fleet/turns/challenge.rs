@@ -71,11 +71,8 @@ impl Attempts {
         let (mut tried, mut found) = (Vec::new(), OtherExits::Unavailable);
         for _ in 0..TESTED_EXITS {
             let connection = Connection {
-                to: &to,
-                client_port: self.client_port,
-                retry: None,
                 tried: Some(&tried),
-                preferred_exit: None,
+                ..Connection::new(&to, self.client_port)
             };
             let turn = tokio::time::timeout(WAIT_FOR_EXIT, take_turn(&fleet, &key, connection));
             let Ok(Ok(other)) = self.client.unless_gone(Box::pin(turn)).await? else {

@@ -170,6 +170,16 @@ impl Attempts {
         Some(decision)
     }
 
+    /// The client's deadline has ended the attempt, so no retry will show whether its proxy hangs. The next pages of the
+    /// host prefer other exits, unless a later request has worked through this one.
+    pub(super) fn avoid_hanging_exit(&self, usage: &Usage, last: &Reported) {
+        let has_worked = last.exit.turns.lock().worked_from >= Some(last.began_at);
+        if !has_worked && !self.fleet.config.keeps_one_exit() {
+            self.fleet
+                .update(|table, now| table.state.record_path_failure(&usage.visit, &self.to, now));
+        }
+    }
+
     /// Logs a failing host or a block, and returns what the server should hear.
     fn tell(
         &mut self,
@@ -333,7 +343,7 @@ impl Attempts {
 }
 
 /// Waits for another turn on the same exit. Returns `false` if that pauses or is lost meanwhile.
-async fn wait_for_control(usage: &mut Usage, refused: &Reported) -> bool {
+pub(super) async fn wait_for_control(usage: &mut Usage, refused: &Reported) -> bool {
     let Some(pacer) = &refused.exit.pacer else {
         return true;
     };

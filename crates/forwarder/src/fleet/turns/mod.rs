@@ -7,6 +7,7 @@ mod client;
 mod fallback;
 mod judge;
 mod own;
+mod payment;
 mod reported;
 mod wait;
 
@@ -96,6 +97,7 @@ async fn find_answer(
         selection,
         first: to.clone(),
         was_redirected: request.redirect.is_some(),
+        is_post: request.response.is_post,
         to,
         host,
         redirects: Vec::new(),
@@ -108,6 +110,7 @@ async fn find_answer(
         lasting_tried: 0,
         suspects: Vec::new(),
         failed_tunnels: Vec::new(),
+        confirmed_402s: 0,
         last_answer: None,
     };
     tokio::spawn(attempts.run());
@@ -132,6 +135,8 @@ struct Attempts {
     /// Where the page begins, and whether a request that must not be repeated was redirected there.
     first: Destination,
     was_redirected: bool,
+    /// Whether the client has asked for the turn with `idempotent=false`.
+    is_post: bool,
     /// Where the present request goes, and the redirects of this attempt that have led to it.
     to: Destination,
     host: SharedHost,
@@ -149,6 +154,8 @@ struct Attempts {
     suspects: Vec<Suspect>,
     /// The proxies that have opened no tunnel for the page, each with the time of that failure.
     failed_tunnels: Vec<(String, f64)>,
+    /// How many control requests in a row have worked after a 402.
+    confirmed_402s: u32,
     /// What the proxy or the site has answered, if the last attempt has failed.
     last_answer: Option<String>,
 }
@@ -164,13 +171,19 @@ impl Attempts {
     }
 
     async fn attempt(&mut self) -> Option<()> {
-        let (usage, mut last) = match self.load(None).await? {
+        let (mut usage, mut last) = match self.load(None).await? {
             Ok(loaded) => loaded,
             Err(refusal) => return self.client.refuse(refusal),
         };
         if last.attempt.kind == retry::Kind::Ok {
             self.succeed(&last).await;
             return None;
+        }
+        if Box::pin(self.confirms_402(&mut usage, &last)).await? {
+            return Some(());
+        }
+        if last.report.response.is_cut_off {
+            self.avoid_hanging_exit(&usage, &last);
         }
         let decision = Box::pin(self.fail(usage, &mut last)).await?;
         if decision.falls_back && !Box::pin(self.fall_back(&last)).await? {

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 
 use super::Attempts;
 use crate::destination::Destination;
-use crate::fleet::exit::{Exit, GENERATION_MARK};
+use crate::fleet::exit::{Exit, GENERATION_MARK, PAID_PAGE_MARK};
 use crate::fleet::hosts::SharedHost;
 use crate::fleet::usage::Usage;
-use crate::plan::LeaseId;
+use crate::plan::{Bottleneck, LeaseId};
 use crate::retry::{Attempt, Kind, Success};
 use crate::turn_request::TurnRequest;
 use crate::user::EXIT_KEY;
@@ -36,7 +36,8 @@ pub(super) struct Reported {
     pub(super) attempt: Attempt,
     /// What the proxy or the site has answered.
     pub(super) answer: String,
-    began_at: Duration,
+    pub(super) has_hidden_402: bool,
+    pub(super) began_at: Duration,
     pub(super) at: Duration,
     pub(super) host: SharedHost,
     pub(super) lease: LeaseId,
@@ -109,10 +110,13 @@ impl Attempts {
         };
         let (exit, visit, began_at) = (&usage.exit, &usage.visit, self.fleet.clock.elapsed());
         let name = visit.exit.name();
-        let user = match exit.turns.lock().begin(visit) {
+        let mut user = match exit.turns.lock().begin(visit) {
             0 => format!("{EXIT_KEY}{name}"),
             generation => format!("{EXIT_KEY}{name}{GENERATION_MARK}{generation}"),
         };
+        if self.is_paid_page() && action != "Control" {
+            user.push_str(PAID_PAGE_MARK);
+        }
         let fallback = (visit.key.selection.pool != self.selection.pool).then_some(true);
         let pacer = exit.pacer.as_deref();
         let may_change = pacer.map_or_else(|| visit.exit.ip.is_none(), |it| !it.can_pause());
@@ -123,6 +127,7 @@ impl Attempts {
         let answer = json!({
             "action": action, "user": user, "exit": name, "exitIP": visit.exit.ip, "fallback": fallback,
             "proxy": visit.exit.proxy.name, "gateway": may_change.then_some(true), "limit": limit,
+            "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, Purpose::Follow).then_some(true),
             "anonymousControl": matches!(purpose, Purpose::Fetch | Purpose::Retry | Purpose::Follow).then_some(true),
             "anonymous": matches!(purpose, Purpose::AnonymousControl).then_some(true),
@@ -135,6 +140,7 @@ impl Attempts {
         // If a page that has worked is now redirected too, it has probably met the same refusal.
         let is_redirected =
             was_redirected && matches!(response.status, Some(301..=303 | 307 | 308));
+        let has_hidden_402 = seen.as_ref().is_some_and(|it| it.may_be_paid_page);
         let (kind, status, answer) = match (seen, tested.filter(|_| is_redirected)) {
             (Some(failure), _) => (failure.kind, None, failure.answer),
             (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
@@ -195,6 +201,7 @@ impl Attempts {
             report: report?,
             attempt,
             answer,
+            has_hidden_402,
             began_at,
             at,
             host: Arc::clone(&self.host),
@@ -210,16 +217,36 @@ impl Attempts {
         Some(reported)
     }
 
+    fn describe_bottleneck(&self, usage: &Usage) -> Option<Value> {
+        let has_waited = usage
+            .exit
+            .pacer
+            .as_deref()
+            .is_some_and(Pacer::has_held_back);
+        let state = &mut self.fleet.table.lock().state;
+        Some(
+            match state.take_bottleneck(usage.visit.lease, has_waited)? {
+                Bottleneck::Slots => json!({"by": "Slots"}),
+                Bottleneck::Quota(refusal) => {
+                    json!({"by": "Quota", "message": refusal.to_string()})
+                },
+                Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
+                Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
+            },
+        )
+    }
+
     /// Counts a response for the lease, its pace and the plan.
     fn count(&self, reported: &Reported) {
         let (exit, attempt) = (&reported.exit, &reported.attempt);
         let is_ok = attempt.kind == Kind::Ok;
         let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
-        if is_ok || has_no_tunnel || attempt.kind == Kind::NoResponse {
+        if is_ok {
+            exit.count_page(attempt.status);
+        } else if has_no_tunnel || attempt.kind == Kind::NoResponse {
             exit.count_traffic(Traffic {
-                ok: is_ok.into(),
-                errors: (!is_ok).into(),
-                bytes: 0,
+                errors: 1,
+                ..Traffic::default()
             });
         } else {
             exit.count_refusal();
@@ -234,7 +261,7 @@ impl Attempts {
             }
         }
         let can_retry =
-            attempt.may_repeat && !attempt.is_gateway && !reported.report.response.is_post;
+            attempt.may_repeat && !(attempt.is_gateway || attempt.is_post || self.is_post);
         let is_retry = self.last_answer.is_some();
         (self.fleet.table.lock().state).record_attempt(
             reported.lease,

@@ -23,6 +23,7 @@ pub(super) struct Wanted {
     client_port: u16,
     tried: Vec<LeaseId>,
     preferred_exit: Option<String>,
+    can_retry: bool,
 }
 
 impl Wanted {
@@ -33,6 +34,7 @@ impl Wanted {
             retry: None,
             tried: Some(&self.tried),
             preferred_exit: self.preferred_exit.as_deref(),
+            can_retry: self.can_retry,
         }
     }
 }
@@ -64,6 +66,7 @@ impl Attempts {
                 .last()
                 .filter(|_| self.restart == Restart::HopThroughRedirectedExit)
                 .map(|it| it.address.clone()),
+            can_retry: !self.is_post,
         }
     }
 

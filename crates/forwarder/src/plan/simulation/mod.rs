@@ -19,6 +19,9 @@ use rand::RngExt;
 use self::server::{Lease, Server};
 use self::world::{Habit, World, pool, settings};
 use super::choice::choose_for_retry;
+use super::line::MAX_UNDER_WAY;
+use super::request::Connection;
+use super::request::Step;
 use super::{Demand, Settings};
 use crate::destination::Destination;
 
@@ -394,6 +397,27 @@ fn more_sessions_than_the_quota_allows_take_turns() {
 }
 
 #[test]
+fn a_crawl_of_many_sites_has_few_creates_under_way_and_outlasts_its_wait() {
+    let mut world = World::new(0, Server::new(5, 2), &[settings()]);
+    (world.takes_turns, world.latency) = (true, Duration::from_secs(2));
+    for site in other_sites(150) {
+        let one_page = Habit {
+            pause: 900_000..900_001,
+            ..crawler(&[site])
+        };
+        world.add_client(0, one_page);
+    }
+    while world.clients.iter().any(|it| it.exits.is_empty()) {
+        world.run(1);
+        let requests = world.forwarders[0].state.requests.values();
+        assert!(requests.filter(|it| it.step != Step::InLine).count() <= MAX_UNDER_WAY);
+    }
+    assert!(world.now > settings().wait);
+    assert!(world.forwarders[0].creates < 150 * 3 / 2);
+    world.finish();
+}
+
+#[test]
 fn during_an_outage_new_sites_use_the_leases_that_there_are() {
     for seed in seeds() {
         let mut world = World::new(seed, Server::new(10, 2), &[settings()]);
@@ -468,9 +492,11 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     let route = state.routes.values().next().unwrap();
     let to = Destination::parse(SHOP, Some(443)).unwrap();
     let choose = |tried: &[_]| {
-        choose_for_retry(state, route, &to, tried, None, now)
-            .unwrap()
-            .id
+        let connection = Connection {
+            tried: Some(tried),
+            ..Connection::new(&to, 0)
+        };
+        choose_for_retry(state, route, connection, now).unwrap().id
     };
     assert_eq!(choose(&[own]), other);
     assert!(![own, other].contains(&choose(&[])), "a new page waits");

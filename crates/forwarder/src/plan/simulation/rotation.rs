@@ -178,3 +178,15 @@ fn a_crawl_with_few_leases_gets_the_rate_of_a_long_list_although_offers_wait_for
     let pages = count_pages(&world) - before;
     assert!(pages >= 216, "{pages}");
 }
+
+#[test]
+fn a_connection_that_cannot_be_retried_uses_an_exit_on_trial_only_if_there_is_no_other() {
+    for (can_retry, exits, uses_it) in [(true, 3, true), (false, 3, false), (false, 1, true)] {
+        let mut world = crawl(0, exits, 1, settings());
+        (world.takes_turns, world.server.proxies[0].is_on_trial) = (can_retry, true);
+        world.run(60);
+        let used = &world.clients[0].exits;
+        assert!(used.len() > 20 && used.contains(&0) == uses_it, "{used:?}");
+        world.finish();
+    }
+}

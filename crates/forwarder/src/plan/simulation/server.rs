@@ -17,6 +17,7 @@ pub(super) struct Proxy {
     pub(super) banned_by: Vec<String>,
     /// The registrable domains that it cannot reach. The server does not know that.
     pub(super) blocked: Vec<String>,
+    pub(super) is_on_trial: bool,
     /// It is greater for a proxy that a rotation has left later.
     left: u64,
 }

@@ -86,6 +86,7 @@ pub(super) struct Forwarder {
     /// The numbers that the server has for the leases of requests, and for those that have a proxy.
     requested: BTreeMap<RequestId, u64>,
     held: BTreeMap<LeaseId, u64>,
+    pub(super) creates: usize,
 }
 
 impl Forwarder {
@@ -161,6 +162,7 @@ impl World {
                 last_batch: Duration::ZERO,
                 requested: BTreeMap::new(),
                 held: BTreeMap::new(),
+                creates: 0,
             });
         Self {
             seed,
@@ -267,6 +269,7 @@ impl World {
             retry,
             tried: self.takes_turns.then_some(&[]),
             preferred_exit: None,
+            can_retry: self.takes_turns,
         };
         let key = RouteKey::new(selection, &client.to.domain);
         let state = &mut self.forwarders[client.forwarder].state;
@@ -382,6 +385,7 @@ impl World {
                     forwarder.state.record_refusal(id, refusal, now);
                 },
                 Effect::Create(id, order) => {
+                    forwarder.creates += 1;
                     let lease = Lease {
                         spec: order.spec,
                         proxy: None,
@@ -478,6 +482,7 @@ fn build_status(server: &Server, number: u64) -> ExitStatus {
         allows: Arc::new(|_| true),
         is_draining: proxy.closed == Some(Reason::Draining),
         can_rotate: lease.spec.crawl.is_some(),
+        is_on_trial: proxy.is_on_trial,
         cooldowns: cooldowns.collect(),
     }
 }

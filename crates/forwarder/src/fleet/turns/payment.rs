@@ -1,0 +1,43 @@
+//! Finds out who has sent a 402 over plain HTTP. A vendor answers so when an account is used up, and a site for a paid page.
+//!
+//! A client would take that status for a success, so it gets an error instead until the 402 is known to be the page's.
+
+use super::judge::wait_for_control;
+use super::{Attempts, Purpose, Reported};
+use crate::fleet::usage::Usage;
+use crate::retry::Kind;
+
+/// So many control requests in a row must work, because a vendor may have recovered just before one of them.
+const CONFIRMATIONS: u32 = 2;
+
+impl Attempts {
+    pub(super) fn is_paid_page(&self) -> bool {
+        self.confirmed_402s >= CONFIRMATIONS
+    }
+
+    /// Whether the attempt has got a 402, and a control request then works through the same exit. It is no failure then.
+    pub(super) async fn confirms_402(
+        &mut self,
+        usage: &mut Usage,
+        last: &Reported,
+    ) -> Option<bool> {
+        let can_test = last.attempt.has_control_page && last.attempt.may_repeat;
+        if !last.has_hidden_402
+            || !can_test
+            || self.is_paid_page()
+            || !wait_for_control(usage, last).await
+        {
+            return Some(false);
+        }
+        let control = self.hand_over(usage, Purpose::Control(last)).await?;
+        let works = control.attempt.kind == Kind::Ok;
+        if works {
+            self.confirmed_402s += 1;
+            self.last_answer = Some(last.answer.clone());
+        } else {
+            self.confirmed_402s = 0;
+            self.client.failure = last.describe_failure();
+        }
+        Some(works)
+    }
+}

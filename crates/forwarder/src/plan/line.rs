@@ -1,0 +1,135 @@
+//! In a crawl of many sites, the requests for their first leases wait in a line, and only a few of them are at the server.
+//! So the crawl slows down with a slow API, instead of sending so many requests that none is answered in time.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use crawl_api::lease::denial::{EndedBy, LeaseDenial};
+
+use super::action::Action;
+use super::lease::Bottleneck;
+use super::request::{Purpose, Request, Step};
+use super::route::{RequestId, Route};
+use super::state::State;
+use crate::refusal::Refusal;
+
+/// So many requests for one pool are under way at a time. A crawl of no more sites needs no line.
+pub(super) const MAX_UNDER_WAY: usize = 32;
+/// For this long a pool counts as full after a denial, and its line as moving after a grant.
+const MEMORY: Duration = Duration::from_secs(10);
+/// The API limits a crawl if it needs this long to answer a create.
+const SLOW_ANSWER: Duration = Duration::from_secs(1);
+
+/// Whether the pool would deny a lease for any site, until some lease is released.
+fn is_pool_full(denial: &LeaseDenial) -> bool {
+    let mut ends = denial.reasons.iter().map(|it| it.ended_by());
+    denial.is_ended_by(EndedBy::ReleaseInPool)
+        && !ends.any(|it| matches!(it, EndedBy::Time | EndedBy::ReleaseForTarget))
+}
+
+/// Whether a request waits only for the API or for a slot. One that waits for a cooldown must not hold up the line.
+fn is_under_way(request: &Request) -> bool {
+    let wait = &request.wait;
+    request.step == Step::Asking
+        || wait.is_for_quota()
+        || wait.denial.as_ref().is_some_and(is_pool_full)
+}
+
+pub(super) fn plan_line(state: &State) -> Vec<Action> {
+    let selection = |it: &Request| Some(&state.routes.get(&it.route)?.key.selection);
+    let mut under_way: HashMap<_, usize> = HashMap::new();
+    for request in state.requests.values().filter(|it| is_under_way(it)) {
+        *under_way.entry(selection(request)).or_default() += 1;
+    }
+    let mut actions = Vec::new();
+    for (id, request) in &state.requests {
+        if request.step == Step::InLine {
+            let count = under_way.entry(selection(request)).or_default();
+            *count += 1;
+            actions.extend((*count <= MAX_UNDER_WAY).then_some(Action::LeaveLine(*id)));
+        }
+    }
+    actions
+}
+
+impl State {
+    pub(super) fn has_many_sites(&self) -> bool {
+        self.routes.len() - self.sessions > MAX_UNDER_WAY
+    }
+
+    /// Returns what the server would answer to a create of this route, if its pool is known to be full. A route that may
+    /// borrow has to ask all the same, because only the server knows whether its site is blocked.
+    pub(super) fn known_denial(&self, route: &Route, now: Duration) -> Option<&Refusal> {
+        let (refusal, at) = self.lines.get(&route.key.selection)?.full.as_ref()?;
+        let may_queue = route.is_reported_crawl() && !self.settings.wait.is_zero();
+        (may_queue && self.has_many_sites() && now < *at + MEMORY).then_some(refusal)
+    }
+
+    /// Whether a turn only waits until other sites have had their leases. If it were refused after `--wait`, the requests
+    /// at the head of a long line would all be cancelled just before their grants.
+    pub(super) fn is_in_moving_line(
+        &self,
+        route: &Route,
+        request: &Request,
+        now: Duration,
+    ) -> bool {
+        let line = self.lines.get(&route.key.selection);
+        route.is_reported_crawl()
+            && self.has_many_sites()
+            && !self.settings.wait.is_zero()
+            && (request.step == Step::InLine || is_under_way(request))
+            && line.is_some_and(|it| now < it.moves_until)
+    }
+
+    /// A request in the line has not asked the server, so it has the refusal of one that is ahead of it.
+    pub(super) fn refusal_for<'a>(
+        &'a self,
+        route: &Route,
+        request: &'a Request,
+    ) -> Option<&'a Refusal> {
+        if request.step != Step::InLine {
+            return request.refusal.as_ref();
+        }
+        let is_ahead = |other: &&Request| {
+            let owner = self.routes.get(&other.route);
+            is_under_way(other) && owner.is_some_and(|it| it.key.selection == route.key.selection)
+        };
+        let mut ahead = self.requests.values().filter(is_ahead);
+        ahead.find_map(|it| it.refusal.as_ref())
+    }
+
+    /// Learns from the server's answer to a request, which is a grant if there is no refusal. Returns what the request
+    /// has waited for.
+    pub(super) fn update_line(
+        &mut self,
+        id: RequestId,
+        refusal: Option<&Refusal>,
+        now: Duration,
+    ) -> Option<Bottleneck> {
+        let request = self.requests.get(&id)?;
+        let key = &self.routes.get(&request.route)?.key;
+        if !key.is_shared() || request.purpose != Purpose::Needed {
+            return None;
+        }
+        let line = self.lines.entry(key.selection.clone()).or_default();
+        if request.step == Step::Asking {
+            line.is_api_slow = now >= request.asked_at + SLOW_ANSWER;
+            if let Some(full) = refusal.filter(|it| it.denial.as_ref().is_some_and(is_pool_full)) {
+                line.full = Some((full.clone(), now));
+            }
+        }
+        if refusal.is_none() {
+            line.moves_until = now + MEMORY;
+        }
+        if line.is_api_slow {
+            Some(Bottleneck::LeaseApi)
+        } else if request.wait.is_for_quota() {
+            request.refusal.clone().map(Bottleneck::Quota)
+        } else {
+            let denial = request.wait.denial.as_ref();
+            denial
+                .is_some_and(is_pool_full)
+                .then_some(Bottleneck::Slots)
+        }
+    }
+}
