@@ -302,8 +302,9 @@ class LeaseMiddleware:
         return self._redirects.page_of(request, page)
 
     async def _take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
+        can_retry = request.method in IDEMPOTENT and not request.meta.get("dont_retry")
         while True:
-            wanted, cursor = page.wanted, Cursor(page.attempt())
+            wanted, cursor = page.wanted, Cursor(page.attempt(can_retry=can_retry))
             try:
                 ticket = await self._take(request, page, cursor.expect(Acquire))
             except LeaseError as error:

@@ -5,6 +5,7 @@ from collections import Counter
 
 import pytest
 from conftest import REPOSITORY
+from crawling.health_cases import HEALTH_CASES
 from crawling.node import connect
 from crawling.proxy_sites import site_status
 from crawling.run import pages
@@ -49,7 +50,7 @@ each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
 def test_the_log_has_the_same_lines_as_in_python():
     text = """
         const { CrawlLog, setLog } = await import("../node_modules/crawl-leases/dist/crawl-log.js");
-        for (const { name, steps, lines } of cases) {
+        for (const { name, steps, lines, words } of cases) {
             const [log, written] = [new CrawlLog(), []];
             let now = 0;
             performance.now = () => 1000 * now;
@@ -67,9 +68,10 @@ def test_the_log_has_the_same_lines_as_in_python():
                     else if (host) log.succeed(...request, limit, true, step.status);
                 }
             }
-            assert.deepEqual(written, lines, name);
+            if (words) assert.ok(written.at(-1).includes(words), name);
+            else assert.deepEqual(written, lines, name);
         }"""
-    run("", text, cases=json.loads((REPOSITORY / "testing/log-cases.json").read_text())["cases"])
+    run("", text, cases=json.loads((REPOSITORY / "testing/log-cases.json").read_text())["cases"] + HEALTH_CASES)
 
 
 def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):

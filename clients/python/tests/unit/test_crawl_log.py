@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from crawling.health_cases import HEALTH_CASES
 from test_blocked_exits import warnings
 from test_verdicts import pages, simulate  # noqa: F401
 
@@ -24,7 +25,7 @@ CASES = json.loads((Path(__file__).parents[4] / "testing/log-cases.json").read_t
 CAPTCHA = Outcome(Result.BANNED, 202, block="aws-waf")
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+@pytest.mark.parametrize("case", CASES + HEALTH_CASES, ids=lambda case: case["name"])
 def test_the_shared_cases(case, monkeypatch, caplog):
     caplog.set_level(logging.INFO)
     log, now = CrawlLog(), 0.0
@@ -49,7 +50,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                     log.suspect(host, started)
                 limit = Limit(*step["limit"].values()) if "limit" in step else None
                 log.succeed(host, started, exit, limit, is_page=True, status=step.get("status", 200))
-    assert [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records] == case["lines"]
+    lines = [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records]
+    assert case["words"] in lines[-1] if "words" in case else lines == case["lines"]
 
 
 @pytest.mark.parametrize("pace", [True, False])

@@ -115,7 +115,7 @@ class Simulation:
             return self._codes.read(SITE + path, status, retry_after)  # This is quicker.
         return self._codes.read_response(SITE + path, status, {"retry-after": retry_after}, None, use.exit)
 
-    def acquire(self, wanted, tried, *_):
+    def acquire(self, wanted, tried, *_, can_retry=True):
         members = [member for member in self._members if member.number not in self.resting]
         if tried:
             members = [member for member in members if str(member.number) not in tried.exits] or members

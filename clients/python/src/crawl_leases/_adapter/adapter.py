@@ -250,7 +250,7 @@ class Adapter(Generic[Request, Response, Transport]):
 
     async def _attempt(self, page: Page, call: _Call, resumed: Request | None) -> Attempted | None:
         """Drives the steps of one attempt, which sends `resumed` if that is set. Returns None at the deadline."""
-        cursor = Cursor(page.attempt())
+        cursor = Cursor(page.attempt(can_retry=call.can_resend and call.method in IDEMPOTENT))
         if (ticket := await self._acquire(page, cursor.expect(Acquire))) is None:
             return None
         cursor.answer(ticket)

@@ -135,6 +135,7 @@ class Api:
     async def renew(self, name: str, counts: Mapping[str, int]) -> Mapping[str, Any]:
         """Makes one attempt, and returns the status of the renewal."""
         body: dict[str, Any] = {"kind": "LeaseRenewal", "spec": dict(counts)}
+        body["spec"].pop("errorPages", None)  # Only reports have this field.
         if refusals := body["spec"].pop("refusals", 0):
             body["refusals"] = refusals
         answer = await self._call("POST", f"/{name}/renew", body, 0)

@@ -40,6 +40,8 @@ class Exit:
     probe_target: str | None = field(default=None, repr=False, compare=False)
     host_has_worked: bool = field(default=False, repr=False, compare=False)
     proxy_name: str = field(default="", compare=False)
+    #: Whether a rotation has brought this exit although it has recently failed at the site.
+    is_on_trial: bool = field(default=False, repr=False, compare=False)
 
     @classmethod
     def of(cls, lease: Lease, url: str) -> "Exit":
@@ -50,7 +52,8 @@ class Exit:
         pools = status.get("pool"), tuple(status.get("fallbackPools") or ())
         hints = status.get("probeTarget"), status.get("hostHasWorked", False)
         uid, name = status["proxy"]["uid"], status["proxy"].get("name", "")
-        return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints, name)
+        trial = status.get("onTrial", False)
+        return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints, name, trial)
 
     @property
     def next_pools(self) -> tuple[str, ...]:

@@ -79,6 +79,8 @@ class Sender:
     def __init__(self, exit: Exit, on_change: Callable[["Sender"], None]) -> None:
         self.lease_name, self.binding, self.has_full_counts = exit.lease_name, exit.binding, exit.has_full_counts
         self.totals: Counter[str] = Counter()
+        #: This goes with the totals, but is no sum: the status of the last error page.
+        self._latest: dict[str, int] = {}
         #: The totals that the server has confirmed.
         self.confirmed: Counter[str] = Counter()
         #: Whether the server reads totals. It is None before the first answer.
@@ -95,8 +97,10 @@ class Sender:
 
     def add(self, counts: Mapping[str, int]) -> None:
         for name, count in counts.items():
+            if name == "errorStatus":
+                self._latest[name] = count
             # A server without full counts takes each refusal from its report.
-            if count and (name != "refusals" or self.has_full_counts):
+            elif count and (name != "refusals" or self.has_full_counts):
                 self.totals[name] += count
                 if self._changed_at == math.inf:
                     self._changed_at = monotonic()
@@ -161,7 +165,7 @@ class Sender:
     def report_of(self, message: Message) -> dict[str, Any]:
         """Returns the spec for the next attempt, with the newest totals."""
         message.totals = self.totals.copy()
-        sender = {"id": self._id, "sequence": message.sequence, "totals": dict(message.totals)}
+        sender = {"id": self._id, "sequence": message.sequence, "totals": dict(message.totals) | self._latest}
         sender |= {"last": True} if message.is_last else {}
         return {**message.spec, "binding": self.binding} | ({} if message.dry_run else {"sender": sender})
 

@@ -1,6 +1,7 @@
 """Counts the requests to one site, and describes its state in a line for the log. No I/O and no clock.
 
 The npm package writes the same lines in `site-log.ts`. Both pass testing/log-cases.json.
+They share their thresholds with the summary of kubectl-px, through testing/health-cases.json.
 """
 
 import math

@@ -31,6 +31,7 @@ class Acquire:
     _progress: Progress
     _fallback: Fallback
     _redirected: Ticket | None
+    _can_retry: bool
     _is_delayed: bool = False
 
     def start(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
@@ -71,7 +72,7 @@ class Acquire:
         return delay
 
     def ask_pool(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
-        return self._crawl.pool.acquire(self.wanted, self._tried(), gives_up, self._host)
+        return self._crawl.pool.acquire(self.wanted, self._tried(), gives_up, self._host, can_retry=self._can_retry)
 
     def _tried(self) -> Tried | None:
         progress, record = self._progress, self._memory.record

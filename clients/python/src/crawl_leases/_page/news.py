@@ -34,9 +34,12 @@ def level_of_loss(case: Case, *, is_common: bool = False) -> int:
 def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
     ticket, address = case.ticket, case.address
     is_page = is_page and not (address.is_robots_txt or outcome.redirect)
+    status = outcome.status or 0
     case.crawl.log.succeed(
-        address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page, status=outcome.status or 0
+        address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page, status=status
     )
+    if is_page and 400 <= status < 500:
+        case.crawl.pool.reports.count(ticket, errorPages=1, errorStatus=status)
 
 
 def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_last: bool = False) -> None:

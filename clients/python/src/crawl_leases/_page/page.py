@@ -45,11 +45,10 @@ class Page:
         self._is_hop = False
         self._redirected: Ticket | None = None
 
-    def attempt(self) -> Steps[Done]:
+    def attempt(self, *, can_retry: bool = True) -> Steps[Done]:
         """The steps of its next attempt. A driver that has got the ticket, and cannot go on, calls `abandon`."""
-        ticket: Ticket = yield Acquire(
-            self.crawl, self._memory, self.wanted, self._paced_host, self.progress, self._fallback, self._redirected
-        )
+        page = self.crawl, self._memory, self.wanted, self._paced_host, self.progress
+        ticket: Ticket = yield Acquire(*page, self._fallback, self._redirected, can_retry)
         judge = self._judge_for(ticket)
         case = control_page = control = None
 

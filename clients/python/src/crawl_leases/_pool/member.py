@@ -92,7 +92,7 @@ class Member:
         state = self.holding.state
         if not (isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"):
             return False
-        if self.visit.standing.has_failed or self.visit.times.is_slow:
+        if self.visit.standing.has_failed or self.visit.times.is_slow or self.is_on_trial:
             return False
         return self.pacer is None or not any(keeper.is_doubtful or keeper.pace for keeper in self.pacer.turns.all)
 
@@ -125,6 +125,11 @@ class Member:
         if self.visit.standing is not Standing.SUSPECT or self.requests or self.visit.is_leaving:
             return False
         return self.exit.is_fixed and 0 < self.rate < math.inf and not self.has_paused
+
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether its exit is a bad one that has not worked yet, so that it takes only requests that can be retried."""
+        return self.exit.is_on_trial and self.visit.can_retry and not self.visit.standing.has_worked
 
     @property
     def can_rotate(self) -> bool:

@@ -82,13 +82,19 @@ class Pool:
     # --- For any thread ------------------------------------------------------------------------
 
     def acquire(
-        self, wanted: Wanted, tried: Tried | None, gives_up: Callable[[], bool], host: str | None = None
+        self,
+        wanted: Wanted,
+        tried: Tried | None,
+        gives_up: Callable[[], bool],
+        host: str | None = None,
+        *,
+        can_retry: bool = True,
     ) -> "Future[Ticket | None]":
         """Waits for a lease that has room and whose turn has come, or until `gives_up`.
 
         Either `finish` or `cancel` must follow. `host` is for a lease that serves several hosts.
         """
-        waiter = Waiter(tried, gives_up, host)
+        waiter = Waiter(tried, gives_up, host, can_retry)
         with self._lock:
             site = None if tried or self._has_waiters else self._sites.get(wanted)
             use = site.serve_at_once(host) if site else None

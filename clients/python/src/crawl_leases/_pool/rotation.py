@@ -135,6 +135,15 @@ class Rotation:
             if _is_due(first, now):
                 self._start_offer(first, ready, wants_other=first in done)
 
+    def end_trial(self, member: Member, ready: list[Member], kept: Member | None) -> None:
+        """Asks for a good exit in place of a bad one. If the lease has to keep its exit, any request may use that."""
+        if member in self._offering:
+            return
+        member.visit.note_request_without_retries()
+        if not (member is kept or member.is_shared or member.visit.is_streaming()):
+            member.visit.leave()
+            self._start_offer(member, ready, wants_other=True)
+
     @property
     def _offers(self) -> int:
         """Without the dry runs."""

@@ -190,6 +190,9 @@ class Site:
         waiters, kept = self.queue.waiters, self.kept
         cannot_grow = len(self.supply.members) >= self._most_leases or self.supply.is_at_quota
         waits_for = (lambda member: member.turn_for(waiters[0].host)) if waiters and cannot_grow else None
+        for member in ready:
+            if member.is_on_trial and not member.requests and not all(it.can_retry for it in waiters):
+                rotation.end_trial(member, ready, kept)
         rotation.update(ready, waits_for, len(waiters), spreads=self.spread.uses_several_exits, kept=kept)
         return self._spares.take_surplus(ready, kept, has_waiters=bool(waiters))
 
@@ -216,6 +219,8 @@ class Site:
 
     def _suitable(self, waiter: Waiter, ready: list[Member], forecast: Forecast) -> list[Member]:
         """The leases that a request may take. It waits until one of them has room."""
+        if not waiter.can_retry:
+            ready = [member for member in ready if not member.is_on_trial]
         if (tried := waiter.tried) is None:
             return self._for_first_attempt(ready)
         if tried.may_stay and (kept := self.kept):

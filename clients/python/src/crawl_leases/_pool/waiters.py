@@ -18,6 +18,8 @@ class Waiter:
     tried: Tried | None
     gives_up: Callable[[], bool]
     host: str | None = None
+    #: False for a request such as a POST, which must not test a bad exit.
+    can_retry: bool = True
     #: It gets a ticket, or None if the request gives up. Any thread may cancel it.
     future: "Future[Any]" = field(default_factory=Future)
 
