@@ -112,9 +112,7 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
     } else {
         Duration::ZERO
     };
-    let may_wait =
-        waited < settings.wait + extension || state.is_in_moving_line(route, request, now);
-    if may_wait && !request.is_hopeless(settings.wait) {
+    if waited < settings.wait + extension && !request.is_hopeless(settings.wait) {
         return Verdict::Wait;
     }
     match state.refusal_for(route, request) {

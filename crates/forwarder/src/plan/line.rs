@@ -8,15 +8,15 @@ use crawl_api::lease::denial::{EndedBy, LeaseDenial};
 
 use super::action::Action;
 use super::lease::Bottleneck;
-use super::request::{Purpose, Request, Step};
-use super::route::{RequestId, Route};
+use super::request::{Line, Purpose, Request, Step};
+use super::route::{RequestId, Route, RouteId};
 use super::state::State;
 use crate::refusal::Refusal;
 
 /// So many requests for one pool are under way at a time. A crawl of no more sites needs no line.
 pub(super) const MAX_UNDER_WAY: usize = 32;
-/// For this long a pool counts as full after a denial, and its line as moving after a grant.
-const MEMORY: Duration = Duration::from_secs(10);
+/// For this long a pool counts as full after a denial.
+const FULL_TIME: Duration = Duration::from_secs(10);
 /// The API limits a crawl if it needs this long to answer a create.
 const SLOW_ANSWER: Duration = Duration::from_secs(1);
 
@@ -25,6 +25,11 @@ fn is_pool_full(denial: &LeaseDenial) -> bool {
     let mut ends = denial.reasons.iter().map(|it| it.ended_by());
     denial.is_ended_by(EndedBy::ReleaseInPool)
         && !ends.any(|it| matches!(it, EndedBy::Time | EndedBy::ReleaseForTarget))
+}
+
+fn recent_denial(line: &Line, now: Duration) -> Option<&Refusal> {
+    let (refusal, at) = line.full.as_ref()?;
+    (now < *at + FULL_TIME).then_some(refusal)
 }
 
 /// Whether a request waits only for the API or for a slot. One that waits for a cooldown must not hold up the line.
@@ -60,25 +65,23 @@ impl State {
     /// Returns what the server would answer to a create of this route, if its pool is known to be full. A route that may
     /// borrow has to ask all the same, because only the server knows whether its site is blocked.
     pub(super) fn known_denial(&self, route: &Route, now: Duration) -> Option<&Refusal> {
-        let (refusal, at) = self.lines.get(&route.key.selection)?.full.as_ref()?;
+        let refusal = recent_denial(self.lines.get(&route.key.selection)?, now)?;
         let may_queue = route.is_reported_crawl() && !self.settings.wait.is_zero();
-        (may_queue && self.has_many_sites() && now < *at + MEMORY).then_some(refusal)
+        (may_queue && self.has_many_sites()).then_some(refusal)
     }
 
-    /// Whether a turn only waits until other sites have had their leases. If it were refused after `--wait`, the requests
-    /// at the head of a long line would all be cancelled just before their grants.
-    pub(super) fn is_in_moving_line(
-        &self,
-        route: &Route,
-        request: &Request,
-        now: Duration,
-    ) -> bool {
-        let line = self.lines.get(&route.key.selection);
-        route.is_reported_crawl()
-            && self.has_many_sites()
-            && !self.settings.wait.is_zero()
-            && (request.step == Step::InLine || is_under_way(request))
-            && line.is_some_and(|it| now < it.moves_until)
+    /// A client that takes turns asks again after `--wait`, so its request keeps its place meanwhile. Otherwise the
+    /// requests at the head of a long line would all be cancelled just before their grants.
+    pub(super) fn keep_place(&mut self, route: RouteId, until: Duration) {
+        let asks_again = self
+            .routes
+            .get(&route)
+            .is_some_and(Route::is_reported_crawl);
+        if asks_again && self.has_many_sites() {
+            for request in self.requests.values_mut().filter(|it| it.route == route) {
+                request.wanted_until = until;
+            }
+        }
     }
 
     /// A request in the line has not asked the server, so it has the refusal of one that is ahead of it.
@@ -118,18 +121,16 @@ impl State {
                 line.full = Some((full.clone(), now));
             }
         }
-        if refusal.is_none() {
-            line.moves_until = now + MEMORY;
-        }
+        let wait = &request.wait;
+        // The leases that wait for a full pool can use up a quota, which is then not the real limit.
+        let fills_quota = wait.is_for_quota() && recent_denial(line, now).is_some();
         if line.is_api_slow {
             Some(Bottleneck::LeaseApi)
-        } else if request.wait.is_for_quota() {
-            request.refusal.clone().map(Bottleneck::Quota)
+        } else if fills_quota || wait.denial.as_ref().is_some_and(is_pool_full) {
+            Some(Bottleneck::Slots)
         } else {
-            let denial = request.wait.denial.as_ref();
-            denial
-                .is_some_and(is_pool_full)
-                .then_some(Bottleneck::Slots)
+            let at_quota = request.refusal.clone().filter(|_| wait.is_for_quota());
+            at_quota.map(Bottleneck::Quota)
         }
     }
 }

@@ -127,8 +127,6 @@ pub(super) struct Request {
 pub(super) struct Line {
     /// The latest answer which said that the pool is full, and its time.
     pub(super) full: Option<(Refusal, Duration)>,
-    /// The line counts as moving until this time, because a lease was granted.
-    pub(super) moves_until: Duration,
     pub(super) is_api_slow: bool,
 }
 

@@ -114,6 +114,7 @@ impl State {
             Action::Serve(route, id) => self.serve(route, id, now),
             Action::Refuse(route, id, refusal) => {
                 self.remove_waiting(route, id);
+                self.keep_place(route, now + LINGER);
                 Some(Effect::Refuse(id, refusal))
             },
             Action::Ask(route, purpose, to) => self.ask(route, purpose, to, now),

@@ -397,8 +397,12 @@ fn more_sessions_than_the_quota_allows_take_turns() {
 }
 
 #[test]
-fn a_crawl_of_many_sites_has_few_creates_under_way_and_outlasts_its_wait() {
-    let mut world = World::new(0, Server::new(5, 2), &[settings()]);
+fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
+    let patient = Settings {
+        wait: Duration::from_mins(5),
+        ..settings()
+    };
+    let mut world = World::new(0, Server::new(5, 2), &[patient]);
     (world.takes_turns, world.latency) = (true, Duration::from_secs(2));
     for site in other_sites(150) {
         let one_page = Habit {
@@ -412,7 +416,6 @@ fn a_crawl_of_many_sites_has_few_creates_under_way_and_outlasts_its_wait() {
         let requests = world.forwarders[0].state.requests.values();
         assert!(requests.filter(|it| it.step != Step::InLine).count() <= MAX_UNDER_WAY);
     }
-    assert!(world.now > settings().wait);
     assert!(world.forwarders[0].creates < 150 * 3 / 2);
     world.finish();
 }
