@@ -1,6 +1,7 @@
 // Decides when the log gets which lines: once a minute, when a site begins to fail, and when the process ends.
 // It is a port of `crawl_log.py` of the Python client.
 import { check } from "./options.js";
+import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
 import type { Failure, Limit, State } from "./site-log.js";
 import { Counts, FEW_REQUESTS, isProblem, SiteLog, STATES, stateOf } from "./site-log.js";
@@ -12,6 +13,8 @@ export const LONG_WAIT = 10;
 const FEW_LINES = 5;
 /** So many sites are remembered. The total also counts those that were forgotten. */
 const MAX_SITES = 1000;
+/** The line for leases counts as moving for so many seconds after a site has got one. */
+const MOVING_SECONDS = 10;
 
 type Write = (line: string, isProblem: boolean) => void;
 let usersLog: Write | undefined;
@@ -46,6 +49,8 @@ export class CrawlLog {
   /** It is missing while the crawl is idle. */
   #timer?: NodeJS.Timeout;
   #isOver = false;
+  /** The limit of the pool for which a site has last waited, and when it got its lease. */
+  #line?: { limit: OwnLimit; movedAt: number };
 
   /** `exit` is missing at a gateway. Redirects, robots.txt and control requests are no pages. */
   succeed(
@@ -85,6 +90,21 @@ export class CrawlLog {
     if (reason) this.#announce(site, minute);
   }
 
+  /** One of our own limits has held this host back from `started` until now. */
+  holdBack(host: string, started: number, limit: OwnLimit): void {
+    const [site, minute] = this.#site(host, started);
+    for (const counts of [minute, site.total, this.#minute, this.#total]) {
+      counts.ownLimits.add(limit, Math.max(started, counts.since), seconds());
+    }
+    if (isOfPool(limit)) this.#line = { limit, movedAt: seconds() };
+  }
+
+  /** It is set while many sites get their leases one after the other. None of them then has a problem of its own. */
+  get limitOfLine(): OwnLimit | undefined {
+    const { limit, movedAt = 0 } = this.#line ?? {};
+    return this.#sites.size > FEW_LINES && seconds() < movedAt + MOVING_SECONDS ? limit : undefined;
+  }
+
   /** A page has reached its deadline. */
   expire(host: string, started: number): void {
     const [site, minute] = this.#site(host, started);
@@ -92,13 +112,20 @@ export class CrawlLog {
     for (const counts of [minute, site.total, this.#minute, this.#total]) counts.expired++;
   }
 
-  /** The first page of a host speaks for the others. A wait among pages that arrive is no problem. */
-  tellOfLongWait(host: string, reason: string, advice: string, hasFailed: boolean): void {
-    const key = `${host} ${hasFailed}`;
+  /**
+   * The first page of a host speaks for the others. A wait among pages that arrive is no problem. If the page knows no
+   * `cause`, it waits for whatever limits its site or the crawl.
+   */
+  tellOfLongWait(host: string, cause: string | undefined, advice: string, hasFailed: boolean): void {
+    const counts = this.#sites.get(host)?.total;
+    const own = counts?.requests ? counts.ownLimits.worst(seconds() - counts.since) : this.limitOfLine;
+    const limit = own && `the crawl is limited by ${describeLimit(own)}`;
+    const reason = cause ?? limit ?? "other requests or the site's rate hold it back";
+    const key = !cause && own ? own.by : `${host} ${hasFailed}`;
     if (this.#longWaits.size >= FEW_LINES || this.#longWaits.has(key)) return;
     this.#longWaits.add(key);
     const line = `a request for ${host} has waited for ${LONG_WAIT} seconds, because ${reason}. ${advice}`;
-    const hasOwnWarning = this.#sites.get(host)?.total.blocked;
+    const hasOwnWarning = counts?.blocked;
     this.#write(line, (hasFailed || !this.#total.pages) && !hasOwnWarning);
   }
 
@@ -157,7 +184,9 @@ export class CrawlLog {
       const problems = rows.filter(({ state }) => isProblem(state)).length;
       const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
       const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} sites`;
-      const verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.`;
+      const own = total.ownLimits.worst(until - total.since);
+      const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
+      const verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
       this.#write(`${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`, problems > 0);
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
     }

@@ -4,6 +4,7 @@ import { Agent, type IncomingMessage, type RequestOptions, request } from "node:
 import type { Socket } from "node:net";
 import { text } from "node:stream/consumers";
 import { check, type LeaseOptions } from "./options.js";
+import type { OwnLimit } from "./own-limits.js";
 import type { Limit } from "./site-log.js";
 
 const DEFAULT_URL = "http://127.0.0.1:3128";
@@ -55,6 +56,8 @@ export interface Turn {
   proxy?: string;
   gateway?: boolean;
   limit?: Limit;
+  /** The limit of the forwarder or the pool for which this turn has waited. */
+  bottleneck?: OwnLimit;
   /** Why the request that was just reported has got no response. */
   failure?: { answer: string; kind: "ProxyError" | "NoTunnel" | "NoResponse" };
   /** The exit is one of a fallback pool, so its page is no good for control requests. */

@@ -6,6 +6,8 @@ export interface Place {
   leave(): void;
   /** Like `leave`, but only a page that returns from a wait or a redirect may take the place, and no new page. */
   lend(): void;
+  /** Whether a new page waits for this place because of our option `concurrency`. */
+  isWanted?(): boolean;
 }
 
 type Line = Set<() => void>;
@@ -47,7 +49,8 @@ export function hostPlaces(concurrency: number): () => Place {
       await admitted;
       [held, isReturning] = [{ name, as: "running" }, true];
     }
-    return { enter, leave: () => move(undefined), lend: () => move(held && { ...held, as: "lent" }) };
+    const isWanted = () => Boolean(held && hosts.get(held.name)?.arriving.size);
+    return { enter, isWanted, leave: () => move(undefined), lend: () => move(held && { ...held, as: "lent" }) };
   };
 }
 

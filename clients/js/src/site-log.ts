@@ -1,5 +1,6 @@
 // Counts the requests to one site, and describes its state in a line for the log. Times are in seconds.
 // It is a port of `site_log.py` of the Python client, which explains the constants. Both pass testing/log-cases.json.
+import { describeLimit, limitsExits, OwnLimits } from "./own-limits.js";
 import { Recent } from "./recent.js";
 
 const FAILING_SECONDS = 10;
@@ -31,6 +32,8 @@ const AT_LIMIT: Record<string, string> = {
   CeilingPerExit: "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
   Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
 };
+const RATE_OF_OTHERS =
+  "This crawl was never refused, so the rate was learned from another crawl of this namespace. All paths of a host share it, and a namespace of its own gives this crawl a separate one.";
 
 /** The verdict of each state. The worst comes first. */
 const VERDICTS = {
@@ -107,6 +110,7 @@ export class Counts {
   errorPages = 0;
   readonly #statuses = new Map<number, number>();
   limit?: Limit;
+  readonly ownLimits = new OwnLimits();
   lastError?: Failure;
   lastLost?: Failure;
 
@@ -254,7 +258,8 @@ export class SiteLog {
     const bans = [...this.#exits.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
     const banned = bans.length;
     const state = failure ? stateOf(failure) : this.#state(counts, banned);
-    const figures = counts.figures(isSummary ? this.ended : now, isSummary, !failure);
+    const until = isSummary ? this.ended : now;
+    const figures = counts.figures(until, isSummary, !failure);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
     if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
@@ -267,12 +272,17 @@ export class SiteLog {
       status: counts.errorStatuses[0],
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
-    const verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
+    let verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
+    const own = counts.ownLimits.worst(until - counts.since);
+    if (own && (state === "healthy" || (state === "atLimit" && limitsExits(own)))) {
+      verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
+    }
+    const origin = isSummary && state === "atLimit" && by.startsWith("Site") && !counts.refused && RATE_OF_OTHERS;
     const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
     const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
     const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;
     const start = `${isSummary ? "Summary of " : ""}${this.host}: ${figures.join(", ")}.`;
-    return { state, line: [start, verdict, suspicion, wait].filter(Boolean).join(" ") };
+    return { state, line: [start, verdict, origin, suspicion, wait].filter(Boolean).join(" ") };
   }
 
   #state(counts: Counts, banned: number): State {

@@ -7,6 +7,7 @@ import { crawlLog, LONG_WAIT, seconds } from "./crawl-log.js";
 import { anySignal, Deadline } from "./deadline.js";
 import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
+import { limitOf } from "./own-limits.js";
 import type { Place } from "./places.js";
 import { Recent } from "./recent.js";
 import type { Failure } from "./site-log.js";
@@ -24,6 +25,8 @@ const BAD_CERTIFICATE =
 /** A forwarder that is started together with the crawler gets so long to begin listening. */
 const START_SECONDS = 5;
 const ASK_AGAIN_MS = 1000;
+/** After its deadline, a page waits this long for its last report, so that the next page does not overtake that. */
+const LAST_REPORT_MS = 250;
 /** The log hears of a page that takes this long, so that a crawl without any response is not silent. */
 const STALLED_MS = 30_000;
 /** After an error, the forwarder counts the attempts at a page from the start, so it might never give the page up. */
@@ -94,7 +97,7 @@ interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   deadline: Deadline;
   fallbackDeadline: number;
   /** These say why the page takes long. */
-  isSending?: boolean;
+  sendsSince?: number;
   lastFailure?: string;
   obstacle?: string;
 }
@@ -167,6 +170,12 @@ function describe({ reply, error, report, block }: Attempt<unknown>, answer: Par
   } satisfies Omit<Failure, "proxy">;
 }
 
+/** Whether a page only waits until other sites of the crawl have had their leases. */
+function isInLine({ reason, causes }: LeaseError): boolean {
+  const isShortage = ["QuotaExceeded", "LeaseAPIUnavailable"].includes(reason) || causes.includes("AtCapacity");
+  return isShortage && Boolean(crawlLog.limitOfLine);
+}
+
 function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
   return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
@@ -216,9 +225,9 @@ export class Turns<R extends { url: string; method: string }> {
     }
   }
 
-  #tellOfLongWait({ target, deadline, lastFailure, obstacle, isSending }: Asking): void {
-    if (isSending && !lastFailure) return;
-    let reason = obstacle ? `no proxy is free ("${obstacle}")` : "other requests or the site's rate hold it back";
+  #tellOfLongWait({ target, deadline, lastFailure, obstacle, sendsSince }: Asking): void {
+    if (sendsSince && !lastFailure) return;
+    let reason = obstacle && `no proxy is free ("${obstacle}")`;
     if (lastFailure) reason = `its last attempt has failed ("${lastFailure}")`;
     let advice = deadline.signal ? "Its deadline bounds the wait." : "To bound such waits, set deadline.";
     if (lastFailure === "status 403") {
@@ -268,10 +277,12 @@ export class Turns<R extends { url: string; method: string }> {
         let control = turn.action === "Control" ? this.#nextControl(host) : undefined;
         if (turn.anonymous) control = (sender.withoutLogin ?? withoutLoginHeaders<R>)(control ?? request);
         const [sent, started, hasFailed] = [turn, seconds(), Boolean(refused)];
-        asking.isSending = true;
+        asking.sendsSince = started;
         isRefusalStale ||= !control && !IDEMPOTENT_METHODS.includes(request.method);
         const attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
-        asking.isSending = false;
+        asking.sendsSince = undefined;
+        if (attempt.isGood && !sent.limit?.heldBack && place?.isWanted?.())
+          crawlLog.holdBack(host, started, { by: "Concurrency" });
         const { reply, report, block } = attempt;
         const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
         const countSuccess = (isPage: boolean) =>
@@ -284,9 +295,13 @@ export class Turns<R extends { url: string; method: string }> {
         if (control && attempt.isGood && reply?.status === 200) countSuccess(false);
         hasControlFailed = Boolean(control) && !attempt.isGood;
         if (!control && !attempt.isGood) {
+          let testsProxy = false;
           countFailure = (answer) => {
+            testsProxy ||= answer.action === "Control" && answer.failure?.kind === "ProxyError";
             if (answer.action === "Control") return;
             countFailure = undefined;
+            // The proxy works, so its error was the page's own 402.
+            if (testsProxy && !hasControlFailed) return;
             const isLost = answer.action === "Stop" && !(behind || isForProgram || isRobotsTxt(request));
             const isRetry = (hasFailed && !hasControlFailed) || isRobotsTxt(request);
             const facts = { proxy: proxyOf(sent), isLost, isRetry, lacksControl: !this.#controls.has(host) };
@@ -354,9 +369,11 @@ export class Turns<R extends { url: string; method: string }> {
         });
       } while (turn.action !== "Stop");
     } catch (error) {
-      const { deadline, isSending } = asking;
+      const { deadline, sendsSince } = asking;
       // The proxy may hang, so the forwarder hears of a request that the deadline has cut off.
-      if (deadline.hasPassed) void finish(isSending ? { result: "Error", retry: false } : {});
+      const hasHadTime = sendsSince && seconds() > sendsSince + (this.options.deadline ?? 0) / 2;
+      const report = sendsSince ? { result: "Error", retry: false, cutOff: turn.anonymousControl && hasHadTime } : {};
+      if (deadline.hasPassed) await Promise.race([finish(report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
       else await finish();
       const hasLastResponse = deadline.hasPassed && refused?.reply?.body !== undefined && !(browser || isRefusalStale);
       if (!hasLastResponse) throw signal?.aborted ? signal.reason : error;
@@ -434,16 +451,20 @@ export class Turns<R extends { url: string; method: string }> {
   /** Asks for a turn until there is an exit. `error` is the forwarder's answer if a report has asked already. */
   async #take(asking: Asking, error?: unknown): Promise<Turn> {
     const { target, signal } = asking;
+    let askedAt = Infinity;
     for (const start = performance.now(); ; ) {
       if (error) {
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
         const patience = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
         if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
-        asking.obstacle = error.message;
-        if (this.forwarder.hasAnswered) crawlLog.wait(target, error.message);
-        await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
+        asking.obstacle = isInLine(error) ? undefined : error.message;
+        if (asking.obstacle && this.forwarder.hasAnswered) crawlLog.wait(target, asking.obstacle);
+        // A page in the line must be back when its lease comes.
+        const mayHurry = !asking.obstacle && performance.now() > askedAt + ASK_AGAIN_MS;
+        if (!mayHurry) await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
       }
+      askedAt = performance.now();
       try {
         return await this.#ask(asking, { target });
       } catch (caught) {
@@ -455,6 +476,7 @@ export class Turns<R extends { url: string; method: string }> {
   /** Sends fields to the forwarder, and waits for as long as it says. The result is never `Wait`. */
   async #ask(asking: Asking, fields: object, newFields: object = {}, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
+    const started = seconds();
     let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
     onAnswer?.(turn);
     const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });
@@ -473,6 +495,8 @@ export class Turns<R extends { url: string; method: string }> {
         await this.#stepAside(asking, wait);
         if (turn.action === "Wait") turn = await askAgain();
       }
+      const limit = limitOf(turn, this.forwarder.hasSession);
+      if (limit) crawlLog.holdBack(target, started, limit);
       return turn;
     } catch (error) {
       await this.forwarder.turn({ id: turn.id }).catch(() => {});

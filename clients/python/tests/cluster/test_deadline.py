@@ -160,3 +160,33 @@ def test_a_page_ends_at_its_deadline_in_node(web, shop):
         assert.deepEqual(ends, [["TimeoutError", true]]);"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + CHEERIO + text, urls=[it.http for it in (shop, limited, hanging)], deadline=DEADLINE)
+
+
+HANGING_PAGE = {
+    "fetch": 'await assert.rejects(leaseFetch({ deadline })(url), { name: "TimeoutError" });',
+    "crawlee": "await leaseCrawler(CheerioCrawler, { deadline }, { requestHandler() {} }).run([url]);",
+}
+
+
+@pytest.mark.parametrize("library", HANGING_PAGE)
+def test_a_connect_that_hangs_keeps_no_process_alive_in_node(shop, library):
+    shop.tunnel_delay = 600
+    with connect("six", "--connect-timeout=10m") as forwarder:
+        run(forwarder, FETCH + CHEERIO + HANGING_PAGE[library], url=shop.https, deadline=DEADLINE)
+
+
+def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop):
+    exits = []
+
+    def hang_at_first_exit(exit):
+        exits.append(exit)
+        shop.tunnel_delay = 600 if exit == exits[0] else 0
+
+    shop.proxy_error = hang_at_first_exit
+    text = """
+        const fetch = leaseFetch({ deadline, tls });
+        await assert.rejects(fetch(url), { name: "TimeoutError" });
+        for (let n = 0; n < 3; n++) await fetch(url);
+        await Promise.all(Array.from({ length: 20 }, () => fetch(url)));"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, url=shop.https, deadline=DEADLINE)

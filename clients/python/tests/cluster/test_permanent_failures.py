@@ -57,6 +57,19 @@ def test_a_402_belongs_to_its_page_if_a_control_request_works(shop):
     assert len(requests_for(shop, "/paid")) == 3
 
 
+@pytest.mark.parametrize("options", [{}, {"session": "reader"}], ids=["crawl", "session"])
+def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
+    shop.policy = lambda visit: (402, {}, "Pay") if visit.path == "/paid" else None
+    text = """
+        const fetch = leaseFetch({ ...options, deadline: 30 });
+        await fetch(url);
+        const paid = await fetch(`${url}/paid`);
+        assert.deepEqual([paid.status, await paid.text(), (await fetch(url)).status], [402, "Pay", 200]);"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, url=shop.http, options=options)
+    assert len(requests_for(shop, "/paid")) == 3 and "LeaseWarning" not in capfd.readouterr().err
+
+
 def test_a_used_link_is_no_evidence_against_an_exit(shop):
     shop.policy = lambda visit: FORBIDDEN if "link" in visit.path and requests_for(shop, visit.path)[1:] else None
     with LeaseSession("six") as session:

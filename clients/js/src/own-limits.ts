@@ -1,0 +1,55 @@
+// Finds out which of our own limits holds a crawl back, and names the setting that lifts it. Times are in seconds.
+import type { Turn } from "./forwarder.js";
+
+/** A limit matters if it has held requests back for so many seconds, and for this share of the time. */
+const FEW_SECONDS = 2;
+const MUCH_TIME = 0.2;
+
+const LIMITS = {
+  Slots: "the slots of the pool. Add proxies or raise their maxLeases",
+  Quota: "a quota",
+  LeaseAPI: "the lease API, which needs long to grant leases",
+  LeasesPerSite: "the forwarder's number of leases for a site. Raise --leases-per-site",
+  Session: "the rate of one exit, which its session keeps. If it has not logged in, leave out the option session",
+  Concurrency: "the requests to one host at a time. Raise the option concurrency",
+};
+
+export interface OwnLimit {
+  by: keyof typeof LIMITS;
+  message?: string;
+}
+
+/** Whether all sites of a crawl wait for this limit together. */
+export function isOfPool({ by }: OwnLimit): boolean {
+  return by === "Slots" || by === "Quota" || by === "LeaseAPI";
+}
+
+/** Whether the crawl would not use further proxies. */
+export function limitsExits({ by }: OwnLimit): boolean {
+  return by === "Session" || by === "LeasesPerSite";
+}
+
+export function describeLimit({ by, message }: OwnLimit): string {
+  return `${LIMITS[by] ?? by}${message ? ` (${message})` : ""}`;
+}
+
+/** Returns the limit for which a turn has waited. */
+export function limitOf({ bottleneck, limit }: Turn, hasSession: boolean): OwnLimit | undefined {
+  return hasSession && limit?.heldBack && limit.by.endsWith("PerExit") ? { by: "Session" } : bottleneck;
+}
+
+export class OwnLimits {
+  readonly #times = new Map<string, { limit: OwnLimit; seconds: number; until: number }>();
+
+  /** The time in which several requests have waited counts once. */
+  add(limit: OwnLimit, from: number, now: number): void {
+    const { seconds = 0, until = from } = this.#times.get(limit.by) ?? {};
+    this.#times.set(limit.by, { limit, seconds: seconds + now - Math.max(from, until), until: now });
+  }
+
+  /** Returns the limit that has mattered most in a crawl of so many seconds, if any has. */
+  worst(duration: number): OwnLimit | undefined {
+    const [worst] = [...this.#times.values()].sort((a, b) => b.seconds - a.seconds);
+    return worst && worst.seconds > Math.max(FEW_SECONDS, MUCH_TIME * duration) ? worst.limit : undefined;
+  }
+}

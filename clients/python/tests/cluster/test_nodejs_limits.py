@@ -1,0 +1,58 @@
+"""The log of a crawl in Node.js names what limits its speed."""
+
+import pytest
+from crawling.limits import Bucket
+from crawling.node import connect
+from crawling.proxy_sites import apply_site
+from crawling.run import pages
+from test_nodejs import FETCH, run
+
+CRAWL = """
+    const fetch = leaseFetch(options);
+    for (const { status } of await Promise.all(urls.map((url) => fetch(url)))) assert.equal(status, 200);"""
+
+
+@pytest.fixture
+def crawl(capfd):
+    """Fetches all pages at once, and returns the log."""
+
+    def crawl(urls, *flags, **options):
+        with connect("six", *flags) as forwarder:
+            run(forwarder, FETCH + CRAWL, urls=urls, options=options)
+        return capfd.readouterr().err
+
+    return crawl
+
+
+def test_the_option_concurrency_is_named_only_while_pages_wait_for_it(shop, crawl):
+    shop.delay, urls = 2, pages(shop.http, 64)
+    log = crawl(urls)
+    assert "Raise the option concurrency" in log and "nothing to do" not in log
+    assert "concurrency" not in crawl(urls, concurrency=64)
+
+
+def test_a_full_pool_is_one_line_and_no_problem_of_its_sites(web, shop, crawl):
+    shop.delay = 1
+    log = crawl(web.aliases(shop, 60), "--wait=8s")
+    assert "None of them has a problem. The speed is limited by the " in log
+    # On a busy machine, the API may really be slower than the pool.
+    assert "raise their maxLeases" in log or "the lease API, which" in log
+    assert log.count("Summary") == 1 and "LeaseWarning" not in log
+
+
+@pytest.mark.parametrize(
+    ("flags", "options", "advice"),
+    [(["--leases-per-site=1"], {}, "Raise --leases-per-site"), ([], {"session": "a"}, "leave out the option session")],
+    ids=["leases", "session"],
+)
+def test_a_crawl_that_may_use_only_one_exit_is_not_told_to_add_proxies(shop, crawl, flags, options, advice):
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    log = crawl(pages(shop.http, 30), *flags, **options)
+    assert advice in log and "more proxies" not in log and "concurrency" not in log
+
+
+def test_a_rate_that_another_crawl_has_caused_is_explained(shop, crawl):
+    with Bucket(3, 3).guarding(shop):
+        assert "another crawl" not in crawl(pages(shop.http, 300))
+    shop.policy = lambda visit: None
+    assert "learned from another crawl of this namespace" in crawl(pages(shop.http, 60))
