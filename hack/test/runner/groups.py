@@ -115,6 +115,7 @@ GROUPS: Groups = {
         PYTHON + "test_(seeded|proxy)_failures::": [],
         PYTHON + r"test_(challenges|redirect_hops)::(?!.*\[(requests|3-1-cloudflare-challenge-cookie))": [],
         PYTHON + "test_scrapy_machinery::": [],
+        PYTHON + "test_rotation::test_a_post_avoids": [],
         PYTHON + r"test_(deadline|own_waits|permanent_failures)::(?!.*\[requests\]|test_more_sessions)": [],
         PYTHON + r"test_adapters::test_a_refusal_at_a_gateway(?!.*\[(requests|aiohttp)\])": [],
         PYTHON + "test_pool_create::(?!test_the_kind|test_three_commands)": [],

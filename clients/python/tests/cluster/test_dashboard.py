@@ -252,6 +252,16 @@ def test_a_block_page_is_named(page, url, cleanup):
 
 
 @pytest.mark.alone
+def test_the_status_of_error_pages_is_named(page: Page, url: str, cleanup: None) -> None:
+    create(lease("expired", "eu", target="expired.example"))
+    report("expired", "OK", inTraffic=True, traffic={"ok": 30, "errorPages": 24, "errorStatus": 401})
+    page.goto(url)
+    expect(problem(page, "expired.example: Mostly 4xx")).to_contain_text("(401)")
+    page.goto(f"{url}#sites?q=expired.example")
+    expect(site_row(page, "expired.example")).to_contain_text("80% with 401")
+
+
+@pytest.mark.alone
 def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
     create(lease("blind", "eu", target="blind.example"))
     report("blind", "OK", inTraffic=True, traffic={"ok": 30, "tunnels": 30})

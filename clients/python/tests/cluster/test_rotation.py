@@ -1,15 +1,18 @@
 """Crawls that rotate. The benchmarks `rate-limit` and `replicas` have the large pools, and the default times."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 from crawling.endless import Crawler
+from crawling.node import connect
 from crawling.proxy_sites import apply_site
 from crawling.run import MIDDLEWARE, pages
 from crawling.system import cooldowns, objects, pools, wait_for
-from crawling.web import FORBIDDEN, WORKER
+from crawling.web import FORBIDDEN, WORKER, Site
+from test_nodejs import FETCH, run, started
 
-from crawl_leases import ConfigurationError
+from crawl_leases import ConfigurationError, lease
 from crawl_leases._adapter import adapter, routes
 from crawl_leases._pool import rotation, speed, surplus
 from crawl_leases.requests import LeaseSession
@@ -134,3 +137,53 @@ def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, mon
         with LeaseSession(POOL) as session:
             fetch(session, shop.http)
         assert shop.visits[-1].address != slow
+
+
+def make_bad_exit(shop: Site) -> str | None:
+    """A crawl gets this exit on trial a minute later."""
+    with lease(POOL, target=shop.host) as proxy:
+        bad = proxy.exit_ip
+        proxy.rotate()
+    return bad
+
+
+@pytest.mark.parametrize("has_other", [True, False])
+def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
+    shop: Site, monkeypatch: pytest.MonkeyPatch, has_other: bool
+) -> None:
+    def rotates_to_bad_exit() -> bool:
+        session.get(shop.http)
+        used = {shop.visits[-1].address}
+        return bad in wait_for(
+            "the next exit", lambda: {it["status"]["exitIP"] for it in objects("proxyleases")} - used
+        )
+
+    monkeypatch.setattr(rotation, "VISIT_REQUESTS", 1)
+    bad = make_bad_exit(shop)
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session, ExitStack() as others:
+        wait_for("the trial", rotates_to_bad_exit, 300)
+        for _ in [] if has_other else EXITS[1:]:
+            others.enter_context(lease(POOL, target=shop.host))
+        assert session.post(shop.http).ok
+    assert (bad not in shop.addresses()) == has_other
+
+
+def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
+    def hang(exit: str) -> float:
+        if exit == bad:
+            tests.append(exit)
+            return 300
+        return 0.2
+
+    bad, tests = make_bad_exit(shop), list[str]()
+    shop.latency = hang
+    start = FETCH + "const fetch = leaseFetch({ tls });"
+    gets = "while ((await fetch(url)).ok);"
+    posts = 'for (let n = 0; n < 10; n++) assert.ok((await fetch(url, { method: "POST" })).ok);'
+    with connect(POOL) as forwarder, started(forwarder, start + gets, url=shop.https):
+        try:
+            wait_for("the trial", lambda: tests, 300)
+            run(forwarder, start + posts, url=shop.https)
+            assert tests == [bad]
+        finally:
+            shop.page = 404, {}, "the end"

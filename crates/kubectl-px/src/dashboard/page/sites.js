@@ -81,7 +81,7 @@ function columns(data, histories, open) {
     note(row.pool && row.poolNamespace === row.namespace ? poolOf(row) : [row.namespace, poolOf(row)].filter(Boolean).join(" · ")),
   ];
   const errorPages = (row) => row.errorPagesPercent > 0 && note(`${percent(row.errorPagesPercent)} with ${row.errorStatuses.join(", ") || "4xx"}`);
-  const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`), errorPages(row)];
+  const speed = (row) => [h("strong", rate(row.pagesPerSecond)), sparkline(samples(row), (sample) => sample.successes, `Pages a second of ${row.site}`)];
   // "0%" beside a dead host would look like good news.
   const hasOnlyErrors = (row) => row.errorsPerSecond > 0 && !row.pagesPerSecond && !row.refusalsPerSecond;
   const refused = (row) => (hasOnlyErrors(row) ? note("only errors") : [percent(row.refusedPercent), note(row.refusedPercent > 0 && row.refusedWith.join(", "))]);
@@ -90,7 +90,7 @@ function columns(data, histories, open) {
   const by = (field) => (row) => row[field]?.toFixed(12);
   return [
     { title: "Site", kind: "name", cell: name, sort: (row) => row.site },
-    { title: "State", kind: "state", cell: (row) => badge(tone(row), row.title) },
+    { title: "State", kind: "state", cell: (row) => [badge(tone(row), row.title), errorPages(row)] },
     { title: "Pages a second", kind: "speed", cell: speed, sort: by("pagesPerSecond") },
     { title: "Refused now", kind: "figure", cell: refused, sort: by("refusedPercent") },
     { title: "Limit", kind: "figure", cell: (row) => row.limit ?? none() },
