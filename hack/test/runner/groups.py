@@ -47,7 +47,7 @@ GROUPS: Groups = {
     # The npm package, and the recipes for Node.js.
     "node": {
         PYTHON + r"\w+::\w*_(in|for)_node": [npm_packages],
-        PYTHON + "test_nodejs(_newest|_failures|_blocks|_guest)?::": [npm_packages],
+        PYTHON + "test_nodejs(_newest|_failures|_blocks|_guest|_limits)?::": [npm_packages],
         PYTHON + "test_crawlee_robots::.*in_node": [npm_packages],
         PYTHON + "test_nodejs_newest::": [newest_node],
     },

@@ -80,7 +80,7 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
         const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
         const turns = new Turns({ forwarder: "http://127.0.0.1:1" });
         turns.forwarder.turn = async ({ id }) => {
-            if (id) throw new LeaseError("NoForwarder", "the forwarder has gone");
+            if (id === "1") throw new LeaseError("NoForwarder", "the forwarder has gone");
             return { action: "Fetch", id: "1", exit: "a" };
         };
         const send = async ({ url }) => ({ url, status: 500, headers: {} });
