@@ -95,13 +95,28 @@ def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("kind", "advice"), [("ordinary/many-tasks", "Raise requests_per_proxy"), ("ordinary/hundred-domains", "50 slots")]
+    ("kind", "advice"),
+    [
+        ("ordinary/many-tasks", "Raise requests_per_proxy"),
+        ("ordinary/hundred-domains", "50 slots"),
+        ("ordinary/large-pool", "max_leases = 16"),
+        ("ordinary/at-quota", "--max-leases-per-pod"),
+        ("ordinary/subdomains", "maxLeasesPerTarget"),
+        ("special/cookie-under-rate", "rotate=True"),
+        ("special/limited-neighbour", "learned from another crawl"),
+    ],
 )
 def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice):
     monkeypatch.setenv("LOG", "1")
     simulate(tmp_path, [kind])
-    (summary,) = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
-    assert advice in summary
+    *_, summary = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
+    assert advice in summary and "have a problem" not in summary
+
+
+@pytest.mark.parametrize("kind", ["ordinary/few-threads", "ordinary/sessions-without-cookies"])
+def test_a_program_does_not_wait_for_its_own_leases(tmp_path, kind):
+    (case,) = simulate(tmp_path, [kind]).values()
+    assert case.ours.lost == 0 and case.ours.seconds < 1.2 * case.round_robin.seconds
 
 
 def test_each_mechanism_can_be_turned_off():

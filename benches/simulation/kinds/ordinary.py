@@ -58,6 +58,23 @@ def _hosts(
 
 
 _single_call = partial(_hosts, count=1, seconds=0.3, threads=1)
+_mixed_domains = partial(_hosts, count=400, seconds=0.3, threads=8, failures=4 * BAD_HOSTS)
+
+
+def _mixed_with_deadline(chance: Random) -> Scenario:
+    scenario = _mixed_domains(chance)
+    scenario.crawlers[0].options = {"deadline": 30}
+    return scenario
+
+
+def _large_pool(chance: Random) -> Scenario:
+    return Scenario.of(healthy_case(chance, "32 at a time", pool="100", pages=300), threads=32, timeout=TIMEOUT)
+
+
+def _at_quota(chance: Random) -> Scenario:
+    scenario = _hosts(chance, count=300, seconds=3, threads=128)
+    scenario.pools[0].slots = 20
+    return scenario
 
 
 def _slow_api(chance: Random) -> Scenario:
@@ -91,7 +108,10 @@ KINDS = seeded(
         "ordinary/bad-pages": _bad_pages,
         "ordinary/hundred-domains": partial(_hosts, count=100, pages=10, seconds=3, threads=128),
         "ordinary/thousand-domains": partial(_hosts, count=1000, seconds=3, threads=128),
-        "ordinary/mixed-domains": partial(_hosts, count=400, seconds=0.3, threads=8, failures=4 * BAD_HOSTS),
+        "ordinary/mixed-domains": _mixed_domains,
+        "ordinary/mixed-with-deadline": _mixed_with_deadline,
+        "ordinary/large-pool": _large_pool,
+        "ordinary/at-quota": _at_quota,
         "ordinary/subdomains": partial(_hosts, count=40, pages=6, seconds=0.4, threads=16, parent="shop.example"),
         "ordinary/few-threads": partial(_hosts, count=40, pages=8, seconds=0.1, threads=4, parent="shop.example"),
         "ordinary/slow-api": _slow_api,

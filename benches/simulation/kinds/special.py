@@ -6,7 +6,7 @@ from random import Random
 
 from crawling.failures import answers, cases
 from crawling.failures.answers import Answer
-from crawling.failures.cases import GATEWAYS, Outage, Share
+from crawling.failures.cases import GATEWAYS, Outage, RateLimit, Share
 
 from .. import programs
 from ..scenario import Scenario
@@ -211,6 +211,24 @@ def _returning_visitor(chance: Random) -> Scenario:
     return scenario
 
 
+def _cookie_under_rate(chance: Random) -> Scenario:
+    case = healthy_case(chance, "sets a cookie, and limits the rate", page_seconds=0.1)
+    case.rate_limit = RateLimit(1, 5, answers.TOO_MANY)
+    return Scenario.of(case, VisitorCookies, threads=1)
+
+
+def _limited_neighbour(chance: Random) -> Scenario:
+    """The second crawler starts when the first one has ended, because all crawlers of a simulation share one log."""
+    case = healthy_case(chance, "limits only the paths of the first crawler", pages=400, page_seconds=0.1)
+    case.rate_limit = RateLimit(1, 5, answers.TOO_MANY)
+    scenario = Scenario.of(case)
+    scenario.split(2)
+    second = scenario.crawlers[1]
+    second.starts_at = 40
+    scenario.website.override = lambda request, exit: answers.OK if request.url in second.urls else None
+    return scenario
+
+
 KINDS = seeded(
     {
         "special/first-pages-forbidden": _first_pages_forbidden,
@@ -234,5 +252,7 @@ KINDS = seeded(
         "special/impatient": _impatient,
         "special/own-rule": _own_rule,
         "special/returning-visitor": _returning_visitor,
+        "special/cookie-under-rate": _cookie_under_rate,
+        "special/limited-neighbour": _limited_neighbour,
     }
 )

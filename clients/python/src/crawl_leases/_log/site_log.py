@@ -36,6 +36,10 @@ AT_LIMIT = {
     "CeilingPerExit": "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
+RATE_OF_OTHERS = (
+    "This crawl was never refused, so the rate was learned from another crawl of this namespace. All paths of a host "
+    "share it, and a namespace of its own gives this crawl a separate one."
+)
 SUSPICION = (
     'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same '
     "answer."
@@ -310,13 +314,15 @@ class SiteLog:
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
         status = max(counts.error_pages, key=counts.error_pages.__getitem__, default=None)
         verdict = state.value.format(status=status, limit=limit, advice=advice, **cause._asdict() if cause else {})
+        is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
+        origin = RATE_OF_OTHERS if is_learned and is_summary and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
         verb = "have waited" if self.ended > self._waited_at else "are waiting"
         wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
-        return state, " ".join(filter(None, [start, verdict, suspicion, wait]))
+        return state, " ".join(filter(None, [start, verdict, origin, suspicion, wait]))
 
     def _state(self, counts: Counts, banned: int, *, has_setting: bool) -> State:
         is_at_limit = counts.held_back > MANY_HELD_BACK * counts.pages and not has_setting

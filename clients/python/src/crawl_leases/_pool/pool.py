@@ -10,6 +10,7 @@ import math
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from functools import cache
 from time import monotonic
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -37,7 +38,7 @@ from .obstacles import (
 )
 from .reports import Reports
 from .retry_exits import Outlook, Tried
-from .rotation import Policy, Rotation
+from .rotation import Policy, Rotation, warn_of_move
 from .sharing import Domains, Lenders
 from .site import Demand, Plan, Site, Use
 from .slots import Slots
@@ -74,7 +75,7 @@ class Pool:
         self._max_leases = max_leases
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
-        self._rotation = rotation
+        self._rotation, self._warn_once = rotation, cache(warn_of_move)
         self._on_wait, self._on_limit = on_wait, on_limit
         self._lock = _background.lock()
         self._sites: dict[Wanted, Site] = {}
@@ -193,8 +194,9 @@ class Pool:
             return Site(wanted, Capacity(1, self._requests_per_lease or 1, is_fixed=True))
         most = self._requests_per_lease or min(self._library_limit(wanted), MAX_PACED)
         capacity = Capacity(self._max_leases, most, is_fixed=self._requests_per_lease is not None)
-        rotation = Rotation(self._rotation, self._max_leases, self._update_soon) if self._rotation else None
-        return Site(wanted, capacity, rotation)
+        if self._rotation is None:
+            return Site(wanted, capacity)
+        return Site(wanted, capacity, Rotation(self._rotation, self._max_leases, self._update_soon, self._warn_once))
 
     def _finish(self, use: Use, result: str | None, ends_retries: bool) -> None:
         def free_place(_: object = None) -> None:

@@ -51,10 +51,13 @@ class Policy:
 
 
 class Rotation:
-    def __init__(self, policy: Policy, max_leases: int, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, policy: Policy, max_leases: int, on_change: Callable[[], None], on_move: Callable[[], None]
+    ) -> None:
+        """`on_move` hears that a crawl has lost the only exit that it needs."""
         self._policy = policy
         self._max_leases = max_leases
-        self._on_change = on_change
+        self._on_change, self._on_move = on_change, on_move
         #: The leases that wait for the server's answer.
         self._offering: set[Member] = set()
         #: Before these times, there is no dry run, and no lease asks for an exchange.
@@ -69,7 +72,7 @@ class Rotation:
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
         self._gave_way_at = -math.inf
-        self._spreads = self._has_warned = False
+        self._spreads = False
 
     @property
     def needed_leases(self) -> int | None:
@@ -205,12 +208,15 @@ class Rotation:
             visit.leave()
         elif answer.outcome == "GaveWay":
             self._gave_way_at = now
-        if answer.outcome != "Kept" and not (is_dry_run or self._spreads or self._has_warned):
-            self._has_warned = True
-            log.warning(
-                "this crawl moves to another exit, because crawls share the pool or a proxy is being removed. No page "
-                "is lost. If the site ties a login to the address, give the crawl a session (in Scrapy, lease_account)"
-            )
+        if answer.outcome != "Kept" and not (is_dry_run or self._spreads):
+            self._on_move()
+
+
+def warn_of_move() -> None:
+    log.warning(
+        "this crawl moves to another exit, because crawls share the pool or a proxy is being removed. No page is lost. "
+        "If the site ties a login to the address, give the crawl a session (in Scrapy, lease_account)"
+    )
 
 
 def _is_due(member: Member, now: float) -> bool:

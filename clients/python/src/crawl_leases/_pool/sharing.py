@@ -90,7 +90,7 @@ class Lenders:
         return _best([it for it in shareable if it.site.wanted == needy.wanted or self._domains.of(needy)], needy)
 
     @cached_property
-    def _by_domain(self) -> dict[str | None, list[Held]]:
+    def _by_domain(self) -> dict[str, list[Held]]:
         found = defaultdict(list)
         for site in self._sites:
             for member in site.supply.members:
