@@ -101,6 +101,7 @@ def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
         ("ordinary/hundred-domains", "50 slots"),
         ("ordinary/large-pool", "max_leases = 16"),
         ("ordinary/at-quota", "--max-leases-per-pod"),
+        ("ordinary/slow-api", "the lease API"),
         ("ordinary/subdomains", "maxLeasesPerTarget"),
         ("special/cookie-under-rate", "rotate=True"),
         ("special/limited-neighbour", "learned from another crawl"),

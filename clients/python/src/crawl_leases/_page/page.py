@@ -133,6 +133,8 @@ class Page:
             return "no proxy gets a page from this host"
         if self.crawl.pool.is_held_back(self.wanted):
             return None
+        if self.crawl.pool.is_in_moving_line(self.wanted):
+            return "many other hosts of this crawl are waiting for a lease too"
         obstacle = self.crawl.pool.obstacle(self.wanted)
         return f'no proxy is free ("{obstacle}")' if obstacle else None
 

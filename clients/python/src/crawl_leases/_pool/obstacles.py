@@ -15,6 +15,11 @@ EXPLAIN_AFTER = 2.0
 UNEXPLAINED_SECONDS = 6.0
 #: The seconds without a new request after which the log hears of a busy site, whatever it waits for.
 STALLED_SECONDS = 30.0
+#: Crawls that take turns give a waiting one its first lease within this number of seconds.
+TURN_SECONDS = 15.0
+#: The API is what limits a crawl if this share of its slots waits for the answer to a create or a release.
+MANY_IN_TRANSIT = 0.25
+SLOW_API = "the lease API, which needs long to grant leases. Check the load of kube-apiserver and lease-apiserver"
 #: The server does not know why a crawl keeps its exit, so this is added to its explanation.
 KEPT_EXITS = (
     "Crawls take turns, but a session keeps its exit, and so does a crawl that may have logged in because it sends a "
@@ -36,18 +41,25 @@ OnWait = Callable[[str, str | None], None]
 OnLimit = Callable[[str | None, str], None]
 
 
-def denial_of(site: Site) -> LeaseError | None:
+def denial_of(site: Site, slots: Slots) -> LeaseError | None:
     denial = site.supply.denial
-    if site.supply.waits_for_others and isinstance(denial, NoProxyAvailable):
-        advice = OWN_EXIT if site.wanted.session else KEPT_EXITS
+    if site.supply.waits_for_others and isinstance(denial, NoProxyAvailable) and (advice := _advice(site, slots)):
         return NoProxyAvailable(f"{str(denial).rstrip('.')}. {advice}", denial.causes, denial.retry_after)
-    return denial
+    return denial or slots.denial_of_line(site)
 
 
-def log_wait(site: Site, outage: LeaseError | None, of_line: LeaseError | None, now: float, on_wait: OnWait) -> None:
+def _advice(site: Site, slots: Slots) -> str | None:
+    if site.wanted.session is not None:
+        return OWN_EXIT
+    if slots.has_rival(site):
+        return MORE_SLOTS
+    return KEPT_EXITS if monotonic() > site.queue.last_progress + TURN_SECONDS else None
+
+
+def log_wait(site: Site, slots: Slots, outage: LeaseError | None, now: float, on_wait: OnWait) -> None:
     queue = site.queue
     host, since = (queue.waiters[0].host, queue.last_progress) if queue.waiters else queue.last_start
-    reason = _explain(site, outage, of_line, now - queue.last_progress)
+    reason = _explain(site, slots, outage, now - queue.last_progress)
     is_busy = queue.waiters or any(member.requests for member in site.supply.members)
     if reason or (is_busy and now > since + STALLED_SECONDS):
         on_wait(host or site.wanted.host, reason)
@@ -78,16 +90,19 @@ def _own_limit(site: Site) -> str | None:
     return None
 
 
-def log_line(line: list[Site], slots: Slots, on_limit: OnLimit) -> None:
+def log_line(line: list[Site], slots: Slots, releases: int, on_limit: OnLimit) -> None:
     """These sites of a broad crawl wait for each other's slots, so none of them has a problem of its own."""
     if (first := next((site for site in line if site.supply.is_in_line), None)) is None:
         return
-    if quota := next((site.supply.denial for site in line if site.supply.is_at_quota), None):
-        on_limit(None, f"a quota: {quota}")
-    elif count := slots.slots_if_full(first.wanted.source):
-        on_limit(None, f"the {count} slots that it gets in the pool. {MORE_SLOTS}")
-    elif monotonic() > first.queue.last_progress + EXPLAIN_AFTER:
-        on_limit(None, "the lease API, which needs long to grant leases")
+    full = slots.full(first.wanted.source)
+    in_transit = releases + sum(site.supply.loads_api and not site.supply.is_pending for site in line)
+    if full is None or in_transit > MANY_IN_TRANSIT * full.slots:
+        if monotonic() > first.queue.last_progress + EXPLAIN_AFTER:
+            on_limit(None, SLOW_API)
+    elif full.quota:
+        on_limit(None, f"a quota: {full.quota}")
+    else:
+        on_limit(None, f"the {full.slots} slots that it gets in the pool. {MORE_SLOTS}")
 
 
 def log_borrowers(borrowers: dict[Site, list[Held]], on_limit: OnLimit) -> None:
@@ -102,7 +117,7 @@ def log_borrowers(borrowers: dict[Site, list[Held]], on_limit: OnLimit) -> None:
         on_limit(None, limit)
 
 
-def _explain(site: Site, outage: LeaseError | None, of_line: LeaseError | None, seconds: float) -> str | None:
+def _explain(site: Site, slots: Slots, outage: LeaseError | None, seconds: float) -> str | None:
     """A wait for the pace needs no explanation."""
     if seconds <= EXPLAIN_AFTER or site.is_held_back or not site.is_stuck:
         return None
@@ -110,6 +125,6 @@ def _explain(site: Site, outage: LeaseError | None, of_line: LeaseError | None, 
         return None
     if outage is not None:
         return f"the lease API is not available: {outage}"
-    if (denial := denial_of(site) or of_line) is not None:
+    if (denial := denial_of(site, slots)) is not None:
         return str(denial)
     return "no lease was granted yet" if seconds >= UNEXPLAINED_SECONDS else None

@@ -158,7 +158,7 @@ class Pool:
     def obstacle(self, wanted: Wanted) -> LeaseError | None:
         """Why there are no more leases, if that is known."""
         site = self._sites.get(wanted)
-        return self._api.outage or ((denial_of(site) or self._slots.denial_of_line(site)) if site else None)
+        return self._api.outage or (denial_of(site, self._slots) if site else None)
 
     def is_in_moving_line(self, wanted: Wanted) -> bool:
         """Whether a request for another host would wait in the same way, and for longer."""
@@ -285,9 +285,9 @@ class Pool:
             elif self._slots.is_in_moving_line(site):
                 line.append(site)
             else:
-                log_wait(site, self._api.outage, self._slots.denial_of_line(site), now, self._on_wait)
+                log_wait(site, self._slots, self._api.outage, now, self._on_wait)
                 log_limit(site, self._on_limit)
-        log_line(line, self._slots, self._on_limit)
+        log_line(line, self._slots, len(self._leasing.unconfirmed), self._on_limit)
         log_borrowers(borrowers, self._on_limit)
 
     def _update_sites(self, sites: list[Site]) -> float:

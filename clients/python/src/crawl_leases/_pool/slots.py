@@ -4,6 +4,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterator
 from time import monotonic
+from typing import NamedTuple
 
 from .._kube.reasons import EndedBy
 from .._lease.exit import Exit
@@ -36,12 +37,20 @@ MAX_CREATES = 16
 SLOW_HANDOVER_SECONDS = 15.0
 
 
+class Full(NamedTuple):
+    """What a crawler knows about a pool that has had no lease for one of its sites."""
+
+    until: float = 0.0
+    #: How many leases this crawler has had at a time, and the denial if a quota has stopped it there.
+    slots: int = 1
+    quota: LeaseError | None = None
+
+
 class Slots:
     def __init__(self, sites: Collection[Site]) -> None:
         """`sites` is a view of the pool's sites."""
         self._sites = sites
-        #: By pool: until when it counts as full, and how many of its slots this crawler has had at a time.
-        self._full: dict[Source, tuple[float, int]] = {}
+        self._full: dict[Source, Full] = {}
         #: The sites that want another lease, in the order in which they have asked.
         self._queue: list[Site] = []
         self._next_test = -math.inf
@@ -106,9 +115,14 @@ class Slots:
         others = (it.supply for it in list(self._sites) if it.wanted.source == site.wanted.source)
         return next((it.denial for it in others if it.lacks_first_slot and it.awaits_release), None)
 
-    def slots_if_full(self, pool: Source) -> int | None:
-        until, slots = self._full.get(pool, (0.0, 0))
-        return slots if monotonic() <= until else None
+    def full(self, pool: Source) -> Full | None:
+        full = self._full.get(pool, Full())
+        return full if monotonic() <= full.until else None
+
+    def has_rival(self, site: Site) -> bool:
+        """Whether the pool has no slot for this site, and another site of this crawler has one."""
+        others = (it for it in list(self._sites) if it is not site and _compete(site, it))
+        return site.supply.lacks_first_slot and any(it.supply.members for it in others)
 
     def note_grant(self, site: Site) -> None:
         """If it wants yet another lease, it joins the end of the queue."""
@@ -124,17 +138,19 @@ class Slots:
 
     def _count_free(self, pool: Source, now: float) -> float:
         sites = [site for site in self._sites if site.wanted.source == pool]
-        until, slots = self._full.get(pool, (0.0, 1))
+        until, slots, quota = self._full.get(pool, Full())
         supplies = [site.supply for site in sites]
         held = sum(len(supply.ready) for supply in supplies)
         # A further grant casts doubt on the pool being full, because a site may have waited for another reason.
         if now > until or held > slots:
-            if not any(site.supply.is_asking and not site.supply.members and site.needs_slot for site in sites):
-                self._full[pool] = 0.0, slots
+            denied = [it.supply for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot]
+            if not denied:
+                self._full[pool] = Full(slots=slots)
                 return math.inf
-            until = now + FULL_SECONDS
+            # Leases that wait in the server's queue count for the quota too.
+            until, quota = now + FULL_SECONDS, denied[0].denial if all(it.is_at_quota for it in denied) else None
         slots = max(slots, held)
-        self._full[pool] = until, slots
+        self._full[pool] = Full(until, slots, quota)
         return slots - sum(supply.taken_slots for supply in supplies)
 
     # --- Who gives one back --------------------------------------------------------------------
