@@ -67,6 +67,13 @@ def _mixed_with_deadline(chance: Random) -> Scenario:
     return scenario
 
 
+def _domains_and_subdomains(chance: Random) -> Scenario:
+    scenario = _hosts(chance, count=40, pages=6, seconds=0.4, threads=24, parent="shop.example")
+    scenario.good |= {f"https://other{number}.example/page/0" for number in range(240)}
+    scenario.crawlers[0].urls = chance.sample(sorted(scenario.good), len(scenario.good))
+    return scenario
+
+
 def _large_pool(chance: Random) -> Scenario:
     return Scenario.of(healthy_case(chance, "32 at a time", pool="100", pages=300), threads=32, timeout=TIMEOUT)
 
@@ -110,6 +117,7 @@ KINDS = seeded(
         "ordinary/thousand-domains": partial(_hosts, count=1000, seconds=3, threads=128),
         "ordinary/mixed-domains": _mixed_domains,
         "ordinary/mixed-with-deadline": _mixed_with_deadline,
+        "ordinary/domains-and-subdomains": _domains_and_subdomains,
         "ordinary/large-pool": _large_pool,
         "ordinary/at-quota": _at_quota,
         "ordinary/subdomains": partial(_hosts, count=40, pages=6, seconds=0.4, threads=16, parent="shop.example"),

@@ -1,13 +1,14 @@
 """Says why the requests of a site get no proxy, and which of our own limits holds a crawl back."""
 
+import re
 from collections.abc import Callable
 from time import monotonic
 
 from ..errors import LeaseError, NoProxyAvailable
 from .login import LoginSign
-from .sharing import Held
 from .site import Site
 from .slots import Slots
+from .supply import Line
 
 #: The seconds that requests wait before the server is asked why.
 EXPLAIN_AFTER = 2.0
@@ -83,7 +84,7 @@ def _own_limit(site: Site) -> str | None:
     if len(ready) >= capacity.max_leases:
         return f"max_leases = {capacity.max_leases} (in Scrapy, CRAWL_LEASES_MAX). Raise that or {REQUESTS_PER_PROXY}"
     if site.supply.is_at_quota:
-        return f"a quota: {site.supply.denial}"
+        return _quota(site.supply.denial)
     if site.supply.is_pending:
         proxies = "one proxy" if len(ready) == 1 else f"{len(ready)} proxies"
         return f"the requests at a time, which are {running} through {proxies}. Raise {REQUESTS_PER_PROXY}"
@@ -100,21 +101,30 @@ def log_line(line: list[Site], slots: Slots, releases: int, on_limit: OnLimit) -
         if monotonic() > first.queue.last_progress + EXPLAIN_AFTER:
             on_limit(None, SLOW_API)
     elif full.quota:
-        on_limit(None, f"a quota: {full.quota}")
+        on_limit(None, _quota(full.quota))
     else:
         on_limit(None, f"the {full.slots} slots that it gets in the pool. {MORE_SLOTS}")
 
 
-def log_borrowers(borrowers: dict[Site, list[Held]], on_limit: OnLimit) -> None:
-    """These hosts wait for the leases that other hosts of their domain are using."""
-    limit = None
-    for site, held in borrowers.items():
-        if site.needs_slot:
-            shared = f"the leases that the hosts of {held[0].member.holding.domain} share. {MORE_FOR_DOMAIN}"
-            limit = f"a quota: {site.supply.denial}" if site.supply.is_at_quota else shared
-            on_limit(site.wanted.host, limit)
-    if limit:
-        on_limit(None, limit)
+def waits_like_borrower(site: Site, now: float) -> bool:
+    if not site.needs_slot or now > site.queue.last_progress + STALLED_SECONDS:
+        return False
+    supply = site.supply
+    return supply.line is Line.FOR_DOMAIN or (supply.is_pending and not supply.ready)
+
+
+def log_borrowers(domains: dict[Site, str], on_limit: OnLimit) -> None:
+    """These hosts wait for the leases that other hosts of their domains are using."""
+    for position, (site, domain) in enumerate(domains.items()):
+        on_limit(site.wanted.host, limit := f"the leases that the hosts of {domain} share. {MORE_FOR_DOMAIN}")
+        if position == 0:
+            on_limit(None, limit)
+
+
+def _quota(denial: LeaseError | None) -> str:
+    if found := re.search(r"exceeded quota: (.+?), requested: .*=(\d+)", str(denial)):
+        return f"a quota of {found[2]} leases. Ask the owner of the fleet to raise it ({found[1]})"
+    return f"a quota: {denial}"
 
 
 def _explain(site: Site, slots: Slots, outage: LeaseError | None, seconds: float) -> str | None:

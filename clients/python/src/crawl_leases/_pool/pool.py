@@ -27,7 +27,6 @@ from .feedback import Feedback
 from .leasing import Leasing
 from .obstacles import (
     EXPLAIN_AFTER,
-    STALLED_SECONDS,
     OnLimit,
     OnWait,
     denial_of,
@@ -35,6 +34,7 @@ from .obstacles import (
     log_limit,
     log_line,
     log_wait,
+    waits_like_borrower,
 )
 from .reports import Reports
 from .retry_exits import Outlook, Tried
@@ -269,7 +269,7 @@ class Pool:
                     if site.is_unused:
                         del self._sites[site.wanted]
                 self._release_idle([])
-            self._slots.forget_old_successes()
+            self._slots.forget_old_records()
             if monotonic() > logged_at + LOG_SECONDS:
                 logged_at = monotonic()
                 self._tell_log(logged_at)
@@ -280,8 +280,8 @@ class Pool:
     def _tell_log(self, now: float) -> None:
         line, borrowers, lenders = [], {}, self._lenders()
         for site in self._sites.values():
-            if site.queue.waiters and now < site.queue.last_progress + STALLED_SECONDS and (held := lenders.of(site)):
-                borrowers[site] = held
+            if waits_like_borrower(site, now) and (domain := lenders.domain_of(site)):
+                borrowers[site] = domain
             elif self._slots.is_in_moving_line(site):
                 line.append(site)
             else:

@@ -6,7 +6,7 @@ be offered to other crawlers, unless a possible login keeps it anyway. This runs
 
 import math
 from collections import OrderedDict, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
 from typing import NamedTuple
@@ -53,20 +53,25 @@ class Lenders:
 
     def of(self, needy: Site) -> list[Held]:
         """Returns the leases that could serve a site that has none, if they are or become free."""
-        if needy.supply.ready or needy.wanted.session is not None:
-            return []
-        found = [held for name in needy.possible_domains for held in self._by_domain.get(name, ())]
-        return [held for held in found if self.could_serve(held, needy)]
+        return [] if needy.supply.ready else list(self._candidates(needy))
+
+    def domain_of(self, site: Site) -> str | None:
+        """Returns its domain if other hosts have leases for that."""
+        return next((held.member.holding.domain for held in self._candidates(site)), None)
+
+    def _candidates(self, needy: Site) -> Iterator[Held]:
+        for name in needy.possible_domains:
+            yield from (held for held in self._by_domain.get(name, ()) if self.could_serve(held, needy))
 
     def could_serve(self, held: Held, needy: Site) -> bool:
         site, member = held
-        if member not in site.supply.ready:
+        if site is needy or needy.wanted.session is not None or member not in site.supply.ready:
             return False
         if site.wanted == needy.wanted:
             return True
         if member.holding.domain not in needy.possible_domains:
             return False
-        if site.wanted.session is not None or replace(site.wanted, target=needy.wanted.target) != needy.wanted:
+        if replace(site.wanted, target=needy.wanted.target) != needy.wanted:
             return False
         domain = self._domains.of(needy)
         may_match = member.holding.domain == domain if domain else needy.supply.denial is None
@@ -74,7 +79,7 @@ class Lenders:
 
     def must_ask_server(self, needy: Site) -> bool:
         """Whether the site could borrow a lease once a create has confirmed its domain."""
-        return bool(self.of(needy)) and self._domains.of(needy) is None
+        return self._domains.of(needy) is None and bool(self.of(needy))
 
     def find_loan(self, needy: Site) -> Held | None:
         """The lenders are the other hosts of the same adapter."""

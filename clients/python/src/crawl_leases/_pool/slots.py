@@ -2,7 +2,7 @@
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from time import monotonic
 from typing import NamedTuple
 
@@ -37,8 +37,18 @@ MAX_CREATES = 16
 SLOW_HANDOVER_SECONDS = 15.0
 
 
+class Scope(NamedTuple):
+    """A whole pool, or the leases that it has for a domain of which the crawler visits several hosts."""
+
+    pool: Source
+    domain: str | None = None
+
+    def includes(self, site: Site) -> bool:
+        return site.wanted.source == self.pool and (self.domain is None or self.domain in site.possible_domains)
+
+
 class Full(NamedTuple):
-    """What a crawler knows about a pool that has had no lease for one of its sites."""
+    """What a crawler knows about a scope that has had no lease for one of its sites."""
 
     until: float = 0.0
     #: How many leases this crawler has had at a time, and the denial if a quota has stopped it there.
@@ -50,7 +60,7 @@ class Slots:
     def __init__(self, sites: Collection[Site]) -> None:
         """`sites` is a view of the pool's sites."""
         self._sites = sites
-        self._full: dict[Source, Full] = {}
+        self._full: dict[Scope, Full] = {}
         #: The sites that want another lease, in the order in which they have asked.
         self._queue: list[Site] = []
         self._next_test = -math.inf
@@ -73,25 +83,34 @@ class Slots:
         if not (candidates := [site for site in self._queue if not site.supply.is_asking]):
             return
         creates = Counter(site.wanted.source for site in self._sites if site.supply.loads_api)
-        full: set[Source] = set()
+        full: set[Scope] = set()
+
+        def is_full(scope: Scope) -> bool:
+            if scope not in full and self._count_free(scope, lenders, now) <= unconfirmed:
+                full.add(scope)
+            return scope in full
+
         for site in candidates:
             pool = site.wanted.source
             if creates[pool] >= MAX_CREATES:
                 site.supply.join_line(Line.FOR_API)
-            elif self._must_wait_for_slot(site, full, unconfirmed, now) and not lenders.must_ask_server(site):
-                site.supply.join_line(Line.FOR_SLOT)
+            elif (line := self._line_for(site, lenders, is_full)) and self._keeps_waiting(site, now):
+                site.supply.join_line(line)
             else:
                 creates[pool] += 1
                 yield site
 
-    def _must_wait_for_slot(self, site: Site, full: set[Source], unconfirmed: int, now: float) -> bool:
-        """`full` collects the pools that are found to have no free slot."""
-        pool = site.wanted.source
+    def _line_for(self, site: Site, lenders: Lenders, is_full: Callable[[Scope], bool]) -> Line | None:
         if site.supply.members and (site.is_stuck or not self.has_many_sites):
-            return False
-        if pool not in full and self._count_free(pool, now) > unconfirmed:
-            return False
-        full.add(pool)
+            return None
+        if domain := lenders.domain_of(site):
+            if lenders.must_ask_server(site):
+                return None
+            if is_full(Scope(site.wanted.source, domain)):
+                return Line.FOR_DOMAIN
+        return Line.FOR_SLOT if is_full(Scope(site.wanted.source)) else None
+
+    def _keeps_waiting(self, site: Site, now: float) -> bool:
         if now <= site.queue.last_progress + QUEUE_AFTER or (self.has_many_sites and now < self._next_test):
             return True
         # Only the server knows whether other crawlers have released slots.
@@ -116,7 +135,7 @@ class Slots:
         return next((it.denial for it in others if it.lacks_first_slot and it.awaits_release), None)
 
     def full(self, pool: Source) -> Full | None:
-        full = self._full.get(pool, Full())
+        full = self._full.get(Scope(pool), Full())
         return full if monotonic() <= full.until else None
 
     def has_rival(self, site: Site) -> bool:
@@ -136,21 +155,22 @@ class Slots:
                 site.supply.resume()
                 return
 
-    def _count_free(self, pool: Source, now: float) -> float:
-        sites = [site for site in self._sites if site.wanted.source == pool]
-        until, slots, quota = self._full.get(pool, Full())
+    def _count_free(self, scope: Scope, lenders: Lenders, now: float) -> float:
+        sites = list(filter(scope.includes, self._sites))
+        until, slots, quota = self._full.get(scope, Full())
         supplies = [site.supply for site in sites]
         held = sum(len(supply.ready) for supply in supplies)
         # A further grant casts doubt on the pool being full, because a site may have waited for another reason.
         if now > until or held > slots:
-            denied = [it.supply for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot]
+            asking = (it for it in sites if it.supply.is_asking and not it.supply.members and it.needs_slot)
+            denied = [it.supply for it in asking if _crowded_domain(it, lenders) == scope.domain]
             if not denied:
-                self._full[pool] = Full(slots=slots)
+                self._full[scope] = Full(slots=slots)
                 return math.inf
             # Leases that wait in the server's queue count for the quota too.
             until, quota = now + FULL_SECONDS, denied[0].denial if all(it.is_at_quota for it in denied) else None
         slots = max(slots, held)
-        self._full[pool] = Full(until, slots, quota)
+        self._full[scope] = Full(until, slots, quota)
         return slots - sum(supply.taken_slots for supply in supplies)
 
     # --- Who gives one back --------------------------------------------------------------------
@@ -202,8 +222,9 @@ class Slots:
     def proxy_worked_from(self, uid: str) -> float:
         return self._worked_from.get(uid, -math.inf)
 
-    def forget_old_successes(self) -> None:
+    def forget_old_records(self) -> None:
         now = monotonic()
+        self._full = {scope: full for scope, full in self._full.items() if not scope.domain or now < full.until}
         self._worked_at = {key: at for key, at in self._worked_at.items() if now < at + IDLE_SECONDS}
         self._worked_from = {uid: at for uid, at in self._worked_from.items() if now < at + IDLE_SECONDS}
 
@@ -229,6 +250,10 @@ class Slots:
         return any(pool == site.wanted.source and exit not in tried.exits for pool, exit in self._worked_at)
 
 
+def _crowded_domain(denied: Site, lenders: Lenders) -> str | None:
+    return None if denied.supply.is_at_quota else lenders.domain_of(denied)
+
+
 def _compete(needy: Site, other: Site) -> bool:
     """Whether a release by `other` may give `needy` a lease."""
     return needy.wanted.may_share_proxies(other.wanted) or needy.supply.is_at_quota
@@ -236,6 +261,8 @@ def _compete(needy: Site, other: Site) -> bool:
 
 def _may_use_slot(needy: Site, holder: Site, member: Member) -> bool:
     """The server may have moved either site to a fallback pool."""
+    if needy.supply.line is Line.FOR_DOMAIN and member.holding.domain not in needy.possible_domains:
+        return False
     if _compete(needy, holder):
         return True
     if needy.wanted.selector:

@@ -21,6 +21,8 @@ class Line(Enum):
 
     FOR_API = auto()
     FOR_SLOT = auto()
+    #: The other hosts of its domain have all the leases that the pool gives to one domain.
+    FOR_DOMAIN = auto()
 
 
 class Supply:
@@ -28,7 +30,7 @@ class Supply:
         self.members: list[Member] = []
         #: The lease that is being created. A site has at most one of these.
         self.incoming: Holding | None = None
-        self._line: Line | None = None
+        self.line: Line | None = None
         #: The lease that it has last removed. Other adapters may still share that one.
         self.last_left: Holding | None = None
         self._paused_until = -math.inf
@@ -80,13 +82,13 @@ class Supply:
 
     @property
     def is_in_line(self) -> bool:
-        return self._line is not None
+        return self.line is not None
 
     def join_line(self, line: Line) -> None:
-        self._line = line
+        self.line = line
 
     def expect(self, holding: Holding | None) -> None:
-        self.incoming, self._line = holding, None
+        self.incoming, self.line = holding, None
 
     def add(self, member: Member) -> None:
         self.members.append(member)
@@ -162,7 +164,7 @@ class Supply:
     def may_lack_slot(self) -> bool:
         """Whether the release of another site's lease may let it grow."""
         if self.is_in_line:
-            return self._line is Line.FOR_SLOT
+            return self.line is not Line.FOR_API
         if self.size == 0 or self.is_at_quota:
             return True
         return self.is_pending and (not self.denial_ends or self._are_proxies_in_use)
