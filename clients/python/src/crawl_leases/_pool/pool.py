@@ -49,6 +49,8 @@ from .waiters import Waiter
 ERROR_PAUSE_SECONDS = 2.0
 #: The intervals at which all sites are checked, and at which the log hears of their waits.
 TICK_SECONDS, LOG_SECONDS = 0.25, 1.0
+#: An update looks at each waiting site. If there are many, it collects the changes of a moment, to save processor time.
+MANY_WAITING, REST_SECONDS = 32, 0.025
 
 #: The pools that were not closed, with the ID of their process.
 _open: "WeakKeyDictionary[Pool, int]" = WeakKeyDictionary()
@@ -88,6 +90,7 @@ class Pool:
         self._ticker: asyncio.Task[Any] | None = None
         #: The next update. It is due at once, or at the next turn for which a request waits.
         self._next_update: asyncio.Handle | None = None
+        self._rests_until = -math.inf
         _open[self] = os.getpid()
         at_worker_exit(_close_all)
 
@@ -234,9 +237,11 @@ class Pool:
     # --- Updates -------------------------------------------------------------------------------
 
     def _update_soon(self) -> None:
-        if isinstance(self._next_update, asyncio.TimerHandle):
+        if isinstance(self._next_update, asyncio.TimerHandle) and self._next_update.when() > self._rests_until:
             self._cancel_update()
-        if self._next_update is None:
+        if self._next_update is None and monotonic() < self._rests_until:
+            self._next_update = asyncio.get_running_loop().call_at(self._rests_until, self._update)
+        elif self._next_update is None:
             self._next_update = asyncio.get_running_loop().call_soon(self._update)
 
     def _cancel_update(self) -> None:
@@ -250,6 +255,8 @@ class Pool:
         with self._lock:
             self.reports.flush()
             waiting = [site for site in self._sites.values() if site.queue.waiters]
+            if len(waiting) > MANY_WAITING:
+                self._rests_until = monotonic() + REST_SECONDS
             wake_at = self._update_sites(waiting)
             if needy := [site for site in waiting if site.needs_slot]:
                 self._release_idle(needy)

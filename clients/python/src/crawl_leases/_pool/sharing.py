@@ -61,7 +61,9 @@ class Lenders:
 
     def _candidates(self, needy: Site) -> Iterator[Held]:
         for name in needy.possible_domains:
-            yield from (held for held in self._by_domain.get(name, ()) if self.could_serve(held, needy))
+            for held in self._by_domain.get(name, ()):
+                if self.could_serve(held, needy):
+                    yield held
 
     def could_serve(self, held: Held, needy: Site) -> bool:
         site, member = held
@@ -83,7 +85,7 @@ class Lenders:
 
     def find_loan(self, needy: Site) -> Held | None:
         """The lenders are the other hosts of the same adapter."""
-        if not (candidates := self.of(needy)) or self._domains.of(needy) is None:
+        if self._domains.of(needy) is None or not (candidates := self.of(needy)):
             return None
         busy = {member.holding for site, member in candidates if site.queue.waiters or not member.is_idle}
         idle = [it for it in candidates if it.member.holding not in busy]
