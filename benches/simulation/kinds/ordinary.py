@@ -10,7 +10,7 @@ from crawling.failures.answers import Answer
 
 from .. import programs
 from ..scenario import Scenario
-from ..world.sites import ExpiringTokens, VisitorCookies
+from ..world.sites import ExpiringTokens, VisitorCookies, Website
 from .drawing import healthy_case, seeded
 
 TIMEOUT = 10
@@ -43,13 +43,14 @@ def _hosts(
     pages: int = 1,
     parent: str = "example",
     failures: Sequence[Answer] = (),
+    website: type[Website] = Website,
 ) -> Scenario:
     """Each host has the number of `pages`, and each of the `failures` is what one host always answers."""
     hosts = [f"host{number}.{parent}" for number in range(count)]
     bad = dict(zip(chance.sample(hosts, len(failures)), failures, strict=True))
     urls = {f"https://{host}/page/{page}": host for host in hosts for page in range(pages)}
     case = healthy_case(chance, f"{len(bad)} of {count} hosts fail", page_seconds=seconds)
-    scenario = Scenario.of(case, threads=threads, timeout=TIMEOUT)
+    scenario = Scenario.of(case, website, threads=threads, timeout=TIMEOUT)
     scenario.crawlers[0].urls = chance.sample(list(urls), len(urls))
     scenario.good = {url for url, host in urls.items() if host not in bad}
     scenario.website.unknown_hosts = {host for host, answer in bad.items() if answer == answers.NO_NAME}
@@ -71,6 +72,22 @@ def _domains_and_subdomains(chance: Random) -> Scenario:
     scenario = _hosts(chance, count=40, pages=6, seconds=0.4, threads=24, parent="shop.example")
     scenario.good |= {f"https://other{number}.example/page/0" for number in range(240)}
     scenario.crawlers[0].urls = chance.sample(sorted(scenario.good), len(scenario.good))
+    return scenario
+
+
+def _hanging_pages(chance: Random) -> Scenario:
+    case = healthy_case(chance, "every tenth page hangs", pool="3", pages=300)
+    scenario = Scenario.of(case, threads=3, timeout=TIMEOUT, options={"deadline": 3})
+    scenario.good -= set(scenario.urls[9::10])
+    scenario.website.override = lambda request, exit: None if request.url in scenario.good else answers.HANG
+    return scenario
+
+
+def _busy_host_after_its_subdomains(chance: Random) -> Scenario:
+    """The subdomains keep all exits for their cookies."""
+    scenario = _hosts(chance, count=12, seconds=0.4, threads=8, parent="shop.example", website=VisitorCookies)
+    scenario.crawlers[0].urls += [f"https://www.shop.example/page/{page}" for page in range(300)]
+    scenario.good = set(scenario.urls)
     return scenario
 
 
@@ -118,6 +135,8 @@ KINDS = seeded(
         "ordinary/mixed-domains": _mixed_domains,
         "ordinary/mixed-with-deadline": _mixed_with_deadline,
         "ordinary/domains-and-subdomains": _domains_and_subdomains,
+        "ordinary/hanging-pages": _hanging_pages,
+        "ordinary/busy-host": _busy_host_after_its_subdomains,
         "ordinary/large-pool": _large_pool,
         "ordinary/at-quota": _at_quota,
         "ordinary/subdomains": partial(_hosts, count=40, pages=6, seconds=0.4, threads=16, parent="shop.example"),

@@ -11,7 +11,9 @@ import pytest
 import requests
 from crawling.node import connect
 from crawling.run import crawl
-from crawling.web import EXITS, FORBIDDEN
+from crawling.system import pools
+from crawling.vendor_pools import Meter
+from crawling.web import FORBIDDEN
 from curl_cffi.requests.exceptions import Timeout as CurlTimeout
 from test_adapters import client, each_library
 from test_nodejs import CHEERIO, FETCH, launch_options, run
@@ -73,14 +75,20 @@ def test_the_next_page_leaves_a_proxy_that_hangs(shop):
         assert get(shop.http) == 200
 
 
-def test_a_busy_crawl_avoids_a_proxy_that_hangs_and_names_it(shop, caplog):
+class FreezingProxy(Meter):
+    async def _serve(self, reader, writer):
+        await (reader.read() if self.is_down else super()._serve(reader, writer))
+
+
+def test_a_busy_crawl_avoids_a_proxy_that_hangs_and_names_it(web, shop, caplog):
     caplog.set_level("INFO")
-    hung = []
-    shop.delay, shop.latency = 0.5, lambda exit: (hung.append(exit) or 600) if exit == EXITS[0] else 0
-    with LeaseSession("six", deadline=DEADLINE) as session, ThreadPoolExecutor(6) as threads:
-        calls = [threads.submit(session.get, shop.http) for _ in range(120)]
-    assert len(hung) == sum(call.exception() is not None for call in calls) <= 2
-    assert '"no response within the deadline" through six-' in caplog.messages[-1]
+    shop.delay, frozen = 0.5, FreezingProxy(web, web.static[0])
+    with pools(web, {"freezing": ([frozen.lines(1), *web.static[1:]], {})}):
+        frozen.is_down = True
+        with LeaseSession("freezing", deadline=DEADLINE) as session, ThreadPoolExecutor(6) as threads:
+            calls = [threads.submit(session.get, shop.http) for _ in range(180)]
+    assert 1 <= sum(call.exception() is not None for call in calls) <= 2
+    assert '"no response within the deadline" through freezing-' in caplog.text
 
 
 @pytest.fixture

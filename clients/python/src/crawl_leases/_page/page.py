@@ -100,15 +100,23 @@ class Page:
 
     def cut_off(self, ticket: Ticket) -> None:
         """The deadline has ended an attempt. If its proxy hangs, no retry will find that out, so the lease moves on."""
-        pool, now = self.crawl.pool, monotonic()
-        if now > ticket.started + self.deadline.seconds / 2:
+        if monotonic() > ticket.started + self.deadline.seconds / 2:
             news.count_cut_off(self.crawl, self.address.hostname, ticket)
-            if self._memory.host.worked_from > ticket.started and not pool.has_worked_since(ticket, ticket.started):
-                # Only other proxies have worked meanwhile. In a busy pool, the lease will get this one again.
-                pool.feedback.set_backoff(ticket, ticket.backoff.after_lost_page(now))
             if self.wanted.session is None and not ticket.has_login:
-                pool.reports.replace_exit(ticket, {"result": "OK"})
+                self.crawl.pool.reports.count(ticket, errors=1)
+                self.crawl.pool.feedback.suspect(ticket)
+                _background.submit(self._leave_exit(ticket))
+                return
         self.abandon(ticket, was_sent=True)
+
+    async def _leave_exit(self, ticket: Ticket) -> None:
+        """A busy pool would give the lease the same proxy again, so it pauses if that fails a control CONNECT too."""
+        pool, seconds = self.crawl.pool, min(CONTROL_SECONDS, self.deadline.seconds)
+        if (target := ticket.exit.probe_target) and not await control_connect(ticket.exit, target, seconds):
+            pool.feedback.set_backoff(ticket, ticket.backoff.after_lost_page(monotonic()))
+        if not pool.is_closed:
+            pool.reports.replace_exit(ticket, {"result": "OK"})
+        pool.finish(ticket)
 
     def expire(self) -> str:
         """The page ends for its deadline. Returns the message of the error."""

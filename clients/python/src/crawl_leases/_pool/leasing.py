@@ -45,7 +45,11 @@ class Leasing:
         self.cancel_create(site)
         other.holding.join(self._on_change, site.wanted.target)
         self._slots.note_grant(site)
-        site.add_lease(other.holding).visit.note_offer(monotonic() if is_kept else other.visit.offered_at)
+        if other.pacer is not None:
+            other.pacer.turns.of(other.paced_host(None))  # Only the first hosts get a rate of their own.
+        visit = site.add_lease(other.holding).visit
+        visit.note_offer(monotonic() if is_kept else other.visit.offered_at)
+        visit.watch_streams(other.visit.is_streaming)
         self._on_change()
 
     def cancel_create(self, site: Site) -> None:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from time import monotonic
 
+from .._kube.reasons import EndedBy
 from ..errors import LeaseError, NoProxyAvailable
 from .login import LoginSign
 from .site import Site
@@ -110,6 +111,8 @@ def waits_like_borrower(site: Site, now: float) -> bool:
     if not site.needs_slot or now > site.queue.last_progress + STALLED_SECONDS:
         return False
     supply = site.supply
+    if supply.denial is not None and EndedBy.RELEASE_FOR_TARGET not in supply.denial_ends:
+        return False
     return supply.line is Line.FOR_DOMAIN or (supply.is_pending and not supply.ready)
 
 

@@ -328,6 +328,7 @@ class Pool:
             self._leasing.explain(site)
 
     def _borrow(self, site: Site, lenders: Lenders) -> bool:
+        self._domains.learn(site)
         if held := lenders.find_loan(site):
             self._leasing.join(site, held.member, is_kept=held.is_kept)
             if not held.is_kept:
@@ -335,7 +336,7 @@ class Pool:
         return held is not None
 
     def _share(self, site: Site, lenders: Lenders) -> bool:
-        is_denied = site.supply.is_pending or site.supply.awaits_release
+        is_denied = (site.supply.is_pending or site.supply.awaits_release) and not site.supply.ready
         if held := lenders.find_share(site) if is_denied else None:
             self._leasing.join(site, held.member, is_kept=held.is_kept)
         return held is not None

@@ -9,6 +9,7 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
+from time import monotonic
 from typing import NamedTuple
 
 from .._lease.wanted import Wanted
@@ -17,6 +18,8 @@ from .site import Site
 
 #: The number of hosts whose domain is remembered.
 MAX_HOSTS = 10_000
+#: The seconds that a host waits for an idle lease before it uses the busy one of a login.
+BUSY_SECONDS = 0.5
 
 
 class Held(NamedTuple):
@@ -37,11 +40,13 @@ class Domains:
     def __init__(self) -> None:
         self._domains: OrderedDict[Wanted, str] = OrderedDict()
 
-    def of(self, site: Site) -> str | None:
+    def learn(self, site: Site) -> None:
         if (holding := site.supply.incoming) and holding.is_pending and holding.domain:
             self._domains[site.wanted] = holding.domain
             if len(self._domains) > MAX_HOSTS:
                 self._domains.popitem(last=False)
+
+    def of(self, site: Site) -> str | None:
         return self._domains.get(site.wanted)
 
 
@@ -52,8 +57,9 @@ class Lenders:
         self._sites, self._domains = sites, domains
 
     def of(self, needy: Site) -> list[Held]:
-        """Returns the leases that could serve a site that has none, if they are or become free."""
-        return [] if needy.supply.ready else list(self._candidates(needy))
+        """Returns the leases that the site may get. If it has one already, it gets only those of logins."""
+        own = {member.holding for member in needy.supply.ready}
+        return [it for it in self._candidates(needy) if not own or (it.is_kept and it.member.holding not in own)]
 
     def domain_of(self, site: Site) -> str | None:
         """Returns its domain if other hosts have leases for that."""
@@ -88,7 +94,9 @@ class Lenders:
         if self._domains.of(needy) is None or not (candidates := self.of(needy)):
             return None
         busy = {member.holding for site, member in candidates if site.queue.waiters or not member.is_idle}
-        idle = [it for it in candidates if it.member.holding not in busy]
+        # The lease of a login may never become idle, and never goes back to the server.
+        has_waited = monotonic() > needy.queue.last_progress + BUSY_SECONDS or bool(needy.retries_without_exit)
+        idle = [it for it in candidates if it.member.holding not in busy or (it.is_kept and has_waited)]
         return _best([it for it in idle if it.is_kept or _can_move(it.member, needy)], needy)
 
     def find_share(self, needy: Site) -> Held | None:
@@ -130,4 +138,6 @@ def _best(candidates: list[Held], needy: Site) -> Held | None:
         holding = held.member.holding
         return holding is needy.supply.last_left, holding.users, held.member.last_used
 
-    return min((it for it in candidates if not it.member.visit.is_leaving), key=order, default=None)
+    return min(
+        (it for it in candidates if not (it.member.visit.is_leaving or it.member.is_on_trial)), key=order, default=None
+    )

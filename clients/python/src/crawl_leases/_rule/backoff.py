@@ -1,9 +1,9 @@
 """The exponential backoff of pages, and of leases whose proxy fails. No I/O and no clock."""
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-MAX_BACKOFF = 16.0
+MAX_BACKOFF, FAILURES_FOR_MAX = 16.0, 7
 
 
 def backoff(failures: int) -> float:
@@ -33,8 +33,7 @@ class LeaseBackoff:
 
     def after_lost_page(self, now: float) -> "LeaseBackoff":
         """Each further test of the proxy may cost another page, so the longest backoff follows at once."""
-        following = self.after_failure(now)
-        return following if backoff(following.failures) == MAX_BACKOFF else following.after_lost_page(now)
+        return replace(self.after_failure(now), failures=max(self.failures + 1, FAILURES_FOR_MAX))
 
 
 NO_BACKOFF = LeaseBackoff()
