@@ -37,8 +37,8 @@ test-list: ## Print the group and the name of each test
 .PHONY: test-demo
 test-demo: ## Run the demo, paste the README and the tutorial into a clean shell, and walk through the other commands
 	@$(STEP) "Build our programs" cargo build $(CARGO_FLAGS) --quiet --workspace --bins
-	@$(STEP) "Demo, README and tutorial" env DEMO_PROGRAMS=$(or $(CARGO_TARGET_DIR),target)/debug ./hack/test/test-demo.py
-	@$(STEP) "Walk-through" ./hack/test/test-walk-through.sh
+	@$(STEP) "Demo, README and tutorial" env DEMO_PROGRAMS=$(or $(CARGO_TARGET_DIR),target)/debug ./tests/e2e/scripts/test-demo.py
+	@$(STEP) "Walk-through" ./tests/e2e/scripts/test-walk-through.sh
 
 .PHONY: test-stress
 test-stress: ## Run `make test` several times on busy cores (TIMES=5)
@@ -46,11 +46,11 @@ test-stress: ## Run `make test` several times on busy cores (TIMES=5)
 
 .PHONY: test-outage
 test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
-	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/cluster/test_outage.py -k long_outage
+	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/e2e/test_outage.py -k long_outage
 
 .PHONY: test-crashes
 test-crashes: control-plane ## Kill the operator at more moments than `make test-all` does, on the fakes of EC2 and DigitalOcean
-	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored crash_
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored a_crash_around_any_write_to_ec2 other_moments_of_the_kills
 
 .PHONY: test-autoscaler
 test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (50 minutes)
@@ -63,36 +63,36 @@ test-digitalocean-limits: control-plane ## Start and delete 100 droplets within 
 
 .PHONY: test-slow-boot
 test-slow-boot: control-plane ## Start pools whose proxies listen after 45, 200 and 450 seconds, on moto and the fake clouds (10 minutes)
-	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture --test-threads=5 slow_boot::
+	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored --nocapture --test-threads=5 with_the_real_times
 
 .PHONY: test-oldest-kubernetes
 test-oldest-kubernetes: control-plane ## Test the installation on the oldest Kubernetes that the chart supports
 	@$(STEP) "Install what pods need in the tests" ./hack/proxy-servers.sh --optional
-	@$(STEP) "Installation on the oldest Kubernetes" ./hack/test/test-oldest-kubernetes.sh
+	@$(STEP) "Installation on the oldest Kubernetes" ./tests/e2e/scripts/test-oldest-kubernetes.sh
 
 .PHONY: test-node
 test-node: ## Test the image, the chart and the cloud-init templates in QEMU guests (needs root; PARTS="chart squid")
-	@$(STEP) "Tests on a real node" ./hack/test/test-node/run.sh $(PARTS)
+	@$(STEP) "Tests on a real node" ./tests/e2e/scripts/test-node/run.sh $(PARTS)
 
 .PHONY: test-release
 test-release: ## Release to a registry on loopback, and use what was released
-	@$(STEP) "Test of a release" ./hack/test/test-release.sh
+	@$(STEP) "Test of a release" ./tests/e2e/scripts/test-release.sh
 
 .PHONY: gcp-smoke
 gcp-smoke: ## Create, lease and delete a proxy in your project of Google Cloud (costs money, asks first)
-	@./hack/test/cloud-smoke.sh gcp
+	@./tests/e2e/scripts/cloud-smoke.sh gcp
 
 .PHONY: digitalocean-smoke
 digitalocean-smoke: ## The same in your team at DigitalOcean
-	@./hack/test/cloud-smoke.sh digitalocean
+	@./tests/e2e/scripts/cloud-smoke.sh digitalocean
 
 .PHONY: ec2-smoke
 ec2-smoke: ## The same in your account of AWS
-	@./hack/test/cloud-smoke.sh ec2
+	@./tests/e2e/scripts/cloud-smoke.sh ec2
 
 .PHONY: hetzner-smoke
 hetzner-smoke: ## The same in your project of Hetzner Cloud
-	@./hack/test/cloud-smoke.sh hetzner
+	@./tests/e2e/scripts/cloud-smoke.sh hetzner
 
 .PHONY: control-plane
 control-plane: ## Download or build etcd, kube-apiserver and the other binaries of a control plane

@@ -44,8 +44,7 @@ jobs:
         git config --global --add safe.directory "$GITHUB_WORKSPACE"
         hack/setup/debian-packages.sh cmake python3-venv
         rustup toolchain install
-    # pytest also runs the tests of the npm package.
-    - run: make test-all UNPINNED=1 ONLY=^python/
+    - run: make test-all UNPINNED=1 ONLY='^(python|npm|e2e)'
     - uses: actions/upload-artifact@v7
       if: failure()
       with:

@@ -1,4 +1,4 @@
-"""The benchmark `comparison`, which prints the table of the README: python -m crawling.bench_comparison
+"""The benchmark `comparison`, which prints the table of the README: python -m crawls.comparison
 
 One Scrapy spider crawls each site with our middleware and with two peers. No client has settings for a certain site.
 """
@@ -9,10 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
-from .bench import RESULTS
-from .failures import answers
-from .failures.cases import Case, Outage, RateLimit, Share
-from .failures.crawl import Crawl, with_our_client, with_round_robin
+from crawling.failures import answers
+from crawling.failures.cases import Case, Outage, RateLimit, Share
+from crawling.failures.crawl import Crawl, with_our_client, with_round_robin
+
+from . import RESULTS
 
 FOLDER = RESULTS / "comparison"
 CRAWLS_AT_ONCE, TIME_LIMIT = 5, 120

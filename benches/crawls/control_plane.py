@@ -1,4 +1,4 @@
-"""The benchmark `control-plane` of docs/benchmarks.md: python -m crawling.bench_control_plane"""
+"""The benchmark `control-plane` of docs/benchmarks.md: python -m crawls.control_plane"""
 
 import json
 import math
@@ -19,18 +19,19 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from crawling.endless import Crawler, processor_seconds_of
+from crawling.limits import Bucket, Hit, Limit, most_within
+from crawling.node import connect
+from crawling.proxy_sites import apply_site, site_status
+from crawling.system import _administrator, _request, administer, namespace, objects, own_kubeconfig, pools, wait_for
+from crawling.web import Site
+
 from crawl_leases import Client
 from crawl_leases._kube.api import GROUP_VERSION
 
-from .bench import RESULTS
-from .bench_failures import RELEASE, _release_variables
-from .bench_rate_limit import Bench, Kind, _idle_seconds, positive
-from .endless import Crawler, processor_seconds_of
-from .limits import Bucket, Hit, Limit, most_within
-from .node import connect
-from .proxy_sites import apply_site, site_status
-from .system import _administrator, _request, administer, namespace, objects, own_kubeconfig, pools, wait_for
-from .web import Site
+from . import RESULTS
+from .failures import RELEASE, _release_variables
+from .rate_limit import Bench, Kind, _idle_seconds, positive
 
 EXITS, SHARED_POOL = 100, "shared"
 SITES = {
@@ -66,7 +67,7 @@ Figures = dict[str, float]
 
 
 def create(path: str, name: str, **fields: object) -> dict[str, Any]:
-    response = _request(_administrator, "POST", path, json.dumps({"metadata": {"name": name}, **fields}).encode())
+    response = _request(_administrator(), "POST", path, json.dumps({"metadata": {"name": name}, **fields}).encode())
     assert response.status in (201, 409), f"POST {path}: {response.body!r}"
     return json.loads(response.body)
 
@@ -89,7 +90,7 @@ class ControlPlane:
     kubeconfig: dict[str, Any] = field(default_factory=own_kubeconfig)
 
     def counters(self) -> Figures:
-        text = _request(_administrator, "GET", "/metrics").body.decode()
+        text = _request(_administrator(), "GET", "/metrics").body.decode()
         values = {name: re.findall(rf"\napiserver_{series}.* (\S+)", text) for name, series in SERIES.items()}
         counts = {name: sum(map(float, found)) for name, found in values.items()}
         assert counts[REQUESTS] and counts["waits"], "kube-apiserver's metrics lack the chart's priority levels"
@@ -181,7 +182,7 @@ class ControlPlane:
             figures, is_measured = self.watch(bystanders)
             result = json.loads(process.communicate()[0])
         for number in range(places):
-            _request(_administrator, "DELETE", f"/apis/{GROUP_VERSION}/namespaces/team-{number}/proxyleases")
+            _request(_administrator(), "DELETE", f"/apis/{GROUP_VERSION}/namespaces/team-{number}/proxyleases")
         for error in result["lost"][:3]:
             print(f"a lease was lost: {error}", file=sys.stderr)
         sites = [[Hit(at / 1000, "", False) for at in starts] for starts in result["starts"].values()]

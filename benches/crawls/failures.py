@@ -1,4 +1,4 @@
-"""The benchmark `failures` of docs/benchmarks.md: python -m crawling.bench_failures
+"""The benchmark `failures` of docs/benchmarks.md: python -m crawls.failures
 
 It starts a system, in which it runs itself with the argument `ours`. If our client has lost pages, it then does the
 same for those seeds with the argument `release`, and with the programs and clients of the last release.
@@ -17,10 +17,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from .failures.cases import Case, draw
-from .failures.crawl import SOURCE, Crawl, read_last_status, with_our_client, with_round_robin
-from .failures.gates import judge
-from .limiters import REPOSITORY
+from crawling import REPOSITORY
+from crawling.failures.cases import Case, draw
+from crawling.failures.crawl import SOURCE, Crawl, read_last_status, with_our_client, with_round_robin
+from crawling.failures.gates import judge
 
 FOLDER = REPOSITORY / (os.environ.get("FAILURES_BENCH_DIR") or "target/bench/failures")
 DEFAULT_SEEDS, DEFAULT_JOBS = "0-59,10000-10019", "6"

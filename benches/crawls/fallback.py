@@ -1,4 +1,4 @@
-"""The benchmark `fallback` of docs/benchmarks.md: python -m crawling.bench_fallback"""
+"""The benchmark `fallback` of docs/benchmarks.md: python -m crawls.fallback"""
 
 import json
 import math
@@ -11,12 +11,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 
-from .bench import RESULTS
-from .bench_rate_limit import EXITS, Bench, Case, Kind, positive, side_by_side
-from .limits import Blocklist, Bucket, Limit, Outage
-from .system import pools
-from .usage import usage
-from .web import FORBIDDEN
+from crawling.limits import Blocklist, Bucket, Limit, Outage
+from crawling.system import pools
+from crawling.usage import usage
+from crawling.web import FORBIDDEN
+
+from . import RESULTS
+from .rate_limit import EXITS, Bench, Case, Kind, positive, side_by_side
 
 CHEAP_EXITS = frozenset(EXITS)
 CHEAP_PRICE, EXPENSIVE_PRICE = 0.15, 4.0

@@ -1,4 +1,4 @@
-"""The benchmark `hostile-site`: python -m crawling.bench [ROUNDS]"""
+"""The benchmark `hostile-site`: python -m crawls.hostile_site [ROUNDS]"""
 
 import json
 import random
@@ -8,22 +8,14 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from rotating_proxies.policy import BanDetectionPolicy
+from crawling.run import Run, pages
+from crawling.system import killed, pools, wait_for
+from crawling.web import Web
 
-from .run import Run, pages
-from .system import killed, pools, wait_for
-from .web import Web
+from . import RESULTS
 
-RESULTS = Path(__file__).resolve().parents[4] / "target/bench"
 #: Seconds after which a crawl of the hostile site is stopped. Its remaining pages count as lost.
 LIMIT = 240
-
-
-class CaptchaPolicy(BanDetectionPolicy):
-    """Gives scrapy-rotating-proxies the same rule as ours."""
-
-    def response_is_ban(self, request, response):
-        return b"captcha" in response.body or super().response_is_ban(request, response)
 
 
 def seconds(run):
@@ -45,7 +37,7 @@ def hostile_site(web, folder, contender):
                 "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
             },
             "ROTATING_PROXY_LIST": web.static,
-            "ROTATING_PROXY_BAN_POLICY": "crawling.bench.CaptchaPolicy",
+            "ROTATING_PROXY_BAN_POLICY": "crawling.captcha_policy.CaptchaPolicy",
         }
     with Run(folder, urls, LOG_LEVEL="INFO", CLOSESPIDER_TIMEOUT=LIMIT, **settings) as run:
         if contender == "ours":

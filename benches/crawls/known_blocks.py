@@ -1,4 +1,4 @@
-"""The benchmark `known-blocks` of docs/blocks.md: python -m crawling.bench_known_blocks FOLDER ...
+"""The benchmark `known-blocks` of docs/blocks.md: python -m crawls.known_blocks FOLDER ...
 
 It matches all HTML pages in the folders against the table of known blocks. Then it compares the table's processor time
 with that of crawls of these pages.
@@ -14,13 +14,14 @@ import tempfile
 from pathlib import Path
 from time import thread_time
 
+from crawling.run import crawl, pages
+from crawling.system import pools
+from crawling.web import Web
+
 from crawl_leases._blocks.known import MAX_BODY_BYTES, decompress, find_block, needs_body
 from crawl_leases._blocks.unknown import UnknownBlocks, look_of
 
-from .bench import RESULTS
-from .run import crawl, pages
-from .system import pools
-from .web import Web
+from . import RESULTS
 
 MIN_PAGES = 10_000
 #: Smaller files only redirect to another page.

@@ -18,13 +18,14 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 
-from .bench import RESULTS
-from .bench_comparison import PEERS
-from .run import pages
-from .slow_api import Faults, SlowApi
-from .system import kubectl, pod, wait_for
-from .vendor_pools import created_pool, endpoints
-from .web import Web
+from crawling.run import pages
+from crawling.slow_api import Faults, SlowApi
+from crawling.system import kubectl, pod, wait_for
+from crawling.vendor_pools import created_pool, endpoints
+from crawling.web import Web
+
+from . import RESULTS
+from .comparison import PEERS
 
 FOLDER = RESULTS / "ordinary"
 TIME_LIMIT = 600
@@ -166,7 +167,7 @@ def _run(web, job, log, client, environment=None):
     order = {"program": job.program, "at_once": job.at_once, "logs_in": job.logs_in, "urls": urls} | client
     # No program checks certificates, and requests would parse those of the system for each connection.
     environment = os.environ | {"SSL_CERT_FILE": os.devnull} | (environment or {})
-    command, before = [sys.executable, "-m", "crawling.ordinary_programs"], _api_requests()
+    command, before = [sys.executable, "-m", "crawls.ordinary_programs"], _api_requests()
     with log.open("w") as errors:
         output = subprocess.check_output(
             command, input=json.dumps(order), text=True, stderr=errors, env=environment, timeout=TIME_LIMIT

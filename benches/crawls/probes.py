@@ -1,4 +1,4 @@
-"""The case `idle-probes` of the benchmark `rate-limit`: python -m crawling.bench_probes
+"""The case `idle-probes` of the benchmark `rate-limit`: python -m crawls.probes
 
 It compares the estimate of `kubectl px top` with the bytes that pass the proxies.
 """
@@ -11,10 +11,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from .bench import RESULTS
-from .system import kubectl
-from .vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes, px
-from .web import Web, _read, self_signed
+from crawling.system import kubectl
+from crawling.vendor_pools import DAY_SECONDS, Meter, create_pool, created_pool, estimated_bytes, px
+from crawling.web import Web, _read, self_signed
+
+from . import RESULTS
 
 PRICE, GOAL = 4, 0.5
 #: Four of the usual intervals.

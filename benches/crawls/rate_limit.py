@@ -1,4 +1,4 @@
-"""The benchmark `rate-limit` of docs/benchmarks.md: python -m crawling.bench_rate_limit"""
+"""The benchmark `rate-limit` of docs/benchmarks.md: python -m crawls.rate_limit"""
 
 import json
 import os
@@ -15,10 +15,9 @@ from functools import partial
 from pathlib import Path
 from subprocess import CalledProcessError
 
-from .bench import RESULTS
-from .endless import ADAPTERS, NODE_LIBRARIES, THREADS, Crawler
-from .limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
-from .limits import (
+from crawling.endless import ADAPTERS, NODE_LIBRARIES, THREADS, Crawler
+from crawling.limiters import ExpressRateLimit, FlaskLimiter, Haproxy, Nginx
+from crawling.limits import (
     BanningBucket,
     BanningWindow,
     Blocklist,
@@ -32,13 +31,15 @@ from .limits import (
     Window,
     most_within,
 )
-from .node import connect
-from .proxy_sites import apply_site, site_status
-from .run import MIDDLEWARE
-from .system import cooldowns, end_cooldowns, killed, pod, pools, reserve_port, wait_for
-from .usage import usage
-from .vendors import CHEAP_LIST, BannedExits, BannedShare, CheapList, UnevenExits
-from .web import PASSWORD, Site, Web
+from crawling.node import connect
+from crawling.proxy_sites import apply_site, site_status
+from crawling.run import MIDDLEWARE
+from crawling.system import cooldowns, end_cooldowns, killed, pod, pools, reserve_port, wait_for
+from crawling.usage import usage
+from crawling.vendors import CHEAP_LIST, BannedExits, BannedShare, CheapList, UnevenExits
+from crawling.web import PASSWORD, Site, Web
+
+from . import RESULTS
 
 EXITS = [f"127.1.{number // 100}.{101 + number % 100}" for number in range(1000)]
 #: By their number of exits.

@@ -1,4 +1,4 @@
-"""The benchmark `replicas` of docs/benchmarks.md: python -m crawling.bench_replicas
+"""The benchmark `replicas` of docs/benchmarks.md: python -m crawls.replicas
 
 Several crawlers with default settings share four exits for a site behind nginx. They start one after the other, their
 pages are counted once all run, and then one of them is killed. The regular expression REPLICAS_BENCH_CASES selects
@@ -23,14 +23,15 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.request import ProxyHandler, build_opener
 
-from .bench import RESULTS
-from .endless import Crawler
-from .limiters import Nginx
-from .limits import Hit, most_within
-from .proxy_sites import apply_site
-from .run import MIDDLEWARE
-from .system import killed, kubectl, namespace, objects, pod, pools, reserve_port, wait_for
-from .web import Web, _copy
+from crawling.endless import Crawler
+from crawling.limiters import Nginx
+from crawling.limits import Hit, most_within
+from crawling.proxy_sites import apply_site
+from crawling.run import MIDDLEWARE
+from crawling.system import killed, kubectl, namespace, objects, pod, pools, reserve_port, wait_for
+from crawling.web import Web, _copy
+
+from . import RESULTS
 
 #: The site allows each exit so many requests a second, and such a burst.
 EXITS, RATE, BURST = 4, 1, 5

@@ -9,8 +9,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from crawling.bench_failures import parse_seeds
-from crawling.limiters import REPOSITORY
+from crawling import REPOSITORY
+from crawls.failures import parse_seeds
 
 from . import job
 from .compare import compare

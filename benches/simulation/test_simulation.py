@@ -12,7 +12,7 @@ from .compare import compare
 from .results import Figures, Result, read_results
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-FOLDERS = [REPOSITORY / name for name in ("clients/python/src", "clients/python/tests", "benches")]
+FOLDERS = [REPOSITORY / name for name in ("clients/python/src", "testing", "benches")]
 KINDS = [
     "ordinary/one-site",
     "ordinary/subdomains",

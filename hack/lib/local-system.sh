@@ -10,6 +10,8 @@ readonly token_lifetime=87600h
 
 # A script may set these: values for the flag --connect-to of mock-cloud, and a command that runs the operator.
 connect_to=() operator_wrapper=()
+# How often the operator asks the mock cloud about an instance that starts or is deleted.
+mock_cloud_poll=1s
 
 # --- Output ------------------------------------------------------------------------------------
 
@@ -191,16 +193,17 @@ start_built_control_plane() {
     run kubectl apply -f manifests/install.yaml -l app.kubernetes.io/name=lease-flow-control
 }
 
-# Also starts an echo target. Sets echo_port, and mock_cloud_flags for the operator.
+# Also starts an echo target. Sets echo_port, and mock_cloud_flags for the operator. Its arguments are further flags.
+# shellcheck disable=SC2120
 start_mock_cloud() {
     cloud_port=$(free_port) echo_port=$(free_port)
-    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud" "${connect_to[@]/#/--connect-to=}"
+    start mock-cloud "$bin/mock-cloud" serve --listen "127.0.0.1:$cloud_port" --state "$dir/cloud" "${connect_to[@]/#/--connect-to=}" "$@"
     start echo "$bin/proxy-operator" echo --listen "127.0.0.1:$echo_port" --self-signed-dir "$dir/echo"
     wait_until 120 "the start of the echo target" test -s "$dir/echo/echo.key"
     sed "s#http://127.0.0.1:7070#http://127.0.0.1:$cloud_port#" config/providers/mock.yaml \
         >"$dir/providers.yaml"
     # shellcheck disable=SC2034
-    mock_cloud_flags=(--providers-config "$dir/providers.yaml" --provisioning-poll 1s --deletion-poll 1s
+    mock_cloud_flags=(--providers-config "$dir/providers.yaml" --provisioning-poll "$mock_cloud_poll" --deletion-poll "$mock_cloud_poll"
         --echo-url "https://127.0.0.1:$echo_port/" --echo-key-file "$dir/echo/echo.key" --probe-ca-file "$dir/echo/ca.crt")
 }
 

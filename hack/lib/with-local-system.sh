@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs Python in clients/python against a system of its own, which it stops afterwards: with-local-system.sh ARGUMENT ...
-# clients/python/tests/crawling/system.py describes the environment.
+# Runs Python against a system of its own, which it stops afterwards: with-local-system.sh ARGUMENT ...
+# testing/crawling/system.py describes the environment.
 #
 # LOCAL_SYSTEM_DIR is the folder for data and logs, which each run deletes first. If BENCH_PROGRAMS is set, nothing is
 # compiled, and the programs come from that folder. It needs devcluster beside those of the image.
@@ -42,5 +42,5 @@ supervisor=$(cat "$dir/cluster/pid")
 kill -STOP "$supervisor"
 
 step "python $*"
-env --chdir=clients/python TEST_ADMIN_KUBECONFIG="$(realpath "$KUBECONFIG")" KUBECONFIG="$PWD/$dir/crawler.kubeconfig" \
-    TEST_PIDS="$PWD/$dir/pids" PYTHONPATH=src:tests "$python" "$@"
+env TEST_ADMIN_KUBECONFIG="$(realpath "$KUBECONFIG")" KUBECONFIG="$PWD/$dir/crawler.kubeconfig" \
+    TEST_PIDS="$PWD/$dir/pids" PYTHONPATH="$PWD/clients/python/src:$PWD/testing:$PWD/benches" "$python" "$@"

@@ -24,19 +24,19 @@ optional() {
 "$step" "Docs" env RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
 "$step" "Dependencies and their features" ./hack/lint/check-dependencies.sh
 optional typos "Spelling" typos
-optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh hack/*/*/*.sh
+optional shellcheck "Shell scripts" shellcheck .ci/run hack/*.sh hack/*/*.sh tests/e2e/*.sh tests/e2e/*/*.sh tests/e2e/*/*/*.sh
 optional yamllint "YAML" yamllint --strict config
 optional ruff "Python client" ruff check clients/python
 optional ruff "Format of the Python client" ruff format --check clients/python
 optional ruff "Check of released names" ruff check --config clients/python/pyproject.toml tests/released
 optional mypy "Types of the Python client" env --chdir=clients/python mypy
 optional lint-imports "Layers of the Python client" env --chdir=clients/python PYTHONPATH=src lint-imports --no-cache
-optional ruff "Simulation" ruff check benches/simulation
-optional ruff "Format of the simulation" ruff format --check benches/simulation
+optional ruff "Tests and benchmarks in Python" ruff check benches testing tests/e2e
+optional ruff "Format of the tests and benchmarks" ruff format --check benches testing tests/e2e
 optional mypy "Types of the simulation" env --chdir=benches/simulation mypy
 optional ruff "Python scripts" ruff check hack
 optional ruff "Format of the Python scripts" ruff format --check hack
-mapfile -t scripts < <(ruff check --show-files hack 2>/dev/null | grep '\.py$')
+mapfile -t scripts < <(ruff check --show-files hack tests/e2e/scripts 2>/dev/null | grep '\.py$')
 optional mypy "Types of the Python scripts" env MYPYPATH=clients/python/src mypy --strict "${scripts[@]}"
 optional npm "Format, lints and types of the npm package" ./hack/lib/npm-in-package.sh run --silent lint
 optional actionlint "Workflows" actionlint

@@ -52,37 +52,37 @@ install_control_plane_programs() {
 
 ulimit -n hard
 for bench in "${in_python[@]}"; do
-    module=(crawling.bench "${ROUNDS:-3}")
+    module=(crawls.hostile_site "${ROUNDS:-3}")
     if [ "$bench" = rate-limit ]; then
         # This case has no crawler, and its 1,000 proxies would disturb the others.
         if [ "${RATE_LIMIT_BENCH_CASES:-idle-probes}" = idle-probes ]; then
-            "$step" "Benchmark idle-probes" ./hack/lib/with-local-system.sh -m crawling.bench_probes
+            "$step" "Benchmark idle-probes" ./hack/lib/with-local-system.sh -m crawls.probes
             [ -z "${RATE_LIMIT_BENCH_CASES:-}" ] || continue
         fi
         ./hack/proxy-servers.sh haproxy nginx
-        module=(crawling.bench_rate_limit)
+        module=(crawls.rate_limit)
     elif [ "$bench" = replicas ]; then
         ./hack/proxy-servers.sh nginx
-        module=(crawling.bench_replicas)
+        module=(crawls.replicas)
     elif [ "$bench" = fallback ] || [ "$bench" = comparison ]; then
-        module=("crawling.bench_$bench")
+        module=("crawls.$bench")
     elif [ "$bench" = known-blocks ]; then
         manuals=$PWD/target/bench/manuals
         if [ ! -d "$manuals" ]; then download_manuals "$manuals"; fi
-        module=(crawling.bench_known_blocks "$manuals")
+        module=(crawls.known_blocks "$manuals")
     elif [ "$bench" = control-plane ] || [ "$bench" = ordinary ]; then
         programs=${BENCH_PROGRAMS:-${CARGO_TARGET_DIR:-target}/bench/programs}
         [ -n "${BENCH_PROGRAMS:-}" ] || install_control_plane_programs "$programs"
-        BENCH_PROGRAMS=$programs "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "crawling.bench_${bench//-/_}"
+        BENCH_PROGRAMS=$programs "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "crawls.${bench//-/_}"
         continue
     elif [ "$bench" = failures ]; then
         # It starts its systems itself, because it may need a second one for the last release.
-        PYTHONPATH=$PWD/clients/python/src:$PWD/clients/python/tests \
-            "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m crawling.bench_failures
+        PYTHONPATH=$PWD/clients/python/src:$PWD/testing:$PWD/benches \
+            "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m crawls.failures
         continue
     elif [ "$bench" = simulation ]; then
         [ -n "${SIMULATED_SERVER:-}" ] || "$step" "Build the simulated server" cargo build "${flags[@]}" --workspace --example simulated_server
-        PYTHONPATH=${BENCH_CLIENT_SOURCE:-clients/python/src}:clients/python/tests:benches \
+        PYTHONPATH=${BENCH_CLIENT_SOURCE:-clients/python/src}:testing:benches \
             "$step" "Benchmark $bench" "$(hack/setup/python.sh)/python" -m simulation
         continue
     fi

@@ -21,9 +21,10 @@ from contextlib import contextmanager
 from runner import TARGET
 from runner.groups import GROUPS
 from runner.jobs import Job, run_all
+from runner.needs import missing_tools
 from runner.programs import LOGS, all_programs, build, output_of
 from runner.results import Results
-from runner.selection import SelectionError, group_of, reason_to_skip, select
+from runner.selection import SelectionError, reason_to_skip, select
 
 SLOWEST_SHOWN = 20
 #: Every test may use these programs without declaring them.
@@ -52,20 +53,20 @@ def run(groups: list[str], only: re.Pattern[str], is_listing: bool, results: Res
     with step("Install the Python packages", times):
         python_folder = output_of("hack/setup/python.sh")
     with step("Find the tests", times):
-        jobs = [Job(program, program.tests()) for program in all_programs(built, python_folder)]
-        selected = set(select([test for job in jobs for test in job.tests], GROUPS, groups, only))
+        found = [(program, program.tests()) for program in all_programs(built, python_folder)]
+        marks = {test: marks for _, tests in found for test, marks in tests.items()}
+        selected = set(select(marks, groups, only))
     if is_listing:
-        print(*sorted(f"{group_of(test, GROUPS):18} {test}" for test in selected), sep="\n")
+        print(*sorted(f"{marks[test].group:18} {test}" for test in selected), sep="\n")
         sys.exit()
     with step("Get Kubernetes and the other software that the tests need", times):
         for test in sorted(selected):
-            if reason := reason_to_skip(test, GROUPS):
+            if reason := reason_to_skip(marks[test]):
                 results.skip(test, reason)
                 selected.remove(test)
         get_control_plane()
     with step("Run the tests", times):
-        for job in jobs:
-            job.tests = [test for test in job.tests if test in selected]
+        jobs = [Job(program, [test for test in tests if test in selected]) for program, tests in found]
         run_all([job for job in jobs if job.tests], results)
     durations = results.durations()
     (LOGS / "durations.txt").write_text("\n".join([*durations, ""]))
@@ -86,10 +87,12 @@ def main() -> None:
         only = re.compile(os.environ.get("ONLY", ""))
     except re.error as error:
         sys.exit(f"error: ONLY must be a regular expression: {error}")
+    if missing := missing_tools():
+        sys.exit(f"error: install these tools, which the tests need: {', '.join(missing)} (see README.md#try-it)")
 
     results = Results(skips_fail=os.environ.get("CI") == "true")
     try:
-        run(arguments.groups or list(GROUPS), only, arguments.list, results)
+        run(arguments.groups or GROUPS, only, arguments.list, results)
     except SelectionError as error:
         sys.exit(f"error: {error}")
     except subprocess.CalledProcessError as error:

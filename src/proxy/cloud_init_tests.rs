@@ -220,7 +220,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    #[ignore = "it starts a shell; `make test` runs it"]
+    #[ignore = "it starts a shell; group: main"]
     fn any_password_survives_yaml_and_shell(password in password()) {
         let credentials = credentials("user", &password);
         for name in ["squid", "dante"] {
@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "it starts Python; `make test` runs it"]
+    #[ignore = "it starts Python; group: main"]
     fn any_credentials_survive_yaml_and_python(password in password(), username in password()) {
         prop_assume!(!username.contains(':'));
         let text = rendered(&template("gost"), &credentials(&username, &password)).unwrap();

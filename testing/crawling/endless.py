@@ -19,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
+from . import CLIENT_SOURCE, TESTING
+
 THREADS = 20
 #: The spider always has so many pages to fetch.
 BACKLOG = 200
@@ -35,7 +37,6 @@ class Crawler:
         """`library` is `scrapy`, `crawlee-tiers`, or in ADAPTERS or NODE_LIBRARIES. `options` are its settings."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost, self._log = Path(self._folder.name, "lost"), Path(self._folder.name, "log")
-        tests = Path(__file__).resolve().parents[1]
         command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
         if library in NODE_LIBRARIES:
             # The crawlers in Python import this module too, and must not load the test system.
@@ -43,10 +44,10 @@ class Crawler:
 
             command[:4] = ["node", str(write_program(Path(__file__).with_suffix(".mjs").read_text()))]
         # With this variable, a benchmark measures the source of another release.
-        source = os.environ.get("BENCH_CLIENT_SOURCE", tests.parent / "src")
+        source = os.environ.get("BENCH_CLIENT_SOURCE", CLIENT_SOURCE)
         environment = {
             **os.environ,
-            "PYTHONPATH": f"{source}:{tests}",
+            "PYTHONPATH": f"{source}:{TESTING}",
             "KUBECONFIG": kubeconfig or os.environ["KUBECONFIG"],
         }
         with self._lost.open("w") as lost, self._log.open("w") as log:

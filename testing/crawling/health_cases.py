@@ -5,7 +5,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Any
 
-SHARED = json.loads((Path(__file__).parents[4] / "testing/health-cases.json").read_text())
+SHARED = json.loads((Path(__file__).parents[1] / "health-cases.json").read_text())
 TIMEOUT = {"kind": "NoResponse", "proxy": "eu-1", "answer": "timeout"}
 REFUSAL = {"kind": "Forbidden", "proxy": "eu-1", "answer": "status 403", "name": "403"}
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from . import REPOSITORY
 from .limits import Hit, Limit
 from .system import reserve_port, wait_for
 from .web import Site, self_signed
 
-REPOSITORY = Path(__file__).resolve().parents[4]
 NGINX, HAPROXY = (shutil.which(name) or shutil.which(name, path="/usr/sbin") for name in ("nginx", "haproxy"))
 
 

@@ -14,6 +14,8 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from . import CLIENT_SOURCE, TESTING
+
 LIBRARIES = ("requests", "httpx", "aiohttp", "crawlee", "curl_cffi", "scrapy")
 
 
@@ -24,9 +26,8 @@ class Worker:
         self._pages, self._log = Path(self._folder.name, "pages"), Path(self._folder.name, "log")
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         command = [sys.executable, "-u", "-m", __name__, library, json.dumps([url, pool, headers, options])]
-        tests = Path(__file__).resolve().parents[1]
-        source = os.environ.get("BENCH_CLIENT_SOURCE", tests.parent / "src")
-        environment = {**os.environ, "PYTHONPATH": f"{source}:{tests}"}
+        source = os.environ.get("BENCH_CLIENT_SOURCE", CLIENT_SOURCE)
+        environment = {**os.environ, "PYTHONPATH": f"{source}:{TESTING}"}
         with self._pages.open("w") as pages, self._log.open("w") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=pages, stderr=log)
 

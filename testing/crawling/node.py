@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
-from .limiters import REPOSITORY
+from . import REPOSITORY
 from .system import reserve_port, wait_for
 
 _installing = threading.Lock()

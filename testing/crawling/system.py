@@ -7,9 +7,11 @@ import signal
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 import uuid
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 
 from crawl_leases import Client, _background
@@ -20,7 +22,12 @@ TIMEOUT = 90
 is_shared = False
 _reservations = []
 _client = Client()
-_administrator = Client(os.environ.get("TEST_ADMIN_KUBECONFIG"))
+
+
+@cache
+def _administrator() -> Client:
+    """The system may start after this module was imported."""
+    return Client(os.environ["TEST_ADMIN_KUBECONFIG"])
 
 
 def wait_for(what, check, timeout=TIMEOUT):
@@ -68,7 +75,7 @@ def administer(method, resource, body=None, version=GROUP_VERSION):
 
     `resource` is the part of the path after the namespace. If an object to read does not exist, the result is empty.
     """
-    response = _request(_administrator, method, _path(resource, version), json.dumps(body).encode() if body else b"")
+    response = _request(_administrator(), method, _path(resource, version), json.dumps(body).encode() if body else b"")
     if (method, response.status) == ("GET", 404):
         return {}
     assert response.status < 300, f"{method} {resource}: {response.body}"
@@ -194,15 +201,14 @@ def killed(server, *, gently=False):
     command = (process / "cmdline").read_text().split("\0")[:-1]
     assert server in command[0]
     folder, log = (process / "cwd").readlink(), (process / "fd/1").readlink()
-    # The owner of the cluster ends it by its group, or by the file.
-    group = os.getpgid(pid) if os.getsid(pid) == os.getsid(0) and os.getpgid(pid) != pid else 0
     os.kill(pid, signal.SIGTERM if gently else signal.SIGKILL)
     wait_for("the end of the server", lambda: _has_ended(process))
     try:
         yield
     finally:
         with log.open("a") as output:
-            file.write_text(
-                str(subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, process_group=group).pid)
-            )
+            restarted = subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, process_group=0)
+        # The script that owns the system stops this process, and then waits until its parent has reaped it.
+        file.write_text(str(restarted.pid))
+        threading.Thread(target=restarted.wait, daemon=True).start()
         wait_for(f"the start of {server}", lambda: _list("proxyleases"), timeout=300)

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from crawling import CLIENT_SOURCE
 from crawling.node import connect, write_program
 from crawling.system import wait_for
 from crawling.web import DIRECT
@@ -23,7 +24,6 @@ from crawling.web import DIRECT
 from .shop import Condition, Shop
 
 PROGRAMS = Path(__file__).parent / "programs"
-SOURCE = Path(__file__).parents[2] / "src"
 POOL = "six"
 TIMEOUT = 240
 CA_VARIABLES = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"]
@@ -103,7 +103,7 @@ def _run(web, program, condition, variables):
         folder = Path(name)
         (folder / "ca.pem").write_bytes(certificate)
         (folder / "files").mkdir()
-        environment = os.environ | variables | {"SITE": url, "PYTHONPATH": f"{SOURCE}:{PROGRAMS}"}
+        environment = os.environ | variables | {"SITE": url, "PYTHONPATH": f"{CLIENT_SOURCE}:{PROGRAMS}"}
         environment |= dict.fromkeys(CA_VARIABLES, str(folder / "ca.pem"))
         stops = [None] if program.stop_after is None else [program.stop_after, None]
         exit_codes = [_run_once(program, folder, environment, shop, stop_after) for stop_after in stops]

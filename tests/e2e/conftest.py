@@ -1,27 +1,30 @@
-"""These tests need a cluster with a pool `eu` of three proxies that one lease each may use for a site.
+"""Tests of the whole system, which pytest starts before the first test.
 
-tests/integration/python_client.rs starts this system, and runs the tests with several workers of pytest-xdist. Each
-worker has its own namespace, pools and loopback addresses. TEST_WORKERS is a JSON list with the environment variables
-of each worker, among them KUBECONFIG with the credentials of its crawler.
+Each worker of pytest-xdist has its own namespace, pools and loopback addresses. Its pool `eu` has three proxies that
+one lease each may use for a site. If TEST_ADMIN_KUBECONFIG is set, the tests use that system and start none.
 
 The workers share the servers and the mock cloud. A test that disturbs these, or looks at all namespaces, needs the
 mark `alone`. Such tests run one after the other, when all other tests have ended.
 """
 
 import asyncio
-import json
 import os
+import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
-from crawling import system
+from crawling import REPOSITORY, system
 from crawling.own_log import own_log  # noqa: F401
 from crawling.system import administer, objects, pools, wait_for
 from crawling.web import WORKER, Web
+from local_system import prepare_namespace, running_servers
+from scheduling import AloneLastScheduling
 
 from crawl_leases import Client, _background
 from crawl_leases._kube.api import Api
@@ -29,19 +32,28 @@ from crawl_leases._kube.api import Api
 pytest.register_assert_rewrite("ordinary.compare")
 
 T = TypeVar("T")
-REPOSITORY = Path(__file__).resolve().parents[4]
-NO_SYSTEM = """The tests in tests/cluster need a running system. This command starts one, and runs them:
-
-    cargo test --workspace --test integration python_client
-
-To choose tests, put a variable such as PYTEST_ADDOPTS='tests/cluster/test_lease.py -k session' before the command."""
 
 
-def pytest_configure(config: pytest.Config) -> None:
-    if workers := os.environ.get("TEST_WORKERS"):
-        os.environ.update(json.loads(workers)[WORKER])
-    if "TEST_ADMIN_KUBECONFIG" not in os.environ and not (config.option.collectonly or config.option.help):
-        raise pytest.UsageError(NO_SYSTEM)
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """The workers of pytest-xdist start after this hook, so they inherit the variables that describe the system."""
+    config = session.config
+    if config.option.collectonly:
+        return
+    if "TEST_ADMIN_KUBECONFIG" not in os.environ:
+        folder = Path(tempfile.mkdtemp(prefix="e2e-"))
+        print(f"Starting the system in {folder}, where its logs stay if a test fails.", flush=True)
+        servers = ExitStack()
+        servers.enter_context(running_servers(folder, workers=config.option.numprocesses or 1))
+
+        def stop() -> None:
+            servers.close()
+            if not session.testsfailed:
+                shutil.rmtree(folder)
+
+        config.add_cleanup(stop)
+    only_hands_out_tests = config.pluginmanager.has_plugin("dsession")
+    if "TEST_FOLDER" in os.environ and not only_hands_out_tests:
+        prepare_namespace(WORKER)
 
 
 def runs_alone(item: pytest.Item) -> bool:
@@ -55,11 +67,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         item.add_marker(pytest.mark.xdist_group("alone"))
 
 
-@pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    # Those who have not installed pytest-xdist must still get the message above.
-    from scheduling import AloneLastScheduling
-
     return AloneLastScheduling(config, log)
 
 

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, contextmanager
 
 import httpx
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.proxy_sites import site_status, wait_for_refusal
 from crawling.run import crawl, pages
 from crawling.system import cooldowns, kubectl, wait_for

@@ -10,7 +10,7 @@ from collections import Counter
 from hashlib import sha256
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.node import connect
 from crawling.run import crawl, pages
 from crawling.system import cooldowns, kubectl, objects, wait_for

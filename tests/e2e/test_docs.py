@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import REPOSITORY, Leases
+from conftest import Leases
+from crawling import REPOSITORY
 
 GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
 NOT_RUN = "The tests do not run this block"

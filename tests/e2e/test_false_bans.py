@@ -1,4 +1,4 @@
-"""Refusals that are not about the address rest one exit at most. tests/unit/test_verdicts.py has the long crawls."""
+"""Refusals that are not about the address rest one exit at most. The client's test_verdicts.py has the long crawls."""
 
 import random
 from concurrent.futures import ThreadPoolExecutor

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.run import pages
 from crawling.system import cooldowns, objects, reserve_port, wait_for
 from crawling.web import EXITS

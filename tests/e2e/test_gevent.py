@@ -4,18 +4,16 @@ import importlib
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+from crawling import CLIENT_SOURCE, TESTING
 from crawling.system import TIMEOUT, objects, wait_for
 from crawling.web import EXITS
-
-TESTS = Path(__file__).parents[1]
 
 
 @pytest.fixture(autouse=True)
 def import_path(monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", f"{TESTS}:{TESTS.parent / 'src'}")
+    monkeypatch.setenv("PYTHONPATH", f"{TESTING}:{CLIENT_SOURCE}")
 
 
 def run(program, shop, moment="first"):

@@ -8,7 +8,7 @@ import tomllib
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.limits import Bucket
 from crawling.node import connect, write_program
 from crawling.proxy_sites import apply_site, site_status

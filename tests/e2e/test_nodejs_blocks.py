@@ -4,7 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.node import connect
 from crawling.proxy_sites import apply_site
 from crawling.run import pages

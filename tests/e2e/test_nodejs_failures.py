@@ -4,7 +4,7 @@ import json
 from collections import Counter
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.health_cases import HEALTH_CASES
 from crawling.node import connect
 from crawling.proxy_sites import site_status

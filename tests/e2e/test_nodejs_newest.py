@@ -5,7 +5,7 @@ import os
 import subprocess
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from test_nodejs import (  # noqa: F401
     documented,
     forwarder,

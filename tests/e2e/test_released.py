@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.node import connect, write_program
 from crawling.proxy_sites import apply_site
 from crawling.system import kubectl, namespace, pools, wait_for

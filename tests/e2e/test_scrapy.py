@@ -9,7 +9,8 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from conftest import REPOSITORY, Leases
+from conftest import Leases
+from crawling import REPOSITORY
 
 
 @pytest.mark.parametrize(

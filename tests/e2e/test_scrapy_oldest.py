@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 import test_proxy_failures as proxy_failures
-from conftest import REPOSITORY
+from crawling import REPOSITORY
 from crawling.run import crawl
 from crawling.web import EXITS
 from test_blocked_crawls import test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached  # noqa: F401

@@ -1,7 +1,7 @@
 //! Integration tests of the operator, its providers, the cloud-init templates and the docs.
 //!
 //! They are one program, so that it is linked once and tests share control planes. To run one module:
-//! `cargo test --workspace --test integration MODULE::`.
+//! `make test-all ONLY=::MODULE::`.
 
 #![allow(
     clippy::unwrap_used,
@@ -46,7 +46,6 @@ mod orphans;
 mod probing;
 mod provider_contract;
 mod proxy_servers;
-mod python_client;
 mod reference;
 mod references;
 mod released;

@@ -5,11 +5,11 @@ from collections import defaultdict
 from functools import partial
 from random import Random
 
-from crawling import bench_fallback, bench_rate_limit
-from crawling.bench_rate_limit import Kind
 from crawling.failures import answers
 from crawling.failures.cases import BLOCK_SEEDS, BLOCK_THEMES, THEMES, Share, draw
 from crawling.vendors import CHEAP_LIST
+from crawls import fallback, rate_limit
+from crawls.rate_limit import Kind
 
 from ..scenario import Scenario
 from ..world.limiters import MINUTE, LimitedWebsite, scheme_of
@@ -63,8 +63,8 @@ def _rate_limit(sizes: list[Kind], seed: int) -> Scenario:
 
 def _rate_limit_kinds() -> Kinds:
     """The sites whose names differ only in a number are one kind, and take turns from seed to seed."""
-    groups = defaultdict(list, {"mostly-banned": list(bench_rate_limit.NEXT_DAY.values())})
-    for name, kind in bench_rate_limit.KINDS.items():
+    groups = defaultdict(list, {"mostly-banned": list(rate_limit.NEXT_DAY.values())})
+    for name, kind in rate_limit.KINDS.items():
         # The other sites with this prefix are repetitions for Node.js.
         if not name.startswith("tls-") or name == "tls-forbidden":
             groups[re.sub(r"-\d+$", "", name)].append(kind)
@@ -72,7 +72,7 @@ def _rate_limit_kinds() -> Kinds:
 
 
 def _fallback(kind: Kind, chance: Random) -> Scenario:
-    scenario = _limited(kind, chance, bench_fallback.REFUSAL_SECONDS)
+    scenario = _limited(kind, chance, fallback.REFUSAL_SECONDS)
     scenario.pools.append(Pool.expensive())
     return scenario
 
@@ -81,5 +81,5 @@ KINDS: Kinds = {
     **{f"failures/{name}": partial(_theme, number) for number, name in enumerate(THEMES)},
     **{f"failures/{name}": partial(_block_theme, number) for number, name in enumerate(BLOCK_THEMES)},
     **_rate_limit_kinds(),
-    **seeded({f"fallback/{name}": partial(_fallback, kind) for name, kind in bench_fallback.SITES.items()}),
+    **seeded({f"fallback/{name}": partial(_fallback, kind) for name, kind in fallback.SITES.items()}),
 }

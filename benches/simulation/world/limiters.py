@@ -7,12 +7,12 @@ from collections.abc import Callable
 from functools import partial
 
 from crawling import limiters, web
-from crawling.bench_rate_limit import SLOW_PAGE_SECONDS, Kind
 from crawling.failures import answers
 from crawling.failures.answers import Answer
 from crawling.failures.site import Site
 from crawling.limits import Bucket, Limit, Window
 from crawling.limits import Response as Refusal
+from crawls.rate_limit import SLOW_PAGE_SECONDS, Kind
 
 from .messages import NoResponse, Request, Response
 from .sites import Website

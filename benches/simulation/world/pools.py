@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass, field
 
-from crawling.bench_rate_limit import EXITS
 from crawling.failures import answers
 from crawling.failures.cases import Case
 from crawling.failures.crawl import SESSIONS
 from crawling.failures.proxies import Proxies
+from crawls.rate_limit import EXITS
 
 PROXY_PORT = 3128
 PROBE_TARGET = "probe.example:443"

@@ -1,14 +1,12 @@
 """Runs test programs side by side. `cargo test` runs one at a time, which is slow, because most tests wait."""
 
 import os
-import shlex
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
-from pathlib import Path
 
-from .programs import LOGS, Program
+from .programs import Program
 from .results import Results
 
 CORES = len(os.sched_getaffinity(0))
@@ -21,7 +19,7 @@ DEFAULT_ENVIRONMENT = {
     "GOMEMLIMIT": "800MiB",
 }
 # These start first, so that they do not end last.
-LONGEST = ["proxy-operator/integration", "python/cluster", "lease-apiserver/integration"]
+LONGEST = ["proxy-operator/integration", "e2e", "lease-apiserver/integration"]
 
 
 @dataclass
@@ -29,17 +27,12 @@ class Job:
     program: Program
     tests: list[str]
 
-    def file(self, extension: str) -> Path:
-        return LOGS / f"{self.program.name.replace('/', '-')}.{extension}"
-
     def run(self) -> tuple[int, float]:
         """Returns the exit status and the duration. If the program runs pytest, its results are in the XML file."""
         started = time.monotonic()
-        self.file("xml").unlink(missing_ok=True)
-        options = shlex.join([f"--junitxml={self.file('xml')}", *self.program.pytest_options(self.tests)])
+        self.program.file("xml").unlink(missing_ok=True)
         environment = {**DEFAULT_ENVIRONMENT, **os.environ}
-        environment["PYTEST_ADDOPTS"] = f"{environment.get('PYTEST_ADDOPTS', '')} {options}"
-        with self.file("log").open("w") as log:
+        with self.program.file("log").open("w") as log:
             command, folder = self.program.command_for(self.tests), self.program.folder
             status = subprocess.call(
                 command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
@@ -48,17 +41,16 @@ class Job:
 
 
 def run_all(jobs: list[Job], results: Results) -> None:
-    LOGS.mkdir(parents=True, exist_ok=True)
     jobs = sorted(jobs, key=lambda job: (job.program.name not in LONGEST, job.program.name.endswith("/lib")))
     pool = ThreadPoolExecutor(JOBS)
     try:
         running = {pool.submit(job.run): job for job in jobs}
         for future in as_completed(running):
             job, (status, seconds) = running[future], future.result()
-            output = job.file("log").read_text(errors="replace")
+            output = job.program.file("log").read_text(errors="replace")
             results.add_program(job.program.name, status, output)
-            if job.file("xml").exists():
-                results.add_pytest(job.program.name, job.file("xml").read_text())
+            if job.program.file("xml").exists():
+                results.add_pytest(job.program.name, job.program.file("xml").read_text())
             if status:
                 print(output)
             print(f"{'FAILED' if status else 'ok':6} {seconds:5.0f} s  {job.program.name}", flush=True)

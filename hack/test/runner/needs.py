@@ -1,18 +1,30 @@
-"""What some tests need from the machine.
+"""What the tests need from the machine.
 
 A need is a function. It installs its software if it can, and returns why it is still missing, or None.
 """
 
+import importlib.util
 import os
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Callable
 from functools import cache
 
 from . import REPOSITORY, TARGET
 
 Need = Callable[[], str | None]
+#: Every run needs these programs. The README names them too.
+TOOLS = ["cargo", "cc", "curl", "flock", "git", "go", "openssl", "setsid", "tar"]
+
+
+def missing_tools() -> list[str]:
+    missing = [tool for tool in TOOLS if not shutil.which(tool)]
+    # Debian installs Python without the module that venv needs.
+    if sys.version_info < (3, 11) or not importlib.util.find_spec("ensurepip"):
+        missing.append("Python 3.11 or newer with venv")
+    return missing
 
 
 def set_up(*command: str) -> str | None:
@@ -71,6 +83,8 @@ def ipv6() -> str | None:
 
 def namespaces() -> str | None:
     """Tries what testing/devcluster/src/node asks of the kernel."""
+    if missing := debian("iproute2", program("ip"))() or program("unshare")():
+        return missing
     user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
     script = """mount -t tmpfs tmpfs /run; ip netns add pod; ip netns exec pod true
         ip link add pods type bridge; ip link add pod type veth"""
@@ -81,6 +95,36 @@ def namespaces() -> str | None:
     return None
 
 
+#: A test names its needs with these words.
+NEEDS: dict[str, Need] = {
+    "chromium": debian("chromium"),
+    "dante": debian("dante-server", program("danted")),
+    "go": program("go"),
+    "haproxy": debian("haproxy"),
+    "ipv6": ipv6,
+    "java": debian("default-jdk-headless", program("javac")),
+    "jq": debian("jq"),
+    "micromamba": program("micromamba"),
+    "microsocks": debian("microsocks"),
+    "namespaces": namespaces,
+    "newest-node": newest_node,
+    "nginx": debian("nginx"),
+    "npm": npm_packages,
+    "nss-wrapper": debian("libnss-wrapper", nss_wrapper),
+    "older-kubectl": pinned("kubectl-1.32"),
+    "oldest-scrapy": oldest_scrapy,
+    "pinned-clients": pinned("kubectl", "helm"),
+    "pinned-kubernetes": pinned("kube-apiserver", "kube-controller-manager", "kubectl", "helm"),
+    "prometheus": debian("prometheus"),
+    "redis": debian("redis-server"),
+    "redis-exporter": debian("prometheus-redis-exporter"),
+    "sample-apiserver": pinned("sample-apiserver"),
+    "squid": debian("squid"),
+    "tinyproxy": debian("tinyproxy"),
+    "victoria-metrics": debian("victoria-metrics"),
+}
+
+
 @cache
-def why_missing(need: Need) -> str | None:
-    return need()
+def why_missing(need: str) -> str | None:
+    return NEEDS[need]()

@@ -2,16 +2,21 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from . import REPOSITORY, TARGET
+from .groups import Marks
+from .selection import SelectionError
 
 LOGS = TARGET / "test-logs"
 PYTHON_CLIENT = REPOSITORY / "clients/python"
 CARGO_FLAGS = shlex.split(os.environ.get("CARGO_FLAGS", "--locked"))
+#: The tests of the whole system mostly wait, so four workers suit two cores.
+E2E_WORKERS = 4
 
 
 @dataclass
@@ -21,29 +26,43 @@ class Program:
     name: str
     command: list[str]
     folder: Path = REPOSITORY
+    marks: Marks = Marks()
 
-    def tests(self) -> list[str]:
-        return [self.name]
+    def tests(self) -> dict[str, Marks]:
+        return {self.name: self.marks}
 
     def command_for(self, tests: list[str]) -> list[str]:
         return self.command
 
-    def pytest_options(self, tests: list[str]) -> list[str]:
-        return []
+    def file(self, extension: str) -> Path:
+        LOGS.mkdir(parents=True, exist_ok=True)
+        return LOGS / f"{self.name.replace('/', '-')}.{extension}"
+
+
+def marks_of_ignored(test: str, reason: str) -> Marks | None:
+    """Reads the reason in the attribute `ignore` of a Rust test. Returns None if something else runs the test."""
+    if found := re.search(r"\bgroup: ([\w-]+)(?:; needs: (.+))?$", reason):
+        return Marks([found[1]], found[2].split(", ") if found[2] else [])
+    if "runs it" in reason:
+        return None
+    raise SelectionError(f'nothing runs {test}; give it a reason like #[ignore = "group: slow; needs: go, jq"]')
 
 
 @dataclass
 class RustProgram(Program):
     """A program with Rust's test harness."""
 
-    def _list(self, *flags: str) -> set[str]:
-        lines = output_of(*self.command, "--list", *flags).splitlines()
-        return {f"{self.name}::{line.removesuffix(': test')}" for line in lines if line.endswith(": test")}
+    def _list(self, *flags: str) -> list[str]:
+        return re.findall(r"^(\S+): test$", output_of(*self.command, "--list", *flags), re.MULTILINE)
 
-    def tests(self) -> list[str]:
-        # A unit test is ignored if it starts another program. Other ignored tests have a target in the Makefile.
-        left_out = set() if self.name.endswith("/lib") else self._list("--ignored") | self._list(PythonProgram.STARTER)
-        return sorted(self._list() - left_out)
+    def tests(self) -> dict[str, Marks]:
+        tests: dict[str, Marks | None] = dict.fromkeys(self._list(), Marks())
+        if ignored := self._list("--ignored"):
+            # This runs nothing, but prints why each test is ignored.
+            output = output_of(*self.command, "--exact", *ignored)
+            reasons = dict(re.findall(r"^test (\S+) .*? ignored, (.*)$", output, re.MULTILINE))
+            tests |= {test: marks_of_ignored(test, reasons.get(test, "")) for test in ignored}
+        return {f"{self.name}::{test}": marks for test, marks in tests.items() if marks}
 
     def command_for(self, tests: list[str]) -> list[str]:
         # The harness prints the duration of each test only with an unstable flag, which this variable allows.
@@ -52,19 +71,22 @@ class RustProgram(Program):
 
 
 @dataclass
-class PythonProgram(Program):
-    """The tests of clients/python that need a cluster. A Rust test starts the system, and then runs pytest."""
+class PytestProgram(Program):
+    """A run of pytest, to which the runner talks through pytest_plugin.py."""
 
-    STARTER = "python_client::"
-    pytest: list[str] = field(default_factory=list)
+    def _with_plugin(self, *options: str) -> list[str]:
+        plugins = ["-p", "runner.pytest_plugin", "-p", "no:cacheprovider"]
+        return ["env", f"PYTHONPATH={REPOSITORY / 'hack/test'}", *self.command, *plugins, *options]
 
-    def tests(self) -> list[str]:
-        lines = output_of(*self.pytest, "--collect-only", "-q", "tests/cluster", folder=PYTHON_CLIENT).splitlines()
-        ids = (line.removeprefix("tests/cluster/") for line in lines if line.startswith("tests/cluster/"))
-        return [f"{self.name}::{test.replace('.py::', '::', 1)}" for test in ids if ".py::" in test]
+    def tests(self) -> dict[str, Marks]:
+        file = self.file("marks.json")
+        output_of(*self._with_plugin("--collect-only", "-qq", f"--write-marks={file}"), folder=self.folder)
+        return {f"{self.name}::{test}": Marks(**marks) for test, marks in json.loads(file.read_text()).items()}
 
-    def pytest_options(self, tests: list[str]) -> list[str]:
-        return ["tests/cluster/" + test.removeprefix(f"{self.name}::").replace("::", ".py::", 1) for test in tests]
+    def command_for(self, tests: list[str]) -> list[str]:
+        file = self.file("chosen.json")
+        file.write_text(json.dumps([test.removeprefix(f"{self.name}::") for test in tests]))
+        return self._with_plugin(f"--chosen={file}", f"--junitxml={self.file('xml')}")
 
 
 def output_of(*command: str, folder: Path = REPOSITORY) -> str:
@@ -91,22 +113,39 @@ def build() -> dict[str, RustProgram]:
 
 
 def all_programs(built: dict[str, RustProgram], python_folder: str) -> list[Program]:
-    pytest = [f"{python_folder}/pytest", "-p", "no:cacheprovider"]
-    starter = [*built["proxy-operator/integration"].command, PythonProgram.STARTER]
+    pytest = f"{python_folder}/pytest"
     # This one has a harness of its own, which lists no tests.
     conformance = built["aggregated-api/conformance"]
     return [
-        *built.values(),
-        PythonProgram("python/cluster", starter, pytest=pytest),
-        Program("python/unit", pytest, PYTHON_CLIENT),
-        Program("python/simulation", [*pytest, "benches/simulation"]),
-        Program("scripts", [*pytest, "hack/test/runner", "hack/test/test_links.py"]),
+        *(program for program in built.values() if program is not conformance),
+        PytestProgram("e2e", [pytest, "tests/e2e", f"--numprocesses={E2E_WORKERS}"]),
+        PytestProgram("python/unit", [pytest, "tests/unit"], PYTHON_CLIENT),
+        PytestProgram("python/simulation", [pytest, "benches/simulation"]),
+        PytestProgram("scripts", [pytest, "hack/test"]),
+        Program("npm/unit", ["hack/lib/npm-in-package.sh", "test"], marks=Marks(["node"], ["npm"])),
         Program("doc-tests", ["cargo", "test", *CARGO_FLAGS, "--quiet", "--workspace", "--doc"]),
-        Program(conformance.name, conformance.command, conformance.folder),
-        Program("own-list", [f"{python_folder}/python", "hack/test/test-own-list.py"]),
-        Program("oldest-kubernetes", ["env", "--unset=KUBEBUILDER_ASSETS", "hack/test/test-oldest-kubernetes.sh"]),
+        Program(
+            conformance.name,
+            conformance.command,
+            conformance.folder,
+            Marks(["conformance"], ["pinned-kubernetes", "sample-apiserver"]),
+        ),
+        Program(
+            "own-list",
+            [f"{python_folder}/python", "tests/e2e/scripts/test-own-list.py"],
+            marks=Marks(["proxy-servers"], ["tinyproxy", "namespaces"]),
+        ),
+        Program(
+            "oldest-kubernetes",
+            ["env", "--unset=KUBEBUILDER_ASSETS", "tests/e2e/scripts/test-oldest-kubernetes.sh"],
+            marks=Marks(["install"], ["micromamba", "pinned-clients", "namespaces"]),
+        ),
         *(
-            Program(f"{crate}/alone", ["cargo", "check", *CARGO_FLAGS, "--quiet", "--package", crate])
+            Program(
+                f"{crate}/alone",
+                ["cargo", "check", *CARGO_FLAGS, "--quiet", "--package", crate],
+                marks=Marks(["install"]),
+            )
             for crate in ["crawl-api", "lease-client"]
         ),
     ]

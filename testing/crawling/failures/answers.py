@@ -5,7 +5,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-KNOWN_BLOCKS = Path(__file__).resolve().parents[5] / "config/known-blocks.json"
+KNOWN_BLOCKS = Path(__file__).resolve().parents[3] / "config/known-blocks.json"
 
 
 class Answer(NamedTuple):

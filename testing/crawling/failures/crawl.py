@@ -18,7 +18,7 @@ from typing import IO, Any
 
 from crawl_leases._kube.api import GROUP_VERSION
 
-from ..limiters import REPOSITORY
+from .. import CLIENT_SOURCE, TESTING
 from ..node import write_program
 from ..system import TIMEOUT, administer, pod, reserve_port, wait_for
 from .cases import Case
@@ -26,9 +26,8 @@ from .network import Network
 from .site import text_of
 
 HERE = Path(__file__).resolve().parent
-OWN_SOURCE = REPOSITORY / "clients/python/src"
 #: With this variable, the benchmark measures the clients of another release.
-SOURCE = Path(os.environ.get("BENCH_CLIENT_SOURCE") or OWN_SOURCE).resolve()
+SOURCE = Path(os.environ.get("BENCH_CLIENT_SOURCE") or CLIENT_SOURCE).resolve()
 GATEWAY_EXITS = {
     "rotating": {"mode": "Rotating"},
     "sessions": {"mode": "Session", "session": {"usernameTemplate": "{{username}}-{{session}}"}},
@@ -206,7 +205,7 @@ def _forwarder(pool: str, environment: dict[str, str], log: IO[str]) -> Iterator
 def _node_program() -> Path:
     """If the Python client is from another checkout, the npm package of that checkout lies nearest to the program."""
     program = write_program((HERE / "crawlers.mjs").read_text())
-    if SOURCE != OWN_SOURCE:
+    if SOURCE != CLIENT_SOURCE:
         (package := program.parent / "node_modules/crawl-leases").mkdir(parents=True)
         npm = SOURCE.parents[2] / "hack/lib/npm-in-package.sh"
         subprocess.run([npm, "pack", "--silent", "--pack-destination", package], check=True, stdout=subprocess.DEVNULL)
@@ -229,7 +228,7 @@ def _run(
         with _packing:
             command = ["node", _node_program(), job_file]
     # Parsing the system's CA certificates takes long, and no crawl uses them.
-    environment = environment | {"PYTHONPATH": f"{SOURCE}:{HERE.parents[1]}", "SSL_CERT_FILE": os.devnull}
+    environment = environment | {"PYTHONPATH": f"{SOURCE}:{TESTING}", "SSL_CERT_FILE": os.devnull}
 
     def read_results() -> None:
         for result in map(json.loads, process.stdout):

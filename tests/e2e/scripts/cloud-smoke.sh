@@ -10,7 +10,7 @@
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
 # The pages in docs/providers explain the other variables.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 
 readonly cloud=${1:-}
 readonly dir=target/smoke-$cloud

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Answers queries as Prometheus does, for hack/test/test-walk-through.sh.
+"""Answers queries as Prometheus does, for tests/e2e/scripts/test-walk-through.sh.
 
     scripted-prometheus.py PORT FILE
 

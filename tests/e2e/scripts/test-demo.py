@@ -23,7 +23,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parents[3]
 PAGES = ["README.md", "docs/tutorial.md"]
 #: The registrable domain of the site in these pages. The demo itself crawls another one.
 SITE = "example.com"

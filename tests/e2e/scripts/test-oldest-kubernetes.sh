@@ -2,7 +2,7 @@
 # Tests the installation, the definitions and the FlowSchemas on the oldest Kubernetes that the chart supports (kubeVersion).
 # Its binaries come from conda-forge, or from the folder KUBEBUILDER_ASSETS.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 . hack/setup/tools.sh
 
 version=$(sed -nE 's/^kubeVersion: ">=([0-9]+\.[0-9]+)\..*/\1/p' charts/proxy-operator/Chart.yaml)
@@ -29,4 +29,4 @@ END
 chmod +x "$KUBEBUILDER_ASSETS/kube-apiserver"
 
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-cargo test "${flags[@]}" --workspace --test integration -- install:: crd:: flow_control::
+cargo test "${flags[@]}" --workspace --test integration -- --include-ignored install::the_installation crd:: flow_control::

@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from runner import REPOSITORY, TARGET
-
+REPOSITORY = Path(__file__).resolve().parents[3]
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 PASSWORD = "s3cret-of-the-vendor"
 #: The last one is in the user's own network.
 EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]

@@ -2,7 +2,7 @@
 # Runs the Dockerfile's build command, releases to a registry on loopback, and uses each part of the release. The programs
 # are not optimised, unless PROFILE=release.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 export PROFILE=${PROFILE:-dev}
 
 readonly dir=target/test-release

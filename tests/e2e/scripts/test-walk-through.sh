@@ -2,7 +2,7 @@
 # Starts the whole system on this machine, runs the commands that users need, and stops it. It prints each command, and ends with
 # an error if one has an unexpected result.
 set -euo pipefail
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 
 readonly dir=target/walk-through
 . hack/lib/local-system.sh
@@ -20,7 +20,7 @@ start_everything() {
     step "Start mock-cloud, the echo target, a scripted Prometheus, the operator and lease-apiserver"
     start_mock_cloud
     prometheus_port=$(free_port)
-    start prometheus hack/test/scripted-prometheus.py "$prometheus_port" "$dir/requests-per-second"
+    start prometheus tests/e2e/scripts/scripted-prometheus.py "$prometheus_port" "$dir/requests-per-second"
     printf 'sources:\n- {name: main, url: "http://127.0.0.1:%s"}\n' "$prometheus_port" >"$dir/metric-sources.yaml"
     start_operator --no-leader-elect "${mock_cloud_flags[@]}" --metric-sources "$dir/metric-sources.yaml"
     start_lease_apiserver

@@ -30,7 +30,7 @@ pub(crate) fn run(addresses: &[Ipv4Addr], test: impl FnOnce()) {
         .args(["sh", "sh", "-ec", &script.join("\n"), "sh"])
         .arg(std::env::current_exe().unwrap())
         // The test harness names each thread after its test.
-        .args(["--exact", thread.name().unwrap()])
+        .args(["--include-ignored", "--exact", thread.name().unwrap()])
         .env(INSIDE, "1")
         .output()
         .unwrap();

@@ -1,4 +1,4 @@
-"""The warning about a block that the table does not know. tests/cluster has the tests that paste its rule."""
+"""The warning about a block that the table does not know. tests/e2e has the tests that paste its rule."""
 
 import pickle
 import random

@@ -192,7 +192,7 @@ fn paste(examples: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-#[ignore = "it starts bash; `make test` runs it"]
+#[ignore = "it starts bash; group: main"]
 fn every_example_can_be_pasted_from_a_narrow_terminal() {
     for command in all_commands() {
         let Some(examples) = command.get_after_help().map(ToString::to_string) else {

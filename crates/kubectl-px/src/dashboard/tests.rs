@@ -1,4 +1,4 @@
-//! What the page is told about a fleet. clients/python/tests/cluster/test_dashboard.py tests the page in a browser.
+//! What the page is told about a fleet. tests/e2e/test_dashboard.py tests the page in a browser.
 
 use std::rc::Rc;
 

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "it starts curl; `make test` runs it"]
+    #[ignore = "it starts curl; group: main"]
     fn released_binaries_are_downloaded_once_and_need_no_go() {
         let etcd = archive("etcd-v3", &["etcd", "etcdctl", "etcdutl"]);
         let helm = archive("linux-amd64", &["LICENSE", "helm"]);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "it starts curl; `make test` runs it"]
+    #[ignore = "it starts curl; group: main"]
     fn what_cannot_be_downloaded_or_has_another_checksum_is_left_to_be_built() {
         let files = [("/good", "good"), ("/changed", "changed")];
         let url = serve(

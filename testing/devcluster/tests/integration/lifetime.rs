@@ -228,7 +228,7 @@ async fn a_panic_shows_the_logs_and_keeps_the_data_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "run by the test above, in a process of its own"]
+#[ignore = "the test above runs it in a process of its own"]
 async fn panics_with_a_cluster() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let mut command = Command::new("echo");

@@ -3,7 +3,7 @@
 set -euo pipefail
 readonly dir=target/test-node/chart
 . hack/release/shipped.sh
-. hack/test/test-node/host.sh
+. tests/e2e/scripts/test-node/host.sh
 
 step "A guest joins as a node"
 start kube-controller-manager kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 \
@@ -17,7 +17,7 @@ copy_libraries "$dir/crawler"
 mkdir "$dir/node"
 hack/release/oci_archive.py --name crawler:test --architecture amd64 "$dir/crawler" "$dir/node/crawler.tar" \
     --dockerfile <(printf '%s\n' 'ENV PATH=/usr/local/bin' 'USER 1000' 'ENTRYPOINT ["sleep", "infinity"]')
-cp target/image/proxy-operator.tar hack/test/test-node/node.sh "$pki"/{ca.crt,kubelet.*,kube-proxy.*} "$dir/node"
+cp target/image/proxy-operator.tar tests/e2e/scripts/test-node/node.sh "$pki"/{ca.crt,kubelet.*,kube-proxy.*} "$dir/node"
 tar -cf "$dir/node.tar" -C "$dir/node" .
 start_guest "$dir/node.tar" "cloud-init=disabled systemd.wants=node.service" -smp 2 -m 3072
 wait_until 900 "the registration of the node" grep -q 'Successfully registered node' "$dir/logs/guest.log"
@@ -129,7 +129,7 @@ expect_same_lease() {
 }
 expect_same_lease
 
-. hack/test/test-node/on-call.sh
+. tests/e2e/scripts/test-node/on-call.sh
 
 step "The lease ends with its pod"
 run kubectl delete pod crawler --now

@@ -95,4 +95,4 @@ cat >"$dir/Corefile" <<END
 }
 END
 start coredns coredns -conf "$dir/Corefile"
-start site hack/test/test-node/shop.py
+start site tests/e2e/scripts/test-node/shop.py

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart` or a cloud-init template. See docs/testing.md.
 set -euo pipefail
-cd "$(dirname "$0")/../../.."
+cd "$(dirname "$0")/../../../.."
 . hack/release/shipped.sh
 . hack/setup/tools.sh
 
@@ -17,17 +17,17 @@ hack/setup/debian-packages.sh curl dpkg-dev e2fsprogs genisoimage iproute2 jq mm
     qemu-system-x86
 use_devcluster_tools etcd kube-apiserver kube-controller-manager kubectl helm
 use_conda_tools kubernetes-node=1.34.3 kubernetes-server=1.34.3 coredns=1.8.4
-GUEST=$cache/guest-$(cat hack/test/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
+GUEST=$cache/guest-$(cat tests/e2e/scripts/test-node/build-guest.sh "$(command -v kubelet)" | sha256sum | cut -c1-12)
 export GUEST
-[ -d "$GUEST" ] || hack/lib/step.sh "Build the guest" hack/test/test-node/build-guest.sh "$GUEST"
+[ -d "$GUEST" ] || hack/lib/step.sh "Build the guest" tests/e2e/scripts/test-node/build-guest.sh "$GUEST"
 make image IMAGE="proxy-operator:$version"
 
 # The network namespace has no route out, and all processes end with the PID namespace.
 trap 'exit 130' INT
 failed=()
 for part; do
-    script=hack/test/test-node/template.sh
-    [ "$part" != chart ] || script=hack/test/test-node/chart.sh
+    script=tests/e2e/scripts/test-node/template.sh
+    [ "$part" != chart ] || script=tests/e2e/scripts/test-node/chart.sh
     hack/lib/step.sh "$part" timeout --foreground --signal=KILL 45m unshare --net --pid --kill-child --mount-proc "$script" "$part" ||
         failed+=("$part")
 done

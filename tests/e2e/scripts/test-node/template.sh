@@ -3,7 +3,7 @@
 # With NAME-ipv6, the guest has no IPv4 address.
 set -euo pipefail
 readonly template=${1%-ipv6} dir=target/test-node/$1
-. hack/test/test-node/host.sh
+. tests/e2e/scripts/test-node/host.sh
 
 password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
 case $template in
