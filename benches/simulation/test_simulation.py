@@ -83,12 +83,14 @@ def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism
     assert results[without.kind].ours.lost == 1 < without.ours.lost
 
 
+@pytest.mark.group("slow")
 def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
     """With this seed, the program follows the redirect of a ban that was given up."""
     cases = simulate(tmp_path, ["deadline/(bans|outages|closed|proxies)"], seed="209").values()
     assert 5 <= max(case.ours.longest_call for case in cases) < 6
 
 
+@pytest.mark.group("slow")
 def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
     (case,) = simulate(tmp_path, ["ordinary/slow-api"]).values()
     assert case.ours.lost == 0 and case.ours.api_requests <= 3.5 * case.ours.requests
@@ -97,6 +99,7 @@ def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
 @pytest.mark.parametrize(
     ("kind", "advice"), [("ordinary/many-tasks", "Raise requests_per_proxy"), ("ordinary/hundred-domains", "50 slots")]
 )
+@pytest.mark.group("slow")
 def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice):
     monkeypatch.setenv("LOG", "1")
     simulate(tmp_path, [kind])

@@ -7,6 +7,10 @@ cd "$(dirname "$0")/../.."
 modules=$(hack/setup/node-modules.sh clients/js)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-cp --recursive clients/js/{*.json,LICENSE,README.md,src} "$work"
-ln -s "$modules" "$work/node_modules"
-env --chdir="$work" npm --no-update-notifier "$@"
+package=$work/clients/js
+mkdir -p "$package"
+cp --recursive clients/js/{*.json,LICENSE,README.md,src,test} "$package"
+ln -s "$modules" "$package/node_modules"
+# The tests read the cases that all clients share.
+ln -s "$PWD/config" "$PWD/testing" "$work"
+env --chdir="$package" npm --no-update-notifier "$@"

@@ -370,6 +370,7 @@ proptest! {
 
     /// Every poll checks that a decrease leaves enough replicas for the true load.
     #[test]
+    #[ignore = "group: slow"]
     fn no_sequence_removes_needed_replicas_or_prevents_shrinking_for_ever(
         setup in proptest::sample::select(setups()),
         periods in proptest::collection::vec(period(), 1..5),

@@ -460,6 +460,7 @@ proptest! {
     /// Whatever the lists: in the end there is one member for each line, and a line that stays keeps its
     /// member.
     #[test]
+    #[ignore = "group: slow"]
     fn members_follow_any_sequence_of_lists(
         lists in prop::collection::vec(
             prop::collection::btree_set((0..3_u8, 0..3_u8, 1..3_u8), 1..12), 1..6)

@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "it starts Python; group: main"]
+    #[ignore = "group: slow"]
     fn any_credentials_survive_yaml_and_python(password in password(), username in password()) {
         prop_assume!(!username.contains(':'));
         let text = rendered(&template("gost"), &credentials(&username, &password)).unwrap();

@@ -430,6 +430,7 @@ impl Provider for Region {
 /// Single reads of a thousand proxies would need 60,000 calls an hour, and the account allows
 /// 3,600.
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn a_thousand_proxies_cost_one_list_a_minute() {
     const PROXIES: usize = 1_000;
     let (client, server, cloud, _) = settled().await;

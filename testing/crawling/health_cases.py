@@ -42,3 +42,7 @@ HEALTH_CASES = [
     }
     for case in SHARED["cases"]
 ]
+
+# The tests of the npm package read the cases in this way.
+if __name__ == "__main__":
+    print(json.dumps(HEALTH_CASES))

@@ -102,6 +102,7 @@ def shows_password(error, log=""):
     return any(secret in text for secret in SECRETS)
 
 
+@pytest.mark.group("slow", main=["True-requests"])
 @each_library
 @pytest.mark.parametrize("pace", [True, False])
 def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch, pace):
@@ -126,6 +127,7 @@ def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeyp
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
 
 
+@pytest.mark.group("slow")
 def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
     """The site refuses the page twice, and then the control request."""
     shop.policy = lambda visit: (403 if 2 <= len(shop.visits) <= 4 else 200, {}, "page")
@@ -151,6 +153,7 @@ def test_a_request_that_outlives_its_session_causes_no_second_summary(shop, capl
     assert caplog.text.count("Summary of") == 1
 
 
+@pytest.mark.group("slow", main=["rotating-httpx", "sessions-aiohttp"])
 @each_library
 @pytest.mark.parametrize("pool", ["rotating", "sessions"])
 def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
@@ -159,6 +162,7 @@ def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
         assert fetch(shop.https) == 200
 
 
+@pytest.mark.group("more-crawls", main=["aiohttp", "requests"])
 @each_library
 def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
     shop.policy, shop.delay = lambda visit: CAPTCHA if visit.address in shop.addresses()[1:2] else None, 0.05
@@ -175,6 +179,7 @@ def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
     assert sum(visit.address == banned for visit in shop.visits) == 1
 
 
+@pytest.mark.group("slow", main=["aiohttp", "requests"])
 @each_library
 def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
     shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 100_000)
@@ -255,6 +260,7 @@ def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait
     assert cooldowns(shop) == set()
 
 
+@pytest.mark.group("slow")
 def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
     with LeaseSession("one", wait=0, pace=False) as session:
         paths = ["/forbidden/1", "/", "/forbidden/2"]
@@ -266,6 +272,7 @@ def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(s
     assert cooldowns(shop) == {EXITS[0]}
 
 
+@pytest.mark.group("slow")
 def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
     shop.proxy_error = {EXITS[0]: 502}.get
     with ExitStack() as stack:
@@ -280,6 +287,7 @@ def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
         assert not any(page.done() for page in waiting)
 
 
+@pytest.mark.group("slow")
 def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses_run_out(shop):
     with LeaseSession("six", session=shop.host) as session:
         greeting = session.get(shop.http).text

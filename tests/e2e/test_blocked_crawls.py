@@ -112,6 +112,18 @@ def warnings(caplog):
     return [it.getMessage() for it in caplog.records if it.name == "crawl_leases" and it.levelno >= logging.WARNING]
 
 
+@pytest.mark.group(
+    "more-crawls",
+    main=[
+        "imperva-True-aiohttp",
+        "imperva-True-async curl_cffi",
+        "imperva-True-async httpx",
+        "imperva-True-crawlee",
+        "imperva-True-curl_cffi",
+        "imperva-True-httpx",
+        "imperva-True-requests",
+    ],
+)
 @each_library
 @pytest.mark.parametrize(("name", "packed"), [("imperva", True), ("aws-waf", False), ("google", False)])
 def test_no_page_is_lost_to_blocked_exits(library, name, packed, shop, caplog):
@@ -135,6 +147,7 @@ def test_the_server_learns_the_name_and_counts_refusals_but_no_rate(shop):
     )
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("name", "packed"), [("imperva", True), ("google", False), ("vercel", False)])
 def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, shop, tmp_path):
     block_first(shop, name, packed=packed)
@@ -146,6 +159,7 @@ def test_an_unchanged_spider_gets_all_pages_and_caches_no_block(name, packed, sh
         assert (f"'crawl_leases/block/{name}'" in run.log) != is_offline
 
 
+@pytest.mark.group("more-crawls")
 def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(shop, tmp_path):
     shop.page, [url] = block_page("imperva", packed=True), pages(shop.https, 1)
     settings = UNCHANGED | {"HTTPCACHE_ENABLED": True}
@@ -156,6 +170,7 @@ def test_scrapy_marks_or_replaces_a_block_page_that_an_earlier_crawl_has_cached(
     assert "Hello" in crawl(tmp_path, [url], **settings).results[url]["text"]
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("name", "raises"), [("anubis", None), ("vercel", True), ("google", None)])
 def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, raises, shop, tmp_path):
     block_first(shop, name, len(EXITS))
@@ -175,6 +190,7 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
 
 
+@pytest.mark.group("more-crawls")
 @each_library
 def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(library, shop):
     shop.page = block_page("amazon")
@@ -189,6 +205,7 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
     assert cooldowns(shop) == set()
 
 
+@pytest.mark.group("more-crawls")
 @each_library
 def test_a_stream_stays_unread(library, shop):
     """aiohttp has the end of this body in its buffer, so it can tell without reading it."""
@@ -212,6 +229,7 @@ def require_pass(shop, name):
     return passes
 
 
+@pytest.mark.group("more-crawls")
 @each_library
 @pytest.mark.parametrize("name", ["aws-waf", "anubis"])
 def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, shop, caplog):
@@ -227,6 +245,7 @@ def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, sho
     assert "2 pages in" in caplog.text and "pages failed" not in caplog.text
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("response", [block_page("amazon"), (403, {}, "")], ids=["amazon", "403"])
 def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(response, shop):
     shop.ban_first(3, response)
@@ -235,6 +254,7 @@ def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(resp
     assert (len(shop.visits), len(shop.addresses())) == (6, 4)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_there(shop):
     passes, cookie = require_pass(shop, "aws-waf"), {"Cookie": "pass=1"}
     with client("requests", retries=2) as fetch:
@@ -247,6 +267,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
     assert [visit.address for visit in shop.visits[2:]] == [shop.addresses()[2]] * 7
 
 
+@pytest.mark.group("more-crawls")
 def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
     block_first(shop, "aws-waf", 1)
     with client("requests") as fetch:
@@ -254,6 +275,7 @@ def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
         assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("raises", "marked"), [(False, 2), (True, 0)])
 def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_ignores(raises, marked, shop):
     cookie = {"Cookie": "visitor=1"}
@@ -264,6 +286,7 @@ def test_a_visitors_cookie_does_not_keep_a_crawl_on_an_exit_whose_challenges_it_
     assert results == [False] * marked + [True] * (6 - marked)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
     cookie = {"Cookie": "user=1"}
     with client("requests") as fetch:
@@ -273,6 +296,7 @@ def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
     assert len(shop.addresses()) == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_a_transport_around_that_for_httpx_can_still_read_the_raw_body(shop):
     packed = gzip.compress(b"Hello")
     shop.page = 200, {"Content-Type": "text/html", "Content-Encoding": "gzip"}, packed
@@ -288,6 +312,7 @@ def test_a_transport_around_that_for_httpx_can_still_read_the_raw_body(shop):
         assert (session.get(shop.https).text, stored) == ("Hello", [packed])
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("robots", [None, (200, {"Set-Cookie": "visitor=1"}, "")], ids=["challenged", "cookie"])
 def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_path):
     block_first(shop, "aws-waf")
@@ -298,6 +323,7 @@ def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_p
     assert "Hello" in run.results[url]["text"] and "through every exit" not in run.log
 
 
+@pytest.mark.group("more-crawls")
 def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, tmp_path):
     shop.policy = lambda visit: (302, {"Location": "/new"}, "") if visit.path == "/old" else block_page("anubis")
     run = crawl(tmp_path, [(f"{shop.https}/old", {"lease_account": f"account-{shop.host}"})], **UNCHANGED)
@@ -305,6 +331,7 @@ def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, t
     assert [visit.path for visit in shop.visits] == ["/old", "/new"]
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("name", "sent"), [("aws-waf", 1), ("amazon", 1), ("vercel", 2), ("cloudflare-challenge", 2)])
 @pytest.mark.parametrize("in_scrapy", [False, True], ids=["requests", "scrapy"])
 def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, tmp_path):
@@ -318,6 +345,7 @@ def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, t
     assert (mark, len(shop.visits)) == (name if sent == 1 else None, sent)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("section", ["/", "/page"])
 @pytest.mark.parametrize("helps", [False, True])
 def test_only_probes_go_to_a_fallback_pool_unless_it_gets_the_page(web, shop, section, helps):

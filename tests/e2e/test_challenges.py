@@ -44,6 +44,7 @@ def addresses_with_cookie(shop):
     return {visit.address for visit in shop.visits if "cookie" in visit.headers}
 
 
+@pytest.mark.group("more-crawls", main=["3-1-cloudflare-challenge-cookie"])
 @each_way_to_keep_an_exit
 @pytest.mark.parametrize(("good_pages", "exits", "name"), [(0, 1, NAME), (3, 1, NAME), (3, 3, "kasada")])
 def test_no_page_is_lost_to_challenged_exits(has_session, good_pages, exits, name, shop):
@@ -53,6 +54,7 @@ def test_no_page_is_lost_to_challenged_exits(has_session, good_pages, exits, nam
         assert all(is_good(fetch(url, headers=COOKIE)) for url in pages(shop.https, 8))
 
 
+@pytest.mark.group("more-crawls")
 @each_way_to_keep_an_exit
 @pytest.mark.parametrize("good_pages", [0, 5])
 def test_a_spider_loses_no_page_to_a_challenged_exit(has_session, good_pages, shop, tmp_path):
@@ -62,6 +64,8 @@ def test_a_spider_loses_no_page_to_a_challenged_exit(has_session, good_pages, sh
     assert crawl(tmp_path, requests, **UNCHANGED, CONCURRENT_REQUESTS=1).parsed == set(urls)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("good_pages", [0, 3])
 def test_a_session_loses_no_page_to_a_challenged_exit_in_node(good_pages, shop):
     challenge_first_exits(shop, good_pages)
@@ -80,6 +84,7 @@ def answer_challenge(fetch, shop):
     assert shop.visits[-1].address == shop.visits[0].address and cooldowns(shop) == set()
 
 
+@pytest.mark.group("more-crawls", main=["requests"])
 @each_library
 def test_a_session_answers_a_challenge_for_everybody_and_shows_its_cookie_to_no_other_exit(library, shop, caplog):
     challenge_everybody(shop)
@@ -89,6 +94,7 @@ def test_a_session_answers_a_challenge_for_everybody_and_shows_its_cookie_to_no_
     assert caplog.text.count("banned_status=[]") == 1
 
 
+@pytest.mark.group("more-crawls")
 @each_way_to_keep_an_exit
 @pytest.mark.parametrize(("pool", "section"), [("six", "/"), ("six", "/page"), ("one", "/")])
 def test_the_program_gets_the_challenge_of_its_own_exit(has_session, pool, section, shop):
@@ -97,6 +103,7 @@ def test_the_program_gets_the_challenge_of_its_own_exit(has_session, pool, secti
         answer_challenge(fetch, shop)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_crawl_that_ignores_a_challenge_for_everybody_gets_each_one_and_keeps_its_exit(shop):
     challenge_everybody(shop)
     with client("requests") as fetch:
@@ -104,6 +111,7 @@ def test_a_crawl_that_ignores_a_challenge_for_everybody_gets_each_one_and_keeps_
     assert len(addresses_with_cookie(shop)) == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_an_account_in_scrapy_gets_a_challenge_for_everybody(shop, tmp_path):
     challenge_everybody(shop)
     shop.page = 200, {"Set-Cookie": "user=1"}, "Hello"
@@ -113,6 +121,8 @@ def test_an_account_in_scrapy_gets_a_challenge_for_everybody(shop, tmp_path):
     assert addresses_with_cookie(shop) == {shop.addresses()[0]} and "CRAWL_LEASES_BANNED_STATUS=[]" in run.log
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize(("pool", "section"), [("six", "/"), ("six", "/page"), ("one", "/")])
 def test_a_session_answers_a_challenge_for_everybody_in_node(pool, section, shop):
     challenge_everybody(shop, section)
@@ -126,6 +136,7 @@ def test_a_session_answers_a_challenge_for_everybody_in_node(pool, section, shop
     assert len(addresses_with_cookie(shop)) == 1 and cooldowns(shop) == set()
 
 
+@pytest.mark.group("more-crawls")
 def test_a_program_that_handles_403_itself_gets_its_challenge_without_another_request(shop):
     challenge_first_exits(shop, 1)
     with client("requests", session=account(shop), banned_status=[]) as fetch:
@@ -133,6 +144,7 @@ def test_a_program_that_handles_403_itself_gets_its_challenge_without_another_re
     assert len(shop.visits) == 2
 
 
+@pytest.mark.group("more-crawls")
 def test_a_challenge_for_the_whole_pool_still_leads_to_the_fallback_pool(web, shop):
     shop.policy = lambda visit: block_page(NAME) if len(shop.visits) > 1 and visit.address in CHEAP else None
     with two_pools(web) as pool, client("requests", pool.cheap, wait=5) as fetch:

@@ -168,6 +168,7 @@ def test_a_single_lease_counts_what_its_program_reports(shop):
     assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}
 
 
+@pytest.mark.group("slow")
 @pytest.mark.parametrize("subresources", [["renew", "report"], ["renew"]], ids=["named", "no reports"])
 def test_a_role_that_may_not_send_batches_counts_each_request_once(shop, tmp_path, subresources):
     name, version = f"narrow-{uuid.uuid4().hex[:8]}", "rbac.authorization.k8s.io/v1"

@@ -16,6 +16,8 @@ from test_nodejs import CHEERIO, started
 
 from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 
+pytestmark = pytest.mark.group("more-crawls")
+
 #: The rules for bans below refuse this file too, as does one that looks for the marks of a real page.
 RULES = (200, {}, "User-agent: *\nDisallow: /private")
 OUTAGE = (503, {}, "Later")
@@ -79,7 +81,7 @@ def in_python(urls, on_warning):
     return results
 
 
-@pytest.fixture(params=[in_node, in_python])
+@pytest.fixture(params=[pytest.param(in_node, marks=[pytest.mark.group("node"), pytest.mark.needs("npm")]), in_python])
 def crawl(request, shop):
     """Returns what became of an allowed and a disallowed page, and calls `on_warning` when the file has not come."""
 

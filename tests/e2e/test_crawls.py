@@ -14,6 +14,7 @@ from crawling.web import DIRECT, EXITS, FORBIDDEN
 from crawl_leases import lease
 
 
+@pytest.mark.group("crashes")
 @pytest.mark.alone
 @pytest.mark.parametrize("pace", [True, False])
 def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
@@ -46,6 +47,7 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     assert len(cached) == len(good) and all("Hello" in text for text in cached)
 
 
+@pytest.mark.group("slow")
 def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     good = pages(shop.http, 10)
     forbidden = pages(shop.http, 100, "forbidden")
@@ -57,6 +59,7 @@ def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     assert sum(visit.path == "/limited/0" for visit in shop.visits) == 6, "Scrapy adds no retries"
 
 
+@pytest.mark.group("slow")
 def test_a_ban_page_in_the_cache_is_fetched_again_and_not_reported(shop, tmp_path):
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) == 1 else None
     urls = pages(shop.http, 1)
@@ -66,6 +69,7 @@ def test_a_ban_page_in_the_cache_is_fetched_again_and_not_reported(shop, tmp_pat
     assert ["Hello" in file.read_text() for file in tmp_path.rglob("response_body")] == [True]
 
 
+@pytest.mark.group("slow")
 def test_gateways_change_the_exit_after_a_ban(web, shop, tmp_path):
     sites = {"rotating": shop, "sessions": web.site()}
     urls = [(url, {"lease_pool": pool}) for pool, site in sites.items() for url in pages(site.https, 10)]
@@ -79,6 +83,7 @@ def test_gateways_change_the_exit_after_a_ban(web, shop, tmp_path):
     assert len({result["meta"]["slot_name"] for result in results}) == len({result["text"] for result in results})
 
 
+@pytest.mark.group("slow")
 def test_more_sites_than_slots_lose_no_page_to_broken_exits(web, shop, tmp_path):
     shop.proxy_error = {EXITS[0]: 402, EXITS[1]: 502}.get
     shop.delay = 0.05
@@ -87,6 +92,7 @@ def test_more_sites_than_slots_lose_no_page_to_broken_exits(web, shop, tmp_path)
     assert crawl(tmp_path, urls).parsed == set(urls)
 
 
+@pytest.mark.group("slow")
 def test_ctrl_c_ends_a_waiting_spider_and_the_job_continues_later(shop, tmp_path):
     urls = pages(shop.http, 5)
     settings = {"CRAWL_LEASES_POOL": "one", "JOBDIR": "job", "ROBOTSTXT_OBEY": True, "CRAWL_LEASES_STOP_WAIT": 2}
@@ -141,6 +147,7 @@ def test_other_middlewares_can_change_the_proxy_and_read_what_the_rule_has_read(
     assert "'httpcompression/response_count': 1," in run.log
 
 
+@pytest.mark.group("slow")
 def test_scrapy_without_a_reactor_changes_exits_and_shows_no_password(web, shop, tmp_path):
     broken = web.site()
     broken.proxy_error = lambda exit: 503
@@ -173,6 +180,8 @@ def browser():
     }
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
     shop.ban_first()
     shop.break_first(502)
@@ -186,6 +195,8 @@ def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
     assert shop.visits[0].was_refused and cooldowns(shop) <= {shop.addresses()[0], *shop.broken}
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.parametrize("context", ["default", "other"])
 def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop, browser, tmp_path, context):
     good, refused = f"{shop.https}/page/0", f"{shop.https}/forbidden"
@@ -196,6 +207,8 @@ def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop,
     assert "Task was destroyed" not in run.log
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_requests_for_an_open_browser_context_get_past_one_that_waits_for_a_new_context(shop, browser, tmp_path):
     metas = [{**IN_BROWSER, "playwright_context": context} for context in "abab"]
     urls = list(zip(pages(shop.https, 4), metas, strict=True))

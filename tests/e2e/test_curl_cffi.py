@@ -52,6 +52,7 @@ def test_all_pages_come_past_a_known_block_and_its_cookies_stay_behind(kind, sho
     wait_for("the name", lambda: BLOCK.code in kubectl("px", "why", "--pool=six", f"--site={shop.host}"))
 
 
+@pytest.mark.group("more-crawls")
 @each_kind
 def test_a_block_page_raises_unless_the_user_wants_it(kind, shop):
     shop.page = BLOCK_PAGE
@@ -63,6 +64,7 @@ def test_a_block_page_raises_unless_the_user_wants_it(kind, shop):
         assert session.cookies["suspect"] == "1"
 
 
+@pytest.mark.group("more-crawls")
 @each_kind
 @pytest.mark.parametrize(
     ("status", "method", "arguments"),
@@ -101,6 +103,7 @@ def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, sh
     assert usage(other)["pages"] == arguments.get("allow_redirects", True), "the other host has its own lease"
 
 
+@pytest.mark.group("more-crawls")
 def test_redirects_end_with_the_errors_of_curl_cffi(shop):
     odd = {"/file": "file:///none", "/mail": f"mailto:me@{shop.host}", "/port": f"http://{shop.host}:port/"}
     shop.policy = lambda visit: (307, {"Location": odd.get(visit.path, "/")}, "")
@@ -118,6 +121,7 @@ def test_redirects_end_with_the_errors_of_curl_cffi(shop):
             session.get(shop.http)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("argument", ["data", "content", "multipart"])
 def test_a_retry_sends_the_whole_body_again(shop, argument):
     (form := CurlMime()).addpart("file", filename="list.txt", data=b"items")
@@ -129,6 +133,7 @@ def test_a_retry_sends_the_whole_body_again(shop, argument):
     assert b"items" in accepted.body and accepted.body == refused.body
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("streams", [False, True])
 def test_threads_share_the_tunnels_and_close_ends_them_all(vendor, shop, streams):  # noqa: F811
     def fetch(url):
@@ -146,6 +151,7 @@ def test_threads_share_the_tunnels_and_close_ends_them_all(vendor, shop, streams
         wait_for("the end of the tunnels", lambda: not vendor.open)
 
 
+@pytest.mark.group("more-crawls")
 @each_kind
 def test_closing_a_stream_ends_its_download(kind, web, shop):
     async def serve_for_ever(reader, writer):
@@ -182,6 +188,7 @@ def test_no_argument_or_variable_bypasses_the_lease(kind, shop, monkeypatch):
     assert not any("Mozilla" in visit.headers.get("user-agent", "") for visit in shop.visits)
 
 
+@pytest.mark.group("more-crawls")
 def test_cancelled_requests_give_their_places_back(shop):
     async def main():
         async with AsyncLeaseSession("one", verify=False, max_clients=1) as session:
@@ -194,6 +201,7 @@ def test_cancelled_requests_give_their_places_back(shop):
     assert asyncio.run(main()).ok
 
 
+@pytest.mark.group("more-crawls")
 def test_a_request_fails_if_its_session_is_closed_meanwhile(shop):
     async def main():
         async with AsyncLeaseSession("six") as session:
@@ -206,6 +214,7 @@ def test_a_request_fails_if_its_session_is_closed_meanwhile(shop):
         asyncio.run(main())
 
 
+@pytest.mark.group("more-crawls")
 def test_scrapy_impersonate_gets_all_pages_through_the_leases(shop, tmp_path, monkeypatch):
     monkeypatch.setenv("no_proxy", shop.host)
     shop.ban_first(2, BLOCK_PAGE)
@@ -217,12 +226,14 @@ def test_scrapy_impersonate_gets_all_pages_through_the_leases(shop, tmp_path, mo
     assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
 
 
+@pytest.mark.group("more-crawls")
 def test_scrapy_impersonate_counts_the_bytes_on_the_wire(web, tmp_path):
     sites = sites_with(web, RESPONSES)
     crawl(tmp_path, [(url, META) for site in sites.values() for url in pages(site.https, PAGES)], **IMPERSONATE)
     assert_true_counts(sites)
 
 
+@pytest.mark.group("more-crawls")
 def test_scrapy_impersonate_quotes_a_refused_tunnel(vendor, shop, tmp_path):  # noqa: F811
     vendor.refuse(USED_UP, "", USED_UP)
     url = f"{shop.https}/"

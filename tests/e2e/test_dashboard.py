@@ -153,6 +153,8 @@ def test_only_the_printed_url_works_and_only_for_reading(url):
     assert "Choose another --port" in subprocess.run(again, capture_output=True, text=True, timeout=TIMEOUT).stderr
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
     create(lease("counted", "eu", target="counted.example"))
@@ -167,6 +169,8 @@ def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup
         expect(row(page, "counted.example").get_by_role("cell")).to_have_text(cells)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
     placement = {"zone": "local-b", "spot": True, "pricePerHour": "1.25"}
@@ -200,6 +204,8 @@ def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
         kubectl("delete", "proxypool/vms", "--cascade=foreground")
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
     create(*(site(f"idle-{n}.example") for n in range(3)), site("busy.example", maxRequestsPerSecond=2))
@@ -221,6 +227,8 @@ def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
         expect(site_row(page, "idle-1.example")).to_be_visible()
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_site_bans_most_exits(page, url, cleanup):
     create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
@@ -242,6 +250,8 @@ def test_a_site_bans_most_exits(page, url, cleanup):
     wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_block_page_is_named(page, url, cleanup):
     create(lease("walled", "eu", target="walled.example"))
@@ -251,6 +261,8 @@ def test_a_block_page_is_named(page, url, cleanup):
     expect(page.locator(".counts").first).to_have_text("block page aws-waf")
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
     create(lease("blind", "eu", target="blind.example"))
@@ -259,6 +271,8 @@ def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
     expect(page.locator(".counts").first).to_have_text("responses not seen 30 tunnels")
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_pool_is_too_small(page, url, cleanup):
     metadata, pool = {"name": "small"}, {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
@@ -282,6 +296,8 @@ def test_a_pool_is_too_small(page, url, cleanup):
         kubectl("delete", "autoscaler/small", "proxypool/small", "--ignore-not-found", "--wait=false")
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
     create(site("capped.example", maxRequestsPerSecond=2), site("closed.example", blocked=True))
@@ -307,6 +323,8 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     markup = '<img src=x onerror="alert(1)">'
@@ -323,6 +341,8 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     expect(page.locator("main img")).to_have_count(0)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     with dashboard() as process:
@@ -341,6 +361,8 @@ def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
     expect(row(page, f"{namespace()}/eu")).to_have_count(3)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
     with killed("lease-apiserver"):
@@ -365,6 +387,8 @@ Response.prototype.json = async function () {
 """
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, cleanup):
     create(lease("unnamed", "eu"))
@@ -390,6 +414,8 @@ Response.prototype.json = async function () {
 """
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     create(lease("model", "eu", target="model.example"))
@@ -416,6 +442,8 @@ def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
     expect(page.get_by_label("Filter", exact=True)).to_have_value("copy-9999")
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.alone
 def test_a_cloud_token_expires(page, url, cleanup):
     """The last test, because the operator leaves the cloud alone for some time afterwards."""

@@ -32,6 +32,7 @@ def times_out(library):
     return pytest.raises(errors.get(library.removeprefix("async "), TimeoutError), match="within its deadline")
 
 
+@pytest.mark.group("more-crawls", main=["requests"])
 @each_library
 def test_the_program_gets_the_last_response_or_the_timeout_of_its_library(library, web, shop):
     hanging = web.site()
@@ -42,12 +43,14 @@ def test_the_program_gets_the_last_response_or_the_timeout_of_its_library(librar
             get(hanging.https)
 
 
+@pytest.mark.group("more-crawls", main=["requests"])
 @pytest.mark.parametrize("library", ["requests", "aiohttp"])
 def test_the_wait_for_a_proxy_counts(library, shop):
     with lease("one", target=shop.host), client(library, "one", deadline=1) as get, times_out(library):
         get(shop.http)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(
     ("library", "status"), [("requests", 302), ("httpx", 307), ("aiohttp", 302), ("curl_cffi", 307)]
 )
@@ -57,6 +60,7 @@ def test_redirects_share_one_deadline(library, status, shop):
         get(f"{shop.http}/x", b"form")
 
 
+@pytest.mark.group("more-crawls")
 def test_a_post_that_was_sent_again_does_not_get_its_earlier_refusal(shop):
     shop.ban_first(1, (429, {}, "Slow down"))
     shop.delay, shop.refusal_delay = 600, 0
@@ -64,6 +68,7 @@ def test_a_post_that_was_sent_again_does_not_get_its_earlier_refusal(shop):
         post(shop.http, b"order")
 
 
+@pytest.mark.group("more-crawls")
 def test_the_next_page_leaves_a_proxy_that_hangs(shop):
     exits = []
     shop.latency = lambda exit: exits.append(exit) or (600 if exit == exits[0] else 0)
@@ -73,6 +78,7 @@ def test_the_next_page_leaves_a_proxy_that_hangs(shop):
         assert get(shop.http) == 200
 
 
+@pytest.mark.group("more-crawls")
 def test_a_busy_crawl_avoids_a_proxy_that_hangs_and_names_it(shop, caplog):
     caplog.set_level("INFO")
     hung = []
@@ -101,18 +107,21 @@ def trickling(web):
         ended.set()
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("path", ["head", "body"])
 def test_requests_ends_a_response_that_trickles(trickling, shop, path):
     with LeaseSession("six", deadline=2) as session, times_out("requests"):
         session.get(trickling + path, verify=False)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("path", ["head", "body"])
 def test_httpx_ends_a_response_that_trickles(trickling, shop, path):
     with httpx.Client(transport=LeaseTransport("six", verify=False, deadline=2)) as session, times_out("httpx"):
         session.get(trickling + path)
 
 
+@pytest.mark.group("more-crawls")
 def test_the_log_counts_a_body_that_aiohttp_has_ended(trickling, shop, caplog):
     async def read():
         leases = LeaseMiddleware("six", deadline=DEADLINE)
@@ -126,11 +135,13 @@ def test_the_log_counts_a_body_that_aiohttp_has_ended(trickling, shop, caplog):
     assert "1 page past the deadline" in caplog.messages[-1]
 
 
+@pytest.mark.group("more-crawls")
 def test_a_program_may_read_a_stream_after_the_deadline(trickling, shop):
     with LeaseSession("six", deadline=DEADLINE) as session:
         assert session.get(trickling, verify=False, stream=True).raw.read(50) == 50 * b"."
 
 
+@pytest.mark.group("more-crawls")
 def test_the_first_warning_about_an_expired_token_names_both_options(shop, caplog):
     with LeaseSession("six", deadline=12) as session:
         session.get(shop.http)
@@ -139,12 +150,14 @@ def test_the_first_warning_about_an_expired_token_names_both_options(shop, caplo
     assert all(word in caplog.messages[0] for word in ("status 403", "deadline", "banned_status=[]"))
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("seconds", [0, -1, "30", True, float("nan")])
 def test_a_deadline_is_a_positive_number(seconds):
     with pytest.raises(ConfigurationError, match="deadline must be a number of seconds above 0"):
         LeaseSession("six", deadline=seconds)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_spider_gets_its_other_pages(web, shop, tmp_path):
     limited, hanging = web.site(), web.site()
     limited.page, hanging.delay = COME_BACK_LATER, 600
@@ -154,6 +167,8 @@ def test_a_spider_gets_its_other_pages(web, shop, tmp_path):
     assert len(hanging.visits) == 1 and "1 page past the deadline" in spider.log
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_browser_raises_the_timeout_of_playwright(shop):
     from playwright import sync_api
 
@@ -169,6 +184,8 @@ def test_a_browser_raises_the_timeout_of_playwright(shop):
             context.new_page().goto(shop.http)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_page_ends_at_its_deadline_in_node(web, shop):
     limited, hanging = web.site(), web.site()
     limited.page, hanging.delay = COME_BACK_LATER, 600
@@ -195,6 +212,8 @@ HANGING_PAGE = {
 }
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("library", HANGING_PAGE)
 def test_a_connect_that_hangs_keeps_no_process_alive_in_node(shop, library):
     shop.tunnel_delay = 600
@@ -202,6 +221,8 @@ def test_a_connect_that_hangs_keeps_no_process_alive_in_node(shop, library):
         run(forwarder, FETCH + CHEERIO + HANGING_PAGE[library], url=shop.https, deadline=DEADLINE)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop):
     exits = []
 

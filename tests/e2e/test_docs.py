@@ -99,6 +99,8 @@ def test_a_code_block_works(heading: str, language: str, text: str, leases: Leas
     assert run_block(language, text, tmp_path), "each block prints something"
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 def test_go_example_works(leases: Leases, tmp_path: Path) -> None:
     build_go_example(tmp_path, GO_EXAMPLE)
     assert re.fullmatch(r"net/http: 200 .*\nColly: 200\n", run_block("bash", "./crawler", tmp_path))

@@ -25,6 +25,8 @@ from crawling.web import WORKER, Site, Web
 
 from crawl_leases import Client, lease
 
+pytestmark = pytest.mark.group("crashes")
+
 EXITS = [f"127.0.{1 + WORKER}.{100 + number}" for number in range(20)]
 #: Scrapy and the forwarder have so many leases, so each further address at their sites shows a change of the exit.
 LEASES = 2

@@ -70,6 +70,7 @@ def set_budget(pool, budget):
     kubectl("patch", "proxypool", pool.dear, "--type=merge", "-p", json.dumps({"spec": {"budgetPerDay": budget}}))
 
 
+@pytest.mark.group("slow")
 @pytest.mark.alone
 def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web, shop, pool, tmp_path):
     close(shop)
@@ -97,6 +98,7 @@ def wait_for_move(session, site):
     wait_for("the move of the crawler", needs_one_request)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(
     ("kind", "pace"), [({"gateway": True}, True), ({}, False), ({"exits": 1}, True)], ids=["gateway", "unpaced", "one"]
 )
@@ -131,6 +133,7 @@ def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
             assert session.get(shop.http).ok and session.get(f"{shop.http}/search").status_code == 403
 
 
+@pytest.mark.group("slow")
 def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch):
     monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 4)
     monkeypatch.setattr("crawl_leases._log.crawl_log.LINE_SECONDS", 3)
@@ -148,6 +151,7 @@ def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch
             assert waiting.result(90).ok and len(paid_paths(shop)) == 1
 
 
+@pytest.mark.group("slow")
 def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop, pool, monkeypatch):
     monkeypatch.setattr("crawl_leases._page.fallback.WAIT_SECONDS", 2)
     shop.policy = lambda visit: FORBIDDEN if visit.path == "/forbidden" else None
@@ -158,6 +162,7 @@ def test_a_forbidden_page_stops_waiting_when_its_fallback_pool_is_cordoned(shop,
         assert session.get(shop.http).ok
 
 
+@pytest.mark.group("crashes")
 @pytest.mark.alone
 def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
     close(shop)
@@ -182,6 +187,7 @@ def test_a_budget_holds_over_a_kill_and_loses_no_page(web, shop, tmp_path):
     assert spider.parsed == set(urls)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_crawl_returns_when_its_site_opens(shop, pool):
     close(shop)
     shop.delay = 0.5
@@ -194,6 +200,8 @@ def test_a_crawl_returns_when_its_site_opens(shop, pool):
         assert crawler.lost == []
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("section", ["/", "/search"], ids=["site", "section"])
 def test_fetch_falls_back_in_node(shop, pool, section):
     close(shop, section)

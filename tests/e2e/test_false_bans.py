@@ -11,6 +11,8 @@ from crawling.web import EXITS, FORBIDDEN
 
 from crawl_leases.requests import LeaseSession
 
+pytestmark = pytest.mark.group("more-crawls")
+
 LIMITED = (429, {}, "Slow down")
 
 

@@ -24,6 +24,8 @@ from playwright.sync_api import Page, expect
 from test_blocked_crawls import block_page
 from test_dashboard import ADMIN, browser, cleanup, dashboard, no_leftovers, page, problem, site_row  # noqa: F401
 
+pytestmark = [pytest.mark.group("browsers"), pytest.mark.needs("chromium", "npm")]
+
 
 class Crawl(NamedTuple):
     site: str

@@ -121,6 +121,7 @@ def test_requests_has_an_exit_for_each_account(forwarder, shop):
     assert output.splitlines() == [f"{account} Hello, {exits[account]}." for account in ("account-7", "account-8")]
 
 
+@pytest.mark.group("slow")
 def test_scrapy_has_an_exit_for_each_account(forwarder, shop):
     output = forwarder.run_block("scrapy", SCRAPY)
     exits = leased_exits()
@@ -128,6 +129,8 @@ def test_scrapy_has_an_exit_for_each_account(forwarder, shop):
     assert sorted(output.splitlines()[1:]) == [f'{account},"Hello, {exit}."' for account, exit in sorted(exits.items())]
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_browser_loads_a_page_from_50_domains_with_one_lease(web, forwarder, shop):
     domains = [f"cdn.domain-{number}.test" for number in range(49)]
     web.name(shop, domains)
@@ -140,11 +143,15 @@ def test_a_browser_loads_a_page_from_50_domains_with_one_lease(web, forwarder, s
     assert leased_exits() == {"account-7": exit}
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 def test_go_reads_the_environment(forwarder, shop):
     output = forwarder.run_block("go", GO, HTTPS_PROXY=f"http://account-7:x@{forwarder.address}")
     assert output == f"Hello, {leased_exits()['account-7']}."
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 def test_the_loop_in_go_gets_every_page_that_is_not_forbidden(web, other_forwarder):
     # What the server learns about this site does not concern the other recipes.
     shop = web.site()
@@ -163,6 +170,8 @@ def node(other_forwarder):
     return partial(other_forwarder.run_block, "js")
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_undici_in_node_has_an_exit_for_each_account_and_reports_a_ban(leases, node, shop):
     shop.ban_first()
     output = node(UNDICI)
@@ -172,18 +181,24 @@ def test_undici_in_node_has_an_exit_for_each_account_and_reports_a_ban(leases, n
     assert banned in [cooldown["spec"]["exitIP"] for cooldown in objects("proxycooldowns")]
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_undici_in_node_does_not_report_a_forbidden_page(leases, node):
     before = objects("proxycooldowns")
     assert node(UNDICI.replace(f"{SITE}/", f"{SITE}/forbidden")) == "account-7 Forbidden\naccount-8 Forbidden\n"
     assert len(objects("proxycooldowns")) <= len(before)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_session_of_crawlee_in_node_is_a_session_of_the_forwarder(node):
     output = node(CRAWLEE, CRAWLEE_LOG_LEVEL="WARNING")
     ((session, exit),) = leased_exits().items()
     assert output == f"session={session},site={SITE} Hello, {exit}.\n"
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_axios_in_node_reads_the_environment(node, other_forwarder):
     (proxy,) = re.findall(r"`https_proxy=(.*?)`", OTHER_CLIENTS)
     output = node(AXIOS, https_proxy=other_forwarder.adapt(proxy))

@@ -27,6 +27,7 @@ def wait_until_named(shop, name):
     wait_for("the name of the block", lambda: name in kubectl(*why))
 
 
+@pytest.mark.group("more-crawls", main=["imperva"])
 @pytest.mark.parametrize("name", ["imperva", "google", "kasada", "cloudflare-pay-per-crawl", "linkedin"])
 def test_a_block_page_is_retried_through_another_exit(shop, name, capfd):
     status, headers, body = block_page(name)
@@ -41,6 +42,7 @@ def test_a_block_page_is_retried_through_another_exit(shop, name, capfd):
     assert f'"block":"{name}"' in log and log.count(f"({name})") == 1
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(
     ("user", "flags"), [("account", []), ("site={}", []), ("-", ["--keep-exits", "--leases-per-site=1"])]
 )
@@ -63,6 +65,7 @@ def test_a_post_is_not_repeated_and_counts_as_a_refusal(shop):
     assert (counts["pages"], counts["refusals"]) == (0, 1)
 
 
+@pytest.mark.group("more-crawls")
 def test_a_flag_turns_the_table_off_and_a_site_cannot_set_the_mark(shop):
     status, headers, body = block_page("imperva")
     shop.policy = lambda _: (status, {**headers, "Px-Block": "forged"}, body)
@@ -71,6 +74,7 @@ def test_a_flag_turns_the_table_off_and_a_site_cannot_set_the_mark(shop):
     assert len(shop.visits) == 1
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("opts_in", [False, True])
 def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_session(opts_in, shop):
     with connect("six", f"--session=account-{shop.host}") as forwarder, client(forwarder) as session:
@@ -87,6 +91,7 @@ def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_sess
     assert {it["exit"] for it in turns[:-1] if not it.get("anonymous")} == {turns[0]["exit"]}
 
 
+@pytest.mark.group("more-crawls")
 def test_a_client_that_takes_turns_reports_a_name_of_its_own(shop):
     with connect("six") as forwarder, client(forwarder) as session:
 

@@ -77,6 +77,7 @@ def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     return ended
 
 
+@pytest.mark.group("more-crawls", main=["https"])
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, scheme):
     url = getattr(shop, scheme)
@@ -91,6 +92,7 @@ def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, sc
     assert second.startswith("Hello") and caplog.text.count(NEW_ID) == 1
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("broken", "slots"), [("gateway", 10), ("gateway", 1), ("site", 10)])
 def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, broken, slots):
     shop.page = (200, {"Connection": "close"}, "Hello")
@@ -105,6 +107,7 @@ def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, br
     assert len(shop.addresses()) == 1 and NEW_ID not in caplog.text
 
 
+@pytest.mark.group("more-crawls")
 def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, shop, tmp_path, capfd):
     """They run side by side, because each needs a minute."""
     tunnelled, plain, kept = (web.site() for _ in range(3))
@@ -147,6 +150,7 @@ def rotating(web: Web) -> Iterator[str]:
         yield "wide"
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotating, shop, tmp_path, scheme):
     shop.policy = lambda visit: FORBIDDEN if shop.addresses().index(visit.address) % 3 else None
@@ -159,6 +163,7 @@ def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotati
     assert refusals.total() <= 2 * len(refusals)
 
 
+@pytest.mark.group("more-crawls")
 def test_an_adapter_leaves_a_connection_that_is_redirected_to_a_refusal_on_another_host(web, rotating, shop):
     redirect = 302, {"Location": f"{web.site().http}/forbidden"}, ""
     shop.ban_first(2, redirect)

@@ -10,6 +10,8 @@ from crawling import CLIENT_SOURCE, TESTING
 from crawling.system import TIMEOUT, objects, wait_for
 from crawling.web import EXITS
 
+pytestmark = pytest.mark.group("more-crawls")
+
 
 @pytest.fixture(autouse=True)
 def import_path(monkeypatch):

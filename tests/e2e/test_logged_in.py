@@ -47,6 +47,7 @@ def members(session):
     return [member for site in crawl.pool._sites.values() for member in site.supply.members]
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(
     "library, token", [*((library, None) for library in LIBRARIES), ("requests", "secret"), ("crawlee", "secret")]
 )
@@ -61,6 +62,7 @@ def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, to
     assert "may have logged in" in caplog.text
 
 
+@pytest.mark.group("more-crawls", main=["requests-{}"])
 @pytest.mark.parametrize(
     "library, options",
     [
@@ -88,6 +90,7 @@ def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
     assert {number for number in got if got[number] != "page"} == {0, 6, 7, 8}
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
 def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
     mail, count, errors = Mail(shop), len(errors), iter(errors)
@@ -97,6 +100,7 @@ def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
     assert shop.proxy_errors == count
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_it_stays_while_its_vendor_is_used_up(shop, scheme, monkeypatch):
     monkeypatch.setattr(login, "PATIENCE", 0)
@@ -109,6 +113,7 @@ def test_it_stays_while_its_vendor_is_used_up(shop, scheme, monkeypatch):
     assert (shop.proxy_errors, len(shop.addresses())) == (3, 1)
 
 
+@pytest.mark.group("more-crawls")
 def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
     mail, cuts = Mail(shop), iter([ConnectionResetError()] * 2)
 
@@ -123,6 +128,7 @@ def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
     assert next(cuts, None) is None
 
 
+@pytest.mark.group("more-crawls")
 def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
     shop.proxy_error = lambda _: 402
     with LeaseSession("six") as session, ThreadPoolExecutor(1) as thread:
@@ -134,6 +140,7 @@ def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
         assert page.result().ok
 
 
+@pytest.mark.group("more-crawls")
 def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
     mail = Mail(shop)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
@@ -142,6 +149,7 @@ def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
         assert worker.log.count("rotate=True") == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
     mail = Mail(shop)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
@@ -151,6 +159,7 @@ def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
         assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
 
 
+@pytest.mark.group("more-crawls")
 def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop, caplog):
     def fetch_in_parallel():
         before = len(shop.visits)
@@ -168,6 +177,7 @@ def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop,
     assert caplog.text.count("give it a session") == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
     mail, respond = Mail(shop), shop.policy
     shop.policy = lambda visit: (429, {}, "") if len(shop.visits) == 1 else respond(visit)
@@ -178,6 +188,7 @@ def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
         assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
 
 
+@pytest.mark.group("more-crawls")
 def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
     Mail(shop)
     other, until = web.site(), "2100-01-01T00:00:00Z"
@@ -193,6 +204,7 @@ def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
     administer("DELETE", "proxycooldowns/logged-in")
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("trouble", ["ban", "proxy"])
 def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, trouble, caplog):
     with LeaseSession("six", wait=0) as session:
@@ -206,6 +218,7 @@ def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, t
     assert "log in again" in caplog.text
 
 
+@pytest.mark.group("more-crawls")
 def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):
     def sites_with_lease():
         return {lease["spec"]["target"] for lease in objects("proxyleases")}
@@ -221,6 +234,7 @@ def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):
         assert sites_with_lease() == {shop.host}
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("options", [{}, {"max_leases": 1}, {"retries": 1}], ids=str)
 def test_a_crawl_with_a_cookie_leaves_a_banned_exit_and_loses_no_page(shop, options):
     with LeaseSession("six", **options) as session:
@@ -238,6 +252,7 @@ def test_a_crawl_with_a_cookie_leaves_a_banned_exit_and_loses_no_page(shop, opti
     assert cooldowns(shop) <= {shop.visits[0].address}
 
 
+@pytest.mark.group("slow")
 @pytest.mark.parametrize(
     "sends_cookie, threads, options",
     [(False, 1, {}), (True, 1, {"rotate": True}), (True, 4, {})],

@@ -9,6 +9,8 @@ from crawling.run import MIDDLEWARE
 from crawling.system import cooldowns, kubectl, objects, wait_for
 from crawling.web import FORBIDDEN, Site, Visit
 
+pytestmark = pytest.mark.group("slow")
+
 POOL = "renewing"
 
 

@@ -20,6 +20,8 @@ from test_forwarder import installed_chromium, run_forwarder
 
 from crawl_leases import lease
 
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
+
 (_, _, START), *BLOCKS = code_blocks(REPOSITORY / "docs/nodejs.md")
 FETCH = 'import { leaseFetch } from "crawl-leases/fetch";'
 CRAWLEE = 'import { leaseCrawler } from "crawl-leases/crawlee";'
@@ -71,11 +73,16 @@ def documented(web, shop, tmp_path):
     yield from run_forwarder(START, web, shop, tmp_path)
 
 
-def block_id(heading, text):
-    return heading.replace(" ", "-") + ("-chromium" if "page." in text else "")
+def block_case(heading, text):
+    name = heading.replace(" ", "-")
+    if "page." not in text:
+        return pytest.param(text, id=name)
+    return pytest.param(
+        text, id=f"{name}-chromium", marks=[pytest.mark.group("browsers"), pytest.mark.needs("chromium")]
+    )
 
 
-@pytest.mark.parametrize("text", [pytest.param(text, id=block_id(heading, text)) for heading, _, text in BLOCKS])
+@pytest.mark.parametrize("text", [block_case(heading, text) for heading, _, text in BLOCKS])
 def test_a_code_block_works(documented, shop, text):
     if "page." in text:
         options = json.dumps(launch_options())
@@ -136,20 +143,6 @@ def test_mistakes_are_named_with_a_remedy(shop):
         await assert.rejects(crawler.run([site]), { reason: "NoForwarder" });"""
     run(f"http://127.0.0.1:{reserve_port()}", FETCH + CHEERIO + text, site=shop.http)
     assert [visit.path for visit in shop.visits] == ["http://px.invalid/turn"]
-
-
-def test_only_a_proxy_on_loopback_is_taken_for_the_forwarder():
-    text = """
-        import { BrowserSession } from "crawl-leases";
-        for (const [variable, ...expected] of [
-            ["http://127.0.0.1:3129", "http://127.0.0.1:3128", "session=a", "x"],
-            ["http://proxy.example.com:8080", "http://127.0.0.1:3128", "session=a", "x"],
-            ["http://pool=us,session=b:secret@localhost:4000", "http://localhost:4000", "pool=us,session=a", "secret"],
-        ]) {
-            process.env.HTTPS_PROXY = variable;
-            assert.deepEqual(Object.values(new BrowserSession({ session: "a" }).proxy), expected);
-        }"""
-    run("", text)
 
 
 def test_no_page_is_lost_to_a_broken_proxy_or_a_restart_of_the_forwarder(shop):
@@ -392,6 +385,8 @@ def test_crawlee_downloads_a_list_on_an_internal_host_itself(forwarder, shop):
     assert [visit.path for visit in shop.visits] == ["/1"]
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_its_handler(web, forwarder, shop):
     shop.ban_first(response=(403, {}, ""))
     cdn = web.site()
@@ -415,6 +410,8 @@ def test_a_browser_of_crawlee_retries_through_another_exit_and_keeps_that_for_it
     assert cooldowns(shop) <= {shop.addresses()[0]}
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_each_browser_context_keeps_an_exit_of_its_own(shop):
     shop.ban_first()
     text = """

@@ -1,16 +1,16 @@
 """The npm package meets known and unknown block pages."""
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from crawling import REPOSITORY
 from crawling.node import connect
 from crawling.proxy_sites import apply_site
 from crawling.run import pages
 from crawling.system import cooldowns
 from test_forwarder_blocks import block_page, client, wait_until_named
 from test_nodejs import CHEERIO, FETCH, requests_for, run
+
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
 #: Each program gets `load(urls, options)`. It returns the mark or the text of each page, or what its error names.
 LOADERS = {
@@ -42,18 +42,6 @@ WARNINGS = """
     // A slow crawl also gets the line of each minute, which begins with its speed.
     const warned = () => new Promise(setImmediate).then(() => warnings.filter((it) => !it.includes(" pages/s")));"""
 each_library = pytest.mark.parametrize("loader", [WARNINGS + it for it in LOADERS.values()], ids=LOADERS)
-
-
-def test_the_block_pages_of_the_table_match_and_its_good_pages_do_not():
-    text = """
-        const { findBlock } = await import("../node_modules/crawl-leases/dist/blocks.js");
-        for (const { name, blockPages, goodPages } of blocks) {
-            const padded = blockPages.map((page) => ({ ...page, body: page.body.padStart(32 * 1024) }));
-            for (const page of [...blockPages, ...padded]) assert.equal(findBlock(page)?.name, name);
-            for (const page of goodPages) assert.equal(findBlock(page), undefined, name);
-        }
-        assert.throws(() => leaseFetch({ knownBlocks: "no" }), /knownBlocks must be true or false/);"""
-    run("", FETCH + text, blocks=json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"])
 
 
 @each_library

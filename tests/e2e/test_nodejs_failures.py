@@ -1,11 +1,8 @@
 """The npm package meets failures of proxies, hosts, exits and pages."""
 
-import json
 from collections import Counter
 
 import pytest
-from crawling import REPOSITORY
-from crawling.health_cases import HEALTH_CASES
 from crawling.node import connect
 from crawling.proxy_sites import site_status
 from crawling.run import pages
@@ -14,6 +11,8 @@ from test_fallback import PAGE, paid_paths, set_budget, two_pools
 from test_nodejs import CHEERIO, FETCH, requests_for, run, started
 
 from crawl_leases.requests import LeaseSession
+
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
 
 #: Each program gets `load(urls)`, which returns the status of each page, or the message of its error.
 LOADERS = {
@@ -47,33 +46,6 @@ PRINT_WARNINGS = 'process.on("warning", ({ message }) => console.log(message));'
 each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
 
 
-def test_the_log_has_the_same_lines_as_in_python():
-    text = """
-        const { CrawlLog, setLog } = await import("../node_modules/crawl-leases/dist/crawl-log.js");
-        for (const { name, steps, lines, words } of cases) {
-            const [log, written] = [new CrawlLog(), []];
-            let now = 0;
-            performance.now = () => 1000 * now;
-            setLog((line, isProblem) => written.push(isProblem ? `! ${line}` : line));
-            for (const { call, count = 0, every, earlier = 0, host = "", exits = [], ...step } of steps) {
-                const { failure, limit, wait, suspect } = step;
-                if (call) log[call]();
-                for (let n = 0; n < count; n++) {
-                    const request = [host.replace("{n}", n), now - earlier, exits[n % exits.length]];
-                    now += every;
-                    if (suspect) log.suspect(host, request[1]);
-                    if (wait !== undefined) log.wait(host, wait);
-                    else if (step.expired) log.expire(host, request[1]);
-                    else if (failure) log.fail(...request, failure);
-                    else if (host) log.succeed(...request, limit, true, step.status);
-                }
-            }
-            if (words) assert.ok(written.at(-1).includes(words), name);
-            else assert.deepEqual(written, lines, name);
-        }"""
-    run("", text, cases=json.loads((REPOSITORY / "testing/log-cases.json").read_text())["cases"] + HEALTH_CASES)
-
-
 def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
     text = """
         const { LeaseError } = await import("crawl-leases");
@@ -87,49 +59,6 @@ def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
         await turns.load({ url: "https://shop.example/", method: "POST" }, { send });"""
     run("", text)
     assert "1 page failed, 100% refused (500)" in capfd.readouterr().err
-
-
-@pytest.mark.parametrize("library", ["fetch", "crawlee"])
-def test_the_probe_of_a_host_gets_a_place_although_too_many_pages_wait(library):
-    text = """
-        const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
-        const { hostPlaces } = await import("../node_modules/crawl-leases/dist/places.js");
-        const { crawleePlaces } = await import("../node_modules/crawl-leases/dist/crawlee-places.js");
-        const [concurrency, maxWaitingPages, pages] = [2, 3, 20];
-        const turns = new Turns({ forwarder: "http://127.0.0.1:1" }, maxWaitingPages);
-        let [begun, polls, running, ended, isOpen] = [0, 0, 0, 0, true];
-        // The circuit breaker is open until the first page probes the host, after the others have long waited.
-        turns.forwarder.turn = async ({ id = `page ${begun++}`, target }) => {
-            if (!target) return { action: "Stop" };
-            if (id === "ready" || !isOpen) return { action: "Fetch", id, exit: "a" };
-            assert(begun <= maxWaitingPages + concurrency && ++polls < 5000, "the pages do not stop, or wait for ever");
-            const isProbe = id === "page 0" && polls > 100;
-            return isProbe ? { action: "Wait", id: "ready", seconds: 0 } : { action: "Wait", id, seconds: 0.001 };
-        };
-        async function send({ url }) {
-            assert(++running <= concurrency);
-            await new Promise((resolve) => setTimeout(resolve, 2));
-            [running, isOpen] = [running - 1, false];
-            return { url, status: 200, headers: {} };
-        }
-        const request = { url: "https://shop.example/", method: "GET" };
-        const load = (place) => turns.load(request, { send, place }).then(() => ended++);
-        if (library === "fetch") {
-            const places = Array.from({ length: pages }, hostPlaces(concurrency));
-            await Promise.all(places.map((place) => load(place).finally(place.leave)));
-        } else {
-            const limits = { minConcurrency: 1, maxConcurrency: concurrency, desiredConcurrency: concurrency };
-            const pool = { currentConcurrency: 0, ...limits };
-            const newPlace = crawleePlaces({ autoscaledPool: pool });
-            for (let tasks = 0; ended < pages; await new Promise(setImmediate)) {
-                if (tasks === pages || pool.currentConcurrency >= pool.desiredConcurrency) continue;
-                tasks++;
-                pool.currentConcurrency++;
-                load(newPlace()).then(() => pool.currentConcurrency--);
-            }
-        }
-        assert.equal(ended, pages);"""
-    run("", text, library=library)
 
 
 def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):

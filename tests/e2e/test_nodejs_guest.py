@@ -3,6 +3,8 @@
 import pytest
 from test_nodejs import CHEERIO, FETCH, run
 
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
+
 #: One server stands in for the forwarder and the site. Pages wait while `mustWait()`, and `answer` serves them.
 STAND_IN = """
     import { createServer } from "node:http";

@@ -7,6 +7,8 @@ from crawling.proxy_sites import apply_site
 from crawling.run import pages
 from test_nodejs import FETCH, run
 
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
+
 CRAWL = """
     const fetch = leaseFetch(options);
     for (const { status } of await Promise.all(urls.map((url) => fetch(url)))) assert.equal(status, 200);"""

@@ -23,6 +23,8 @@ from test_nodejs import (  # noqa: F401
     test_mistakes_are_named_with_a_remedy,
 )
 
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("newest-node", "npm")]
+
 
 @pytest.fixture(autouse=True)
 def newest(monkeypatch):

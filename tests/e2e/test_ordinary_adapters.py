@@ -6,6 +6,7 @@ import random
 import time
 from hashlib import sha256
 
+import pytest
 from flask import redirect, request
 from ordinary.compare import Program, compare, each_case
 from test_browsers import launch_arguments
@@ -87,6 +88,7 @@ def programs(*commands, **options):
     return [Program(f"adapters/{command}", routes, **options) for command in commands]
 
 
+@pytest.mark.group("ordinary", main=["adapters/aiohttp_files.py-banned-exit", "adapters/requests_account.py-healthy"])
 @each_case(
     programs(
         "requests_account.py",
@@ -109,6 +111,8 @@ def test_a_program_gets_the_same_results_with_an_adapter(web, program, condition
     compare(web, program, condition)
 
 
+@pytest.mark.group("ordinary")
+@pytest.mark.needs("chromium")
 @each_case(programs("playwright_catalogue.py"))
 def test_a_browser_gets_the_same_results_in_a_leased_context(web, program, condition, monkeypatch):
     monkeypatch.setenv("LAUNCH_ARGUMENTS", json.dumps(launch_arguments()))

@@ -12,6 +12,8 @@ from ordinary.compare import Program, compare, each_case
 from ordinary.shop import Condition
 from test_nodejs import launch_options
 
+pytestmark = [pytest.mark.group("ordinary"), pytest.mark.needs("npm")]
+
 
 def pages(shop):
     @shop.get("/")
@@ -146,6 +148,7 @@ def test_the_oldest_undici_gets_the_same_results_in_node(web, program, monkeypat
     compare(web, program, Condition.HEALTHY)
 
 
+@pytest.mark.needs("chromium")
 @each_case([Program("nodejs/crawlee_browser.mjs", pages)])
 def test_a_browser_gets_the_same_results_in_node(web, program, condition, monkeypatch):
     monkeypatch.setenv("LAUNCH_OPTIONS", json.dumps(launch_options()))

@@ -101,6 +101,7 @@ def broken_links(shop):
         return redirect(f"/loop/{(step + 1) % 3}")
 
 
+@pytest.mark.group("ordinary", main=["spiders/login.py-banned-exit"])
 @each_case(
     [
         Program("spiders/job_folder.py", categories),
@@ -119,12 +120,14 @@ def test_a_spider_gets_the_same_results(web, program, condition):
     assert "dropped at the stop" not in compare(web, program, condition).log
 
 
+@pytest.mark.group("ordinary")
 @pytest.mark.skipif(scrapy.version_info < (2, 20), reason="body_file is new in Scrapy 2.20")
 @each_case([Program("spiders/body_file.py", products)])
 def test_a_spider_gets_the_same_bodies_in_files(web, program, condition):
     compare(web, program, condition)
 
 
+@pytest.mark.group("ordinary")
 @pytest.mark.parametrize("condition", Condition)
 def test_redirects_obey_the_filters_of_a_spider(web, condition):
     partner = web.site()

@@ -12,7 +12,7 @@ from crawling.web import DIRECT
 
 from crawl_leases.requests import LeaseSession
 
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.group("crashes"), pytest.mark.alone]
 SECONDS = int(os.environ.get("TEST_OUTAGE_SECONDS", 0))
 
 

@@ -48,6 +48,7 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop):
     assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
 
 
+@pytest.mark.group("more-crawls")
 def test_a_named_session_shares_no_lease(shop):
     shop.page = WITH_COOKIE
     with LeaseSession("one") as visitor, LeaseSession("one", session="account", wait=0) as account:
@@ -56,6 +57,7 @@ def test_a_named_session_shares_no_lease(shop):
             account.get(shop.http)
 
 
+@pytest.mark.group("more-crawls")
 def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(shop):
     ended, shop.delay = threading.Event(), 0.2
 
@@ -72,6 +74,7 @@ def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(sho
     assert [it.exception() for it in loops] == 3 * [None]
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("new", [lambda: LeaseSession("six"), lambda: httpx.Client(transport=LeaseTransport("six"))])
 def test_a_session_that_is_garbage_releases_its_leases(shop, new):
     shop.page, session = WITH_COOKIE, new()
@@ -81,6 +84,7 @@ def test_a_session_that_is_garbage_releases_its_leases(shop, new):
     wait_for("the release", lambda: not objects("proxyleases"))
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("end", ["join", "terminate"])
 @pytest.mark.parametrize("start", ["fork", "spawn"])
 def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, start, end):

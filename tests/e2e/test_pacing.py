@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 import requests
 from crawling.endless import Crawler
-from crawling.limiters import HAPROXY, NGINX, Haproxy, Nginx
+from crawling.limiters import Haproxy, Nginx
 from crawling.limits import Bucket, Limit, most_within
 from crawling.proxy_sites import apply_site, site_status
 from crawling.run import MIDDLEWARE, Run, crawl, pages
@@ -37,10 +37,11 @@ def wait_for_pages(limit, count, start="/"):
     wait_for(f"{count} more pages under {start}", lambda: served() >= wanted)
 
 
-NEEDS_NGINX = pytest.mark.skipif(not NGINX, reason="nginx is not installed")
-NEEDS_HAPROXY = pytest.mark.skipif(not HAPROXY, reason="HAProxy is not installed")
+NEEDS_NGINX = pytest.mark.needs("nginx")
+NEEDS_HAPROXY = pytest.mark.needs("haproxy")
 
 
+@pytest.mark.group("proxy-servers")
 @pytest.mark.parametrize(
     ("limiter", "most_refused"),
     [
@@ -76,7 +77,8 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
             wait_for("a rate of about 2", lambda: 1 <= shown_rate() <= 3, timeout=30)
 
 
-@NEEDS_NGINX
+@pytest.mark.group("proxy-servers")
+@pytest.mark.needs("nginx")
 def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop):
     shop.delay, limiter = 0.5, Nginx(1)
     apply_site(shop, maxRequestsPerSecondPerExit=1.6)
@@ -86,6 +88,7 @@ def test_no_page_is_lost_while_nginx_refuses_every_second_request(shop):
         assert crawler.lost == []
 
 
+@pytest.mark.group("slow")
 def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work(shop):
     shop.policy = lambda visit: FORBIDDEN if len(shop.visits) > 20 and visit.address in EXITS[:2] else None
     shop.delay = 0.5
@@ -96,6 +99,7 @@ def test_exits_that_waiting_does_not_cure_go_into_cooldown_while_the_others_work
     assert all("ownerBan" in ban["status"] for ban in bans)
 
 
+@pytest.mark.group("slow")
 def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, two_exits, tmp_path):
     slow, fast = f"api.hosts-{WORKER}.example", f"www.hosts-{WORKER}.example"
     web.name(shop, [slow, fast])
@@ -111,6 +115,7 @@ def test_a_slow_host_does_not_hold_back_another_host_of_its_domain(web, shop, tw
     assert [host["name"] for host in status["hosts"]] == [slow]
 
 
+@pytest.mark.group("slow")
 def test_the_recipe_for_bans_takes_a_free_exit_when_its_own_has_no_quota_left(shop):
     shop.ban_first(response=(429, {}, "No quota is left"))
     with lease("six", target=shop.host) as proxy:
@@ -120,6 +125,7 @@ def test_the_recipe_for_bans_takes_a_free_exit_when_its_own_has_no_quota_left(sh
     assert cooldowns(shop) == set()
 
 
+@pytest.mark.group("crashes")
 @pytest.mark.alone
 def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_restarts(shop):
     ceiling, exits, limit = 10, 6, Limit()
@@ -158,6 +164,7 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
     assert most_within(10, limit.hits) <= 1.05 * ceiling * 10 + 3 + exits
 
 
+@pytest.mark.group("slow")
 def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exits, tmp_path):
     def denial(pool):
         with pytest.raises(ApiError) as raised, lease(pool, target=shop.host, wait=0):
@@ -197,6 +204,7 @@ def missing_leases(pool):
     return demand["forScaling"]["waiting"] + demand["forScaling"]["denied"]
 
 
+@pytest.mark.group("slow")
 def test_a_crawler_with_more_work_than_its_exits_may_do_asks_for_more_exits(shop, two_exits):
     limit = Bucket(rate=2, burst=2)
     with limit.guarding(shop) as url, Crawler("requests", url, pool=two_exits):

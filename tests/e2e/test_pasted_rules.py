@@ -10,7 +10,7 @@ from test_adapters import client, each_library
 
 from crawl_leases._blocks.unknown import UnknownBlocks
 
-pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+pytestmark = [pytest.mark.group("more-crawls"), pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
 each_block = pytest.mark.parametrize("block", ["body", "json", "redirect"])
 
 

@@ -42,6 +42,7 @@ def tunnels(shop):
     return exits
 
 
+@pytest.mark.group("more-crawls", main=["requests"])
 @pytest.mark.parametrize("library", ["requests", "httpx", "aiohttp", "curl_cffi", "crawlee"])
 def test_a_bad_certificate_is_final_after_two_exits_and_is_named(library, shop, tunnels, caplog):
     with pytest.raises((OSError, httpx.ConnectError, aiohttp.ClientError, impit.HTTPError, ProxyError)):
@@ -50,6 +51,7 @@ def test_a_bad_certificate_is_final_after_two_exits_and_is_named(library, shop, 
     assert "certificate is not accepted" in caplog.text
 
 
+@pytest.mark.group("more-crawls")
 def test_a_402_belongs_to_its_page_if_a_control_request_works(shop):
     shop.policy = lambda visit: (402, {}, "Pay") if visit.path == "/paid" else None
     with LeaseSession("six") as session:
@@ -57,6 +59,8 @@ def test_a_402_belongs_to_its_page_if_a_control_request_works(shop):
     assert len(requests_for(shop, "/paid")) == 3
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("options", [{}, {"session": "reader"}], ids=["crawl", "session"])
 def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
     shop.policy = lambda visit: (402, {}, "Pay") if visit.path == "/paid" else None
@@ -70,6 +74,7 @@ def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
     assert len(requests_for(shop, "/paid")) == 3 and "LeaseWarning" not in capfd.readouterr().err
 
 
+@pytest.mark.group("more-crawls")
 def test_a_used_link_is_no_evidence_against_an_exit(shop):
     shop.policy = lambda visit: FORBIDDEN if "link" in visit.path and requests_for(shop, visit.path)[1:] else None
     with LeaseSession("six") as session:
@@ -77,6 +82,7 @@ def test_a_used_link_is_no_evidence_against_an_exit(shop):
     assert len(requests_for(shop, "/crash")) == 6
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize(("options", "status"), [({}, 503), ({"wait": 300}, 200)])
 def test_a_call_waits_for_a_new_host_with_503_only_if_it_is_asked_to(shop, options, status):
     shop.policy = lambda visit: UNAVAILABLE if len(shop.visits) <= 6 else None
@@ -84,6 +90,8 @@ def test_a_call_waits_for_a_new_host_with_503_only_if_it_is_asked_to(shop, optio
         assert session.get(shop.http).status_code == status
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_bad_certificate_and_a_503_are_final_in_node(web, shop, tunnels, capfd):
     down = web.site()
     down.page = UNAVAILABLE

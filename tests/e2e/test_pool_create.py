@@ -36,6 +36,7 @@ def patch_template(pool: str, **fields: object) -> None:
     kubectl("patch", "proxypool", pool, "--type=merge", "-p", json.dumps({"spec": {"template": {"spec": fields}}}))
 
 
+@pytest.mark.group("more-crawls")
 def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None:
     why = ["why", "--pool=line", f"--site={shop.host}"]
     with created_pool("line", web.sessions) as output:
@@ -59,6 +60,7 @@ def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None
         assert len(shop.addresses()) > 4
 
 
+@pytest.mark.group("slow")
 def test_the_kind_of_gateway_can_change_and_other_settings_stay(web: Web) -> None:
     def create(*flags: str) -> tuple[object, object]:
         assert ADVICE not in create_pool("kinds", web.rotating, "--timeout=0", *flags)
@@ -75,6 +77,7 @@ def test_the_kind_of_gateway_can_change_and_other_settings_stay(web: Web) -> Non
         assert create("--gateway=none") == ({"mode": "Static"}, None)
 
 
+@pytest.mark.group("more-crawls")
 def test_an_unknown_placeholder_and_a_missing_geoip_database_are_named(web: Web) -> None:
     def conditions(kind: str) -> str:
         return kubectl("get", kind, "-o", "jsonpath={.items[*].status.conditions[*].message}")
@@ -104,6 +107,7 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
         assert json.loads(kubectl("px", "top", "--pool=paid", "-o", "json")) == []
 
 
+@pytest.mark.group("more-crawls")
 def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: Web) -> None:
     with created_pool("older", web.rotating):
         before = estimated_bytes(create_pool("older", web.rotating, "--price-per-gb=4"), "older")
@@ -114,6 +118,7 @@ def test_an_existing_pool_keeps_its_interval_until_the_advice_is_followed(web: W
         wait_for("a lower estimate", lambda: estimated_bytes(px("doctor", "older"), "older") < before / 100)
 
 
+@pytest.mark.group("more-crawls")
 def test_errors_of_a_crawl_make_a_rarely_probed_pool_unhealthy(web: Web, shop: Site) -> None:
     def healthy() -> int:
         return sum(bool(it["healthy"]) for it in endpoints("used-up"))

@@ -14,7 +14,7 @@ from test_crawls import IN_BROWSER, browser  # noqa: F401
 
 from crawl_leases.requests import LeaseSession
 
-pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+pytestmark = [pytest.mark.group("more-crawls"), pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
 USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRETS[1]}\r\n"
 USED_UP += "Content-Length: 0\r\nConnection: close\r\n\r\n"
 QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
@@ -143,6 +143,8 @@ def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_
     assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls) and 0 < vendor.refusals < MANY
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.parametrize("answer", [USED_UP, "HTTP/1.1 503 No\r\n\r\n"], ids=["407", "503"])
 def test_a_browser_tells_a_refused_tunnel_from_the_site(vendor, shop, tmp_path, browser, answer):  # noqa: F811
     vendor.refuse(answer, answer)

@@ -40,6 +40,7 @@ def assert_only_hops_were_retried(shop, count, times):
         assert [visit.address for visit in retries] == [link.address] * times
 
 
+@pytest.mark.group("more-crawls", main=["requests-http-502-2", "requests-https-429-1"])
 @each_failure
 @pytest.mark.parametrize("library", [it for it in LIBRARIES if it != "crawlee"])
 def test_an_adapter_retries_the_hop_through_the_exit_that_got_the_redirect(library, scheme, status, times, shop):
@@ -49,6 +50,7 @@ def test_an_adapter_retries_the_hop_through_the_exit_that_got_the_redirect(libra
     assert_only_hops_were_retried(shop, 3, times)
 
 
+@pytest.mark.group("more-crawls")
 @each_failure
 def test_scrapy_retries_the_hop(scheme, status, times, shop, tmp_path):
     fail_behind_links(shop, status, times)
@@ -57,6 +59,8 @@ def test_scrapy_retries_the_hop(scheme, status, times, shop, tmp_path):
     assert_only_hops_were_retried(shop, 3, times)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @each_failure
 @pytest.mark.parametrize("library", LOADERS)
 def test_the_hop_is_retried_in_node(library, scheme, status, times, shop):
@@ -66,6 +70,8 @@ def test_the_hop_is_retried_in_node(library, scheme, status, times, shop):
     assert_only_hops_were_retried(shop, 3, times)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
     fail_behind_links(shop, 200, 0)
     requests = []
@@ -81,6 +87,7 @@ def test_a_hop_without_a_response_is_retried_alone_in_node(shop):
     assert [visit.path for visit in shop.visits] == ["/link/0", "/file/0"]
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("status", [403, 429, 503])
 def test_a_session_adds_each_item_to_its_cart_once(status, shop):
     fail_behind_links(shop, status, 1)
@@ -98,6 +105,7 @@ def challenge_behind_links(shop):
     shop.policy = policy
 
 
+@pytest.mark.group("more-crawls")
 def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged(shop):
     challenge_behind_links(shop)
     with LeaseSession("six", session=f"cart-{shop.host}") as session:
@@ -105,6 +113,8 @@ def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged(shop):
     assert len(requests_for(shop, "/link")) == 1
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_session_adds_an_item_once_if_only_its_cart_is_challenged_in_node(shop):
     challenge_behind_links(shop)
     text = """
@@ -119,6 +129,7 @@ def redirect_once_to_a_broken_page(shop):
     shop.policy = lambda visit: (302, {"Location": "/crash"}, "") if len(shop.visits) == 2 else None
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("has_session", [False, True], ids=["cookie", "session"])
 def test_a_crawl_that_keeps_its_exit_starts_again_if_the_hop_keeps_failing(has_session, shop):
     redirect_once_to_a_broken_page(shop)
@@ -128,6 +139,8 @@ def test_a_crawl_that_keeps_its_exit_starts_again_if_the_hop_keeps_failing(has_s
     assert len(shop.addresses()) == 1
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_session_starts_again_if_the_hop_keeps_failing_in_node(shop):
     redirect_once_to_a_broken_page(shop)
     text = LOADERS["fetch"] + "await load([site], options);" + ALL_PAGES_COME
@@ -167,6 +180,7 @@ def with_aiohttp(link, file):
     return asyncio.run(fetch())
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("follow", [with_requests, with_next_of_requests, with_curl_cffi, with_httpx, with_aiohttp])
 def test_a_program_that_follows_a_redirect_itself_gets_the_url_that_it_has_asked_for(follow, shop):
     fail_behind_links(shop, 403, 100)
@@ -174,6 +188,8 @@ def test_a_program_that_follows_a_redirect_itself_gets_the_url_that_it_has_asked
     assert len(requests_for(shop, "/link/0")) == 1
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_an_error_handler_does_not_repeat_a_form_whose_next_page_is_forbidden_in_node(shop):
     shop.policy = lambda visit: (303, {"Location": "/forbidden"}, "") if visit.method == "POST" else None
     text = """

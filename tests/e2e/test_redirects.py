@@ -14,7 +14,7 @@ from crawl_leases.curl_cffi import LeaseSession as CurlSession
 from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
-pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+pytestmark = [pytest.mark.group("more-crawls"), pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
 
 
 def ban_by_redirect(shop, location):

@@ -97,6 +97,9 @@ def run(command, folder, **variables):
     return done.stderr
 
 
+@pytest.mark.group(
+    "slow", main=["0.1.0/spider_with_subclass.py", "0.2.0/spider_with_errback.py", "0.4.0/spider_with_login.py"]
+)
 @pytest.mark.parametrize("name", programs("spider*.py"))
 def test_a_released_spider_yields_the_items_that_it_expects(shop, site_urls, tmp_path, name):
     spider = str(RELEASED / name)
@@ -108,6 +111,19 @@ def test_a_released_spider_yields_the_items_that_it_expects(shop, site_urls, tmp
     assert sorted(items, key=str) == sorted(runpy.run_path(spider)["EXPECTED"], key=str), log[-6000:]
 
 
+@pytest.mark.group(
+    "slow",
+    main=[
+        "0.1.0/script.py",
+        "0.1.0/script.sh",
+        "0.2.0/script.py",
+        "0.2.0/script.sh",
+        "0.3.0/script.sh",
+        "0.3.0/script_forwarder.py",
+        "0.3.0/script_httpx.py",
+        "0.5.0/script_batches.py",
+    ],
+)
 @pytest.mark.parametrize("name", programs("script*"))
 def test_a_released_script_succeeds(shop, site_urls, tmp_path, name):
     interpreter = sys.executable if name.endswith(".py") else "bash"
@@ -133,6 +149,7 @@ def write_kubeconfig(folder: Path, token: str | None = None) -> str:
     return str(file)
 
 
+@pytest.mark.group("slow", main=["0.5.0/roles/turns.py"])
 @pytest.mark.parametrize("name", programs("roles/*.py"))
 def test_a_released_program_needs_only_its_own_role(
     large_pool: str, sites: dict[str, Site], site_urls: dict[str, str], tmp_path: Path, name: str
@@ -147,6 +164,7 @@ def test_a_released_program_needs_only_its_own_role(
     wait_for("the reported pages", lambda: usage(sites["CEILING_SITE"])["pages"])
 
 
+@pytest.mark.group("slow", main=["0.5.0/owner.py"])
 @pytest.mark.usefixtures("shop")
 @pytest.mark.parametrize("name", programs("owner.py"))
 def test_a_released_script_of_an_owner_succeeds(web: Web, site_urls: dict[str, str], tmp_path: Path, name: str) -> None:
@@ -165,6 +183,8 @@ def browser_options() -> str:
     return json.dumps({"executablePath": chromium, "args": [*flags, "--no-sandbox"]})
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.parametrize("name", programs("browser.py"))
 def test_a_released_program_for_a_browser_succeeds(
     shop: Site, site_urls: dict[str, str], tmp_path: Path, name: str
@@ -179,11 +199,15 @@ def run_in_node(name: str, pool: str, **variables: str) -> None:
         run(["node", file], file.parent, HTTPS_PROXY=forwarder, **QUIET_CRAWLEE, **variables)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("name", [name for name in programs("node/*.mjs") if "browser" not in name])
 def test_a_released_program_for_node_succeeds(large_pool: str, site_urls: dict[str, str], name: str) -> None:
     run_in_node(name, large_pool, **site_urls)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium", "npm")
 @pytest.mark.parametrize("name", programs("node/browser*.mjs"))
 def test_a_released_program_for_a_browser_in_node_succeeds(
     large_pool: str, site_urls: dict[str, str], name: str
@@ -191,6 +215,8 @@ def test_a_released_program_for_a_browser_in_node_succeeds(
     run_in_node(name, large_pool, LAUNCH_OPTIONS=browser_options(), **site_urls)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @pytest.mark.parametrize("name", programs("node/*.mts"))
 def test_a_released_program_for_node_has_the_right_types(name: str) -> None:
     file = write_program((RELEASED / name).read_text(), "program.mts")

@@ -60,12 +60,14 @@ def on_site(text, site):
     return re.sub(r"https?://shop\.example\.com", site.http, with_pool(text, "six")).replace(SITE, site.host)
 
 
+@pytest.mark.group("slow", main=["0.3.0-Shell", "0.3.0-curl in a pod"])
 @each_recipe("leases")
 def test_a_released_recipe_takes_its_own_leases(leases, tmp_path, recipe):
     text = recipe.text.replace('"crawlers"', repr(Client().api().namespace))
     recipe.check(run_block(recipe.language, text, tmp_path))
 
 
+@pytest.mark.group("slow", main=["0.5.0-requests"])
 @each_recipe("shop")
 def test_a_released_recipe_crawls_a_shop(shop, tmp_path, recipe):
     try:
@@ -74,6 +76,7 @@ def test_a_released_recipe_crawls_a_shop(shop, tmp_path, recipe):
         kubectl("delete", "proxyleases", "--all", "--wait=false")
 
 
+@pytest.mark.group("slow")
 @each_recipe("bans")
 @pytest.mark.parametrize("kind", ["BANNING", "BUSY", "QUOTA"])
 def test_a_released_recipe_gets_its_page_after_a_refusal(web, leases, tmp_path, recipe, kind):
@@ -89,6 +92,7 @@ def test_the_example_of_a_released_package_reports_a_ban(shop, tmp_path, name):
     wait_for("the cooldown", lambda: cooldowns(shop) == {shop.visits[0].address})
 
 
+@pytest.mark.group("slow")
 @each_example("spider.py")
 def test_a_released_example_gets_all_pages_of_a_site_that_bans(leases, site, tmp_path, name):
     spider = RELEASED / name
@@ -103,6 +107,8 @@ def test_the_released_manifests_are_accepted():
     kubectl("apply", "--server-side", "--dry-run=server", *files)
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 @each_example("go")
 def test_a_released_example_for_colly_works(leases, tmp_path, name):
     build_go_example(tmp_path, RELEASED / name)
@@ -137,21 +143,27 @@ def connected_without_site(forwarder: Forwarder, pool: str) -> Iterator[Forwarde
         yield forwarder
 
 
+@pytest.mark.group("slow", main=["0.3.0-curl"])
 @each_recipe("forwarder")
 def test_a_released_recipe_uses_the_forwarder(connected, recipe):
     recipe.check(connected.run_block(recipe.language, recipe.text))
 
 
+@pytest.mark.group("slow")
 @each_recipe("reports")
 def test_a_released_recipe_uses_a_forwarder_without_a_site(connected_without_site, pool, recipe):
     recipe.check(connected_without_site.run_block(recipe.language, with_pool(recipe.text, pool)))
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 @each_recipe("go")
 def test_a_released_recipe_in_go_works(connected, recipe):
     recipe.check(connected.run_block("go", recipe.text, HTTPS_PROXY=f"http://account-7:x@{connected.address}"))
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
 @each_recipe("turns")
 def test_a_released_loop_in_go_gets_the_pages_that_are_not_forbidden(
     web: Web, connected_without_site: Forwarder, recipe: Recipe
@@ -168,6 +180,8 @@ def run_with_npm_package(forwarder: Forwarder, text: str) -> str:
     return forwarder.run("node", write_program(text), HTTPS_PROXY=f"http://{forwarder.address}", **QUIET_CRAWLEE)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @each_recipe("npm")
 def test_a_released_recipe_of_the_package_for_node_works(
     connected_without_site: Forwarder, pool: str, recipe: Recipe
@@ -175,6 +189,8 @@ def test_a_released_recipe_of_the_package_for_node_works(
     recipe.check(run_with_npm_package(connected_without_site, with_pool(recipe.text, pool)))
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium", "npm")
 @each_recipe("npm-browser")
 def test_a_released_recipe_for_a_browser_in_node_works(
     connected_without_site: Forwarder, pool: str, recipe: Recipe
@@ -185,6 +201,8 @@ def test_a_released_recipe_for_a_browser_in_node_works(
     recipe.check(run_with_npm_package(connected_without_site, text))
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 @each_recipe("node")
 def test_a_released_recipe_for_node_works(connected, shop, recipe):
     variables = {"CRAWLEE_LOG_LEVEL": "WARNING"}
@@ -195,12 +213,16 @@ def test_a_released_recipe_for_node_works(connected, shop, recipe):
     recipe.check(connected.run_block("js", recipe.text, **variables))
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @each_recipe("browser")
 def test_a_released_recipe_for_a_browser_works(connected, pool, shop, recipe):
     shop.policy = lambda visit: (200, {}, "<title>Shop</title>")
     recipe.check(connected.run_block("python", with_installed_chromium(with_pool(recipe.text, pool))))
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("java")
 @each_recipe("java")
 @pytest.mark.skipif(not shutil.which("javac"), reason="no JDK is installed")
 def test_the_released_settings_for_java_work(forwarder, pool, recipe):
@@ -221,6 +243,8 @@ def started(command, **options):
             process.terminate()
 
 
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("redis")
 @each_example("redis-workers.yaml")
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not installed")
 def test_a_released_worker_empties_its_queue_in_redis(forwarder, pool, tmp_path, name):

@@ -44,6 +44,7 @@ def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
         assert len(objects("proxyleases")) == 2
 
 
+@pytest.mark.group("slow", main=["alone"])
 @pytest.mark.parametrize("options", [{}, {"session": "account"}, {"rotate": False}], ids=["alone", "session", "off"])
 def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
     other = web.site()
@@ -55,6 +56,7 @@ def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(we
     assert len(shop.addresses()) == 1
 
 
+@pytest.mark.group("slow")
 def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
     with LeaseSession(POOL) as session:
         statuses = [session.get(f"{shop.https}/{path}", verify=False).status_code for path in ["in", "crash", *"abcd"]]
@@ -62,6 +64,7 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
     assert {visit.address for visit in shop.visits[-4:]} == {shop.visits[0].address}
 
 
+@pytest.mark.group("slow")
 def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
     def returns_to_exit():
         response = session.get(shop.https, verify=False)
@@ -92,6 +95,7 @@ def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
         wait_for("another exit", lambda: fetch(session, shop.http) and len(shop.addresses()) > 1)
 
 
+@pytest.mark.group("slow")
 def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
     shop.delay = 0.5
     with Crawler("scrapy", f"{shop.http}/spider", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL="one") as spider:
@@ -102,6 +106,7 @@ def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
         assert spider.lost == []
 
 
+@pytest.mark.group("slow")
 def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop, monkeypatch):
     monkeypatch.setattr(adapter, "MAX_LEASES", 2)
     apply_site(shop, maxRequestsPerSecondPerExit=4)
@@ -119,6 +124,7 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
         assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), 300) == {EXITS[3]}
 
 
+@pytest.mark.group("slow")
 def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, monkeypatch):
     def has_left():
         fetch(session, shop.http)

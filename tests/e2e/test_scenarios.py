@@ -174,6 +174,7 @@ def test_an_idle_lease_in_another_pool_gives_way_when_the_quota_is_used_up(start
         assert get(pool, "b") == EXITS[0]
 
 
+@pytest.mark.group("crashes")
 @pytest.mark.alone
 def test_a_lease_serves_in_an_outage_until_it_expires_and_is_deleted_afterwards(start, pool):
     get = start(wait=3, ttl=10)

@@ -13,6 +13,7 @@ from conftest import Leases
 from crawling import REPOSITORY
 
 
+@pytest.mark.group("slow", main=["twisted.internet.asyncioreactor.AsyncioSelectorReactor"])
 @pytest.mark.parametrize(
     "reactor", ["twisted.internet.asyncioreactor.AsyncioSelectorReactor", "twisted.internet.epollreactor.EPollReactor"]
 )

@@ -25,6 +25,8 @@ def with_named_handler(site, name, meta):
     return [(f"{site.https}/{key}", meta | {key: name}) for key in ("download_handler", "later_handler")]
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_named_browser_uses_the_leased_exits(shop, browser, tmp_path):  # noqa: F811
     named = {"browser": browser.pop("DOWNLOAD_HANDLERS")["https"]}
     urls = with_named_handler(shop, "browser", IN_BROWSER)
@@ -33,6 +35,7 @@ def test_a_named_browser_uses_the_leased_exits(shop, browser, tmp_path):  # noqa
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
 
 
+@pytest.mark.group("more-crawls")
 def test_known_named_handlers_use_the_leased_exits_despite_no_proxy(shop, tmp_path, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
     named = {
@@ -53,12 +56,14 @@ def test_an_unknown_named_handler_sends_only_requests_that_want_no_proxy(shop, t
     assert all("CRAWL_LEASES_ALLOWED_HANDLERS" in run.results[url]["error"] for url, _ in refused)
 
 
+@pytest.mark.group("more-crawls")
 def test_the_login_of_the_lease_replaces_one_in_proxy_headers(shop, tmp_path):
     meta = {"proxy_headers": {"Proxy-Authorization": "Basic b2xkOm9sZA==", "X-Country": "de"}, "dont_retry": True}
     assert len(crawl(tmp_path, [(shop.http, meta), (shop.https, meta)]).parsed) == 2
     assert {visit.headers.get("x-country") for visit in shop.visits} == {"de", None}
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("settings", [{}, EPOLL], ids=["asyncio", "epoll"])
 def test_a_rule_reads_large_compressed_pages(shop, tmp_path, settings):
     shop.page, ban = (
@@ -69,6 +74,7 @@ def test_a_rule_reads_large_compressed_pages(shop, tmp_path, settings):
     assert [result.get("text") == LARGE for result in run.results.values()] == [True] * 8
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("settings", [{"CRAWL_LEASES_RULE": None}, {}, REACTORLESS], ids=["no-rule", "rule", "aiohttp"])
 def test_a_body_file_has_only_the_bytes_of_the_good_response(shop, tmp_path, settings):
     bodies = {"/empty": "", "/small": "<p>A</p>", "/large": LARGE, "/limited": "B", "/refused": "C"}
@@ -79,6 +85,7 @@ def test_a_body_file_has_only_the_bytes_of_the_good_response(shop, tmp_path, set
     assert {path: (tmp_path / path[1:]).read_text() for path in bodies} == bodies
 
 
+@pytest.mark.group("more-crawls")
 def test_a_control_request_leaves_the_body_file_of_its_page_alone(shop, tmp_path, monkeypatch):
     (temporary := tmp_path / "temporary").mkdir()
     monkeypatch.setenv("TMPDIR", str(temporary))
@@ -100,6 +107,7 @@ def warnings_about_names(run):
     return re.findall(r"WARNING: .* lacks \S+, so ", run.log)
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("name", ["_get_handler", "_pool", "_wrappedEndpoint", "_timeout", "_timeouts"])
 def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor, shop, tmp_path, name):  # noqa: F811
     def outcome():
@@ -117,6 +125,8 @@ def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor
     assert outcome() == (1, verdicts)
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.parametrize("name", ["_get_handler", "context_wrappers"])
 def test_a_browser_sends_nothing_without_a_name_that_its_proxy_needs(shop, browser, tmp_path, name):  # noqa: F811
     lose_name(tmp_path, name)
@@ -124,6 +134,8 @@ def test_a_browser_sends_nothing_without_a_name_that_its_proxy_needs(shop, brows
     assert name in result["error"] and shop.visits == []
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 @pytest.mark.parametrize("name", ["_create_page", "_maybe_future_from_coro", "_download_request_with_page"])
 def test_a_browser_crawls_with_one_warning_without_another_name(shop, browser, tmp_path, name):  # noqa: F811
     lose_name(tmp_path, name)

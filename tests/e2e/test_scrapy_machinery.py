@@ -10,6 +10,8 @@ from crawling.run import MIDDLEWARE, Run, crawl, pages
 from crawling.system import wait_for
 from crawling.web import FORBIDDEN
 
+pytestmark = pytest.mark.group("more-crawls")
+
 LIMITED = (429, {"Retry-After": "1"}, "Slow down")
 CLOSED = (429, {"Retry-After": "100"}, "Come back later")
 REACTORS = ["twisted.internet.asyncioreactor.AsyncioSelectorReactor", "twisted.internet.epollreactor.EPollReactor"]

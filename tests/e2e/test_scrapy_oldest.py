@@ -31,6 +31,8 @@ from test_scrapy_settings import (  # noqa: F401
 
 from crawl_leases._versions import NEEDED
 
+pytestmark = [pytest.mark.group("oldest-scrapy"), pytest.mark.needs("oldest-scrapy")]
+
 
 @pytest.fixture(autouse=True)
 def oldest(monkeypatch):

@@ -8,6 +8,8 @@ from crawling.run import MIDDLEWARE, Run, crawl, pages
 from crawling.system import pools, wait_for
 from crawling.web import EXITS, FORBIDDEN
 
+pytestmark = pytest.mark.group("more-crawls")
+
 
 def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
     slots = {shop.host: {"delay": 0.02, "concurrency": 1}, "gentle": {"delay": 0.03, "concurrency": 2}}

@@ -12,6 +12,8 @@ from crawling.failures.crawl import with_our_client, with_round_robin
 from crawling.failures.gates import judge
 from crawling.system import objects, wait_for
 
+pytestmark = pytest.mark.group("more-crawls")
+
 #: These crawls need less than a minute, so only one that hangs is stopped.
 TIME_LIMIT = 300
 
@@ -41,6 +43,8 @@ def test_a_case_passes_its_gates(seed: int, description: str, tmp_path: Path) ->
     check(seed, tmp_path)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_a_case_passes_its_gates_in_node(tmp_path: Path) -> None:
     case = draw(seed := 61)
     assert case.client == "fetch" and case.vendor_outage, "the seed draws another case now; choose a new one"

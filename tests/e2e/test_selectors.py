@@ -59,6 +59,8 @@ def test_each_adapter_gets_its_country(shop: Site) -> None:
     assert_countries(shop, len(LIBRARIES))
 
 
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
 def test_a_browser_gets_its_country(shop: Site) -> None:
     chromium, flags = installed_chromium()
     with (
@@ -85,6 +87,8 @@ def test_the_forwarder_takes_labels_from_its_flag_and_from_user_names(shop: Site
     assert_countries(shop, 2)
 
 
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
 def test_the_option_selector_replaces_the_pool_in_node(shop: Site) -> None:
     text = """
         await leaseFetch({ selector: { country: "us" } })(`${site}/us/page`);

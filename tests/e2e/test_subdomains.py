@@ -36,6 +36,7 @@ def test_most_pages_need_no_lease_of_their_own(web, hosts, caplog):
     assert "None of them has a problem" in caplog.text
 
 
+@pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("exits", [1, 3])
 def test_a_login_keeps_its_exit_while_other_hosts_need_it(web, shop, hosts, exits):
     shop.policy = lambda visit: (200, {"Set-Cookie": "login=1"}, "Welcome") if visit.method == "POST" else None
@@ -47,6 +48,7 @@ def test_a_login_keeps_its_exit_while_other_hosts_need_it(web, shop, hosts, exit
     assert len({visit.address for visit in shop.visits if visit.path == "/account"}) == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_a_host_borrows_no_proxy_that_is_denied_to_it(web, shop, hosts):
     with session_with(web, 1, deniedTargets=[hosts[1]]) as session:
         session.get(f"http://{hosts[0]}/")
@@ -55,6 +57,7 @@ def test_a_host_borrows_no_proxy_that_is_denied_to_it(web, shop, hosts):
     assert len(shop.visits) == 1
 
 
+@pytest.mark.group("more-crawls")
 def test_a_refusal_on_a_borrowed_lease_counts_for_the_host_that_has_refused(web, shop, domain, hosts):
     refusals = iter([(429, {}, "Slow down")])
     shop.policy = lambda visit: next(refusals, None) if visit.path == "/search" else None

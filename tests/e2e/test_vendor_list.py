@@ -2,8 +2,11 @@
 
 import json
 
+import pytest
 from crawling.run import Run, pages
 from crawling.system import kubectl, listed_pools, objects, wait_for
+
+pytestmark = pytest.mark.group("more-crawls")
 
 
 def endpoints():

@@ -320,6 +320,7 @@ async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn doctor_says_when_admission_refuses_leases() {
     let setup = Setup::start().await;
     let only_pods = json!([{"name": "pods", "expression": "request.kind.kind == 'Pod'"}]);

@@ -200,6 +200,7 @@ fn add_paths(value: &Value, path: &str, paths: &mut BTreeSet<String>) {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn every_value_of_the_chart_changes_the_output() {
     let file = repository().join("charts/proxy-operator/values.yaml");
     let values = std::fs::read_to_string(file).unwrap();

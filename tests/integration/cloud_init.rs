@@ -141,6 +141,7 @@ const PASSWORDS: [&str; 3] = [
 ];
 
 #[test]
+#[ignore = "group: proxy-servers; needs: squid"]
 fn squid_requires_the_credentials() {
     let target = start_target().to_string();
     for password in PASSWORDS {
@@ -187,6 +188,7 @@ fn assert_denies_metadata(config: &str, rule: &str) {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: namespaces, squid"]
 fn squid_denies_private_addresses_and_mail_ports() {
     with_forbidden_targets(|allowed, forbidden| {
         for (proxy, credentials) in [
@@ -204,6 +206,7 @@ fn squid_denies_private_addresses_and_mail_ports() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: squid"]
 fn squid_serves_only_the_allowed_networks() {
     let target = start_target().to_string();
     let cidrs = ["198.51.100.0/24", "2001:db8::/32"];
@@ -216,6 +219,7 @@ fn squid_serves_only_the_allowed_networks() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: squid"]
 fn squid_without_credentials_serves_only_the_allowed_networks() {
     let target = start_target().to_string();
     let other_network = squid_allowlist(&setup(None, &["198.51.100.0/24"]));
@@ -229,6 +233,7 @@ fn squid_without_credentials_serves_only_the_allowed_networks() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: tinyproxy"]
 fn tinyproxy_requires_the_credentials() {
     let target = start_target().to_string();
     let credentials = Some(("user", "Pass._-word9"));
@@ -240,6 +245,7 @@ fn tinyproxy_requires_the_credentials() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: tinyproxy"]
 fn tinyproxy_serves_only_the_allowed_networks() {
     let target = start_target().to_string();
     let other_network = tinyproxy(&setup(CREDENTIALS, &["198.51.100.0/24"]));
@@ -249,6 +255,7 @@ fn tinyproxy_serves_only_the_allowed_networks() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: dante, nss-wrapper"]
 fn dante_requires_the_credentials() {
     let target = start_target();
     let (host, port) = (target.ip().to_string(), target.port());
@@ -264,6 +271,7 @@ fn dante_requires_the_credentials() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: dante, namespaces, nss-wrapper"]
 fn dante_denies_private_addresses_and_mail_ports() {
     with_forbidden_targets(|allowed, forbidden| {
         let proxy = dante(&setup(CREDENTIALS, &[]));
@@ -278,6 +286,7 @@ fn dante_denies_private_addresses_and_mail_ports() {
 }
 
 #[test]
+#[ignore = "group: proxy-servers; needs: dante, nss-wrapper"]
 fn dante_serves_only_the_allowed_networks() {
     let target = start_target();
     let (host, port) = (target.ip().to_string(), target.port());

@@ -236,6 +236,7 @@ fn assert_covered(coverage: &Coverage, insert: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn a_crash_around_any_call_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Mock>().await;
     assert_covered(&coverage, "cloud POST instance");
@@ -244,6 +245,7 @@ async fn a_crash_around_any_call_leads_to_exactly_one_instance() {
 
 /// With delayed reads, lost replies and latency.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn a_crash_around_any_call_to_an_eventually_consistent_cloud_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Gce>().await;
     assert_covered(&coverage, "cloud POST instances");
@@ -252,6 +254,7 @@ async fn a_crash_around_any_call_to_an_eventually_consistent_cloud_leads_to_exac
 
 /// DigitalOcean cannot recognise a repeated create, so only the operator prevents a second instance.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn a_crash_around_any_write_to_digitalocean_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<RepeatingNames<DigitalOcean>>().await;
     assert_covered(&coverage, repeating_names::CREATE);

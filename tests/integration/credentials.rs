@@ -123,6 +123,7 @@ async fn a_changed_secret_replaces_instances_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_changed_secret_of_an_external_proxy_applies_at_once() {
     let env = env("changed").await;
     let _operator = env.operator();

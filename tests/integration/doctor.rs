@@ -65,6 +65,7 @@ impl Drop for Running {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
     let cluster = &*Box::leak(Box::new(start_cluster().await));
     let _server = start_lease_apiserver_with(cluster, "lease-apiserver", "memory").await;

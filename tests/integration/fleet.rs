@@ -194,6 +194,7 @@ async fn start_crawler(env: &Environment) -> tokio::process::Child {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_under_a_crawl() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, "fleet-owner").await;
     let (shell, mut page) = (Shell::new(&env).await, Commands::of(&["docs/fleet.md"]));
@@ -290,6 +291,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
     let env = Environment::new("fleet-drain").await;
     let (shell, _operator) = (Shell::new(&env).await, env.operator());
@@ -356,6 +358,7 @@ async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn bad_weights_and_requests_are_refused_with_a_remedy() {
     let env = Environment::new("fleet-errors").await;
     let shell = Shell::new(&env).await;

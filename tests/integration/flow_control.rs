@@ -72,6 +72,7 @@ async fn fill_level(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_burst_of_lease_requests_stalls_only_without_the_flow_schemas() {
     let options = Options::default()
         .apiserver_arg(format!("--max-requests-inflight={SEATS}"))

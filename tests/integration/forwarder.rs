@@ -92,6 +92,7 @@ async fn run_commands_of_page(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_small_pool() {
     let fleet = Fleet::start("forwarder-domains", |pool| {
         pool.template.spec.max_leases = 2;

@@ -110,6 +110,7 @@ fn without_defaults(live: &Value, manifest: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: go"]
 async fn no_kind_is_current_before_it_works_and_argo_cd_has_nothing_to_prune() {
     let app = Application::new("gitops-kinds").await;
     let mut proxy = json!(pool_spec(1).template.spec);
@@ -183,6 +184,7 @@ async fn no_kind_is_current_before_it_works_and_argo_cd_has_nothing_to_prune() {
     clippy::disallowed_methods,
     reason = "a test should fail if its object is unreadable"
 )]
+#[ignore = "group: conformance; needs: go"]
 async fn a_pool_is_in_progress_during_a_rollout_and_failed_when_that_halts() {
     let app = Application::new("gitops-rollout").await;
     let _operator = app.env.operator();

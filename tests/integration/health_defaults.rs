@@ -36,6 +36,7 @@ async fn install_other_defaults(definitions: &Api<CustomResourceDefinition>) {
 
 /// Defaults are stored in each object, so new ones do not affect existing proxies.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn new_defaults_of_health_checks_do_not_affect_existing_proxies() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let env = Environment::on(cluster, "upgraded").await;

@@ -37,6 +37,7 @@ fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Ve
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn the_simulated_hpa_goes_through_the_same_counts_as_the_real_one() {
     // Up in steps, within and beyond the tolerance, down after the window, a failure, and both limits.
     let values = [
@@ -54,6 +55,7 @@ async fn the_simulated_hpa_goes_through_the_same_counts_as_the_real_one() {
 
 /// The real HPA gets `behavior` in the form that `replay --tune` prints.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn with_behavior_the_simulated_hpa_goes_through_the_same_counts_as_the_real_one() {
     let mut behavior = Behavior::default();
     behavior.up.tolerance = 0.02;

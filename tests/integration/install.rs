@@ -24,6 +24,7 @@ use crate::support::{program, repository, wait_for};
 const OPERATOR_NAMESPACE: &str = "proxy-operator";
 
 #[tokio::test]
+#[ignore = "group: install; needs: namespaces"]
 async fn the_installation_works_as_the_docs_say() {
     program("lease-apiserver").await;
     // It cannot be downloaded in a network namespace.

@@ -32,6 +32,7 @@ const WITH_POOL: [&str; 14] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_name_that_does_not_exist_is_an_error() {
     let cluster = cluster_with_lease_apiserver().await;
     let client = cluster.client().await.unwrap();

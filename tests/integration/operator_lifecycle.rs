@@ -50,6 +50,7 @@ fn failure_reasons(proxy: &Proxy) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn an_unhealthy_instance_is_replaced_with_a_longer_wait_each_time() {
     let env = Environment::new("unhealthy").await;
     let _operator = env.operator();
@@ -77,6 +78,7 @@ async fn add_create_faults(env: &Environment, count: u32, fault: Fault) {
 
 /// If cloud-init fails, the operator tries one more instance, not an endless series.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn after_two_failures_of_cloud_init_the_operator_waits_for_the_user() {
     let env = Environment::new("bootstrap").await;
     let operator = env.operator();
@@ -114,6 +116,7 @@ async fn after_two_failures_of_cloud_init_the_operator_waits_for_the_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_reissued_address_is_replaced_once_and_then_used() {
     let env = Environment::new("reissued").await;
     let _operator = env.operator();

@@ -223,6 +223,7 @@ async fn a_rolling_update_replaces_members_one_by_one_and_leased_ones_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_rolling_update_halts_if_the_new_member_fails() {
     let env = env("halt").await;
     let _lease_api = FakeLeaseApi::start(&env);

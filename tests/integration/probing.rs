@@ -71,6 +71,7 @@ async fn lease(env: &Environment, name: &str, expression: Value) -> Result<Strin
 /// The country of an exit is in the status. Leases can select by it, and health checks can require
 /// it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn health_checks_and_leases_use_the_country_of_the_exit() {
     let env = Environment::on(cluster_with_lease_apiserver().await, "geo").await;
     let file = env.cluster.dir().join("country.mmdb");

@@ -187,12 +187,14 @@ async fn probe_and_use(server: ProxyServer, scheme: Scheme, setup: Setup<'_>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: proxy-servers; needs: squid"]
 async fn squid_works_with_probes_and_curl() {
     let setup = setup(PASSWORD, [127, 88, 0, 1]);
     probe_and_use(squid(&setup), Scheme::Http, setup).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: proxy-servers; needs: tinyproxy"]
 async fn tinyproxy_works_with_probes_and_curl() {
     // Its configuration allows only letters, digits, dots, dashes and underscores.
     let setup = setup("s3cret-pass_word.1", [127, 88, 0, 2]);
@@ -200,12 +202,14 @@ async fn tinyproxy_works_with_probes_and_curl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: proxy-servers; needs: dante, nss-wrapper"]
 async fn dante_works_with_probes_and_curl() {
     let setup = setup(PASSWORD, [127, 88, 0, 3]);
     probe_and_use(dante(&setup), Scheme::Socks5, setup).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: proxy-servers; needs: microsocks"]
 async fn microsocks_works_with_probes_and_curl() {
     let setup = setup(PASSWORD, [127, 88, 0, 4]);
     let port = ReservedPort::reserve().unwrap();

@@ -148,6 +148,7 @@ fn a_raised_target_replays_to_the_printed_figures() {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figures() {
     let dir = tempfile::tempdir().unwrap();
     let job = |minute| u32::from(minute % 1440 / 60 % 5 == 2) * 1500;

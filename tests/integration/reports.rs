@@ -22,6 +22,7 @@ fn healthy(status: &'static str, reason: &'static str) -> impl Fn(Option<&Proxy>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_proxy_with_successful_reports_stays_healthy_while_its_target_fails() {
     let env = Environment::on(cluster_with_lease_apiserver().await, "reports").await;
     let _operator = env.operator();

@@ -201,6 +201,7 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_restore_in_reverse_order_ends_with_as_many_proxies_and_instances_as_before() {
     let env = Environment::new("restore-reverse").await;
     let backup = Backup::of_new_fleet(&env).await;

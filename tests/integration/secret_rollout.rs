@@ -179,6 +179,7 @@ async fn shared_env(namespace: &'static str) -> Environment {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() {
     let env = shared_env("secret-cloud-init").await;
     let _operator = env.operator();
@@ -222,6 +223,7 @@ async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_oth
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn after_restarts_leases_and_probes_use_the_password_that_each_instance_accepts() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;

@@ -198,6 +198,7 @@ macro_rules! on_fakes {
     ($($cloud:ident),+) => {$(
         mod $cloud {
             #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "group: slow"]
             async fn a_pool_starts_and_is_updated_without_an_alarm() {
                 super::boot_on_fake(stringify!($cloud), super::SHORT_DELAYS).await;
             }

@@ -155,6 +155,7 @@ async fn start_lease_apiserver(cluster: &Cluster, name: &str) -> Process {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn odd_objects_stop_nothing_and_are_not_taken_for_deleted() {
     // Not shared, because other tests cannot list such objects.
     let cluster: &Cluster = Box::leak(Box::new(start_cluster().await));

@@ -8,6 +8,7 @@ use self::rate_limits::crawl;
 use self::rate_limits::sites::SITES;
 
 #[test]
+#[ignore = "group: slow"]
 fn every_kind_of_site_is_crawled_near_its_limit_without_a_cooldown() {
     for rules in &SITES {
         let outcome = crawl(rules, 10, 600.0, 1, None);

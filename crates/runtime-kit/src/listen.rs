@@ -51,6 +51,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "group: main; needs: ipv6"]
     async fn one_port_serves_over_ipv6_and_ipv4_whatever_the_default_of_the_system() {
         let socket = TcpSocket::new_v6().unwrap();
         SockRef::from(&socket).set_only_v6(true).unwrap();

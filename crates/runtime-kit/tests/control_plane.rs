@@ -190,6 +190,7 @@ async fn only_users_with_the_permission_can_scrape_metrics(cluster: &Cluster) {
 
 /// One control plane for all: starting it is most of the time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn leader_election_connecting_and_scraping_work_on_a_real_control_plane() {
     runtime_kit::tls::install_default_provider();
     let cluster = Cluster::start(Options::default())

@@ -359,6 +359,7 @@ async fn proxies_that_hang_leave_half_of_the_probe_slots_to_healthy_ones() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn probes_of_a_thousand_proxies_start_in_time_while_most_hang() {
     const PROXIES: usize = 1000;
     let mut harness = Harness::with(PROXIES, args()).await;

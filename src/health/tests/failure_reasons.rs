@@ -314,6 +314,7 @@ async fn an_https_proxy_with_a_trusted_certificate_is_healthy() {
 }
 
 #[tokio::test]
+#[ignore = "group: main; needs: ipv6"]
 async fn an_endpoint_may_be_an_ipv6_address() {
     let mut harness = Harness::new().await;
     let endpoint =

@@ -322,6 +322,7 @@ async fn a_proxy_that_stops_in_the_middle_of_a_response_times_out() {
 }
 
 #[tokio::test]
+#[ignore = "group: main; needs: ipv6"]
 async fn an_exit_ip_may_be_an_ipv6_address() {
     let localhost = IpAddr::from(Ipv6Addr::LOCALHOST);
     let mut harness = Harness::with_echo_at(localhost, 16, args()).await;

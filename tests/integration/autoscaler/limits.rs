@@ -24,6 +24,7 @@ async fn a_lowered_maximum_waits_for_the_metrics_and_then_applies_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn an_invalid_floor_is_skipped_and_each_change_tells_its_value_and_reason() {
     let environment =
         Environment::new(cluster().await, "scale-floor", 2, Answer::number(900.0)).await;

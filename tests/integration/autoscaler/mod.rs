@@ -106,6 +106,7 @@ async fn replicas_follow_the_load_in_steps_and_stay_when_the_metric_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn dry_runs_and_paused_autoscalers_write_no_replicas() {
     let environment =
         Environment::new(cluster().await, "scale-dry", 2, Answer::number(900.0)).await;
@@ -157,6 +158,7 @@ async fn dry_runs_and_paused_autoscalers_write_no_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_workload_has_one_autoscaler() {
     let environment =
         Environment::new(cluster().await, "scale-owner", 2, Answer::number(900.0)).await;
@@ -220,6 +222,7 @@ async fn a_workload_has_one_autoscaler() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn of_two_autoscalers_that_are_created_together_one_scales() {
     let environment =
         Environment::new(cluster().await, "scale-two", 2, Answer::number(900.0)).await;
@@ -252,6 +255,7 @@ async fn of_two_autoscalers_that_are_created_together_one_scales() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_metric_without_a_profile_counts_as_failed() {
     let environment = Environment::new(cluster().await, "scale-profile", 2, Answer::Empty).await;
     let operator = environment.operator().await;
@@ -276,6 +280,7 @@ async fn a_metric_without_a_profile_counts_as_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn somebody_who_keeps_changing_the_replicas_back_is_named_and_left_alone() {
     let environment =
         Environment::new(cluster().await, "scale-fight", 2, Answer::number(300.0)).await;
@@ -315,6 +320,7 @@ async fn somebody_who_keeps_changing_the_replicas_back_is_named_and_left_alone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_workload_that_was_created_again_is_scaled_as_a_new_one() {
     let environment =
         Environment::new(cluster().await, "scale-again", 4, Answer::number(300.0)).await;
@@ -344,6 +350,7 @@ async fn a_workload_that_was_created_again_is_scaled_as_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_pool_without_members_grows_when_a_crawler_waits_and_shrinks_when_it_is_gone() {
     let cluster = cluster_with_lease_apiserver().await;
     let environment = Environment::new(cluster, "scale-pool", 2, Answer::Empty).await;
@@ -384,6 +391,7 @@ async fn a_pool_without_members_grows_when_a_crawler_waits_and_shrinks_when_it_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_change_during_an_evaluation_is_respected() {
     let environment = Environment::new(cluster().await, "scale-race", 2, Answer::Wait).await;
     environment.set_query_timeout(60).await;

@@ -36,6 +36,7 @@ async fn set_pods_ready(pods: Api<Pod>) -> Result<(), watcher::Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn ready_pods_are_counted_and_a_deleted_pod_changes_no_replicas() {
     let environment =
         Environment::new(cluster().await, "scale-ready", 2, Answer::number(900.0)).await;

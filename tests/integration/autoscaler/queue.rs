@@ -52,6 +52,7 @@ struct Pace {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: prometheus, redis, redis-exporter"]
 async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
     let pace = Pace {
         scrape_seconds: 2,

@@ -97,6 +97,7 @@ async fn a_standby_continues_the_window_of_a_leader_that_stopped_cleanly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn after_the_leader_was_killed_nothing_is_removed_before_a_full_window() {
     let environment =
         Environment::new(cluster().await, "scale-killed", 2, Answer::number(600.0)).await;
@@ -129,6 +130,7 @@ async fn after_the_leader_was_killed_nothing_is_removed_before_a_full_window() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_leader_that_was_suspended_writes_nothing_after_another_one_took_over() {
     let environment =
         Environment::new(cluster().await, "scale-suspended", 2, Answer::number(200.0)).await;

@@ -49,6 +49,7 @@ async fn wait_for_surplus(env: &Environment) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, "scale-surplus").await;
     env.set_flag("--controllers", "proxies,autoscalers");

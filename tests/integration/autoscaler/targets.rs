@@ -86,6 +86,7 @@ async fn assert_stopped(environment: &Environment, name: &str, [type_, reason, w
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_poll_needs_one_read_unless_the_workload_has_changed() {
     const READS: &str = r#"rest_client_requests_total{code="200",method="GET"}"#;
     let environment =
@@ -110,6 +111,7 @@ async fn a_poll_needs_one_read_unless_the_workload_has_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says_why_not() {
     let environment =
         Environment::new(cluster().await, "scale-kinds", 2, Answer::number(900.0)).await;
@@ -231,6 +233,7 @@ fn refuse(environment: &Environment, group: &str, resource: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
     let environment =
         Environment::new(cluster().await, "scale-refused", 2, Answer::number(900.0)).await;
@@ -314,6 +317,7 @@ async fn quotas_policies_and_webhooks_that_stop_an_autoscaler_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn the_last_replica_stays_without_a_queue_and_a_workload_that_was_switched_off_stays_off() {
     let environment = Environment::new(cluster().await, "scale-last", 2, Answer::number(0.0)).await;
     let _operator = environment.operator().await;

@@ -105,6 +105,7 @@ fn apply(cluster: &Cluster, template_file: &str, values: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: install; needs: pinned-kubernetes"]
 async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     // The policies concern the whole cluster.
     let cluster = start_cluster().await;

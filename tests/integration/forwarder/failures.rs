@@ -98,6 +98,7 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
     let fleet = Fleet::start("forwarder-unhealthy", |pool| {
         pool.replicas = 2;
@@ -114,6 +115,7 @@ async fn a_session_leaves_a_proxy_that_its_probes_find_unhealthy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
     let cluster = Box::leak(Box::new(start_cluster().await));
     let server = start_lease_apiserver_with(cluster, "first", "memory").await;
@@ -149,6 +151,7 @@ async fn without_the_api_it_serves_until_the_lease_expires_and_then_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
     let fleet = Fleet::start("forwarder-rolling", |pool| {
         pool.strategy.min_ready_seconds = 0;

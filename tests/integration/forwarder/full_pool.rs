@@ -82,6 +82,7 @@ async fn wait_for_all(clients: &[Client<'_>], left: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a_drain_and_a_ban() {
     let sample = include_str!("../../../config/samples/proxypool.yaml");
     let sample = serde_saphyr::from_str::<ProxyPool>(sample).unwrap().spec;

@@ -10,6 +10,7 @@ use crate::support::{create, kubectl, wait_for};
 const BLOCKED: &str = "NoProxyAvailable SiteBlocked";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_block_of_the_owner_binds_the_sessions_and_pages_of_a_tenant() {
     let mut fleet = Fleet::start("forwarder-limits-owner", |_| {}).await;
     let (cluster, tenant) = (fleet.env.cluster, "forwarder-limits-tenant");
@@ -89,6 +90,7 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
     let fleet = Fleet::start("forwarder-limits-full", |pool| {
         (pool.replicas, pool.template.spec.max_leases) = (1, 1);
@@ -116,6 +118,7 @@ async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_new_ceiling_reaches_a_running_crawl_before_its_renewal() {
     let fleet = Fleet::start("forwarder-limits-new", |_| {}).await;
     let (forwarder, shop) = (fleet.forwarder(&["--ttl=20m"]).await, site(1).await);

@@ -69,6 +69,7 @@ impl Fleet {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_after_resume() {
     let mut fleet = start_replacing("replace-banned", 1).await;
     let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);
@@ -129,6 +130,7 @@ async fn a_session_that_reports_a_ban_does_not_keep_its_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn the_ban_of_another_namespace_replaces_a_member_once_the_owner_trusts_it() {
     const TEAM: &str = "replace-trusted-team";
     let fleet = start_replacing("replace-trusted", 1).await;
@@ -157,6 +159,7 @@ async fn the_ban_of_another_namespace_replaces_a_member_once_the_owner_trusts_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_too() {
     let fleet = start_replacing("replace-reissued", 1).await;
     let env = &fleet.env;
@@ -193,6 +196,7 @@ async fn a_needed_member_stays_and_one_that_gets_a_banned_address_is_replaced_to
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn the_addresses_of_one_network_share_their_limit_and_their_cooldowns() {
     let mut fleet = Fleet::start("ipv6-prefix", |pool| {
         (pool.replicas, pool.ipv6_prefix_length) = (2, Some(64));

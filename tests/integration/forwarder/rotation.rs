@@ -12,6 +12,7 @@ use super::setup::{Fleet, site};
 use crate::support::{TIMEOUT, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: more-crawls"]
 async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_report_finds_its_exit()
  {
     let fleet = Fleet::start("forwarder-exchange", |pool| pool.replicas = 5).await;
@@ -56,6 +57,7 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: more-crawls"]
 async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
     let fleet = Fleet::start("forwarder-gives-way", |pool| pool.replicas = 1).await;
     let (shop, flags) = (site(1).await, ["--wait=55s"]);
@@ -81,6 +83,7 @@ async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: more-crawls"]
 async fn busy_crawls_leave_a_surplus_proxy() {
     let fleet = Fleet::start("forwarder-leaves-surplus", |pool| pool.replicas = 2).await;
     let forwarder = fleet
@@ -102,6 +105,7 @@ async fn busy_crawls_leave_a_surplus_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: more-crawls"]
 async fn a_crawl_that_waits_for_a_rate_takes_extra_leases() {
     let fleet = Fleet::start("forwarder-extras", |pool| pool.replicas = 20).await;
     let (forwarder, shop) = (fleet.forwarder(&["--wait=55s"]).await, site(1).await);

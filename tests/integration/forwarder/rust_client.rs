@@ -134,6 +134,7 @@ fn spec_for(target: &str) -> ProxyLeaseSpec {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for_too_long() {
     let fleet = Fleet::start("rust-client-pace", |_| {}).await;
     let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);

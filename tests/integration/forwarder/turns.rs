@@ -97,6 +97,7 @@ async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
     let fleet = Fleet::start("forwarder-turns-rate", |pool| {
         pool.template.spec.max_leases = 4;
@@ -177,6 +178,7 @@ async fn a_crawl_rotates_although_its_tunnels_stay_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_second_crawl_gets_half_of_the_exits() {
     let fleet = Fleet::start("forwarder-turns-share", |pool| pool.replicas = 4).await;
     let (shop, flags) = (site(1).await, ["--wait=55s"]);

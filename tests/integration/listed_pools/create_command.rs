@@ -77,6 +77,7 @@ impl User {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: more-crawls"]
 async fn a_list_becomes_a_working_pool_and_can_be_changed() {
     let user = User::new("pool-create").await;
     let env = &user.env;

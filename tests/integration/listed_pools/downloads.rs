@@ -31,6 +31,7 @@ async fn create_pool_with_url(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
     let mut env = Environment::new("listed-url").await;
     env.allow_secrets();
@@ -86,6 +87,7 @@ async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn working_members_stay_until_their_successors_pass_a_probe() {
     let env = Environment::new("listed-successors").await;
     env.allow_secrets();

@@ -71,6 +71,7 @@ fn patch_as_owner(env: &Environment, pool: &str, change: &Value) -> Result<Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the_label() {
     // The test deletes the policy, so it cannot share a control plane.
     let cluster = Box::leak(Box::new(start_cluster().await));

@@ -36,6 +36,7 @@ pub(crate) fn dashboard() -> Value {
 }
 
 #[test]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn promtool_finds_that_each_alert_fires_only_when_it_should() {
     for args in [["check", "rules", RULES], ["test", "rules", CASES]] {
         let mut promtool = Command::new("promtool");

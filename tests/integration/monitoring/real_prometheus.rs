@@ -109,6 +109,7 @@ async fn run(env: &Environment, script: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: jq, prometheus"]
 async fn alerts_dashboard_and_manual_show_three_incidents() {
     runtime_kit::tls::install_default_provider();
     let mut env = Environment::on(cluster_with_lease_apiserver().await, NAMESPACE).await;
@@ -191,6 +192,7 @@ async fn alerts_dashboard_and_manual_show_three_incidents() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: jq, prometheus"]
 async fn probes_count_once_with_and_without_the_series_of_single_proxies() {
     runtime_kit::tls::install_default_provider();
     let with = Environment::new("all-series").await;

@@ -115,6 +115,7 @@ async fn patiently<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Err
 }
 
 #[tokio::test]
+#[ignore = "group: cloud-emulators"]
 async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     let dir = tempfile::tempdir().unwrap();
     let (_moto, url) = start_moto(dir.path()).await;

@@ -166,6 +166,7 @@ async fn every_error_of_a_create_has_its_class() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn a_failing_zone_is_reported_and_does_not_hide_others() {
     let fixture = GcpFixture::start().await;
     for (name, zone) in [("a", "europe-west1-b"), ("b", "europe-west1-c")] {

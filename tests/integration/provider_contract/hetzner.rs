@@ -282,6 +282,7 @@ async fn the_error_for_a_protected_server_names_the_remedy() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn an_unreachable_api_is_an_error_and_not_an_empty_list() {
     let fixture = HetznerFixture::start().await;
     fixture.provider.create(&request("a")).await.unwrap();

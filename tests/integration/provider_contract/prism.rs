@@ -80,6 +80,7 @@ fn is_late(error: &proxy_operator::providers::Error) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "group: cloud-emulators; needs: npm"]
 async fn prism_accepts_every_request_and_its_responses_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("prism.log");

@@ -45,6 +45,7 @@ struct Run {
 type Review = (BTreeSet<Arc<str>>, BTreeMap<&'static str, usize>);
 
 #[test]
+#[ignore = "group: slow"]
 fn choice_binding_refusal_review_dry_run_and_demand_agree() {
     let first: u64 = setting("ALLOCATOR_SEED", 1);
     let (mut seen, mut rankings) = (BTreeSet::new(), 0);

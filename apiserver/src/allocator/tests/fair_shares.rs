@@ -356,6 +356,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "group: slow"]
     fn nobody_waits_or_is_refused_while_a_proxy_is_free_for_it(steps in prop::collection::vec(step(), 1..120)) {
         run(steps);
     }

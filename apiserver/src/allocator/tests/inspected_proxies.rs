@@ -182,6 +182,7 @@ fn a_denied_create_that_needs_the_exit_of_its_session_looks_at_no_other() {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
     let proxies = setting("ALLOCATOR_PROXIES", PROXIES);
     for (resting, full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
@@ -273,6 +274,7 @@ fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn a_crawl_that_has_used_a_large_pool_causes_no_more_work_than_in_a_small_one() {
     let proxies = setting("ALLOCATOR_PROXIES", 10_000);
     // With four good exits, the crawl holds all of them, so every search for another one fails.

@@ -465,6 +465,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "group: slow"]
     fn no_sequence_exceeds_a_limit_or_loses_a_slot(steps in prop::collection::vec(step(), 1..60)) {
         run(steps);
     }

@@ -176,6 +176,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "group: slow"]
     fn no_sequence_exceeds_a_quota(steps in prop::collection::vec(step(), 1..60)) {
         run(steps);
     }

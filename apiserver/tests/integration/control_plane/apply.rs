@@ -89,6 +89,7 @@ async fn kubectl_applies_compares_and_forces() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn kubectl_moves_from_client_side_to_server_side_and_keeps_the_labels_of_others() {
     let cluster = TestCluster::shared().await;
     let mut manifest = cooldown("2100");
@@ -142,6 +143,7 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: go"]
 async fn client_go_applies_as_a_fleet_owner() {
     let cluster = TestCluster::shared().await;
     cluster.apply_file("config/rbac/users.yaml");
@@ -175,6 +177,7 @@ async fn client_go_applies_as_a_fleet_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn helm_installs_upgrades_and_uninstalls_a_cooldown() {
     let binaries = Binaries::ensure(&[Binary::Helm]).unwrap();
     let cluster = TestCluster::shared().await;

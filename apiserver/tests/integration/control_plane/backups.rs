@@ -108,6 +108,7 @@ impl TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd_and_back() {
     let mut cluster = TestCluster::without_crds().await;
     cluster.install_crds();

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::TestCluster;
 
 #[tokio::test]
+#[ignore = "group: own-control-plane"]
 async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
     let mut cluster = TestCluster::without_crds().await;
     cluster.install_crds();

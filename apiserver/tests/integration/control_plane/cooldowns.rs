@@ -45,6 +45,7 @@ async fn denied(leases: &Api<ProxyLease>, target: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     let mut cluster = TestCluster::start().await;
     cluster.proxy("a", 9, EXIT, &json!({}));

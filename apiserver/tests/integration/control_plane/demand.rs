@@ -5,6 +5,7 @@ use serde_json::json;
 use super::TestCluster;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn kubectl_and_controllers_work_with_resources_that_are_computed() {
     let cluster = TestCluster::shared().await;
     let crawler = cluster.crawler().await;

@@ -145,6 +145,7 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
     let cluster = TestCluster::start().await;
     let account = async |name: &str, role: &str| {
@@ -346,6 +347,7 @@ async fn leases_end_with_their_pod_and_their_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn leases_survive_kill_9_and_a_repeated_create_takes_one_slot() {
     let mut cluster = TestCluster::start().await;
     let crawler = cluster.crawler().await;
@@ -502,6 +504,7 @@ async fn a_drained_proxy_stops_accepting_leases_and_its_leases_show_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn without_the_custom_resources_the_server_is_ready_and_refuses_leases_with_the_cause() {
     let mut cluster = TestCluster::without_crds().await;
     cluster.serve();
@@ -594,6 +597,7 @@ async fn a_pool_of_another_namespace_must_be_open_or_needs_the_verb_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn the_process_waits_for_the_api_server_and_readiness_says_so() {
     let mut cluster = TestCluster::without_crds().await;
     let down = cluster.file(&json!({

@@ -166,6 +166,7 @@ fn object(output: &Output) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_ended() {
     let mut replicas = Replicas::start(&["one", "two", "three"]).await;
     let cluster = &replicas.cluster;
@@ -234,6 +235,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn every_replica_shows_the_usage_and_a_rollout_loses_none() {
     let mut replicas = Replicas::start(&["one", "two"]).await;
     let cluster = &replicas.cluster;
@@ -284,6 +286,7 @@ async fn refuses_forged_identities(cluster: &TestCluster, replica: &Replica) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_create_whose_response_was_lost_can_be_repeated() {
     let replicas = Replicas::start(&["one", "two"]).await;
     let cluster = &replicas.cluster;

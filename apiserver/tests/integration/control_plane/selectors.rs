@@ -121,6 +121,7 @@ async fn a_malformed_selector_is_refused_even_without_validation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn an_admission_policy_sees_match_labels() {
     let mut cluster = TestCluster::without_crds().await;
     cluster.install_crds();

@@ -19,6 +19,7 @@ async fn visit(cluster: &TestCluster, session: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_session_keeps_its_exit_when_the_server_is_killed_and_says_when_it_moves() {
     let mut cluster = TestCluster::start().await;
     let proxies = ["a", "b", "c"];

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::TestCluster;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_lease_does_not_expire_while_nobody_can_renew_it() {
     let cluster = TestCluster::start().await;
     cluster.proxy("a", 1, "203.0.113.7", &json!({}));
@@ -38,6 +39,7 @@ async fn a_lease_does_not_expire_while_nobody_can_renew_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_is_logged_once() {
     let mut cluster = TestCluster::without_crds().await;
     cluster.install_crds();

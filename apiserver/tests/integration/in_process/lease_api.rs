@@ -261,6 +261,7 @@ async fn cancelled_requests_leave_no_slot_without_a_lease_and_no_lease_without_a
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accept_leases() {
     for round in 0..5_u32 {
         let server = Server::start().await;

@@ -78,6 +78,7 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn deleted_leases_that_finalizers_keep_are_limited() {
     let server = Server::start().await;
     server.proxy("a", 1);

@@ -417,6 +417,7 @@ async fn leases_that_keep_no_pace_get_a_warning_and_are_counted_in_the_status() 
 /// Holders join, are killed, lose responses and change their need, and the server restarts. A killed holder counts as if it
 /// went on at its rate until its lease is deleted.
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
     const CEILING: f64 = 12.0;
     for seed in 0..3 {

@@ -207,6 +207,7 @@ async fn the_stores_of_earlier_releases_open_whole() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
     for name in [
         "dc3ed24/killed",
@@ -262,6 +263,7 @@ async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn the_rates_of_hosts_of_earlier_releases_still_apply() {
     for name in [
         "e3f7aff5/killed",
@@ -373,6 +375,7 @@ fn an_old_journal_with_a_damaged_salt_or_first_entry_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn no_token_is_used_again_after_an_old_journal_was_lost() {
     let removed = Fixture::unpack("dc3ed24/killed");
     std::fs::remove_file(removed.folder.path().join(JOURNAL)).unwrap();

@@ -292,6 +292,7 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn a_failing_store_neither_loses_nor_doubles_usage() {
     for fault in [FaultyStore::set_down, FaultyStore::set_loses_responses] {
         let store = FaultyStore::in_memory().unwrap();

@@ -126,6 +126,7 @@ def passes(rule):
     return True
 
 
+@pytest.mark.group("slow")
 def test_each_condition_of_the_rule_has_a_case_that_fails_without_it(monkeypatch):
     trees = {module: ast.parse(Path(module.__file__).read_text()) for module in MODULES}
     codes = {module: compiled(tree) for module, tree in trees.items()}

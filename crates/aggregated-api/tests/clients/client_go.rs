@@ -103,6 +103,7 @@ async fn build(folder: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "group: conformance; needs: go, pinned-kubernetes"]
 fn informers_agree_with_the_server_after_restarts_and_compaction() {
     run(async {
         let cluster = TestCluster::start(Options::default()).await;

@@ -90,6 +90,7 @@ async fn quota_counts(quotas: &Api<ResourceQuota>, count: usize, poke: bool) {
 }
 
 #[test]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 fn garbage_collector_quota_and_namespace_controllers_work() {
     run(async {
         let options = Options::default()

@@ -270,6 +270,7 @@ async fn all_agree(watchers: &[Box<dyn Watcher>]) {
 }
 
 #[test]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 fn watchers_of_every_mode_survive_restarts_and_list_again_after_compaction() {
     run(async {
         let cluster = TestCluster::start(Options::default()).await;

@@ -445,11 +445,13 @@ async fn run_all_commands(binary: Binary) {
 }
 
 #[test]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 fn kubectl_does_its_work() {
     run(run_all_commands(Binary::Kubectl));
 }
 
 #[test]
+#[ignore = "group: conformance; needs: older-kubectl, pinned-kubernetes"]
 fn an_older_kubectl_does_its_work() {
     run(run_all_commands(Binary::OlderKubectl));
 }

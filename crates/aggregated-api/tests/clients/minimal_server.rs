@@ -29,6 +29,7 @@ fn kubectl(cluster: &Cluster, succeeds: bool, args: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn kubectl_creates_reads_changes_and_deletes_objects_of_a_minimal_server() {
     install_default_provider();
     let cluster = Cluster::start(devcluster::Options::default())

@@ -9,6 +9,7 @@ use crate::test_cluster::{file, run, shared};
 const NAMESPACE: &str = "python";
 
 #[test]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 fn the_python_client_writes_lists_watches_and_gets_errors() {
     run(async {
         let cluster = shared().await;

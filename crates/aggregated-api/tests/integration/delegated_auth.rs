@@ -138,6 +138,7 @@ async fn ask(client: &Client) -> Result<Value, u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn clients_are_authenticated_through_the_aggregator_and_directly() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let admin = cluster.client().await.unwrap();

@@ -40,6 +40,7 @@ async fn namespace(client: &Client, name: &str) -> Result<Option<Namespace>, Err
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
     runtime_kit::tls::install_default_provider();
     let cluster = Cluster::start(Options::default()).await.unwrap();

@@ -71,6 +71,7 @@ async fn one_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn two_servers_with_one_store_and_a_short_history() {
     let store = memory();
     let limits = HistoryLimits {
@@ -84,6 +85,7 @@ async fn two_servers_with_one_store_and_a_short_history() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn a_killed_process_with_a_redb_file() {
     let folder = tempfile::tempdir().unwrap();
     let store_url = format!("redb:{}", folder.path().join("db").display());
@@ -94,6 +96,7 @@ async fn a_killed_process_with_a_redb_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn two_killed_processes_with_etcd() {
     let etcd = Etcd::start(&[]).await;
     let replicas = Replicas::processes(format!("etcd:{}", etcd.url(0)), 2).await;

@@ -123,6 +123,7 @@ async fn patch_all(server: &Server, number: usize) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn slow_watchers_expire_and_others_receive_all_events() {
     let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
     let limits = HistoryLimits {

@@ -35,6 +35,7 @@ async fn fail_to_release(fake: &FakeLeaseApi, code: u16) -> LeaseClient {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn a_release_is_repeated_when_the_api_returns() {
     // While kube-apiserver starts, it may know neither the roles nor the aggregated API.
     let cases = [503, 404, 403].map(async |code| {

@@ -82,6 +82,7 @@ proptest! {
 
     /// Windows of up to 11 polls are exact. Longer ones may last a twelfth longer, which differs between the twins.
     #[test]
+    #[ignore = "group: slow"]
     fn faults_never_remove_replicas_that_the_true_load_would_have_kept(
         window in 1..12_i64,
         loads in loads(),

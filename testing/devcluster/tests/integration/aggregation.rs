@@ -22,6 +22,7 @@ async fn cluster() -> &'static Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn an_aggregated_api_gets_requests_with_the_users_identity() {
     const GROUP: &str = "stub.example.com";
     let cluster = cluster().await;
@@ -79,6 +80,7 @@ async fn an_aggregated_api_gets_requests_with_the_users_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn an_unavailable_api_is_reported_with_the_reason_of_the_aggregator() {
     let cluster = cluster().await;
     let port = cluster.free_port().unwrap();
@@ -98,6 +100,7 @@ async fn an_unavailable_api_is_reported_with_the_reason_of_the_aggregator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes, sample-apiserver"]
 async fn the_go_sample_apiserver_serves_its_group_through_the_aggregator() {
     let cluster = cluster().await;
     let sample = devcluster::sample_apiserver(cluster).await.unwrap();

@@ -20,6 +20,7 @@ async fn whoami(client: Client) -> UserInfo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_user_without_roles_has_groups_and_no_permissions() {
     let cluster = cluster().await;
     let user = cluster
@@ -39,6 +40,7 @@ async fn a_user_without_roles_has_groups_and_no_permissions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn the_token_of_a_pod_is_bound_to_the_pod() {
     let cluster = cluster().await;
     let client = cluster.client().await.unwrap();
@@ -81,6 +83,7 @@ async fn the_token_of_a_pod_is_bound_to_the_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_service_account_kubeconfig_needs_no_pod() {
     let cluster = cluster().await;
     let kubeconfig = cluster
@@ -95,6 +98,7 @@ async fn a_service_account_kubeconfig_needs_no_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn kubectl_shows_the_version_of_the_server() {
     let version = cluster().await.kubectl(&["version", "-o", "json"]).unwrap();
     let version: Value = serde_json::from_slice(&version.stdout).unwrap();
@@ -102,6 +106,7 @@ async fn kubectl_shows_the_version_of_the_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_deployment_creates_its_pods() {
     let client = cluster().await.client().await.unwrap();
     namespace(&client, "deployment").await;
@@ -126,6 +131,7 @@ async fn a_deployment_creates_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_namespace_with_objects_can_be_deleted() {
     let client = cluster().await.client().await.unwrap();
     namespace(&client, "short-lived").await;
@@ -148,6 +154,7 @@ async fn a_namespace_with_objects_can_be_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn the_garbage_collector_deletes_objects_without_owner() {
     let client = cluster().await.client().await.unwrap();
     namespace(&client, "garbage").await;

@@ -40,6 +40,7 @@ fn sleeper() -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn two_clusters_run_at_the_same_time_and_end_when_dropped() {
     let first = Cluster::start(Options::default().durable()).await.unwrap();
     let second = cluster().await;
@@ -76,6 +77,7 @@ fn components(dir: &Path) -> Vec<i32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() {
     let folder = tempfile::tempdir().unwrap();
     let devcluster = |args: &[&str]| {
@@ -135,6 +137,7 @@ async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() 
 }
 
 #[tokio::test]
+#[ignore = "group: own-control-plane"]
 async fn a_group_whose_owner_is_gone_is_killed_and_its_data_deleted() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
@@ -150,6 +153,7 @@ async fn a_group_whose_owner_is_gone_is_killed_and_its_data_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "group: own-control-plane"]
 async fn processes_can_be_stopped_and_errors_show_their_logs() {
     let folder = tempfile::tempdir().unwrap();
     let group = ProcessGroup::start(folder.path(), None).unwrap();
@@ -184,6 +188,7 @@ async fn processes_can_be_stopped_and_errors_show_their_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn the_error_of_a_failed_component_has_its_log() {
     let folder = tempfile::tempdir().unwrap();
     let broken = Options::default()
@@ -197,6 +202,7 @@ async fn the_error_of_a_failed_component_has_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: own-control-plane"]
 async fn a_panic_shows_the_logs_and_keeps_the_data_of_the_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let test = std::env::current_exe().unwrap();

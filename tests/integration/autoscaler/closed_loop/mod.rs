@@ -24,6 +24,7 @@ const HALF_MISSING: [(Scaler, Fault); 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: prometheus, victoria-metrics"]
 async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half_lack_the_metric() {
     let systems = start_systems(Pace::Shortened).await;
     join_all(systems.iter().map(rise_and_descend)).await;

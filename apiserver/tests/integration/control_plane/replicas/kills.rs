@@ -173,12 +173,14 @@ impl Replicas {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn no_lease_is_lost_or_granted_twice_when_replicas_are_killed() {
     let replicas = Replicas::start(&["one", "two", "three"]).await;
     lease_while_replicas_are_killed(replicas).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: crashes"]
 async fn no_lease_is_lost_or_granted_twice_when_the_only_replica_is_killed() {
     let replicas = Replicas::start_single().await;
     lease_while_replicas_are_killed(replicas).await;

@@ -88,6 +88,7 @@ fn released_queries() -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "group: prometheus; needs: prometheus"]
 async fn promtool_gets_the_results_that_the_queries_had_in_their_release() {
     let queries = released_queries();
     let mut tests = Vec::new();

@@ -38,6 +38,7 @@ async fn connect(cluster: &TestCluster, prefix: &str) -> EtcdStore {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn the_stores_of_earlier_releases_are_restored_whole_into_a_file_and_into_etcd() {
     let cluster = TestCluster::shared().await;
     let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());

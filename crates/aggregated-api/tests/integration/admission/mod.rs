@@ -178,6 +178,7 @@ fn expression_cases() -> Vec<Case> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     let (servers, webhook) = tokio::join!(Servers::start(), TestWebhook::start());
     let mut cases: Vec<Case> = serde_saphyr::from_str(include_str!("policies.yaml")).unwrap();

@@ -36,6 +36,7 @@ struct Servers {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let servers = Servers::start(&cluster).await;

@@ -93,6 +93,7 @@ async fn a_denied_permission_is_reported_with_the_remedy() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn a_new_client_certificate_is_used_without_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let secured = Secured::start(folder.path()).await;

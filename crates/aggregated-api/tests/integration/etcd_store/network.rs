@@ -100,6 +100,7 @@ async fn settled(store: &EtcdStore) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
     let proxy = Proxy::before(etcd.port(0)).await;
@@ -156,6 +157,7 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn a_lagging_or_separated_member_never_returns_old_data() {
     let etcd = Etcd::start_members(3, &["--unsafe-no-fsync"], None).await;
     let one = |index: usize| Options {

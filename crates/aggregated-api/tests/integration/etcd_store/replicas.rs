@@ -136,6 +136,7 @@ async fn one_store_compacts_for_all_and_late_watches_get_the_oldest_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "group: slow"]
 async fn a_store_continues_with_the_remaining_members() {
     let mut etcd = Etcd::start_members(3, &["--unsafe-no-fsync"], None).await;
     let store = etcd.connect("/test").await;

@@ -95,6 +95,7 @@ fn add_stranger(world: &mut World, target: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn eight_accounts_a_crawl_and_a_second_forwarder_share_six_slots_through_a_drain_and_a_ban() {
     for seed in seeds() {
         let mut world = World::new(seed, sample_pool(), &[settings(), settings()]);
@@ -126,6 +127,7 @@ fn eight_accounts_a_crawl_and_a_second_forwarder_share_six_slots_through_a_drain
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn more_sessions_with_one_site_than_exits_take_turns_on_their_own_exits() {
     for seed in seeds() {
         let mut world = World::new(seed, sample_pool(), &[settings(), settings()]);

@@ -65,7 +65,7 @@ fn check(series: &[(String, &str)], results: &[(&str, u32, Option<f64>)]) {
 }
 
 #[test]
-#[ignore = "it starts promtool; `make test-all` runs it"]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn only_the_pods_of_the_workload_count() {
     let (long, longer) = ("l".repeat(50), "m".repeat(60));
     let pods = [
@@ -100,7 +100,7 @@ fn only_the_pods_of_the_workload_count() {
 }
 
 #[test]
-#[ignore = "it starts promtool; `make test-all` runs it"]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn selectors_select_what_they_select_in_kubernetes() {
     let series = [
         (r#"depth{queue="a.b", app_kubernetes_io_name="shop"}"#, "1"),
@@ -137,7 +137,7 @@ fn selectors_select_what_they_select_in_kubernetes() {
 }
 
 #[test]
-#[ignore = "it starts promtool; `make test-all` runs it"]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn coverage_falls_as_long_as_a_scrape_fails() {
     // After a failed scrape, Prometheus marks the series as stale.
     let series = [
@@ -165,7 +165,7 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
 }
 
 #[test]
-#[ignore = "it starts promtool; `make test-all` runs it"]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale() {
     // After minute 20 nothing arrives from B, not even a mark that its series have ended.
     for (metric, values, load) in [("sent_total", "0+60x", 1.0), ("qps", "1x", 2.0)] {
@@ -187,7 +187,7 @@ fn a_pod_without_new_samples_is_not_counted_and_does_not_make_the_others_stale()
 }
 
 #[test]
-#[ignore = "it starts promtool; `make test-all` runs it"]
+#[ignore = "group: prometheus; needs: prometheus"]
 fn the_rate_of_an_exporter_that_is_too_low_is_stale_or_not_covered() {
     // One scrape of B fails in minute 10. After minute 20 nothing arrives from B.
     let series = [

@@ -180,6 +180,7 @@ fn random_offset(rng: &mut StdRng, length: usize) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn no_damage_loses_a_write_silently() {
     let seeds = std::env::var_os(SEEDS).map_or(3, |n| n.to_str().unwrap().parse().unwrap());
     let mut counts = BTreeMap::<Opened, usize>::new();
