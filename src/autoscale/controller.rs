@@ -1,4 +1,7 @@
 //! Runs the steps of a pass in order, and schedules the next pass.
+//!
+//! The status is written before the replicas. That write fails if someone has just paused the AutoScaler, and after a
+//! crash it keeps the next leader from repeating the step.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! A large gap keeps all replicas. With a small one, each missing replica is assumed to have the average load of the others. That
 //! estimate only limits how many replicas are removed and never adds any, because the missing replicas may just have started.
+//!
+//! Some pod is always starting, leaving or failing, so a workload would hardly ever shrink if every gap prevented it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,5 +1,8 @@
 //! Finds the reasons to probe a proxy before its `healthyIntervalSeconds` have passed: crawlers have reported errors, or the
 //! other proxies of its pool have begun to fail.
+//!
+//! That is a field of its own, because released manifests would change their meaning if a price implied it. A long
+//! `intervalSeconds` would also delay the recovery after an account is topped up.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! A chosen member counts as outdated, so an ordinary rollout replaces it within the pool's strategy and limits. The choice
 //! takes effect only once the pool's status has it. A restart therefore cannot forget a replacement that did not help.
+//!
+//! The default limit counts only these replacements. A default for `createsPerHour` would also slow down the growth and
+//! the repairs of existing pools.
 
 use std::collections::{HashMap, HashSet};
 

@@ -3,6 +3,9 @@
 //! A pool shows the content of the Secret in its members, and gives the passwords to leases. So either the Secret has a
 //! label that allows this, or the user who named it in the pool may read it. The operator does not know that user. The
 //! admission policy in `config/rbac/proxies.yaml` checks them, and the operator trusts pools that are younger than it.
+//!
+//! Requiring the label on every Secret would break released manifests. Recording the author for a later check would
+//! need Kubernetes 1.36, or a webhook that delays every write.
 
 use crawl_api::pool::ProxyPool;
 use crawl_api::{conditions as c, names};

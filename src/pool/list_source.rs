@@ -1,4 +1,7 @@
 //! What the keys of a pool's Secret mean: the list itself, or where to download it. Pure.
+//!
+//! The URL has a fixed key. If the pool could name the key, anyone who may create pools could make the operator call
+//! any URL in any Secret.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

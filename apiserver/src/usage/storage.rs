@@ -1,6 +1,8 @@
 //! Writes the daily sums and their [ledgers](super::ledger) to the store, reads them at the start, and deletes old ones.
 //!
 //! A write has the whole sums and not their growth, so it can be repeated if its outcome is unknown.
+//!
+//! A namespace's day is one record, so more leases or sites cause no more writes, and no request waits for them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

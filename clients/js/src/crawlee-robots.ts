@@ -1,4 +1,6 @@
 // Crawlee itself would fetch robots.txt without a proxy, and take a refusal for an empty file. This follows RFC 9309.
+// A 403 only delays the pages, because a storage bucket without that file answers 403, which looks like a ban until one
+// of its pages has worked.
 import { setTimeout as sleep } from "node:timers/promises";
 import { BLOCK_HEADER } from "./blocks.js";
 import { warn } from "./crawl-log.js";

@@ -1,3 +1,8 @@
+// We retry inside Crawlee's navigation, and wrap its HTTP client. Crawlee asks a `ProxyConfiguration` too early to
+// throttle a request, retries through the queue would use up `maxRequestRetries`, and a client of our own would lose
+// Crawlee's browser headers. The client is tried on loopback first, because one that ignores its proxy raises no error.
+// A POST becomes a GET after a 301 or a 302, or programs of earlier releases would submit their forms twice.
+
 import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
 import { BrowserCache } from "./browser-cache.js";

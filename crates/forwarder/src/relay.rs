@@ -2,6 +2,8 @@
 //!
 //! All tunnels of a thread share one buffer. A tunnel has memory of its own only for what the other side has not accepted
 //! yet, so an idle one has none.
+//!
+//! Tunnels use no HTTP library, so an idle one costs only a task and two sockets.
 
 use std::cell::RefCell;
 use std::future::poll_fn;

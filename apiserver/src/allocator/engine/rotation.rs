@@ -1,4 +1,8 @@
 //! What happens when a crawl offers the exit of a lease: it gives way to a waiting lease, gets another exit, or keeps it.
+//!
+//! The first case that applies decides. A lease gives way to a waiting crawler with fewer exits, or leaves a surplus
+//! proxy, or gets the next exit because its visit is over or because a free exit could send at once. Otherwise it keeps
+//! its exit.
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 //! The lease gets the exit of its session. If that is not available, the session uses a substitute and returns later. If
 //! the exit is gone, the substitute stays: preferably one in the same country. With `sessionWaits`, an exit that is merely in
 //! use counts as available, and the lease waits for it.
+//!
+//! The server does that waiting for the forwarder. If the forwarder first demanded the exit and then accepted any, it
+//! could not keep a session on the same substitute while its proxy is drained.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! The order in which free proxies are leased.
+//!
+//! Flapping does not just count like high latency, or an idle flapping proxy would beat every good proxy that is in
+//! use.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,4 +1,7 @@
 //! The exits whose latest result for a site was bad. They come last for the leases of the namespace that has reported it.
+//!
+//! So a wrong report takes no exit from anybody. The client decides what is slow, because only it knows its own pages.
+//! Good exits are not ranked by speed, because the quickest ones would get most requests and be banned.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;

@@ -7,6 +7,9 @@
 //!
 //! A *plain* client sends its requests through tunnels, and reports only its bans. A tunnel may have carried a page or a
 //! refusal, so it counts against the bans of plain clients and against nothing else.
+//!
+//! A pool stays open while any host of the domain accepts it. Each page of the other hosts is then refused several
+//! times before it falls back. A lease that reports no traffic stays in its pool until it ends.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! Each `ProxyCooldown` object is one [`Cooldown`]. They are kept by exit, not by proxy, so they outlive a proxy
 //! and concern the next proxy that gets its exit IP.
+//!
+//! A cooldown itself records whether it covers an IPv6 /64. If that depended on the pool, one edit would change what
+//! stored cooldowns mean.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

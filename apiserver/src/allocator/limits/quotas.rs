@@ -2,6 +2,9 @@
 //!
 //! A grant compares them with the leases in memory, under the lock of the allocator. So concurrent creates
 //! cannot exceed them.
+//!
+//! Ended leases stay readable for a while, so counting objects would punish short leases. The usage in the status of a
+//! `ResourceQuota` lags behind for aggregated APIs, and updating it ourselves would cost an etcd write for each lease.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;

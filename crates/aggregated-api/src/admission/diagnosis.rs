@@ -1,6 +1,9 @@
 //! Finds out whether policies and webhooks refuse writes because they fail, also while they are not enforced.
 //!
 //! It takes the steps of a real request with a sample object, except that it sends no review to a webhook.
+//!
+//! It runs in the server, which alone knows its flags and permissions, and only on request, because checks in the
+//! background would contact other people's webhooks unasked.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Gives a connection its exit, and counts what goes through it.
+//!
+//! When a lease changes its pool, the bytes of the connections that are still open count for the new pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,6 @@
 //! Which headers of plain HTTP are passed on.
+//!
+//! They keep their order and case, and no `Via` is added, because it would reveal the proxy to the site.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 

@@ -1,4 +1,6 @@
 //! Looks for a known block in a response of plain HTTP, without holding up a download or a stream.
+//!
+//! A slow body is not checked, and neither is one that is compressed with Brotli or zstd.
 
 use std::collections::VecDeque;
 use std::io::Read;

@@ -1,4 +1,7 @@
 //! Which lease is the best one for a connection, and whether a route should have more leases to choose from.
+//!
+//! A learned rate and `maxLeasesPerTarget` apply only to the site that a lease was taken for. So they cover neither the
+//! other hosts of a page, nor a connection that has to use the lease of another site in a full pool.
 
 use std::time::Duration;
 

@@ -17,6 +17,9 @@
 //! | [`events`], [`reports`], [`pace`] | what happens outside, and how it changes the state |
 //! | [`rotation`] | when a lease offers its exit to the server |
 //! | [`settle`] | `plan` itself, and how its actions change the state |
+//!
+//! All of this runs under one lock. Whether a lease should be released depends on all connections, so separate locks
+//! would mean deciding on stale facts.
 
 mod action;
 mod choice;

@@ -1,6 +1,9 @@
 //! Decides the state of a crawl, and says it in one sentence with a remedy.
 //!
 //! The logs of the Python client and the npm package have the same thresholds. All three pass testing/health-cases.json.
+//!
+//! The server has less evidence than the crawler's log. If only bad pages are left, one broken or banned proxy can
+//! briefly cause `ProxiesFail` or `RefusesAll`.
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_report::ReportedFailure;

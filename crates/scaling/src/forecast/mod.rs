@@ -3,6 +3,10 @@
 //! A [`Forecaster`] gets each sample, and returns a [`Forecast`] for [`evaluate_with_forecasts`](crate::evaluate_with_forecasts).
 //! `history` keeps a week of load, `methods` predicts from it and from the trend, and `accuracy` checks the predictions.
 //! Nothing here reads a clock.
+//!
+//! The forecast averages simple predictions and can only add replicas, so it can be explained and a wrong one removes
+//! nothing. Linear regression was better on some loads, but learned the artefacts of interpolation. Peaks of less than
+//! five minutes are underestimated, and a one-off peak may add replicas again a week later.
 
 mod accuracy;
 mod history;

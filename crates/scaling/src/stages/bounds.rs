@@ -1,4 +1,6 @@
 //! Floors, `minReplicas` and `maxReplicas`.
+//!
+//! A change of the bounds applies at once, because that is what someone who edits them expects.
 
 use jiff::SignedDuration;
 

@@ -8,6 +8,10 @@
 //! ```
 //!
 //! `make bench BENCH=crawl` shows what a change of the constants does to each kind of site.
+//!
+//! For a minute or two, a limit for all addresses looks like one for each, and a limiter that counts refused requests
+//! can halve the rate. Random server errors can teach a false rate, above all through a single exit. If 100 exits
+//! overload a site at once, the rate can be a third of its capacity or less.
 
 use std::sync::Arc;
 

@@ -1,6 +1,10 @@
 """Recognises the block pages of known defences, as docs/blocks.md describes. No I/O and no state.
 
 The names of `headers` are in lower case or ignore it.
+
+A small page that has a defence's HTML tag unescaped, for example in a comment, is taken for a block page. So is one
+that keeps an empty `<div id="px-captcha">` ready, unless that tag says that it is hidden. Yandex's captcha is known
+only by a header, which a library that follows redirects itself may hide.
 """
 
 import zlib

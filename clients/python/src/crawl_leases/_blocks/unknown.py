@@ -1,5 +1,8 @@
 """Notices a block that neither the table nor the user's settings know: some exits keep getting the same status,
 redirect or body, while other exits get pages. No I/O. The caller of `UnknownBlocks` holds a lock.
+
+A block page goes unnoticed if its body starts with a changing token that is not hexadecimal, or if each redirect has
+another path. Real pages that differ only in numbers can be mistaken for one.
 """
 
 import re

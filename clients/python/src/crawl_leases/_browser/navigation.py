@@ -1,4 +1,8 @@
-"""One attempt to load a page in a tab of Playwright, as a `Library` for the retry loop."""
+"""One attempt to load a page in a tab of Playwright, as a `Library` for the retry loop.
+
+If `goto` waits only for `commit`, block pages are recognised only by their status and headers. After a page has failed,
+its tab may be blank.
+"""
 
 import re
 from collections.abc import Mapping

@@ -1,4 +1,7 @@
-"""Reads and merges kubeconfig files. Errors name the field and never quote the file, which has tokens and keys."""
+"""Reads and merges kubeconfig files. Errors name the field and never quote the file, which has tokens and keys.
+
+Version 37 of the package `kubernetes` ignores impersonation, so with it a crawler would get more rights than kubectl.
+"""
 
 import base64
 import json

@@ -2,6 +2,10 @@
 
 If only the kept exit is challenged, the challenge is a refusal like any other. If other exits get it too, the program
 gets it, and can answer it through its own exit. The forwarder does the same in fleet/turns/challenge.rs.
+
+The session stays where it is during that test, because moving it would cost its login. The test leaves out cookies and
+`Authorization`, but not a login in another header, in the URL or in Crawlee's `impit` arguments. It asks for a page
+that has worked, so a challenge on a single path counts as a forbidden page.
 """
 
 import math

@@ -1,4 +1,8 @@
-"""A page is one URL with all attempts to fetch it. It neither sends nor waits, but yields steps to its driver."""
+"""A page is one URL with all attempts to fetch it. It neither sends nor waits, but yields steps to its driver.
+
+A generator covers only one attempt. In Scrapy, a retry passes through the scheduler and may never come back, and a
+refused redirect can reopen a page that has ended. So what lasts between attempts is a value, `Progress`.
+"""
 
 import logging
 from dataclasses import replace

@@ -1,4 +1,9 @@
-"""A page includes its redirects. If the site keeps refusing their last hop, its retry begins at the first URL."""
+"""A page includes its redirects. If the site keeps refusing their last hop, its retry begins at the first URL.
+
+Most libraries follow redirects above our adapters, so a request is linked to the last redirect that its thread or task
+has seen, unless the program has sent it itself. The adapters for curl_cffi and Crawlee follow redirects themselves,
+because their libraries would hide the hops. A browser does hide them, so each of its retries starts at the first URL.
+"""
 
 from typing import Generic, NamedTuple, TypeVar
 

@@ -1,6 +1,9 @@
 """Gives a session another ID when the peer behind its ID has died, but the gateway still works.
 
 The forwarder does the same in fleet/dead_peer.rs.
+
+The test needs a second lease and a control CONNECT. Without a free slot, or if the proxy's target lists forbid the host
+of its health check, the session keeps its ID.
 """
 
 import logging

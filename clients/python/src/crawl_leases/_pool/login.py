@@ -1,4 +1,9 @@
-"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address."""
+"""Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
+
+This misses a login in an unusual header or in the URL, and, except in Scrapy, one on another host. After a 403, the
+page still tries other exits, where it may get the login form. Such crawls never give way, so they can occupy every
+exit.
+"""
 
 import logging
 import math

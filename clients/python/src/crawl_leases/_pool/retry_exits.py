@@ -1,4 +1,9 @@
-"""Which of a crawl's exits are the best ones for a retry."""
+"""Which of a crawl's exits are the best ones for a retry.
+
+In a throttled crawl, a retry prefers an exit that has just been refused, unless it is pausing. If the rate is too high,
+a limiter without a burst refuses every second request, so an exit that has just worked is sure to fail next. Retries of
+the first page wait for the exits that have not failed yet, even if those hang until the program's timeout.
+"""
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

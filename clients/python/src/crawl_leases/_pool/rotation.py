@@ -2,6 +2,9 @@
 
 A lease can leave its exit only between two requests. So it first asks in a dry run, and stops taking requests only if
 that would lead somewhere.
+
+A throttled crawl takes extra leases before it rotates faster. Keeping a lease costs nothing, whereas each exchange
+costs a write, a line in the binding log and a new TLS connection.
 """
 
 import asyncio

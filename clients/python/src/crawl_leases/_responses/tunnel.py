@@ -1,4 +1,8 @@
-"""Tells whether a request has passed its proxy, and quotes what the proxy has answered."""
+"""Tells whether a request has passed its proxy, and quotes what the proxy has answered.
+
+Over plain HTTP, a site's own 402 looks like that of the proxy until a control request has worked. A vendor's 503 at its
+limit on connections can look like a dead host, so a crawl of many hosts can lose a few pages to it.
+"""
 
 import asyncio
 import os

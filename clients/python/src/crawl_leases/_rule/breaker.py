@@ -1,4 +1,9 @@
-"""The circuit breaker of a host. While no page comes, it holds the pages back and lets one probe through at a time."""
+"""The circuit breaker of a host. While no page comes, it holds the pages back and lets one probe through at a time.
+
+A host that has never worked gets many attempts, because with 90 % of the exits banned, six would lose half of all start
+URLs. Exits still pause while the breaker is open: the site may have banned them one after another, and the server
+recognises a ban only by a refusal after the pauses. A firewall that rejects nearly all exits looks like a dead host.
+"""
 
 import math
 from dataclasses import dataclass, field

@@ -1,4 +1,8 @@
-"""Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect."""
+"""Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect.
+
+A hop is retried through the exit that got the redirect. Its URL may be bound to that address, and if it is a block page
+that refuses everybody, other exits would be blamed for it.
+"""
 
 from enum import Enum, auto
 

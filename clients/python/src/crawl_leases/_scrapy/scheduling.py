@@ -1,6 +1,8 @@
 """Sends a request through the scheduler again, without a lasting change to its priority or its filters.
 
 All that is needed to undo the changes is in `meta`, so it also works after a crawl was resumed from its job folder.
+
+We never read a request from Scrapy's queues, because even a look into its disk queue can corrupt the job folder.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""Scrapy's downloader slots. Each exit gets its own, so that delays and concurrency count for each exit."""
+"""Scrapy's downloader slots. Each exit gets its own, so that delays and concurrency count for each exit.
+
+A rotating gateway has only one slot. With one for each lease, the settings of a new Scrapy project would send 16
+requests a second instead of one.
+"""
 
 from typing import NamedTuple
 from weakref import WeakValueDictionary

@@ -1,4 +1,7 @@
-"""A graceful stop. Scrapy finishes the requests that have left the scheduler, so we do too, as long as pages arrive."""
+"""A graceful stop. Scrapy finishes the requests that have left the scheduler, so we do too, as long as pages arrive.
+
+The default wait is below the 30 seconds after which Kubernetes kills a pod, because the job folder must be saved first.
+"""
 
 import logging
 import pickle

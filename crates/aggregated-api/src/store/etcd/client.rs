@@ -2,6 +2,8 @@
 //!
 //! When a member does not respond, idempotent calls are sent to the next one. A transaction is sent again only if there
 //! was no connection, because otherwise it may have been committed.
+//!
+//! The crate `etcd-client` hides whether a transaction was sent, which is why we have a client of our own.
 
 use std::error::Error as StdError;
 use std::fmt;

@@ -5,6 +5,9 @@
 //! | all acknowledged writes | the store opens |
 //! | that acknowledged writes are lost | an error with the file and the remedy; no file is changed |
 //! | that some may be lost | a warning, and the store skips all revisions that it may have used |
+//!
+//! A damaged last entry looks just like a power failure, from which the server must recover by itself. An end marker
+//! would tell the two apart, but every write would have to sync another block.
 
 use std::sync::Arc;
 
