@@ -156,7 +156,7 @@ export class CrawlLog {
     if (rows.length > FEW_LINES) {
       const problems = rows.filter(({ state }) => isProblem(state)).length;
       const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
-      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} sites`;
+      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} hosts`;
       const verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.`;
       this.#write(`${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`, problems > 0);
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");

@@ -215,7 +215,7 @@ class CrawlLog:
             until = max(site.ended for site in sites) if is_summary else now
             more = "at least " if len(order) == MAX_SITES else ""
             figures = ", ".join(total.figures(until, is_summary=is_summary))
-            line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} sites: {figures}. "
+            line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} hosts: {figures}. "
             line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
             setting = total.own_limit(until) or setting
             self._write(line + (f" The speed is limited by {setting}." if setting else ""), is_problem=problems > 0)
