@@ -20,7 +20,10 @@ SOURCE_URL = (os.environ.get("SOURCE_URL") or REPOSITORY.as_uri()).rstrip("/")
 #: It stands for SOURCE_URL until the site is built, because Zensical takes a `file:` URL for one of its own pages.
 SOURCE_PLACEHOLDER = "https://source.invalid"
 README = REPOSITORY / "README.md"
-FILES = {README, REPOSITORY / "CONTRIBUTING.md", *filter(Path.is_file, REPOSITORY.glob("docs/**/*"))}
+DOCS = REPOSITORY / "docs"
+#: The manual is in the folders of docs. The pages beside them only say where released pages have moved.
+FILES = {README, REPOSITORY / "CONTRIBUTING.md", *filter(Path.is_file, DOCS.glob("*/**/*"))}
+MOVED_PAGES = set(DOCS.glob("*.md")) - {DOCS / "README.md"}
 #: The target of a link, with its anchor. Code in backticks also matches, so that nothing in it is taken for a link.
 LINK = re.compile(r"`[^`]*`|(?<=\]\()([^):# ]+)(#[^) ]*)?(?=\))")
 
@@ -50,14 +53,42 @@ def adapt(page: Path) -> str:
     return "\n".join(lines) + "\n"
 
 
+def navigation_entry(path: str) -> object:
+    """The pages of the kinds are listed below their index."""
+    kinds = re.findall(r"\]\((kinds/\w+\.md)\)", (REPOSITORY / path).read_text())
+    is_index = path == "docs/reference/fields.md"
+    return {"Kinds": [path, *(f"docs/reference/{kind}" for kind in kinds)]} if is_index else path
+
+
 def navigation() -> list[dict[str, object]]:
     """Each row of the README's table of pages becomes a section."""
     table = README.read_text().partition("\n## Documentation\n")[2]
     sections: list[dict[str, object]] = [{"Overview": README.name}]
     for title, cell in re.findall(r"^\| (.+?) \| (\[.+) \|$", table, re.MULTILINE):
-        pages = [path for path, _ in LINK.findall(cell) if REPOSITORY / path in FILES]
+        pages = [navigation_entry(path) for path, _ in LINK.findall(cell) if REPOSITORY / path in FILES]
         sections.append({title.capitalize(): pages})
     return sections
+
+
+def redirects(page: Path) -> dict[str, str]:
+    """The new URL for each anchor of a moved page. Its first link is also that of the page itself."""
+    urls: dict[str, str] = {}
+    for ids, path, anchor in re.findall(r"^- (.*)\]\(([^)#]+)(#[^)]*)?\)$", page.read_text(), re.MULTILINE):
+        file = (page.parent / path).resolve()
+        url = path.removesuffix(".md") + ".html" if file in FILES else f"{SOURCE_URL}/{file.relative_to(REPOSITORY)}"
+        urls.setdefault("", url + anchor)
+        urls |= {f"#{old}": url + anchor for old in re.findall(r'<a id="([^"]+)">', ids)}
+    return urls
+
+
+def write_redirects(site: Path) -> None:
+    for page in MOVED_PAGES:
+        urls = redirects(page)
+        (site / "docs" / f"{page.stem}.html").write_text(
+            '<!doctype html><meta charset="utf-8"><title>This page has moved</title>\n'
+            f"<script>const urls = {json.dumps(urls)}; location.replace(urls[location.hash] ?? urls['']);</script>\n"
+            f'<a href="{urls[""]}">This page has moved.</a>\n'
+        )
 
 
 def write_search_script(site: Path) -> None:
@@ -87,6 +118,7 @@ def main() -> None:
         sys.exit("error: the site was not built; mend the links that are named above")
     for page in BUILD.glob("site/**/*.html"):
         page.write_text(page.read_text().replace(SOURCE_PLACEHOLDER, SOURCE_URL))
+    write_redirects(BUILD / "site")
     write_search_script(BUILD / "site")
     print(f"Open {(BUILD / 'site/index.html').as_uri()}")
 

@@ -1,12 +1,14 @@
 """Checks that every link into the repository leads to a file that exists, and to a heading that this file has."""
 
 import re
+import runpy
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+SITE_BUILDER = runpy.run_path(str(REPOSITORY / "hack/docs/build.py"))
 FOLDERS = r"\.ci|apiserver|benches|charts|clients|config|crates|docs|examples|hack|manifests|src|testing|tests"
 
 
@@ -58,7 +60,7 @@ def test_the_pages_that_programs_and_alerts_name_exist() -> None:
         f"{file.relative_to(REPOSITORY)}: {link}"
         for file, text in tracked_texts()
         if file.suffix != ".md"
-        for link in re.findall(r"\bdocs/[a-z/-]+\.md(?:#[a-z0-9-]+)?", text)
+        for link in re.findall(r"\bdocs/[a-z/-]+\.md(?:#[a-z0-9_-]+)?", text)
         if not leads_somewhere(link, REPOSITORY / "README.md")
     ]
     assert not broken, "\n".join(broken)
@@ -78,7 +80,27 @@ def test_the_paths_in_all_pages_exist() -> None:
 
 
 def test_the_readme_leads_to_every_page() -> None:
-    """Its table of pages is the navigation of the web site. turns.md only keeps a released link working."""
+    """Its table of pages is the navigation of the web site. The kinds are listed in their own index."""
     readme = (REPOSITORY / "README.md").read_text().partition("\n## Documentation\n")[2]
-    pages = (str(page.relative_to(REPOSITORY)) for page in REPOSITORY.glob("docs/**/*.md"))
-    assert [page for page in pages if f"({page})" not in readme] == ["docs/turns.md"]
+    kinds = (REPOSITORY / "docs/reference/fields.md").read_text().replace("(kinds/", "(docs/reference/kinds/")
+    pages = [str(page.relative_to(REPOSITORY)) for page in REPOSITORY.glob("docs/*/**/*.md")]
+    assert pages
+    assert [page for page in pages if f"({page})" not in readme + kinds] == []
+
+
+def test_the_site_redirects_each_released_link_of_a_moved_page() -> None:
+    released = (REPOSITORY / "tests/released/links.txt").read_text().split()
+    redirects = {
+        f"docs/{page.name}{anchor}": url
+        for page in SITE_BUILDER["MOVED_PAGES"]
+        for anchor, url in SITE_BUILDER["redirects"](page).items()
+    }
+    assert set(redirects) == {link for link in released if link.count("/") == 1}
+    assert redirects["docs/operations.md"] == "operate/runbook.html"
+    assert redirects["docs/operations.md#leaseapidown"] == "operate/runbook.html#leaseapidown"
+    assert redirects["docs/upgrade.md#from-030"].endswith("/CHANGELOG.md#upgrade-from-030")
+
+
+def test_all_content_is_in_the_folders_of_the_manual() -> None:
+    for page in SITE_BUILDER["MOVED_PAGES"]:
+        assert re.fullmatch(r"# This page has moved\n\n(- .*\)\n)+", page.read_text()), page
