@@ -1,5 +1,5 @@
 //! Measures what 1,000 AutoScalers cost proxy-operator, while the metric source of some of them hangs.
-//! `docs/benchmarks.md` explains the rows; `make bench BENCH=autoscale` runs this.
+//! `benches/README.md` explains the rows; `make bench BENCH=autoscale` runs this.
 
 #[path = "common/prepare.rs"]
 mod prepare;

@@ -1,4 +1,4 @@
-//! Holds a lease with the crate lease-client, as docs/leasing.md shows it.
+//! Holds a lease with the crate lease-client, as docs/leases/leasing.md shows it.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "an example")]
 

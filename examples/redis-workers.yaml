@@ -1,5 +1,5 @@
 # Crawler workers that scale from a queue in Redis, down to zero, and the pool of proxies that follows them.
-# See docs/autoscaling.md. Build the worker's image as described below, apply this file in the namespace `crawlers`, and then add URLs:
+# See docs/scale/autoscaler.md. Build the worker's image as described below, apply this file in the namespace `crawlers`, and then add URLs:
 #
 #   kubectl exec -n crawlers deploy/crawler-queue -c redis -- redis-cli rpush crawler:waiting https://shop.example.com/
 #   kubectl exec -n crawlers deploy/crawler-queue -c redis -- redis-cli incr crawler:added
@@ -161,7 +161,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: crawl-le
 subjects:
 - {kind: ServiceAccount, name: crawler}
 ---
-# Replace the template with one for your cloud. For the generated passwords, see docs/credentials.md.
+# Replace the template with one for your cloud. For the generated passwords, see docs/fleet/credentials.md.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata:

@@ -1,4 +1,4 @@
-# KEDA scales the pool `eu` with its demand. See docs/demand.md.
+# KEDA scales the pool `eu` with its demand. See docs/scale/demand.md.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates a kind cluster, builds the image, and runs the quick start of docs/install.md. Needs docker, kind and kubectl.
+# Creates a kind cluster, builds the image, and runs the quick start of docs/start/install.md. Needs docker, kind and kubectl.
 #
 #   kind.sh         the cluster keeps running afterwards. Delete it before you run this again
 #   kind.sh delete  deletes the cluster
@@ -17,5 +17,5 @@ kind load docker-image proxy-operator:0.6.0 --name "$cluster"
 kubectl config use-context "kind-$cluster"
 
 # Runs the code blocks of the section "Quick start".
-awk '/^## / {quick = /Quick start/} /^```$/ {block = 0} quick && block; quick && /^```bash$/ {block = 1}' docs/install.md |
+awk '/^## / {quick = /Quick start/} /^```$/ {block = 0} quick && block; quick && /^```bash$/ {block = 1}' docs/start/install.md |
     bash -euxo pipefail

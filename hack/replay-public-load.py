@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints the table of docs/benchmarks.md: runs `proxy-operator replay --tune` on two weeks of each public trace."""
+"""Prints the table of benches/README.md: runs `proxy-operator replay --tune` on two weeks of each public trace."""
 
 import argparse
 import csv

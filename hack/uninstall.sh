@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Removes proxy-operator from the cluster of the current context. See docs/install.md#uninstall.
+# Removes proxy-operator from the cluster of the current context. See docs/start/install.md#uninstall.
 #
 #   uninstall.sh                  keeps all Proxies, ProxyPools and AutoScalers
 #   uninstall.sh --purge [--yes]  deletes them first, with their machines; --yes does not ask

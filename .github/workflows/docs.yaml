@@ -1,4 +1,4 @@
-# Publishes the manual on GitHub Pages when somebody starts it. This file is linted, but has not run yet. See docs/releasing.md.
+# Publishes the manual on GitHub Pages when somebody starts it. This file is linted, but has not run yet. See docs/contributing/releasing.md.
 name: docs
 
 on:

@@ -1,4 +1,4 @@
-# Publishes a release for a tag such as v0.3.0. This file is linted, but has not run yet. See docs/releasing.md.
+# Publishes a release for a tag such as v0.3.0. This file is linted, but has not run yet. See docs/contributing/releasing.md.
 name: release
 
 on:

@@ -336,7 +336,7 @@ impl Leader {
         let cached = self.cache.wait_until_fresh().await;
         cached.context("the store cannot be read")?;
         let restored = self.context.restore().await;
-        restored.context("leases cannot be restored (for unreadable data, run the version that wrote it, or restore a backup: see docs/store.md)")?;
+        restored.context("leases cannot be restored (for unreadable data, run the version that wrote it, or restore a backup: see docs/operate/store.md)")?;
         watches::start(&self.tasks, health, &self.client, &self.context);
         self.context.spawn(&self.tasks);
         let heartbeat = self.context.clone().run_heartbeat(self.client.clone());

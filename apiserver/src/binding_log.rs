@@ -79,7 +79,7 @@ struct Counts {
     has_last_totals: Option<bool>,
 }
 
-/// The fields of a line. `docs/operations.md` explains them.
+/// The fields of a line. `docs/operate/monitoring.md` explains them.
 #[derive(Serialize)]
 pub(crate) struct EndedBinding {
     #[serde(skip)]

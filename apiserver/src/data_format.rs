@@ -5,7 +5,7 @@ use anyhow::Context;
 
 pub(crate) const KEY: &str = "/internal/format";
 
-/// Raise it with every change that the last release would misread, and say so in docs/upgrade.md.
+/// Raise it with every change that the last release would misread, and say so in docs/operate/upgrade.md.
 ///
 /// 1. Grants records list their holders.
 /// 2. They do not. Version 0.1.0 writes this format, but not its number.

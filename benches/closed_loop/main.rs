@@ -1,5 +1,5 @@
 //! Measures how fast a pool of proxies follows its crawlers, with an AutoScaler and with a HorizontalPodAutoscaler.
-//! `docs/benchmarks.md` explains the rows; `make bench BENCH=closed-loop` runs this.
+//! `benches/README.md` explains the rows; `make bench BENCH=closed-loop` runs this.
 
 #[path = "../common/environment.rs"]
 #[expect(dead_code, reason = "another benchmark measures what the proxies cost")]

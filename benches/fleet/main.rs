@@ -1,5 +1,5 @@
 //! Measures what large pools cost proxy-operator and lease-apiserver, on a real control plane with
-//! mock-cloud. `docs/benchmarks.md` explains the rows; `make bench` runs this.
+//! mock-cloud. `benches/README.md` explains the rows; `make bench` runs this.
 
 #[path = "../common/environment.rs"]
 mod environment;

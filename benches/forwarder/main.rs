@@ -1,4 +1,4 @@
-//! Compares `kubectl px connect` with squid and tinyproxy. `docs/benchmarks.md` explains the rows;
+//! Compares `kubectl px connect` with squid and tinyproxy. `benches/README.md` explains the rows;
 //! `make bench BENCH=forwarder` runs this.
 
 mod candidates;

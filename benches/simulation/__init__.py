@@ -1,1 +1,1 @@
-"""The real Python client and the real lease server crawl simulated sites in virtual time. See docs/testing.md."""
+"""The real Python client and the real lease server crawl simulated sites in virtual time. See README.md."""

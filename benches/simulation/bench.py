@@ -1,4 +1,4 @@
-"""The benchmark `simulation`. docs/testing.md describes the environment variables that it reads."""
+"""The benchmark `simulation`. benches/simulation/README.md describes the environment variables that it reads."""
 
 import multiprocessing
 import os

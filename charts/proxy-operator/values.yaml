@@ -21,7 +21,7 @@ imagePullSecrets: []
 proxies:
   enabled: true
 
-# AutoScalers, see docs/autoscaling.md.
+# AutoScalers, see docs/scale/autoscaler.md.
 autoscaler:
   enabled: true
   # Prometheus servers. Write them as in config/metric-sources/prometheus.yaml.
@@ -45,7 +45,7 @@ secretNamespaces: []
 operator:
   # One replica does the work. The others take over if it fails.
   replicas: 2
-  # Export about 13 time series for each proxy. The alerts and the Grafana dashboard work without them, see docs/metrics.md.
+  # Export about 13 time series for each proxy. The alerts and the Grafana dashboard work without them, see docs/reference/metrics.md.
   perProxyMetrics: true
   # More flags, see proxy-operator --help.
   extraArgs: []
@@ -83,7 +83,7 @@ leaseApiserver:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
-  # The cluster's ValidatingAdmissionPolicies and validating webhooks, see docs/admission.md.
+  # The cluster's ValidatingAdmissionPolicies and validating webhooks, see docs/leases/admission.md.
   admission:
     # Check leases and cooldowns by them. Before you set it, kubectl px doctor names those that match.
     enforce: false
@@ -104,7 +104,7 @@ leaseApiserver:
     # A Secret in the namespace of the release, with the CA of etcd (ca.crt) and a client certificate (tls.crt, tls.key).
     secret: ""
 
-# The forwarder that pods get with the label crawl.example.com/connect, see docs/sidecar.md.
+# The forwarder that pods get with the label crawl.example.com/connect, see docs/crawlers/sidecar.md.
 sidecar:
   # `auto` injects it if the cluster has MutatingAdmissionPolicy (1.36), and otherwise refuses pods with the label.
   # `helm template` cannot ask the cluster, so set true there. With false, the label means nothing.
@@ -116,13 +116,13 @@ sidecar:
   # Merged with requests of 10m and 32Mi, and a limit of 256Mi.
   resources: {}
 
-# FlowSchemas and priority levels that keep requests for leases apart from the rest of the cluster, see docs/operations.md.
+# FlowSchemas and priority levels that keep requests for leases apart from the rest of the cluster, see docs/operate/monitoring.md.
 flowControl:
   enabled: true
   # The part of kube-apiserver's seats for leases. They may borrow as many again. Kubernetes' own levels have 245 shares in all.
   shares: 30
 
-# NetworkPolicies that let the servers work in a namespace that denies traffic by default, see docs/install.md.
+# NetworkPolicies that let the servers work in a namespace that denies traffic by default, see docs/operate/security.md.
 networkPolicy:
   enabled: false
   # Egress rules for both servers, written as in a NetworkPolicy. Default: everything is allowed.
@@ -140,14 +140,14 @@ serviceMonitor:
   # A Secret with the token for scrapes: {credentials: {name: SECRET, key: token}}. Default: Prometheus sends its own.
   authorization: {}
 
-# Alerts for the Prometheus Operator, see docs/operations.md. Without it, use monitoring/alerts.yaml as a rule file.
+# Alerts for the Prometheus Operator, see docs/operate/monitoring.md. Without it, use monitoring/alerts.yaml as a rule file.
 prometheusRule:
   enabled: false
   # Labels by which your Prometheus selects PrometheusRules, as for serviceMonitor.
   labels: {}
   # Names of alerts to leave out.
   disabled: []
-  # Where the people on call can read docs/operations.md. Each alert links to its section there.
+  # Where the people on call can read docs/operate/runbook.md. Each alert links to its section there.
   runbookURL: ""
 
 # A ConfigMap with monitoring/dashboard.json, for the sidecar of Grafana that loads dashboards.

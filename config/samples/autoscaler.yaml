@@ -1,4 +1,4 @@
-# The Deployment `shop` gets a replica for each 100 requests per second. See docs/autoscaling.md.
+# The Deployment `shop` gets a replica for each 100 requests per second. See docs/scale/autoscaler.md.
 apiVersion: autoscale.example.com/v1alpha1
 kind: MetricProfile
 metadata:

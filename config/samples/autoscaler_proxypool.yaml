@@ -1,4 +1,4 @@
-# The pool `eu` grows while crawlers wait for proxies, and shrinks as their leases end. See docs/autoscaling.md.
+# The pool `eu` grows while crawlers wait for proxies, and shrinks as their leases end. See docs/scale/autoscaler.md.
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler
 metadata:

@@ -7,6 +7,6 @@ metadata:
     geo: local
 spec:
   provider: local
-  # The operator generates a password. Leases contain it. See docs/credentials.md.
+  # The operator generates a password. Leases contain it. See docs/fleet/credentials.md.
   auth:
     generate: true

@@ -29,6 +29,6 @@ spec:
     spec:
       provider: local
       maxLeases: 2
-      # The operator generates a password for each proxy. Leases contain it. See docs/credentials.md.
+      # The operator generates a password for each proxy. Leases contain it. See docs/fleet/credentials.md.
       auth:
         generate: true

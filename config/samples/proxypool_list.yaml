@@ -1,10 +1,10 @@
-# A pool of proxies from a vendor. Each line of the list is a member. docs/vendors.md has the formats.
+# A pool of proxies from a vendor. Each line of the list is a member. docs/fleet/vendors.md has the formats.
 #   kubectl create secret generic vendor --from-file=proxies=proxies.txt
 # Or let the operator download it:
 #   kubectl create secret generic vendor --from-literal=list-url=URL
 # Then label it as a list:
 #   kubectl label secret vendor crawl.example.com/proxy-list=true
-# If you may not read the Secret, see "Who may use a Secret as a list" in docs/vendors.md.
+# If you may not read the Secret, see "Who may use a Secret as a list" in docs/fleet/vendors.md.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata:

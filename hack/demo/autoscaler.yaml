@@ -1,4 +1,4 @@
-# Adds proxies to the demo's pool while crawlers wait for one. See docs/demand.md.
+# Adds proxies to the demo's pool while crawlers wait for one. See docs/scale/demand.md.
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler
 metadata:

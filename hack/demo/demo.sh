@@ -192,7 +192,7 @@ get_banned
 grow_the_pool
 
 if [ "${DEMO_ONESHOT:-}" != 1 ]; then
-    step "Your turn: everything keeps running, and the README and docs/tutorial.md go on from here"
+    step "Your turn: everything keeps running, and the README and docs/start/tutorial.md go on from here"
     cat <<END
     source $dir/env        # sets up kubectl, its plugins and Python in this shell
     kubectl px dashboard    # shows the pool, the ban and the rate in your browser

@@ -114,7 +114,7 @@ step "Put your proxies into the pool vendor, and test them"
 create_pool --namespace=crawlers || fail "the pool is not ready. Check the list and your vendor account, or add PROBE_URL=https://… with a page that" \
     "your proxies may request, and repeat the command. The servers run until make demo-stop."
 
-step "Your turn: docs/your-list.md goes on from here. Add these lines to the settings.py of your Scrapy project"
+step "Your turn: docs/start/your-list.md goes on from here. Add these lines to the settings.py of your Scrapy project"
 cat <<END
     DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
     CRAWL_LEASES_POOL = "vendor"

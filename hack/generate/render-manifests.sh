@@ -13,7 +13,7 @@ render() {
     shift
     cat <<EOF
 # Installs proxy-operator: kubectl apply -f manifests/$file
-# \`make manifests\` renders this file from charts/proxy-operator. docs/install.md explains it.
+# \`make manifests\` renders this file from charts/proxy-operator. docs/start/install.md explains it.
 ---
 apiVersion: v1
 kind: Namespace

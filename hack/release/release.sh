@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a release into target/dist, and then pushes its image and chart to REGISTRY. See docs/releasing.md.
+# Builds a release into target/dist, and then pushes its image and chart to REGISTRY. See docs/contributing/releasing.md.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . hack/release/shipped.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the given benchmarks, or all: bench.sh [NAME ...]. See docs/benchmarks.md.
+# Runs the given benchmarks, or all: bench.sh [NAME ...]. See benches/README.md.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . hack/release/shipped.sh

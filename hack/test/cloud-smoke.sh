@@ -8,7 +8,7 @@
 #   ZONE=ZONE SUBNET=ID SECURITY_GROUP=ID cloud-smoke.sh ec2
 #
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
-# The pages in docs/providers explain the other variables.
+# docs/fleet/pools.md and the pages in docs/providers explain the other variables.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

@@ -24,7 +24,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-PAGES = ["README.md", "docs/tutorial.md"]
+PAGES = ["README.md", "docs/start/tutorial.md"]
 #: The registrable domain of the site in these pages. The demo itself crawls another one.
 SITE = "example.com"
 FORWARDER_PORT = 3128

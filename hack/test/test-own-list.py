@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Follows docs/your-list.md and docs/crawl-openly.md, with a project from `scrapy startproject`.
+"""Follows docs/start/your-list.md and docs/sites/crawl-openly.md, with a project from `scrapy startproject`.
 
 The vendor's proxies are tinyproxy servers that allow only port 443. Everything but pip runs in a network namespace, in
 which the site and the default probe URL are on loopback. The demo runs in a copy of its scripts, so that the test
@@ -56,7 +56,8 @@ class Blocks:
     """The code blocks of the pages. The test must take each of them."""
 
     def __init__(self) -> None:
-        text = "".join((REPOSITORY / "docs" / page).read_text() for page in ["your-list.md", "crawl-openly.md"])
+        pages = ["docs/start/your-list.md", "docs/sites/crawl-openly.md"]
+        text = "".join((REPOSITORY / page).read_text() for page in pages)
         self.left: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
     def take(self, beginning: str) -> str:

@@ -1,7 +1,7 @@
 # Injects the sidecar on Kubernetes 1.36 or newer: kubectl apply -f manifests/optional/sidecar-injection.yaml
 # `make manifests` renders this file from charts/proxy-operator.
 ---
-# Adds the forwarder to new pods with the label crawl.example.com/connect. See docs/sidecar.md.
+# Adds the forwarder to new pods with the label crawl.example.com/connect. See docs/crawlers/sidecar.md.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingAdmissionPolicy
 metadata:

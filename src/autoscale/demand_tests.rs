@@ -118,7 +118,7 @@ fn a_proxy_counts_for_no_more_leases_than_it_accepts() {
     }
 }
 
-/// The table of docs/demand.md.
+/// The rules of docs/scale/demand.md.
 #[test]
 fn proxies_in_cooldown_are_made_up_for_only_with_count_cooldown() {
     let some = json!({

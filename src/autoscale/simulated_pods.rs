@@ -270,7 +270,7 @@ fn setups() -> Vec<Setup> {
     setups
 }
 
-/// docs/benchmarks.md states these times.
+/// benches/README.md states these times.
 #[test]
 fn twenty_replicas_become_two_in_the_documented_time() {
     for setup in setups() {

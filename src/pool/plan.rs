@@ -1,6 +1,6 @@
 //! The action table of ProxyPool: decides which members one pass creates, changes or deletes. Pure.
 //!
-//! Each arm of the `match` in [`plan`] is a row of the table in docs/architecture.md.
+//! Each arm of the `match` in [`plan`] is a row of the table in docs/contributing/architecture.md.
 
 use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
@@ -110,7 +110,7 @@ enum Balance {
 )]
 pub(super) fn plan(state: &PoolState) -> Action {
     if !state.ownerless.is_empty() {
-        return Action::Adopt(state.first_batch(&state.ownerless)); // row: without an owner
+        return Action::Adopt(state.first_batch(&state.ownerless)); // row: without an ownerReference
     }
     let rollout = Rollout::of(state);
     if let Some(action) = plan_surplus(state, &rollout) {

@@ -1,7 +1,7 @@
 //! The clouds that run instances.
 //!
 //! **To add a cloud**, implement [`ProviderConfig`] and [`Provider`] in a new module. Add the
-//! module below, and a line to `provider_types.rs`. `docs/writing-a-provider.md` has the details.
+//! module below, and a line to `provider_types.rs`. `docs/contributing/writing-a-provider.md` has the details.
 //!
 //! [`Providers`] are built from the providers file ([`ProvidersFile`]). [`Middleware`] wraps each
 //! provider and adds rate limits, time limits, metrics and caching.

@@ -1,5 +1,5 @@
 //! The traits that each provider type implements ([`ProviderConfig`], [`Provider`]), and the types
-//! in their signatures. `docs/writing-a-provider.md` describes each call.
+//! in their signatures. `docs/contributing/writing-a-provider.md` describes each call.
 
 use std::collections::BTreeMap;
 use std::fmt;

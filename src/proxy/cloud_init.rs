@@ -1,7 +1,7 @@
 //! Fills in the placeholders of a cloud-init: credentials, port, client networks. Pure.
 //!
 //! The hash of the create request covers the result, so a changed value replaces the instance. For
-//! the placeholders, see `docs/credentials.md`.
+//! the placeholders, see `docs/fleet/credentials.md`.
 //!
 //! Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in the configuration of a proxy.
 

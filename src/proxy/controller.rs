@@ -157,7 +157,7 @@ async fn write_status(
     }
     if object::is_just_restored(proxy) {
         let note = "this Proxy was restored or copied, and gets a new instance. If it comes from a cluster \
-                    that no longer exists, its old instance may still cost money: see docs/backup.md";
+                    that no longer exists, its old instance may still cost money: see docs/operate/backup.md";
         ctx.events
             .publish_warning(proxy, "Create", conditions::REASON_RESTORED, note.into())
             .await;

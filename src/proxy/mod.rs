@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `read` | reads Secrets, the instance, leases and health | I/O, changes nothing |
 //! | `state` | reduces the result to the columns of the action table | pure |
-//! | `plan` | chooses the action: the action table of `docs/architecture.md` | pure |
+//! | `plan` | chooses the action: the action table of `docs/contributing/architecture.md` | pure |
 //! | `act` | carries out that one action, if the budgets allow it | I/O |
 //! | `status` | computes `status` | pure |
 //!

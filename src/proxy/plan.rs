@@ -1,6 +1,6 @@
 //! The action table of Proxy: chooses what one pass does. Pure.
 //!
-//! The rows are those of the table in `docs/architecture.md`, in the same order. The first that
+//! The rows are those of the table in `docs/contributing/architecture.md`, in the same order. The first that
 //! matches applies.
 
 use crawl_api::proxy::TerminationCause;

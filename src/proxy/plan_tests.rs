@@ -379,7 +379,7 @@ fn any_state() -> impl Strategy<Value = ProxyState> {
 #[test]
 fn the_rows_in_the_code_are_those_of_the_documented_table() {
     let code = include_str!("plan.rs");
-    let page = include_str!("../../docs/architecture.md");
+    let page = include_str!("../../docs/contributing/architecture.md");
     let in_code: Vec<_> = code
         .lines()
         .filter_map(|line| line.trim().strip_prefix("// row: "))

@@ -214,7 +214,7 @@ async fn read_instance(
 }
 
 /// Whether a Proxy without an id needs a call of its own to look for its instance. The shared list is enough only if no
-/// create can have made an instance that it lacks. `docs/architecture.md` has the argument.
+/// create can have made an instance that it lacks. `docs/contributing/architecture.md` has the argument.
 async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bool {
     let deleting = object::is_deleting(proxy);
     // An instance is created only after the finalizer, so there is none. A live Proxy without a

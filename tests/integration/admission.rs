@@ -1,4 +1,4 @@
-//! docs/admission.md, with lease-apiserver on a real control plane.
+//! docs/leases/admission.md, with lease-apiserver on a real control plane.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -157,7 +157,7 @@ impl Setup {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_policy_holds_when_it_is_enforced() {
     let setup = Setup::start().await;
-    let mut commands = Commands::of(&["docs/admission.md"]);
+    let mut commands = Commands::of(&["docs/leases/admission.md"]);
     let doctor = commands.take("kubectl px doctor");
     let created = setup.bash(&commands.take("kubectl apply"));
     assert_eq!(

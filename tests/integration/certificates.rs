@@ -74,7 +74,7 @@ async fn a_version_1_certificate_is_refused_with_a_remedy_that_works() {
         "{refused}"
     );
 
-    let blocks = code_blocks("docs/troubleshooting.md");
+    let blocks = code_blocks("docs/operate/troubleshooting.md");
     let (_, remedy) = blocks
         .iter()
         .find(|(_, text)| text.starts_with("openssl"))

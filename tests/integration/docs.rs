@@ -1,4 +1,4 @@
-//! Tests that docs/troubleshooting.md is complete, and that the code blocks of docs/leasing.md work. Other tests run the
+//! Tests that docs/reference/conditions.md is complete, and that the code blocks of docs/leases/leasing.md work. Other tests run the
 //! commands of other pages.
 
 use std::collections::BTreeSet;
@@ -21,9 +21,10 @@ fn constants(source: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_autoscaling_page_explains_all_conditions_and_reasons() {
+fn the_manual_explains_all_conditions_and_reasons_of_autoscalers() {
     let source = read("crates/crawl-api/src/autoscale/conditions.rs");
-    let page = read("docs/autoscaling.md");
+    let page = read("docs/reference/conditions.md");
+    let (_, page) = page.split_once("\n## AutoScalers\n").unwrap();
     let mut constants = constants(&source);
     assert!(constants.len() > 20, "{}", constants.len());
     constants.retain(|constant| !page.contains(&format!("`{constant}`")));
@@ -31,10 +32,11 @@ fn the_autoscaling_page_explains_all_conditions_and_reasons() {
 }
 
 #[test]
-fn the_troubleshooting_page_explains_all_conditions_and_reasons() {
+fn the_manual_explains_all_conditions_and_reasons_of_proxies_and_pools() {
     let source = read("crates/crawl-api/src/conditions.rs");
     let constants = constants(&source);
-    let page = read("docs/troubleshooting.md");
+    let page = read("docs/reference/conditions.md");
+    let (page, _) = page.split_once("\n## AutoScalers\n").unwrap();
     let rows: BTreeSet<_> = page
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split('`').next())
@@ -94,24 +96,28 @@ impl Commands {
 /// Tests run all commands of these pages.
 const TESTED_PAGES: &[&str] = &[
     "README.md",
-    "docs/admission.md",
-    "docs/autoscaling.md",
-    "docs/cooldowns.md",
-    "docs/crawl-openly.md",
-    "docs/crawlers.md",
-    "docs/credentials.md",
-    "docs/fleet.md",
-    "docs/forwarder.md",
-    "docs/install.md",
-    "docs/leasing.md",
-    "docs/operations.md",
-    "docs/replay.md",
-    "docs/security.md",
-    "docs/sidecar.md",
-    "docs/tutorial.md",
-    "docs/upgrade.md",
-    "docs/vendors.md",
-    "docs/your-list.md",
+    "docs/crawlers/forwarder.md",
+    "docs/crawlers/python.md",
+    "docs/crawlers/scrapy.md",
+    "docs/crawlers/sidecar.md",
+    "docs/crawlers/single-proxy.md",
+    "docs/fleet/credentials.md",
+    "docs/fleet/pools.md",
+    "docs/fleet/replace.md",
+    "docs/fleet/vendors.md",
+    "docs/leases/admission.md",
+    "docs/leases/leasing.md",
+    "docs/leases/rbac.md",
+    "docs/operate/monitoring.md",
+    "docs/operate/runbook.md",
+    "docs/operate/upgrade.md",
+    "docs/scale/autoscaler.md",
+    "docs/scale/replay.md",
+    "docs/sites/bans.md",
+    "docs/sites/crawl-openly.md",
+    "docs/start/install.md",
+    "docs/start/tutorial.md",
+    "docs/start/your-list.md",
 ];
 
 /// The tests find only code blocks in `bash`.
@@ -167,7 +173,7 @@ async fn all_code_blocks_of_the_leasing_page_work() {
 
     let manifest = repository().join("examples/lease.yaml");
     let mut languages = Vec::new();
-    for (language, text) in code_blocks("docs/leasing.md") {
+    for (language, text) in code_blocks("docs/leases/leasing.md") {
         let text = text
             .replace(
                 "kubectl px lease rotate LEASE",
@@ -217,8 +223,8 @@ async fn all_code_blocks_of_the_leasing_page_work() {
     assert_eq!(
         languages,
         [
-            "bash", "bash", "bash", "bash", "bash", "python", "rust", "bash", "bash", "bash",
-            "bash", "bash"
+            "bash", "bash", "bash", "bash", "bash", "bash", "bash", "bash", "bash", "python",
+            "rust", "bash"
         ]
     );
 }

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/fleet.md on the fakes of two clouds, while a crawler works and the operator is killed.
+//! Runs the commands of docs/fleet/replace.md on the fakes of two clouds, while a crawler works and the operator is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -196,7 +196,10 @@ async fn start_crawler(env: &Environment) -> tokio::process::Child {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_under_a_crawl() {
     let mut env = Environment::on(cluster_with_lease_apiserver().await, "fleet-owner").await;
-    let (shell, mut page) = (Shell::new(&env).await, Commands::of(&["docs/fleet.md"]));
+    let (shell, mut page) = (
+        Shell::new(&env).await,
+        Commands::of(&["docs/fleet/replace.md"]),
+    );
     let folder = shell.folder.path();
     let ec2 = FakeCloud::start("ec2", &["--proxy-port", "3128"]).await;
     let ocean = FakeCloud::start("digitalocean", &["--proxy-port", "3128"]).await;

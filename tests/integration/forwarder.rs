@@ -44,7 +44,9 @@ async fn run_commands_of_page(fleet: &Fleet) {
         "--listen {address} >&2 &\ntrap 'kill $!' EXIT\n\
          for _ in $(seq 600); do kubectl px connect --check --listen {address} && break; sleep 0.1; done\n"
     );
-    let script = Commands::of(&["docs/forwarder.md"]).take_all().concat();
+    let script = Commands::of(&["docs/crawlers/forwarder.md"])
+        .take_all()
+        .concat();
     let script = script
         .replace("&\n", &start)
         .replace("127.0.0.1:3128", &address)

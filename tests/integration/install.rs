@@ -48,7 +48,7 @@ async fn in_namespaces_of_its_own() {
     let cluster = Cluster::start(with_audit_log(audit.path())).await.unwrap();
     let cluster = Arc::new(cluster);
     let _node = Node::start(Arc::clone(&cluster), programs()).await.unwrap();
-    let mut docs = Commands::of(&["docs/install.md", "docs/upgrade.md"]);
+    let mut docs = Commands::of(&["docs/start/install.md", "docs/operate/upgrade.md"]);
     run(
         &cluster,
         &docs.take("kubectl apply -f manifests/install.yaml"),
@@ -76,7 +76,7 @@ async fn in_namespaces_of_its_own() {
 
 /// Lets kube-apiserver log every request into `folder`, except for those that the rules of the manual leave out.
 fn with_audit_log(folder: &Path) -> Options {
-    let mut blocks = code_blocks("docs/operations.md").into_iter();
+    let mut blocks = code_blocks("docs/operate/monitoring.md").into_iter();
     let (_, rules) = blocks
         .find(|(_, text)| text.contains("level: None"))
         .unwrap();
@@ -199,7 +199,7 @@ fn the_commands_for_cooldowns_work(cluster: &Cluster) {
     let context = "kubectl config set-context --current --namespace=crawlers";
     run(cluster, context);
     let proxy = "$(kubectl get proxies -o jsonpath='{.items[0].metadata.name}')";
-    for script in Commands::of(&["docs/cooldowns.md"]).take_all() {
+    for script in Commands::of(&["docs/sites/bans.md"]).take_all() {
         run(cluster, &script.replace("eu-1", proxy));
     }
     // All instances have the same exit. So the lease gets another proxy when the exit does not rest any more.
@@ -210,10 +210,15 @@ fn the_commands_for_cooldowns_work(cluster: &Cluster) {
 }
 
 fn the_commands_for_lists_of_vendors_work(cluster: &Cluster) {
-    let mut blocks = code_blocks("docs/vendors.md").into_iter();
+    let mut blocks = code_blocks("docs/fleet/vendors.md").into_iter();
     let (_, list) = blocks.find(|(language, _)| language.is_empty()).unwrap();
     std::fs::write(cluster.dir().join("proxies.txt"), list).unwrap();
-    for script in Commands::of(&["docs/credentials.md", "docs/vendors.md"]).take_all() {
+    let pages = [
+        "docs/fleet/credentials.md",
+        "docs/fleet/pools.md",
+        "docs/fleet/vendors.md",
+    ];
+    for script in Commands::of(&pages).take_all() {
         run(cluster, &script);
     }
     let get = "kubectl get secret vendor -n NAMESPACE -o jsonpath='{.data}'";

@@ -1,4 +1,4 @@
-//! Writes the tables of docs/metrics.md from what the installed servers answer at `/metrics`.
+//! Writes the tables of docs/reference/metrics.md from what the installed servers answer at `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -64,7 +64,7 @@ fn render(server: &str, answers: &str) -> String {
 }
 
 fn page() -> PathBuf {
-    repository().join("docs/metrics.md")
+    repository().join("docs/reference/metrics.md")
 }
 
 /// Compares the tables of the page with the answers of the servers. `UPDATE_GOLDEN=1` writes them.
@@ -80,7 +80,7 @@ pub(crate) fn check(servers: &[(&str, String)]) {
     } else {
         assert!(
             found == wanted,
-            "docs/metrics.md is stale, CONTRIBUTING.md says how to update it. Now:\n{wanted}"
+            "docs/reference/metrics.md is stale, CONTRIBUTING.md says how to update it. Now:\n{wanted}"
         );
     }
 }
@@ -115,6 +115,6 @@ fn all_metrics_in_the_code_are_documented() {
     names.retain(|name| !page.contains(&format!("`{name}`")));
     assert!(
         names.is_empty(),
-        "docs/metrics.md does not have {names:?}; CONTRIBUTING.md says how to update it"
+        "docs/reference/metrics.md does not have {names:?}; CONTRIBUTING.md says how to update it"
     );
 }

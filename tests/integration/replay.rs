@@ -1,4 +1,4 @@
-//! Runs `proxy-operator replay` on the files of `examples/replay/`, also as docs/replay.md says.
+//! Runs `proxy-operator replay` on the files of `examples/replay/`, also as docs/scale/replay.md says.
 
 use std::path::Path;
 use std::process::Command;
@@ -38,9 +38,9 @@ fn row(text: &str, title: &str) -> Vec<f64> {
     numbers.collect()
 }
 
-/// Runs a command of docs/replay.md, with more flags, in a copy of the example. It must print what the page shows next.
+/// Runs a command of docs/scale/replay.md, with more flags, in a copy of the example. It must print what the page shows next.
 fn run_documented(flag: &str, more: &str) -> (TempDir, String) {
-    let blocks = code_blocks("docs/replay.md");
+    let blocks = code_blocks("docs/scale/replay.md");
     let number = blocks.iter().position(|(_, text)| text.contains(flag));
     let number = number.unwrap();
     // The page changes into this folder.

@@ -1,4 +1,4 @@
-//! Tests restores from a backup, as docs/backup.md describes them.
+//! Tests restores from a backup, as docs/operate/backup.md describes them.
 
 use std::collections::BTreeSet;
 
@@ -175,7 +175,8 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
     }
     backup.restore(&new, "ProxyPool");
     assert_eq!(wait_for_fleet(&new).await, backup.names("Proxy"));
-    new.wait_for_event("Restored", "docs/backup.md").await;
+    new.wait_for_event("Restored", "docs/operate/backup.md")
+        .await;
     let secret = secrets(&new).get("single-proxy-auth").await.unwrap();
     assert!(
         !backup.has_password_of(&secret),

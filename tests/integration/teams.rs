@@ -1,4 +1,4 @@
-//! Runs the recipe "Limit a team to one pool" of docs/security.md, and checks the limits that the page states.
+//! Runs the recipe "Limit a team to one pool" of docs/leases/rbac.md, and checks the limits that the page states.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -69,7 +69,7 @@ async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
     };
     let admin = shell(env.cluster.kubeconfig_path().to_owned());
 
-    let mut page = Commands::of(&["docs/security.md"]);
+    let mut page = Commands::of(&["docs/leases/rbac.md"]);
     admin.run(&page.take("kubectl create namespace")).unwrap();
     admin.run(&page.take("kubectl apply")).unwrap();
     let trial = admin.succeeds(&page.take("crawler=")).await;

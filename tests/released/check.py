@@ -97,7 +97,7 @@ def metrics() -> Iterator[str]:
     files = [*REPOSITORY.glob("src/**/*.rs"), *REPOSITORY.glob("apiserver/src/**/*.rs")]
     code = "".join(file.read_text("utf-8") for file in files)
     section = None
-    for line in (REPOSITORY / "docs/metrics.md").read_text("utf-8").splitlines():
+    for line in (REPOSITORY / "docs/reference/metrics.md").read_text("utf-8").splitlines():
         if line.startswith("## "):
             section = line.removeprefix("## ")
         row = re.match(r"\| `(\w+)` \| (\w+) \|([^|]*)\|", line)

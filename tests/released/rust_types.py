@@ -161,7 +161,7 @@ def find_problems(name: str, old: Shape | None, new: Shape, upgrade_page: str) -
         elif old.kind == Kind.TRAIT:
             yield f"has the new item {member}: give it a default"
         elif old.kind == Kind.EXHAUSTIVE and variant not in upgrade_page:
-            yield f"has a new variant, which breaks a match without a `_` arm: name {variant} in docs/upgrade.md"
+            yield f"has a new variant, which breaks a match without a `_` arm: name {variant} in docs/operate/upgrade.md"
 
 
 def main() -> None:
@@ -169,7 +169,7 @@ def main() -> None:
     rows = map(str.split, record.read_text("utf-8").splitlines())
     released = {path: Shape(Kind(kind), set(members)) for path, kind, *members in rows}
     current = read_types(REPOSITORY)
-    upgrade_page = (REPOSITORY / "docs/upgrade.md").read_text("utf-8")
+    upgrade_page = (REPOSITORY / "docs/operate/upgrade.md").read_text("utf-8")
     problems = [f"{path} is gone from its module: restore it" for path in released if path not in current]
     lines = []
     for path, shape in sorted(current.items()):

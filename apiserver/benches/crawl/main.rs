@@ -1,5 +1,5 @@
 //! Simulates a crawl of sites that ban by request rate, and compares the allocator of lease-apiserver with other ways
-//! to choose an exit. `make bench BENCH=crawl` runs it, and `docs/benchmarks.md` explains the results.
+//! to choose an exit. `make bench BENCH=crawl` runs it, and `benches/README.md` explains the results.
 //!
 //! ```text
 //! sites       decide which requests to refuse

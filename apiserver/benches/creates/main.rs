@@ -1,5 +1,5 @@
 //! Measures the rate of lease creates on a real control plane, compared with other servers. `make bench` runs it, and
-//! `docs/benchmarks.md` explains the results.
+//! `benches/README.md` explains the results.
 //!
 //! ```text
 //! setup, servers    start the control plane and all servers, create a user and proxies

@@ -1,4 +1,4 @@
-//! Leases proxies for a long time while lease-apiserver is killed. `make soak` runs it, and `docs/benchmarks.md`
+//! Leases proxies for a long time while lease-apiserver is killed. `make soak` runs it, and `benches/README.md`
 //! explains the results.
 //!
 //! ```text

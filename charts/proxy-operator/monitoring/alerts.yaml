@@ -1,5 +1,5 @@
 # Alerting rules for Prometheus. Name this file in `rule_files`, or set the chart's value prometheusRule.enabled.
-# Scrape every pod of both servers with `honor_labels: true`. docs/operations.md has the remedies.
+# Scrape every pod of both servers with `honor_labels: true`. docs/operate/runbook.md has the remedies.
 groups:
 - name: proxy-operator
   rules:
@@ -9,7 +9,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: No replica of proxy-operator is the leader, or Prometheus cannot scrape it.
-      runbook_url: docs/operations.md#proxyoperatordown
+      runbook_url: docs/operate/runbook.md#proxyoperatordown
   - alert: ProxyOperatorReconcileErrors
     # Other operators have a metric of the same name.
     expr: |
@@ -20,7 +20,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Reconciles of the {{ $labels.controller }} controller have been failing for an hour.
-      runbook_url: docs/operations.md#proxyoperatorreconcileerrors
+      runbook_url: docs/operate/runbook.md#proxyoperatorreconcileerrors
 
 - name: proxy-operator-proxies
   rules:
@@ -30,7 +30,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: No replica of lease-apiserver grants leases, or Prometheus cannot scrape it.
-      runbook_url: docs/operations.md#leaseapidown
+      runbook_url: docs/operate/runbook.md#leaseapidown
   - alert: LeaseAPIErrors
     # kube-apiserver has a metric apiserver_request_total too. A batch succeeds even if its items fail. Requests, renewals and
     # reports each have their own ratio, so that many good reports cannot hide the failures of the others.
@@ -45,28 +45,28 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: More than 5 % of the requests for leases, or of the renewals or reports in batches, fail with a server error.
-      runbook_url: docs/operations.md#leaseapierrors
+      runbook_url: docs/operate/runbook.md#leaseapierrors
   - alert: LeaseStoreNearlyFull
     expr: max(lease_apiserver_store_bytes / lease_apiserver_store_capacity_bytes) > 0.8
     for: 10m
     labels: {severity: warning}
     annotations:
       summary: The store of lease-apiserver is {{ $value | humanizePercentage }} full.
-      runbook_url: docs/operations.md#leasestorenearlyfull
+      runbook_url: docs/operate/runbook.md#leasestorenearlyfull
   - alert: LeaseStoreFull
     expr: max(lease_apiserver_store_full) == 1
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: The store of lease-apiserver is full. No lease can be created or renewed.
-      runbook_url: docs/operations.md#leasestorefull
+      runbook_url: docs/operate/runbook.md#leasestorefull
   - alert: LeaseAPICertificateExpiring
     expr: min(lease_apiserver_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
     for: 15m
     labels: {severity: warning}
     annotations:
       summary: The serving certificate of lease-apiserver expires in {{ $value | humanizeDuration }}.
-      runbook_url: docs/operations.md#leaseapicertificateexpiring
+      runbook_url: docs/operate/runbook.md#leaseapicertificateexpiring
   - alert: ProxyPoolExhausted
     # A spare lease belongs to a crawler that has exits. Servers before 0.4.0 lack that series.
     expr: |
@@ -79,7 +79,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $value }} leases get no proxy from pool {{ $labels.namespace }}/{{ $labels.pool }}."
-      runbook_url: docs/operations.md#proxypoolexhausted
+      runbook_url: docs/operate/runbook.md#proxypoolexhausted
   - alert: ProxyPoolBanned
     # Reports from another namespace reach only a fifth of a pool. Then the leases of that namespace show the ban.
     expr: |
@@ -89,14 +89,14 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: A site refuses most exits of pool {{ $labels.namespace }}/{{ $labels.pool }}.
-      runbook_url: docs/operations.md#proxypoolbanned
+      runbook_url: docs/operate/runbook.md#proxypoolbanned
   - alert: ProxyBudgetNearlySpent
     expr: max by (namespace, pool_namespace, pool) (lease_apiserver_budget_spent_ratio) >= 0.8
     for: 1m
     labels: {severity: warning}
     annotations:
       summary: Namespace {{ $labels.namespace }} has spent {{ $value | humanizePercentage }} of today's budget in pool {{ $labels.pool_namespace }}/{{ $labels.pool }}.
-      runbook_url: docs/operations.md#proxybudgetnearlyspent
+      runbook_url: docs/operate/runbook.md#proxybudgetnearlyspent
   - alert: CloudCredentialsRefused
     # After a refusal the operator calls again every five minutes, and searches for orphans every ten.
     expr: sum by (provider) (increase(proxy_operator_provider_requests_total{result=~"unauthenticated|forbidden"}[12m])) > 0
@@ -104,21 +104,21 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: The cloud refuses the credentials of provider {{ $labels.provider }}. Its instances cannot be replaced.
-      runbook_url: docs/operations.md#cloudcredentialsrefused
+      runbook_url: docs/operate/runbook.md#cloudcredentialsrefused
   - alert: ProxyCredentialsRefused
     expr: sum by (namespace) (max by (namespace, pool) (proxy_operator_pool_credentials_refused_proxies)) > 0
     for: 10m
     labels: {severity: warning}
     annotations:
       summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} refuse their password."
-      runbook_url: docs/operations.md#proxycredentialsrefused
+      runbook_url: docs/operate/runbook.md#proxycredentialsrefused
   - alert: ProxyListNotFollowed
     expr: max by (namespace, pool) (proxy_operator_pool_condition{condition="ListValid", reason!="InvalidLines"}) == 0
     for: 1h
     labels: {severity: warning}
     annotations:
       summary: Pool {{ $labels.namespace }}/{{ $labels.pool }} does not follow its proxy list, so it may have old proxies and passwords.
-      runbook_url: docs/operations.md#proxylistnotfollowed
+      runbook_url: docs/operate/runbook.md#proxylistnotfollowed
   - alert: ProxyReplacementChurn
     expr: |
       (sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3
@@ -128,21 +128,21 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: '{{ $value | printf "%.0f" }} instances of {{ $labels.namespace }}/{{ $labels.pool }} were replaced within an hour.'
-      runbook_url: docs/operations.md#proxyreplacementchurn
+      runbook_url: docs/operate/runbook.md#proxyreplacementchurn
   - alert: ProxyInstancesOrphaned
     expr: max by (provider) (proxy_operator_gc_orphans) > 0
     for: 1h
     labels: {severity: warning}
     annotations:
       summary: "{{ $value }} instances of provider {{ $labels.provider }} cost money and belong to no Proxy."
-      runbook_url: docs/operations.md#proxyinstancesorphaned
+      runbook_url: docs/operate/runbook.md#proxyinstancesorphaned
   - alert: ProxyProbesStalled
     expr: sum by (namespace) (max by (namespace, pool) (proxy_operator_pool_unprobed_proxies)) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
       summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} have not been probed for ten minutes."
-      runbook_url: docs/operations.md#proxyprobesstalled
+      runbook_url: docs/operate/runbook.md#proxyprobesstalled
 
 - name: proxy-operator-autoscalers
   rules:
@@ -165,7 +165,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Metrics of AutoScaler {{ $labels.namespace }}/{{ $labels.name }} fail, so it removes no replicas and may add too few.
-      runbook_url: docs/operations.md#autoscalermetricsfailed
+      runbook_url: docs/operate/runbook.md#autoscalermetricsfailed
   - alert: AutoScalerForbidden
     expr: |
       max by (namespace, name) (
@@ -177,7 +177,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: AutoScaler {{ $labels.namespace }}/{{ $labels.name }} may not scale its workload.
-      runbook_url: docs/operations.md#autoscalerforbidden
+      runbook_url: docs/operate/runbook.md#autoscalerforbidden
   - alert: AutoScalerContested
     expr: |
       max by (namespace, name) (
@@ -187,4 +187,4 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: AutoScaler {{ $labels.namespace }}/{{ $labels.name }} does not follow its metrics, because something else scales its workload.
-      runbook_url: docs/operations.md#autoscalercontested
+      runbook_url: docs/operate/runbook.md#autoscalercontested

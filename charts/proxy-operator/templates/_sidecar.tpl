@@ -1,4 +1,4 @@
-{{- /* The container that pods with the label get. docs/sidecar.md has the same as a snippet. */}}
+{{- /* The container that pods with the label get. docs/crawlers/sidecar.md has the same as a snippet. */}}
 {{- define "proxy-operator.sidecar" -}}
 {{- $values := .Values.sidecar | default dict }}
 {{- $resources := dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "memory" "256Mi") -}}

@@ -10,7 +10,7 @@
 {{- range $rule := $group.rules }}
 {{- $names = append $names $rule.alert }}
 {{- with $values.runbookURL }}
-{{- $_ := set $rule.annotations "runbook_url" (replace "docs/operations.md" . $rule.annotations.runbook_url) }}
+{{- $_ := set $rule.annotations "runbook_url" (replace "docs/operate/runbook.md" . $rule.annotations.runbook_url) }}
 {{- end }}
 {{- if not (has $rule.alert $disabled) }}{{ $rules = append $rules $rule }}{{ end }}
 {{- end }}

@@ -37,7 +37,7 @@ spec:
   - expression: variables.containers.exists(c, c.name == "px-forwarder")
     message: >-
       metadata.labels[crawl.example.com/connect]: the sidecar is not injected in this cluster or namespace; turn injection on
-      (Kubernetes 1.36) or add the container px-forwarder yourself, see docs/sidecar.md of proxy-operator
+      (Kubernetes 1.36) or add the container px-forwarder yourself, see docs/crawlers/sidecar.md of proxy-operator
   - expression: '!object.spec.?hostNetwork.orValue(false)'
     message: >-
       spec.hostNetwork: every process of the node could lease proxies as this pod; remove hostNetwork or the label
@@ -47,7 +47,7 @@ spec:
       c.?ports.orValue([]).all(port, !(port.containerPort in [3128, 3129]) || port.protocol != "TCP"))
     message: >-
       spec.containers[].ports: the sidecar needs the ports 3128 and 3129; use others, or remove the label
-      crawl.example.com/connect and add the sidecar with other ports, see docs/sidecar.md of proxy-operator
+      crawl.example.com/connect and add the sidecar with other ports, see docs/crawlers/sidecar.md of proxy-operator
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -10,7 +10,7 @@
 {{- $bypassed := list "localhost" "127.0.0.1" "::1" ".svc" ".cluster.local" "kubernetes.default" "$(KUBERNETES_SERVICE_HOST)" }}
 {{- /* The SDKs of clouds send a pod's tokens to these hosts without encryption. */}}
 {{- $bypassed = concat $bypassed (list "169.254.169.254" "169.254.170.2" "169.254.170.23" "fd00:ec2::254" "fd00:ec2::23" "metadata.google.internal") }}
-# Adds the forwarder to new pods with the label crawl.example.com/connect. See docs/sidecar.md.
+# Adds the forwarder to new pods with the label crawl.example.com/connect. See docs/crawlers/sidecar.md.
 apiVersion: admissionregistration.k8s.io/{{ $version }}
 kind: MutatingAdmissionPolicy
 metadata:

@@ -1,4 +1,4 @@
-// Recognises the block pages of known defences, as docs/blocks.md describes.
+// Recognises the block pages of known defences, as docs/sites/block-pages.md describes.
 import { type Block, MAX_BODY_BYTES, SIGNS, type Sign } from "./block-table.js";
 import type { SiteResponse } from "./options.js";
 

@@ -1,4 +1,4 @@
-// Requests to the forwarder. docs/writing-a-client.md describes its protocol.
+// Requests to the forwarder. docs/reference/protocol.md describes its protocol.
 import { once } from "node:events";
 import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
 import type { Socket } from "node:net";

@@ -44,7 +44,7 @@ export function checkOptions(options: LeaseOptions): void {
   const { rule, knownBlocks, raiseRefused, wait = 0, deadline = Infinity, forwarder: _, ...others } = rest;
   const [unknown] = Object.keys(others);
   check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
-  check(!unknown, `there is no option ${unknown}. The options are listed in docs/nodejs.md`);
+  check(!unknown, `there is no option ${unknown}. The options are listed in docs/reference/client-options.md`);
   for (const [name, value = "-"] of Object.entries({ pool, session, site })) {
     check(typeof value === "string" && /^[^,:]+$/.test(value), `${name} must be a name without a comma or colon`);
   }

@@ -2,7 +2,7 @@
 //!
 //! The types get new fields and variants when the API grows. So end each struct expression with `..Default::default()` or with a
 //! constructor, such as `..ProxySpec::managed("gcp")`, each struct pattern with `..`, and each `match` with a `_` arm.
-//! docs/architecture.md#rust-libraries has the details.
+//! docs/contributing/architecture.md#rust-libraries has the details.
 
 #![warn(missing_docs)]
 #![expect(

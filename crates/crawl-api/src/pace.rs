@@ -1,7 +1,7 @@
 //! Pacing: the server tells each lease how fast it may send requests to its site, and the holder keeps time.
 //!
 //! A holder announces with `spec.keepsPace` that it follows this protocol. It then gets a [`Pace`] if the site has a limit,
-//! and sends a [`PaceReport`] in the subresource `report`. docs/pacing.md describes what a holder has to do.
+//! and sends a [`PaceReport`] in the subresource `report`. docs/reference/protocol.md describes what a holder has to do.
 
 use std::time::Duration;
 

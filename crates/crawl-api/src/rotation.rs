@@ -1,7 +1,7 @@
 //! Rotation: a crawl exchanges its exits for others, so that it spreads its requests over the pool and shares the pool.
 //!
 //! A holder announces with `spec.crawl` that its lease rotates, and sends a [`RotationRequest`] in the subresource `report`
-//! every few seconds. docs/rotation.md describes what a holder has to do.
+//! every few seconds. docs/reference/protocol.md describes what a holder has to do.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Recognises the block pages of known defences, as docs/blocks.md describes. It does no I/O.
+//! Recognises the block pages of known defences, as docs/sites/block-pages.md describes. It does no I/O.
 
 use http::{HeaderMap, header};
 use lease_client::BlockName;

@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn the_docs_explain_each_metric() {
-        let page = include_str!("../../../docs/forwarder.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         let families = Metrics::new().unwrap().registry.gather();
         assert_eq!(families.len(), page.matches("| `px_forwarder_").count());
         for family in families {

@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn the_docs_explain_each_reason_with_its_status() {
-        let page = include_str!("../../../docs/forwarder.md");
+        let page = include_str!("../../../docs/reference/errors.md");
         for kind in Kind::ALL {
             let (name, status, _) = kind.parts();
             let row = format!("| {} | `{name}`", status.as_u16());

@@ -1,4 +1,4 @@
-//! What a client says in a request to `/turn`, which docs/writing-a-client.md describes.
+//! What a client says in a request to `/turn`, which docs/reference/protocol.md describes.
 //!
 //! Turns have their own path, because an older forwarder takes a `/report` without a result for a ban. A client can
 //! poll for its turn, so that a thousand waiting pages do not need a thousand sockets.

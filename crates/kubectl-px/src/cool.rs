@@ -84,7 +84,7 @@ impl Cool {
         {
             print_to_stderr(&format!(
                 "These cooldowns cover only the exits that exist now. To keep later ones from the site too, set \
-                 spec.blocked in the ProxySite {}, see docs/pacing.md.",
+                 spec.blocked in the ProxySite {}, see docs/sites/rate-limits.md.",
                 site::name_of(&domain)
             ));
         }

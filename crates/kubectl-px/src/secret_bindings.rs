@@ -1,4 +1,4 @@
-//! The two RoleBindings of docs/credentials.md, which let the servers use the Secrets of a namespace.
+//! The two RoleBindings of docs/fleet/credentials.md, which let the servers use the Secrets of a namespace.
 
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use serde_json::{Value, json};

@@ -157,7 +157,7 @@ impl Crawler {
     }
 }
 
-/// Offers the exit as docs/rotation.md describes. After an error, the lease keeps it.
+/// Offers the exit as docs/reference/protocol.md describes. After an error, the lease keeps it.
 async fn rotate(
     lease: &HeldLease,
     in_use: &tokio::sync::Mutex<()>,

@@ -74,12 +74,12 @@ wait_until 120 "a lease" crawl
 exit_ip=$(lease '{.status.exitIP}') uid=$(lease '{.metadata.uid}')
 expect "the site sees the exit IP $exit_ip" "${exit_ip:?}" "$(crawl)"
 
-step "The Jobs of docs/sidecar.md crawl through the sidecar, and complete"
+step "The Jobs of docs/crawlers/sidecar.md crawl through the sidecar, and complete"
 run kubectl create serviceaccount crawler
 # All proxies of the mock cloud's pod have one exit IP.
 run kubectl patch proxypool eu --type=merge -p "'{\"spec\": {\"maxLeasesPerTarget\": 4}}'"
 # shellcheck disable=SC2016  # The backticks are those of Markdown.
-sed -n '/^```yaml$/,/^```$/ {s/^```yaml$/---/; /^```$/d; p}' docs/sidecar.md |
+sed -n '/^```yaml$/,/^```$/ {s/^```yaml$/---/; /^```$/d; p}' docs/crawlers/sidecar.md |
     sed 's|curlimages/curl|crawler:test|; s|https://shop|http://shop|' >"$dir/jobs.yaml"
 run kubectl apply -f "$dir/jobs.yaml"
 # An init container uses the proxy, and the API server is reached without it.

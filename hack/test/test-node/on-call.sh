@@ -5,7 +5,7 @@
 commands() {
     awk -v heading="$2" '/^```/ { is_code = !is_code; is_bash = /bash/; next }
         !is_code && /^#/ { is_inside = ($0 == heading) }
-        is_inside && is_bash' "docs/$1" | grep .
+        is_inside && is_bash' "$1" | grep .
 }
 # Runs its standard input in a folder where the docs' path of the chart works.
 ln -s "$PWD/charts" "$dir/charts"
@@ -15,21 +15,21 @@ create_lease() {
         <<<"{\"metadata\": {\"name\": \"$1\"}, \"spec\": {\"target\": \"other.example\", \"ttlSeconds\": 3600}}"
 }
 
-step "docs/operations.md finds who used an IP"
+step "docs/operate/runbook.md finds who used an IP"
 start_time=$(create_lease ended | jq -r .status.acquiredAt)
 run kubectl delete proxylease ended
-users=$(commands operations.md "## Who used this IP?" | sed "s/^ip=.*/ip=$exit_ip time=$start_time minutes=0/" | paste_in | jq -r .lease)
+users=$(commands docs/operate/runbook.md "## Who used this IP?" | sed "s/^ip=.*/ip=$exit_ip time=$start_time minutes=0/" | paste_in | jq -r .lease)
 expect "the ended and the open lease are found" "ended shop" "$(grep -xE 'ended|shop' <<<"$users" | xargs)"
 
-step "docs/store.md backs up and restores the store"
-commands store.md "### Back up" | paste_in
+step "docs/operate/store.md backs up and restores the store"
+commands docs/operate/store.md "### Back up" | paste_in
 create_lease later >/dev/null
-commands store.md "### Restore" | paste_in
+commands docs/operate/store.md "### Restore" | paste_in
 run kubectl rollout status --namespace proxy-operator --timeout=5m deployment lease-apiserver
 expect_same_lease
 expect "the later lease is gone" "" "$(kubectl get proxylease later --ignore-not-found)"
 
-step "docs/store.md moves the store to etcd"
+step "docs/operate/store.md moves the store to etcd"
 issue ca etcd /CN=etcd -addext subjectAltName=IP:198.18.0.1
 issue ca etcd-client /CN=lease-apiserver
 etcd_url=https://198.18.0.1:12379
@@ -38,6 +38,6 @@ start lease-etcd etcd --data-dir "$dir/lease-etcd" --unsafe-no-fsync --log-level
     --client-cert-auth --trusted-ca-file "$pki/ca.crt"
 run kubectl create secret generic etcd-client --namespace proxy-operator --from-file="$pki/ca.crt" \
     --from-file="tls.crt=$pki/etcd-client.crt" --from-file="tls.key=$pki/etcd-client.key"
-commands store.md "### Move from the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
+commands docs/operate/store.md "### Move from the embedded store" | sed "s|^ETCD=.*|ETCD=$etcd_url|" | paste_in
 run kubectl rollout status --namespace proxy-operator --timeout=5m deployment lease-apiserver
 expect_same_lease

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart` or a cloud-init template. See docs/testing.md.
+# Tests what we ship in QEMU guests: run.sh [PART ...]. A part is `chart` or a cloud-init template. See CONTRIBUTING.md.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 . hack/release/shipped.sh

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/autoscaling.md.
+//! Runs the commands of docs/scale/autoscaler.md.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,7 +21,7 @@ async fn the_first_dry_run_works_as_the_docs_say() {
         .chain([Path::new("/usr/bin"), Path::new("/bin")]);
     let path = std::env::join_paths(folders).unwrap();
 
-    let blocks = code_blocks("docs/autoscaling.md");
+    let blocks = code_blocks("docs/scale/autoscaler.md");
     let scripts = blocks.iter().filter(|(language, _)| language == "bash");
     let mut explanation = String::new();
     for (_, script) in scripts {

@@ -133,7 +133,7 @@ fn openshift_gets_no_fixed_ids_and_no_token_file() {
 async fn kube_apiserver_accepts_the_values_of_the_installation_page() {
     let cluster = cluster().await;
     let mut helm = template(&chart(), &[ETCD]);
-    for (number, (language, text)) in code_blocks("docs/install.md").iter().enumerate() {
+    for (number, (language, text)) in code_blocks("docs/start/install.md").iter().enumerate() {
         if language == "yaml" {
             let file = cluster.dir().join(format!("values-{number}.yaml"));
             std::fs::write(&file, text).unwrap();

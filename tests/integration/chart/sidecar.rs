@@ -1,4 +1,4 @@
-//! Tests the injection of the sidecar with kube-apiserver, and the examples of docs/sidecar.md. `make test-node` runs such pods.
+//! Tests the injection of the sidecar with kube-apiserver, and the examples of docs/crawlers/sidecar.md. `make test-node` runs such pods.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ fn apply(cluster: &Cluster, template_file: &str, values: &[&str]) {
 async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
     // The policies concern the whole cluster.
     let cluster = start_cluster().await;
-    let mut docs = Commands::of(&["docs/sidecar.md"]);
+    let mut docs = Commands::of(&["docs/crawlers/sidecar.md"]);
     let mut run = |beginning| {
         for line in docs.take(beginning).lines() {
             kubectl(&cluster, &line.split(' ').skip(1).collect::<Vec<_>>());
@@ -267,7 +267,7 @@ async fn check_own_variables(pods: &Pods) {
 /// The snippet must say the same as the policy.
 async fn check_examples(pods: &Pods) {
     let mut admitted = Vec::new();
-    for (language, text) in code_blocks("docs/sidecar.md") {
+    for (language, text) in code_blocks("docs/crawlers/sidecar.md") {
         if language == "yaml" {
             let mut pod =
                 serde_saphyr::from_str::<Value>(&text).unwrap()["spec"]["template"].take();

@@ -20,7 +20,7 @@ fn text<'a>(turn: &'a Value, field: &str) -> &'a str {
     turn[field].as_str().unwrap()
 }
 
-/// Follows docs/writing-a-client.md for one page. `respond` gets the action and the exit that the site has seen, and
+/// Follows docs/reference/protocol.md for one page. `respond` gets the action and the exit that the site has seen, and
 /// returns a status.
 /// The result has the action, the exit and the status of each request.
 async fn fetch(

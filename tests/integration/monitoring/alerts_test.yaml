@@ -219,7 +219,7 @@ tests:
     - exp_labels: {namespace: a, severity: warning}
       exp_annotations:
         summary: 3 proxies in namespace a refuse their password.
-        runbook_url: docs/operations.md#proxycredentialsrefused
+        runbook_url: docs/operate/runbook.md#proxycredentialsrefused
 
 - name: a list is refused for changing reasons; skipped lines and one failed download do not count
   interval: 1m
@@ -296,7 +296,7 @@ tests:
     - exp_labels: {namespace: a, severity: warning}
       exp_annotations:
         summary: 3 proxies in namespace a have not been probed for ten minutes.
-        runbook_url: docs/operations.md#proxyprobesstalled
+        runbook_url: docs/operate/runbook.md#proxyprobesstalled
 
 - name: a metric fails for one minute in every seven; failures that have ended raise no alert
   interval: 1m

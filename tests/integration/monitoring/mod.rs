@@ -1,4 +1,4 @@
-//! Tests the alerts, the Grafana dashboard and docs/operations.md.
+//! Tests the alerts, the Grafana dashboard and docs/operate/runbook.md.
 
 mod real_prometheus;
 
@@ -11,7 +11,7 @@ use crate::support::repository;
 
 const RULES: &str = "charts/proxy-operator/monitoring/alerts.yaml";
 const CASES: &str = "tests/integration/monitoring/alerts_test.yaml";
-const MANUAL: &str = "docs/operations.md";
+const MANUAL: &str = "docs/operate/runbook.md";
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(repository().join(path)).unwrap()

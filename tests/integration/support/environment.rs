@@ -203,7 +203,7 @@ impl Environment {
         .await;
     }
 
-    /// Lets the operator read Secrets in the namespace, as docs/credentials.md shows.
+    /// Lets the operator read Secrets in the namespace, as docs/fleet/credentials.md shows.
     pub(crate) fn allow_secrets(&self) {
         self.allow_secrets_for("proxy-operator");
     }

@@ -1,4 +1,4 @@
-//! Which new exit a lease gets, and what makes an exit bad or good again. docs/rotation.md describes the order.
+//! Which new exit a lease gets, and what makes an exit bad or good again.
 //!
 //! A crawl gets the exit that has been unused for longest, and any other lease follows the pool's `leasePolicy` and
 //! then the latency. A bad exit comes last, but is still used if no other is free or if the crawl is throttled. In a

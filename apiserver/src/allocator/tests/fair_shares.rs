@@ -258,7 +258,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whether a proxy is free for a lease, by the rules in `docs/leasing.md`.
+/// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`.
 fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) -> bool {
     let used_by = |is_counted: &dyn Fn(&LeaseRow) -> bool| {
         let mut used: BTreeMap<&str, usize> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Fallback pools. The numbers are those of docs/fallback.md.
+//! Fallback pools. The rule is in `allocator/limits/closed_pools.rs`.
 
 use std::time::Duration;
 

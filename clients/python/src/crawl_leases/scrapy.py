@@ -5,7 +5,7 @@ In settings.py:
     DOWNLOADER_MIDDLEWARES = {"crawl_leases.scrapy.LeaseMiddleware": 740}
     CRAWL_LEASES_POOL = "eu"
 
-docs/crawlers.md lists all settings.
+docs/reference/client-options.md lists all settings.
 """
 
 import asyncio

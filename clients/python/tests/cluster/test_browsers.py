@@ -29,7 +29,7 @@ from crawl_leases import ConfigurationError, PageRefused, lease
 from crawl_leases._pool import slots
 from crawl_leases.playwright import alease_context, lease_context
 
-#: For the figure in docs/benchmarks.md, this variable is 200, and the pages load only one script.
+#: For the figure in benches/README.md, this variable is 200, and the pages load only one script.
 PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
 BLOCKS = {it["name"]: it for it in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
 #: It is not UTF-8, so a cache that decodes it would change it.
@@ -127,7 +127,7 @@ def page_visits(site):
 
 def test_the_recipe_for_a_browser_works(web, shop):
     web.name(shop, ["shop.example.com"])
-    ((_, _, recipe),) = code_blocks(REPOSITORY / "docs/browsers.md")
+    ((_, _, recipe),) = code_blocks(REPOSITORY / "docs/crawlers/browsers.md")
     command = [sys.executable, "-c", with_installed_chromium(recipe).replace('"eu"', '"six"')]
     environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
     output = subprocess.check_output(command, env=environment, text=True, timeout=300)

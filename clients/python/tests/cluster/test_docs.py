@@ -1,4 +1,4 @@
-"""Runs the code blocks of docs/crawlers.md, and the example for Go.
+"""Runs the code blocks of the guides for Python, and the example for Go.
 
 shop.example.com is replaced by TEST_TARGET, an HTTPS URL with a certificate of TEST_TARGET_CA. TEST_ACCOUNT is a folder
 like the one that a pod has, and TEST_SERVER the URL of the API server.
@@ -19,7 +19,7 @@ GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
 NOT_RUN = "The tests do not run this block"
 
 
-def code_blocks(file: Path = REPOSITORY / "docs/crawlers.md") -> Iterator[tuple[str, str, str]]:
+def code_blocks(file: Path) -> Iterator[tuple[str, str, str]]:
     """Yields the last heading, the language and the text of each block."""
     page = file.read_text()
     heading = ""
@@ -31,10 +31,12 @@ def code_blocks(file: Path = REPOSITORY / "docs/crawlers.md") -> Iterator[tuple[
             yield heading, language, text
 
 
+PAGES = ["docs/crawlers/scrapy.md", "docs/crawlers/python.md", "docs/crawlers/single-proxy.md", "docs/sites/retries.md"]
+ALL_BLOCKS = [block for page in PAGES for block in code_blocks(REPOSITORY / page)]
 FORWARDER = "Without a library"
-BLOCKS = [block for block in code_blocks() if block[0] != FORWARDER]
+BLOCKS = [block for block in ALL_BLOCKS if block[0] != FORWARDER]
 #: test_forwarder.py runs these.
-FORWARDER_BLOCKS = [text for heading, _, text in code_blocks() if heading == FORWARDER]
+FORWARDER_BLOCKS = [text for heading, _, text in ALL_BLOCKS if heading == FORWARDER]
 
 
 def build_go(folder: Path, source: str) -> None:

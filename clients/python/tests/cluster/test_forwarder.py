@@ -1,5 +1,5 @@
-"""Programs that know nothing of leases, through `kubectl px connect`. They are the recipes of docs/crawlers.md and
-docs/other-clients.md."""
+"""Programs that know nothing of leases, through `kubectl px connect`. They are the recipes of
+docs/crawlers/single-proxy.md and docs/crawlers/other-languages.md."""
 
 import os
 import re
@@ -18,7 +18,7 @@ from crawling.web import EXITS
 from test_docs import FORWARDER_BLOCKS, prepare_command
 
 START, CURL, REQUESTS, SCRAPY, PLAYWRIGHT = FORWARDER_BLOCKS
-OTHER_CLIENTS = (REPOSITORY / "docs/other-clients.md").read_text()
+OTHER_CLIENTS = (REPOSITORY / "docs/crawlers/other-languages.md").read_text()
 UNDICI, CRAWLEE, AXIOS = re.findall(r"^```js\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)
 (OTHER_START,) = re.findall(r"^kubectl px connect .*", OTHER_CLIENTS, re.MULTILINE)
 (GO,) = re.findall(r"^```go\n(.*?)^```$", OTHER_CLIENTS, re.MULTILINE | re.DOTALL)

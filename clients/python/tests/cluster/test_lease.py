@@ -48,7 +48,7 @@ def test_a_banned_exit_is_replaced(leases: Leases, site: str) -> None:
 
 
 def fetch_with_recipe(proxy: Proxy, url: str) -> int:
-    """The recipe "Bans" of docs/crawlers.md. Returns the last status code."""
+    """The recipe "Report bans" of docs/crawlers/single-proxy.md. Returns the last status code."""
     for _ in range(5):
         answer = requests.get(url, proxies=proxy.requests)
         if answer.status_code == 403:

@@ -1,4 +1,4 @@
-"""The npm package of clients/js, installed from its packed file, and the code blocks of docs/nodejs.md."""
+"""The npm package of clients/js, installed from its packed file, and the code blocks of docs/crawlers/nodejs.md."""
 
 import gzip
 import json
@@ -20,7 +20,7 @@ from test_forwarder import installed_chromium, run_forwarder
 
 from crawl_leases import lease
 
-(_, _, START), *BLOCKS = code_blocks(REPOSITORY / "docs/nodejs.md")
+(_, _, START), *BLOCKS = code_blocks(REPOSITORY / "docs/crawlers/nodejs.md")
 FETCH = 'import { leaseFetch } from "crawl-leases/fetch";'
 CRAWLEE = 'import { leaseCrawler } from "crawl-leases/crawlee";'
 CHEERIO = CRAWLEE + 'import { CheerioCrawler } from "@crawlee/cheerio";'

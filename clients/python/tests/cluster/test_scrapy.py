@@ -1,4 +1,4 @@
-"""The middleware for Scrapy, with the spider of docs/crawlers.md."""
+"""The middleware for Scrapy, with the spider of docs/crawlers/scrapy.md."""
 
 import json
 import os

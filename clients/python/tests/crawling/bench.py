@@ -1,4 +1,4 @@
-"""The benchmarks `broad-crawl` and `hostile-site` of docs/benchmarks.md: python -m crawling.bench NAME [ROUNDS]"""
+"""The benchmarks `broad-crawl` and `hostile-site` of benches/README.md: python -m crawling.bench NAME [ROUNDS]"""
 
 import json
 import random

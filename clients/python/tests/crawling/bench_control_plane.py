@@ -1,4 +1,4 @@
-"""The benchmark `control-plane` of docs/benchmarks.md: python -m crawling.bench_control_plane"""
+"""The benchmark `control-plane` of benches/README.md: python -m crawling.bench_control_plane"""
 
 import json
 import math

@@ -1,4 +1,4 @@
-"""The benchmark `failures` of docs/benchmarks.md: python -m crawling.bench_failures
+"""The benchmark `failures` of benches/README.md: python -m crawling.bench_failures
 
 It starts a system, in which it runs itself with the argument `ours`. If our client has lost pages, it then does the
 same for those seeds with the argument `release`, and with the programs and clients of the last release.

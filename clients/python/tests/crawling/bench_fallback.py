@@ -1,4 +1,4 @@
-"""The benchmark `fallback` of docs/benchmarks.md: python -m crawling.bench_fallback"""
+"""The benchmark `fallback` of benches/README.md: python -m crawling.bench_fallback"""
 
 import json
 import math

@@ -1,4 +1,4 @@
-"""The benchmark `rate-limit` of docs/benchmarks.md: python -m crawling.bench_rate_limit"""
+"""The benchmark `rate-limit` of benches/README.md: python -m crawling.bench_rate_limit"""
 
 import json
 import os

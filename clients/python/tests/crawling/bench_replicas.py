@@ -1,4 +1,4 @@
-"""The benchmark `replicas` of docs/benchmarks.md: python -m crawling.bench_replicas
+"""The benchmark `replicas` of benches/README.md: python -m crawling.bench_replicas
 
 Several crawlers with default settings share four exits for a site behind nginx. They start one after the other, their
 pages are counted once all run, and then one of them is killed. The regular expression REPLICAS_BENCH_CASES selects

@@ -1,4 +1,4 @@
-"""The tables of docs/crawlers.md."""
+"""Which result a response or an error has."""
 
 import pytest
 

@@ -1,5 +1,5 @@
 //! Reads and watches of the library's sample server beside the Go sample-apiserver, on one control plane in
-//! one run. `docs/benchmarks.md` says what each row means and why the comparison is fair; `make bench`
+//! one run. `benches/README.md` says what each row means and why the comparison is fair; `make bench`
 //! runs this.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Prints the schemas of all kinds as JSON. `make reference` turns them into docs/reference/fields.md.
+//! Prints the schemas of all kinds as JSON. `make reference` turns them into the pages of docs/reference/kinds.
 
 use crawl_api::cooldown::ProxyCooldown;
 use crawl_api::lease::{LeaseRenewal, ProxyLease};

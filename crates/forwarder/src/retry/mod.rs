@@ -1,4 +1,4 @@
-//! The rule for failures, which docs/failures.md explains. It does no I/O, and its times are seconds of a monotonic clock.
+//! The rule for failures, which docs/sites/retries.md explains. It does no I/O, and its times are seconds of a monotonic clock.
 //!
 //! It is a port of `_rule` of the Python client, with the same names. Both pass testing/retry-cases.json.
 

@@ -40,7 +40,7 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
         } else {
             Finding::new(Level::Note, SUBJECT, format!("not enforced, and {why}"))
         };
-        return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/upgrade.md. If the message names an object, correct that object")];
+        return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/operate/upgrade.md. If the message names an object, correct that object")];
     }
     let name = |check: &AdmissionCheck| format!("{} {}", check.kind, check.name);
     let names: Vec<_> = status.checks.iter().map(name).collect();
@@ -59,9 +59,9 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
     } else {
         let message = format!("these match the lease API, but are not enforced: {names}");
         let remedy = if status.checks.iter().any(may_refuse) {
-            "do not switch enforcement on before you have looked at the problems below, see docs/admission.md"
+            "do not switch enforcement on before you have looked at the problems below, see docs/leases/admission.md"
         } else {
-            "set leaseApiserver.admission.enforce in the chart, or --enforce-admission, see docs/admission.md"
+            "set leaseApiserver.admission.enforce in the chart, or --enforce-admission, see docs/leases/admission.md"
         };
         Finding::new(Level::Warn, SUBJECT, message).remedy(remedy)
     };
@@ -79,10 +79,10 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
         let message = format!("{name} fails, and has the failurePolicy {policy}{effect}: {why}");
         let remedy = if check.kind == "webhook" {
             "make sure that lease-apiserver can call it, or exclude the lease API from its rules. A past failure is shown for an \
-             hour, see docs/admission.md"
+             hour, see docs/leases/admission.md"
         } else {
             "correct it, or exclude the lease API from its rules. If its parameters are forbidden, list them in \
-             leaseApiserver.admission.params and set grantParams. A past failure is shown for an hour, see docs/admission.md"
+             leaseApiserver.admission.params and set grantParams. A past failure is shown for an hour, see docs/leases/admission.md"
         };
         Some(Finding::new(level, SUBJECT, message).remedy(remedy))
     });

@@ -135,7 +135,7 @@ impl Lister<'_> {
 
 pub(crate) fn unreadable_object(message: String) -> Finding {
     Finding::new(Level::Fail, "unreadable", message)
-        .remedy("correct the field with kubectl edit, see docs/troubleshooting.md")
+        .remedy("correct the field with kubectl edit, see docs/reference/conditions.md")
 }
 
 pub(crate) async fn read_api_service(session: &Session) -> Finding {
@@ -214,7 +214,7 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
             format!("{name} does not exist, so nobody can lease proxies"),
         )
         .remedy(Remedy::run(
-            "install it, with `helm upgrade` if you have a Helm release, and otherwise as in docs/install.md",
+            "install it, with `helm upgrade` if you have a Helm release, and otherwise as in docs/start/install.md",
             "kubectl apply -f manifests/install.yaml",
         ));
     };
@@ -244,7 +244,7 @@ fn check_api_service(service: Option<&APIService>) -> Finding {
             .remedy(format!(
                 "check that lease-apiserver runs, that its Service selects it, and that no network policy or \
                  firewall blocks kube-apiserver. If a namespace cannot wait, read \
-                 docs/operations.md#the-lease-api-is-down and run `kubectl delete apiservice {name}`"
+                 docs/operate/runbook.md#the-lease-api-is-down and run `kubectl delete apiservice {name}`"
             ))
         },
         None => Finding::new(

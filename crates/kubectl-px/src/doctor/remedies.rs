@@ -146,7 +146,7 @@ pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -
         },
         (Reason::CredentialsUnavailable, _) => format!(
             "lease-apiserver needs a RoleBinding to the ClusterRole lease-apiserver-secrets in namespace {}, and the \
-             Secret needs a username and a password. Its log says what is missing, see docs/credentials.md",
+             Secret needs a username and a password. Its log says what is missing, see docs/fleet/credentials.md",
             scope.namespace
         ).into(),
         (Reason::Cordoned, Some(uncordon)) => {

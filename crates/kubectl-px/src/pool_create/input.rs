@@ -72,7 +72,7 @@ pub(super) fn read_list(
     if !ignored.is_empty() {
         print_warning(&format!(
             "the pool ignores these columns: {}. To choose proxies by one of them, create a pool for each value, as \
-             docs/your-list.md shows for countries",
+             docs/start/your-list.md shows for countries",
             enumerate(&ignored)
         ));
     }

@@ -185,6 +185,6 @@ pub(crate) fn escaped_ceiling(site: &ProxySite) -> Option<Finding> {
     let (namespace, name) = (site.namespace().unwrap_or_default(), site.name_any());
     let message = format!("{namespace}/{name} has a ceiling, but {phrase}");
     let remedy = "these are browsers, or leases that lack spec.keepsPace. Upgrade the clients of those, or switch their pacing \
-                  on. Clients of the forwarder must report each HTTPS response, see docs/pacing.md";
+                  on. Clients of the forwarder must report each HTTPS response, see docs/reference/protocol.md";
     Some(Finding::new(Level::Warn, "sites", message).remedy(remedy))
 }

@@ -1,4 +1,4 @@
-//! Reads recorded load as people export it. docs/replay.md#input lists the formats.
+//! Reads recorded load as people export it. docs/scale/replay.md#input lists the formats.
 //!
 //! `csv_file` and `json_file` find the series of a file, with the help of `columns`, `times` and `numbers`. `recording`
 //! joins the files into a trace, and `summary` says what was read. What could mean two things is an error.

@@ -1,4 +1,4 @@
-// Fetches the URLs in its arguments through the forwarder, and reports every response as docs/writing-a-client.md describes.
+// Fetches the URLs in its arguments through the forwarder, and reports every response as docs/reference/protocol.md describes.
 package main
 
 import (

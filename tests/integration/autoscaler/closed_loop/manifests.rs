@@ -14,9 +14,9 @@ pub(super) struct Manifests {
 }
 
 impl Manifests {
-    /// The first example of docs/autoscaling.md.
+    /// The first example of docs/scale/autoscaler.md.
     pub(super) fn first_example() -> Self {
-        let blocks = code_blocks("docs/autoscaling.md");
+        let blocks = code_blocks("docs/scale/autoscaler.md");
         let applied = blocks.iter().filter_map(|(_, script)| {
             let (_, rest) = script.split_once("<<'END'\n")?;
             Some(rest.split_once("\nEND\n")?.0)

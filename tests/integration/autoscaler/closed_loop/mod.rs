@@ -86,7 +86,7 @@ async fn assert_nothing_was_removed(workload: &Workload<'_>) {
     check();
 }
 
-/// Prints the times of docs/benchmarks.md. Rises and descents have workloads of their own, so that all of them run at once.
+/// Prints the times of benches/README.md. Rises and descents have workloads of their own, so that all of them run at once.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes half an hour; `make test-autoscaler` runs it"]
 async fn with_the_documented_times_beside_a_real_hpa() {

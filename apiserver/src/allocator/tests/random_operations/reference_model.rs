@@ -1,4 +1,4 @@
-//! The rules of `docs/leasing.md` and `docs/cooldowns.md` in their simplest form. Proxies and leases are in lists, and every
+//! The rules of `docs/leases/leasing.md` and `docs/sites/bans.md` in their simplest form. Proxies and leases are in lists, and every
 //! question is answered by reading them all.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -46,7 +46,7 @@ _last_redirect: ContextVar[list["_Redirect"]] = ContextVar("last_redirect")
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of all adapters. docs/crawlers.md describes them."""
+    """The keyword arguments of all adapters. docs/reference/client-options.md describes them."""
 
     selector: Mapping[str, str] | None
     session: str | int | None

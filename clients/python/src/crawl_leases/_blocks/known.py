@@ -1,4 +1,4 @@
-"""Recognises the block pages of known defences, as docs/blocks.md describes. No I/O and no state.
+"""Recognises the block pages of known defences, as docs/sites/block-pages.md describes. No I/O and no state.
 
 The names of `headers` are in lower case or ignore it.
 

@@ -1,6 +1,6 @@
 """Keeps the time of one lease, and counts for its reports. No I/O and no clock: the time is an argument.
 
-The server sets the rate. docs/writing-a-client.md says what a client does, and testing/pace-cases.json has the cases
+The server sets the rate. docs/reference/protocol.md says what a client does, and testing/pace-cases.json has the cases
 that this client and the one in Rust must pass.
 """
 

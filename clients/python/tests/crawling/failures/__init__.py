@@ -1,1 +1,1 @@
-"""The parts of the benchmark `failures`, which draws its cases from seeds. docs/benchmarks.md has the method."""
+"""The parts of the benchmark `failures`, which draws its cases from seeds. benches/README.md has the method."""

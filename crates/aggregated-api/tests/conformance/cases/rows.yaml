@@ -296,14 +296,14 @@
   - row: 84
     priority: P1
     title: "Mutating and validating webhooks are called"
-    deviation: "mutating webhooks are not called, and validating ones only if [enforcement](../../docs/admission.md) is on; it is off by default, so that an upgrade refuses no leases"
+    deviation: "mutating webhooks are not called, and validating ones only if [enforcement](../../docs/leases/admission.md) is on; it is off by default, so that an upgrade refuses no leases"
     tests:
       crates/aggregated-api/tests/integration/admission/mod.rs:
       - policies_and_webhooks_give_the_verdicts_of_kube_apiserver
   - row: 85
     priority: P1
     title: "Validating and mutating admission policies are evaluated"
-    deviation: "mutating policies are not evaluated, and validating ones only if [enforcement](../../docs/admission.md) is on; `Audit` goes to the log, and some CEL functions are missing"
+    deviation: "mutating policies are not evaluated, and validating ones only if [enforcement](../../docs/leases/admission.md) is on; `Audit` goes to the log, and some CEL functions are missing"
     tests:
       crates/aggregated-api/tests/integration/admission/mod.rs:
       - policies_and_webhooks_give_the_verdicts_of_kube_apiserver
@@ -760,7 +760,7 @@
   - row: 246
     priority: P1
     title: "/metrics needs permission, and has upstream's names"
-    deviation: "of upstream's metrics there is only `apiserver_request_total`, with the labels verb, resource, subresource and code; see [metrics.md](../../docs/metrics.md)"
+    deviation: "of upstream's metrics there is only `apiserver_request_total`, with the labels verb, resource, subresource and code; see [metrics.md](../../docs/reference/metrics.md)"
     tests:
       crates/aggregated-api/tests/integration/documents.rs:
       - metrics_count_requests
@@ -807,7 +807,7 @@
   - row: 253
     priority: P1
     title: "Two replicas, a PodDisruptionBudget, anti-affinity and a priority class"
-    deviation: "the default is one replica without a priority class, because more need [etcd](../../docs/store.md#etcd); then the chart spreads them and adds a PodDisruptionBudget"
+    deviation: "the default is one replica without a priority class, because more need [etcd](../../docs/operate/store.md#high-availability-with-etcd); then the chart spreads them and adds a PodDisruptionBudget"
     tests:
       apiserver/tests/integration/control_plane/replicas.rs:
       - every_replica_is_ready_and_handles_writes_also_after_the_leader_has_ended
@@ -845,7 +845,7 @@
   - row: 257
     priority: P0
     title: "The control plane can reach the port"
-    unchecked: "this depends on the cluster's firewall; [install.md](../../docs/install.md) names the port, and has values for the host's network"
+    unchecked: "this depends on the cluster's firewall; [install.md](../../docs/start/install.md) names the port, and has values for the host's network"
   - row: 258
     priority: P1
     title: "The store has revisions, transactions, history and watches"

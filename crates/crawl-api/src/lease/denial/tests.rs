@@ -46,10 +46,16 @@ fn waiting_is_useless_only_if_no_candidate_can_become_free_in_time() {
 
 #[test]
 fn the_docs_explain_each_reason() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/leasing.md");
+    let page = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/errors.md"
+    );
     let page = std::fs::read_to_string(page).unwrap();
     for reason in Reason::ALL {
         let row = format!("| `{}` |", reason.name());
-        assert!(page.contains(&row), "docs/leasing.md has no row {row}");
+        assert!(
+            page.contains(&row),
+            "docs/reference/errors.md has no row {row}"
+        );
     }
 }

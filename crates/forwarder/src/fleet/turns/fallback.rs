@@ -1,4 +1,4 @@
-//! The attempts at a page through the fallback pools of its lease, as docs/fallback.md describes them.
+//! The attempts at a page through the fallback pools of its lease, as docs/sites/fallback.md describes them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A model of lease-apiserver with one pool. It follows docs/leasing.md, and `rules.rs` and `session_choice.rs` of the allocator.
+//! A model of lease-apiserver with one pool. It follows docs/leases/leasing.md, and `rules.rs` and `session_choice.rs` of the allocator.
 
 use std::collections::BTreeMap;
 
@@ -151,7 +151,7 @@ impl Server {
         Ok(self.last_number)
     }
 
-    /// Follows the table in docs/rotation.md. A lease gives way only to crawls of its own site.
+    /// Follows the allocator's `engine/rotation.rs`. A lease gives way only to crawls of its own site.
     pub(super) fn rotate(&mut self, number: u64, offer: Offer) -> Rotation {
         let Lease { spec, proxy, .. } = &self.leases[&number];
         let (own, mut answer) = (proxy.unwrap(), Rotation::default());
