@@ -1,4 +1,4 @@
-"""The benchmark `fallback` of docs/benchmarks.md: python -m crawls.fallback"""
+"""The benchmark `fallback` of benches/README.md: python -m crawls.fallback"""
 
 import json
 import math

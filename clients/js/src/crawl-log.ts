@@ -183,7 +183,7 @@ export class CrawlLog {
     if (rows.length > FEW_LINES) {
       const problems = rows.filter(({ state }) => isProblem(state)).length;
       const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
-      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} sites`;
+      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} hosts`;
       const own = total.ownLimits.worst(until - total.since);
       const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
       const verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
