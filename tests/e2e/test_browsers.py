@@ -29,7 +29,7 @@ from crawl_leases import ConfigurationError, PageRefused, lease
 from crawl_leases._pool import slots
 from crawl_leases.playwright import alease_context, lease_context
 
-pytestmark = pytest.mark.group("slow")
+pytestmark = pytest.mark.group("browsers")
 
 #: For the figure in benches/README.md, this variable is 200, and the pages load only one script.
 PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
@@ -127,7 +127,6 @@ def page_visits(site):
     return [visit for visit in site.visits if visit.path != "/favicon.ico"]
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_the_recipe_for_a_browser_works(web, shop):
     web.name(shop, ["shop.example.com"])
@@ -138,7 +137,6 @@ def test_the_recipe_for_a_browser_works(web, shop):
     assert output == f"Hello, {shop.addresses()[0]}.\n" and shop.addresses()[0] in EXITS
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("name", ["imperva", "fastly"])
 def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, shop, name, caplog):
@@ -164,7 +162,6 @@ def test_an_account_that_searches_for_an_exit_causes_one_warning_that_names_the_
     assert "cloudflare-block" in warning
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("pool", ["one", "six"])
 def test_a_browser_gives_up_if_every_exit_is_redirected_to_a_block_page(browser, shop, pool):
@@ -174,7 +171,6 @@ def test_a_browser_gives_up_if_every_exit_is_redirected_to_a_block_page(browser,
     assert cooldowns(shop) == set()
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     shop.page = 200, FOR_A_YEAR, "Hello"
@@ -191,7 +187,6 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     assert (len(shop.addresses()), cooldowns(shop)) == (1, set())
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browser, shop, caplog):
     shop.page = block_page("fastly")
@@ -206,7 +201,6 @@ def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browse
     assert "Your browser has not passed it" in caplog.text and "Only a browser" not in caplog.text
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, scheme):
@@ -219,7 +213,6 @@ def test_a_browser_leaves_a_broken_proxy_and_quotes_its_answer(browser, shop, sc
     assert PASSWORD not in str(failed.value)
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(web, browser, shop, monkeypatch):
     monkeypatch.setattr(slots, "IDLE_SECONDS", 0)
@@ -239,7 +232,6 @@ def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(w
     assert len(requests_for(shop, "/up")[0].body) == 100_000 and not objects("proxyleases")
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_the_pages_of_a_browser_share_a_script_and_all_their_bytes_count(browser, shop):
     share_files(shop, {"/app.js": FOR_A_YEAR})
@@ -260,7 +252,6 @@ WALLS = {
 }
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web, shop):
     sites = {kind: web.site() for kind in WALLS}
@@ -286,7 +277,6 @@ def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web
         assert (len(requests_for(site, "/")), usage(site)["pages"], usage(site)["refusals"]) == (2, 1, 0)
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_mistakes_with_a_browser_are_named_with_a_remedy(browser, shop):
     for name, value in {"proxy": {}, "rotate": True, "max_leases": 2}.items():
@@ -301,7 +291,6 @@ def test_mistakes_with_a_browser_are_named_with_a_remedy(browser, shop):
             context.new_page().goto("shop.example.com")
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 def test_bans_of_a_browser_that_has_one_proxy_are_all_about_its_exit(shop, caplog):
     with lease("six", target=shop.host) as proxy:
@@ -314,7 +303,6 @@ def test_bans_of_a_browser_that_has_one_proxy_are_all_about_its_exit(shop, caplo
     assert "the browser still uses" in caplog.text
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium")
 @pytest.mark.parametrize("include_page", [False, True])
 def test_scrapy_takes_the_response_after_a_reload_in_the_browser(web, shop, tmp_path, include_page):
@@ -331,7 +319,6 @@ def test_scrapy_takes_the_response_after_a_reload_in_the_browser(web, shop, tmp_
         assert ("playwright_page" in result["meta"]) == include_page
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium", "npm")
 @in_node
 def test_a_browser_passes_challenges_that_reload_themselves_in_node(web, shop, program):
@@ -343,7 +330,6 @@ def test_a_browser_passes_challenges_that_reload_themselves_in_node(web, shop, p
     assert [len(requests_for(site, "/")) for site in sites.values()] == [2] * len(sites)
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium", "npm")
 @in_node
 def test_a_browser_leaves_exits_that_get_a_block_page_in_node(shop, program):
@@ -351,7 +337,6 @@ def test_a_browser_leaves_exits_that_get_a_block_page_in_node(shop, program):
     run_in_node(program, pages(shop.https, 3), 'assert.match(await page.innerText("body"), /^Hello/);')
 
 
-@pytest.mark.group("browsers")
 @pytest.mark.needs("chromium", "npm")
 @in_node
 def test_pages_of_a_browser_share_only_public_files_and_only_on_one_exit_in_node(shop, program):

@@ -208,6 +208,6 @@ Cases are files under `tests/conformance/cases/`: requests that are sent to a se
 `k8s.io/sample-apiserver`, each directly, as kube-aggregator sends them, and through kube-apiserver. What needs a schema or
 a status is compared with a CustomResourceDefinition. A case passes when the responses meet what it expects and, except for
 [what is not compared](#what-is-not-compared), equal those of the Go server. Cases and steps with `compare: expected` hold both
-servers to the expectation only, and those with `compare: ours` do not ask the Go server. The linked tests run in `make test`.
+servers to the expectation only, and those with `compare: ours` do not ask the Go server. The linked tests run in `make test-all`.
 
 ";
