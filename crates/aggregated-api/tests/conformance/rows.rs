@@ -86,7 +86,7 @@ fn check_tests(row: &Row) -> anyhow::Result<()> {
         ensure!(!names.is_empty(), "name the tests of {file}");
         for name in names {
             let test = Regex::new(&format!(
-                r"#\[(tokio::)?test\b.*\]\s*(async )?fn {}\(",
+                r"#\[(tokio::)?test\b.*\]\s*(#\[ignore = .*group: .*\]\s*)?(async )?fn {}\(",
                 regex::escape(name)
             ))?;
             ensure!(test.is_match(&source), "{file} has no test {name}");
