@@ -161,7 +161,7 @@ def find_problems(name: str, old: Shape | None, new: Shape, upgrade_page: str) -
         elif old.kind == Kind.TRAIT:
             yield f"has the new item {member}: give it a default"
         elif old.kind == Kind.EXHAUSTIVE and variant not in upgrade_page:
-            yield f"has a new variant, which breaks a match without a `_` arm: name {variant} in docs/operate/upgrade.md"
+            yield f"has a new variant, which breaks a match without `_`: name {variant} in docs/operate/upgrade.md"
 
 
 def main() -> None:
