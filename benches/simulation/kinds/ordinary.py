@@ -78,6 +78,12 @@ def _session_per_thread(chance: Random) -> Scenario:
     return scenario
 
 
+def _sessions_without_cookies(chance: Random) -> Scenario:
+    scenario = Scenario.of(healthy_case(chance, "has ten sessions", pool="5", pages=400), threads=1, timeout=TIMEOUT)
+    scenario.split(10)
+    return scenario
+
+
 KINDS = seeded(
     {
         "ordinary/one-site": partial(_one_site, pages=160, seconds=0.5, threads=16),
@@ -87,6 +93,7 @@ KINDS = seeded(
         "ordinary/thousand-domains": partial(_hosts, count=1000, seconds=3, threads=128),
         "ordinary/mixed-domains": partial(_hosts, count=400, seconds=0.3, threads=8, failures=4 * BAD_HOSTS),
         "ordinary/subdomains": partial(_hosts, count=40, pages=6, seconds=0.4, threads=16, parent="shop.example"),
+        "ordinary/few-threads": partial(_hosts, count=40, pages=8, seconds=0.1, threads=4, parent="shop.example"),
         "ordinary/slow-api": _slow_api,
         "ordinary/call-unknown-host": partial(_single_call, failures=[answers.NO_NAME]),
         "ordinary/call-hangs": partial(_single_call, failures=[answers.HANG]),
@@ -94,5 +101,6 @@ KINDS = seeded(
         "ordinary/call-429": partial(_single_call, failures=[answers.TOO_MANY]),
         "ordinary/expiring-token": _expiring_token,
         "ordinary/session-per-thread": _session_per_thread,
+        "ordinary/sessions-without-cookies": _sessions_without_cookies,
     }
 )

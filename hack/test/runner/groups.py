@@ -116,6 +116,7 @@ GROUPS: Groups = {
         PYTHON + r"test_(challenges|redirect_hops)::(?!.*\[(requests|3-1-cloudflare-challenge-cookie))": [],
         PYTHON + "test_scrapy_machinery::": [],
         PYTHON + r"test_(deadline|own_waits|permanent_failures)::(?!.*\[requests\]|test_more_sessions)": [],
+        PYTHON + "test_subdomains::(?!test_most_pages)": [],
         PYTHON + r"test_adapters::test_a_refusal_at_a_gateway(?!.*\[(requests|aiohttp)\])": [],
         PYTHON + "test_pool_create::(?!test_the_kind|test_three_commands)": [],
         PYTHON + r"test_gateways::(?!.*(for_good\[https|refused_connections.*\[https))": [],

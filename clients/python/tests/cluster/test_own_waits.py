@@ -4,6 +4,8 @@ import gc
 import os
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import httpx
@@ -15,6 +17,8 @@ from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
 WITH_COOKIE = (200, {"Set-Cookie": "visitor=1"}, "Hello")
+ENVIRONMENT = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+ONE_PAGE = "import sys, crawl_leases.requests as it; it.LeaseSession('one').get(sys.argv[1])"
 WORKERS = """
 import multiprocessing, sys
 from crawl_leases.requests import LeaseSession
@@ -48,8 +52,24 @@ def test_a_named_session_shares_no_lease(shop):
     shop.page = WITH_COOKIE
     with LeaseSession("one") as visitor, LeaseSession("one", session="account", wait=0) as account:
         visitor.get(shop.http)
-        with pytest.raises(NoProxyAvailable):
+        with pytest.raises(NoProxyAvailable, match="A named session needs a lease of its own"):
             account.get(shop.http)
+
+
+def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(shop):
+    ended, shop.delay = threading.Event(), 0.2
+
+    def loop(path):
+        with LeaseSession("one") as session:
+            while not ended.is_set():
+                session.get(shop.http + path)
+
+    with ThreadPoolExecutor() as threads, ExitStack() as stack:
+        stack.callback(ended.set)
+        loops = [threads.submit(loop, path) for path in ("/a", "/b", "/c")]
+        wait_for("requests side by side", lambda: len({visit.path for visit in shop.visits[-3:]}) == 3)
+        subprocess.run([sys.executable, "-c", ONE_PAGE, shop.http], env=ENVIRONMENT, check=True, timeout=120)
+    assert [it.exception() for it in loops] == 3 * [None]
 
 
 @pytest.mark.parametrize("new", [lambda: LeaseSession("six"), lambda: httpx.Client(transport=LeaseTransport("six"))])
@@ -65,8 +85,7 @@ def test_a_session_that_is_garbage_releases_its_leases(shop, new):
 @pytest.mark.parametrize("start", ["fork", "spawn"])
 def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, start, end):
     (tmp_path / "workers.py").write_text(WORKERS)
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
     subprocess.run(
-        [sys.executable, tmp_path / "workers.py", shop.http, start, end], env=environment, check=True, timeout=120
+        [sys.executable, tmp_path / "workers.py", shop.http, start, end], env=ENVIRONMENT, check=True, timeout=120
     )
     assert not objects("proxyleases")

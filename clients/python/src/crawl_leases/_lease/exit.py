@@ -55,6 +55,11 @@ class Exit:
         trial = status.get("onTrial", False)
         return cls(url, exit_ip, uid, token, lease.name, allowed, denied, has_unknown_ip, *pools, *hints, name, trial)
 
+    def allows(self, host: str) -> bool:
+        """Whether the target lists of the proxy permit this host."""
+        is_allowed = not self.allowed_targets or any(is_within(host, it) for it in self.allowed_targets)
+        return is_allowed and not any(is_within(host, it) for it in self.denied_targets)
+
     @property
     def next_pools(self) -> tuple[str, ...]:
         """The fallback pools that follow the pool of this exit."""
@@ -123,6 +128,10 @@ class Exit:
     def label(self) -> str:
         """Names the proxy in messages, as kubectl does."""
         return self.proxy_name or self.name
+
+
+def is_within(host: str, domain: str) -> bool:
+    return host == domain or host.endswith(f".{domain}")
 
 
 def hide_password(error: BaseException, exit: Exit) -> None:

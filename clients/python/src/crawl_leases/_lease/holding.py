@@ -129,7 +129,7 @@ class Holding:
     ) -> None:
         self._api = api
         self._wanted = wanted
-        #: One for each pool that uses the lease.
+        #: One for each site that uses the lease.
         self._listeners = [on_change]
         #: Seconds for which a change of the exit waits for the end of an outage.
         self._patience = max(patience, wanted.wait)
@@ -141,6 +141,10 @@ class Holding:
         self._keeps_pace = False
         #: Whether that lease belongs to a crawl, and its server can rotate it.
         self.rotates = False
+        #: The registrable domain of its target, once the server has accepted a create.
+        self.domain: str | None = None
+        #: Whether another host than its target has used it. From then on, each request names its host to the pacer.
+        self.was_lent = False
         #: Whether the next move of its session causes a warning, and what the last request has got if it has failed.
         self._warns_of_move, self._last_failure = True, ""
         self._created: Create | None = None
@@ -176,8 +180,12 @@ class Holding:
     def users(self) -> int:
         return len(self._listeners)
 
-    def join(self, on_change: Callable[[], None]) -> None:
+    def join(self, on_change: Callable[[], None], target: str | None) -> None:
         self._listeners.append(on_change)
+        self.was_lent |= not self.is_for(target)
+
+    def is_for(self, target: str | None) -> bool:
+        return target == self._wanted.target
 
     def leave(self, on_change: Callable[[], None]) -> asyncio.Task[Any] | None:
         """The last user releases the lease."""
@@ -460,6 +468,7 @@ class Holding:
         self._delete_lease()
         await self._flush()
         created = await self._send_create()
+        self.domain = created.status.get("target")
         lease = await self._wait_while_pending(created)
         if lease.phase != "Bound":
             raise await self._denial(lease)

@@ -41,6 +41,9 @@ class Turns:
         self._hosts = self._hosts | {host: keeper}
         return keeper
 
+    def can_name(self, host: str) -> bool:
+        return host in self._hosts or len(self._hosts) < MAX_HOSTS
+
     def binding(self, host: str | None) -> set[Timekeeper]:
         """Those in which a request to this host needs a turn."""
         listed = self.own.pace.hosts if self.own.pace else {}

@@ -40,6 +40,10 @@ class Wanted:
         return self.pool or self.selector
 
     @property
+    def host(self) -> str:
+        return (self.target or "").strip("[]")
+
+    @property
     def pool_name(self) -> str:
         """The name of the pool without its namespace."""
         return (self.pool or "").rpartition("/")[2]

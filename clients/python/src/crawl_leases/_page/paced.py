@@ -130,8 +130,7 @@ class PacedJudge(Judge):
 
 
 def _adopt_knowledge_of_server(case: Case) -> None:
-    is_target = case.address.hostname == case.wanted.target
-    if case.ticket.has_learned_rate or (is_target and case.ticket.exit.host_has_worked):
+    if case.ticket.has_learned_rate or case.ticket.has_worked_for_others(case.address.hostname):
         case.memory.host.breaker.note_success(Success.ELSEWHERE)
 
 

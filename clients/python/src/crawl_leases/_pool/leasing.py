@@ -40,11 +40,12 @@ class Leasing:
         site.supply.expect(holding)
         self._creating[site] = _background.keep_running(self._create(site, holding))
 
-    def join(self, site: Site, holding: Holding) -> None:
-        """The site uses another pool's lease in place of the one that it was waiting for."""
+    def join(self, site: Site, other: Member, *, is_kept: bool) -> None:
+        """The site uses another site's lease in place of the one that it was waiting for."""
         self.cancel_create(site)
-        holding.join(self._on_change)
-        site.add_lease(holding)
+        other.holding.join(self._on_change, site.wanted.target)
+        self._slots.note_grant(site)
+        site.add_lease(other.holding).visit.note_offer(monotonic() if is_kept else other.visit.offered_at)
         self._on_change()
 
     def cancel_create(self, site: Site) -> None:

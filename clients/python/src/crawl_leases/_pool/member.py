@@ -9,7 +9,7 @@ from .._lease.holding import Bound, Holding
 from .._lease.pace import Pace
 from .._lease.pacer import Pacer
 from .._rule.backoff import NO_BACKOFF, LeaseBackoff
-from .visit import Standing, Visit
+from .visit import SHORTEST_VISIT, Standing, Visit
 
 
 @dataclass(eq=False)
@@ -17,6 +17,8 @@ class Member:
     holding: Holding
     #: The last exit of the holding.
     exit: Exit
+    #: The host of its site.
+    host: str
     visit: Visit = field(default_factory=Visit)
     #: Requests that use it now.
     requests: int = 0
@@ -35,10 +37,14 @@ class Member:
             self.visit = Visit(previous=self.exit if self.visit.is_leaving else None)
         self.exit, self.pacer = state.exit, state.pacer
 
+    def paced_host(self, host: str | None) -> str | None:
+        """Returns the name under which the pacer counts a request. None stands for the target of the lease."""
+        return host or (self.host if self.holding.was_lent else None)
+
     def hold_back(self, host: str | None, now: float) -> None:
         """A request waits for its turn. The server would mistake a backoff for a wait that a higher rate could end."""
         if self.pacer is not None and self.backoff.until <= now:
-            self.pacer.hold_back(host)
+            self.pacer.hold_back(self.paced_host(host))
 
     def start_request(self, host: str | None, now: float) -> None:
         self.requests += 1
@@ -76,10 +82,12 @@ class Member:
         """Extra requests of those that use it now come first."""
         if self.pacer is None:
             return -math.inf
-        return math.inf if self.pacer.waiting else max(self.backoff.until, self.pacer.turns.turn(host))
+        return math.inf if self.pacer.waiting else max(self.backoff.until, self.pacer.turns.turn(self.paced_host(host)))
 
     def paused_until(self, host: str | None) -> float:
-        return max(self.backoff.until, self.pacer.turns.of(host).paused_until) if self.pacer else -math.inf
+        if self.pacer is None:
+            return -math.inf
+        return max(self.backoff.until, self.pacer.turns.of(self.paced_host(host)).paused_until)
 
     @property
     def has_paused(self) -> bool:
@@ -136,6 +144,11 @@ class Member:
         return self.holding.rotates and self.exit.is_fixed and self.visit.requests > 0 and not self.is_shared
 
     @property
+    def owes_offer(self) -> bool:
+        """Whether other crawlers may have waited long enough for its exit."""
+        return monotonic() >= self.visit.offered_at + SHORTEST_VISIT
+
+    @property
     def is_shared(self) -> bool:
-        """Whether other adapters use this lease too. Their logins must not move."""
+        """Whether other adapters or hosts use this lease too. Their logins must not move."""
         return self.holding.users > 1

@@ -5,6 +5,7 @@ from time import monotonic
 
 from ..errors import LeaseError, NoProxyAvailable
 from .login import LoginSign
+from .sharing import Held
 from .site import Site
 from .slots import Slots
 
@@ -24,7 +25,9 @@ ONE_EXIT = (
     "the rate of one exit, because it sends a cookie or an Authorization header. If it has not logged in, pass "
     "rotate=True (in Scrapy, CRAWL_LEASES_ROTATE)"
 )
-MORE_SLOTS = "Add proxies or raise their maxLeases, or their maxLeasesPerTarget if the hosts share a domain"
+MORE_SLOTS = "Add proxies, or raise their maxLeases"
+MORE_FOR_DOMAIN = "Add proxies, or raise the pool's maxLeasesPerTarget"
+OWN_EXIT = "A named session needs a lease of its own, so close those that you no longer use, or add proxies"
 REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY)"
 
 #: It gets the host and the reason.
@@ -36,7 +39,8 @@ OnLimit = Callable[[str | None, str], None]
 def denial_of(site: Site) -> LeaseError | None:
     denial = site.supply.denial
     if site.supply.waits_for_others and isinstance(denial, NoProxyAvailable):
-        return NoProxyAvailable(f"{str(denial).rstrip('.')}. {KEPT_EXITS}", denial.causes, denial.retry_after)
+        advice = OWN_EXIT if site.wanted.session else KEPT_EXITS
+        return NoProxyAvailable(f"{str(denial).rstrip('.')}. {advice}", denial.causes, denial.retry_after)
     return denial
 
 
@@ -46,12 +50,12 @@ def log_wait(site: Site, outage: LeaseError | None, of_line: LeaseError | None, 
     reason = _explain(site, outage, of_line, now - queue.last_progress)
     is_busy = queue.waiters or any(member.requests for member in site.supply.members)
     if reason or (is_busy and now > since + STALLED_SECONDS):
-        on_wait(host or str(site.wanted.target).strip("[]"), reason)
+        on_wait(host or site.wanted.host, reason)
 
 
 def log_limit(site: Site, on_limit: OnLimit) -> None:
     if site.queue.waiters and (limit := _own_limit(site)):
-        on_limit(site.queue.waiters[0].host or str(site.wanted.target).strip("[]"), limit)
+        on_limit(site.queue.waiters[0].host or site.wanted.host, limit)
 
 
 def _own_limit(site: Site) -> str | None:
@@ -84,6 +88,18 @@ def log_line(line: list[Site], slots: Slots, on_limit: OnLimit) -> None:
         on_limit(None, f"the {count} slots that it gets in the pool. {MORE_SLOTS}")
     elif monotonic() > first.queue.last_progress + EXPLAIN_AFTER:
         on_limit(None, "the lease API, which needs long to grant leases")
+
+
+def log_borrowers(borrowers: dict[Site, list[Held]], on_limit: OnLimit) -> None:
+    """These hosts wait for the leases that other hosts of their domain are using."""
+    limit = None
+    for site, held in borrowers.items():
+        if site.needs_slot:
+            shared = f"the leases that the hosts of {held[0].member.holding.domain} share. {MORE_FOR_DOMAIN}"
+            limit = f"a quota: {site.supply.denial}" if site.supply.is_at_quota else shared
+            on_limit(site.wanted.host, limit)
+    if limit:
+        on_limit(None, limit)
 
 
 def _explain(site: Site, outage: LeaseError | None, of_line: LeaseError | None, seconds: float) -> str | None:

@@ -8,7 +8,7 @@ import asyncio
 import atexit
 import math
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from time import monotonic
 from typing import Any
@@ -24,11 +24,21 @@ from .capacity import MAX_PACED, Capacity
 from .dead_peer import PeerWatch
 from .feedback import Feedback
 from .leasing import Leasing
-from .obstacles import EXPLAIN_AFTER, OnLimit, OnWait, denial_of, log_limit, log_line, log_wait
+from .obstacles import (
+    EXPLAIN_AFTER,
+    STALLED_SECONDS,
+    OnLimit,
+    OnWait,
+    denial_of,
+    log_borrowers,
+    log_limit,
+    log_line,
+    log_wait,
+)
 from .reports import Reports
 from .retry_exits import Outlook, Tried
 from .rotation import Policy, Rotation
-from .sharing import find_share, wants_share
+from .sharing import Domains, Lenders
 from .site import Demand, Plan, Site, Use
 from .slots import Slots
 from .ticket import Ticket, ticket_for, use_of
@@ -69,6 +79,7 @@ class Pool:
         self._lock = _background.lock()
         self._sites: dict[Wanted, Site] = {}
         self._slots = Slots(self._sites.values())
+        self._domains = Domains()
         self._leasing = Leasing(api, self._slots, self._update_soon)
         self.reports = Reports(self._sites, self._leasing, self._slots)
         self.feedback = Feedback(self._lock, PeerWatch(self._leasing, self.reports))
@@ -265,21 +276,22 @@ class Pool:
             self._update_soon()
 
     def _tell_log(self, now: float) -> None:
-        line = []
+        line, borrowers, lenders = [], {}, self._lenders()
         for site in self._sites.values():
-            if self._slots.is_in_moving_line(site):
+            if site.queue.waiters and now < site.queue.last_progress + STALLED_SECONDS and (held := lenders.of(site)):
+                borrowers[site] = held
+            elif self._slots.is_in_moving_line(site):
                 line.append(site)
             else:
                 log_wait(site, self._api.outage, self._slots.denial_of_line(site), now, self._on_wait)
                 log_limit(site, self._on_limit)
         log_line(line, self._slots, self._on_limit)
+        log_borrowers(borrowers, self._on_limit)
 
     def _update_sites(self, sites: list[Site]) -> float:
         """Returns when they need the next update."""
         wanting, wake_at = [], math.inf
         for site in sites:
-            if len(_open) > 1 and wants_share(site) and (holding := find_share(site, self._same_sites(site))):
-                self._leasing.join(site, holding)
             if site.only_needs_lease:
                 wanting.append(site)  # A broad crawl has hundreds of these, so they skip their plans.
                 continue
@@ -288,7 +300,11 @@ class Pool:
             wake_at = min(wake_at, plan.wake_at)
             if plan.demand is Demand.ANOTHER_LEASE:
                 wanting.append(site)
-        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed)):
+        own, others = self._lenders(), Lenders(self._sites_of_other_pools(), self._domains)
+        by_wait = sorted(wanting, key=lambda site: site.queue.last_progress)
+        served = {site for site in by_wait if self._borrow(site, own) or self._share(site, others)}
+        wanting = [site for site in wanting if site not in served]
+        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), own):
             self._leasing.create(site)
         return wake_at
 
@@ -302,10 +318,27 @@ class Pool:
         if site.supply.is_pending and self._needs_explanation(site):
             self._leasing.explain(site)
 
-    def _same_sites(self, site: Site) -> list[Site]:
-        """Returns the sites with the same wish in all pools of this process that have the same identity."""
-        pools = [pool for reference in _open.keyrefs() if (pool := reference()) and pool._api is self._api]
-        return [pool._sites[site.wanted] for pool in pools if site.wanted in pool._sites]
+    def _borrow(self, site: Site, lenders: Lenders) -> bool:
+        if held := lenders.find_loan(site):
+            self._leasing.join(site, held.member, is_kept=held.is_kept)
+            if not held.is_kept:
+                self._leasing.release(held.site.supply.remove([held.member]))
+        return held is not None
+
+    def _share(self, site: Site, lenders: Lenders) -> bool:
+        is_denied = site.supply.is_pending or site.supply.awaits_release
+        if held := lenders.find_share(site) if is_denied else None:
+            self._leasing.join(site, held.member, is_kept=held.is_kept)
+        return held is not None
+
+    def _lenders(self) -> Lenders:
+        return Lenders(self._sites.values(), self._domains)
+
+    def _sites_of_other_pools(self) -> Iterator[Site]:
+        """These pools have the same process and identity."""
+        for reference in _open.keyrefs():
+            if (pool := reference()) and pool is not self and pool._api is self._api:
+                yield from pool._sites.values()
 
     def _forecast(self, site: Site, tried: Tried) -> Outlook:
         return self._slots.forecast(site, tried, is_api_down=self._api.outage is not None)
@@ -317,7 +350,7 @@ class Pool:
         return not site.supply.members and self._slots.has_kept_lease
 
     def _release_idle(self, needy: list[Site]) -> None:
-        for site, member in self._slots.find_idle(needy):
+        for site, member in self._slots.find_idle(needy, self._lenders()):
             self._leasing.release(site.supply.remove([member]))
 
 

@@ -15,12 +15,12 @@ from .. import _background
 from .._lease.holding import Answer
 from .._lease.sender import ROUTINE, SOON
 from .member import Member
-from .visit import Visit
+from .visit import SHORTEST_VISIT, Visit
 
 log = logging.getLogger("crawl_leases")
 
-#: A lease keeps its exit for so many seconds at least. It wants another one after so many requests, or seconds.
-SHORTEST_VISIT, VISIT_REQUESTS, LONGEST_VISIT = 5.0, 10, 60.0
+#: A lease wants another exit after so many requests, or seconds.
+VISIT_REQUESTS, LONGEST_VISIT = 10, 60.0
 #: It also wants another one if requests wait, and its next turn is so many seconds away.
 LONG_WAIT = 0.5
 #: Seconds between two dry runs of a crawl that lead nowhere, and between two rounds of exchanges.

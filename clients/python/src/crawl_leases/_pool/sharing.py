@@ -1,22 +1,126 @@
-"""Lets the adapters of a process share a lease while no exit is free, so that a program never waits for itself.
+"""Finds a lease in this process for a site that gets none from the server, so that a program never waits for itself.
 
-Only the lease of a possible login is shared, because other leases take turns anyway. It runs in the background loop.
+Adapters share a lease of the same host, and a host borrows an idle lease of its domain. Both end when the exit has to
+be offered to other crawlers, unless a possible login keeps it anyway. This runs in the background loop.
 """
 
+import math
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable
+from dataclasses import replace
+from functools import cached_property
+from typing import NamedTuple
 
-from .._lease.holding import Holding
+from .._lease.wanted import Wanted
+from .member import Member
 from .site import Site
 
-
-def wants_share(site: Site) -> bool:
-    supply = site.supply
-    if site.wanted.session is not None or supply.ready or not site.queue.waiters:
-        return False
-    return supply.is_pending or supply.awaits_release
+#: The number of hosts whose domain is remembered.
+MAX_HOSTS = 10_000
 
 
-def find_share(needy: Site, others: Iterable[Site]) -> Holding | None:
-    """The other sites have the same wish and identity. A lease that the site has just left comes last."""
-    kept = [member.holding for site in others if (member := site.kept) and not member.visit.is_leaving]
-    return min(kept, key=lambda holding: (holding is needy.supply.last_left, holding.users), default=None)
+class Held(NamedTuple):
+    site: Site
+    member: Member
+
+    @property
+    def is_kept(self) -> bool:
+        return self.member is self.site.kept
+
+
+class Domains:
+    """The domains of the hosts that have had to wait for a lease.
+
+    Only these hosts borrow, because only the server knows the public suffixes, and whether it admits a host at all.
+    """
+
+    def __init__(self) -> None:
+        self._domains: OrderedDict[Wanted, str] = OrderedDict()
+
+    def of(self, site: Site) -> str | None:
+        if (holding := site.supply.incoming) and holding.is_pending and holding.domain:
+            self._domains[site.wanted] = holding.domain
+            if len(self._domains) > MAX_HOSTS:
+                self._domains.popitem(last=False)
+        return self._domains.get(site.wanted)
+
+
+class Lenders:
+    """The leases of some sites, for the time of one update."""
+
+    def __init__(self, sites: Iterable[Site], domains: Domains) -> None:
+        self._sites, self._domains = sites, domains
+
+    def of(self, needy: Site) -> list[Held]:
+        """Returns the leases that could serve a site that has none, if they are or become free."""
+        if needy.supply.ready or needy.wanted.session is not None:
+            return []
+        found = [held for name in needy.possible_domains for held in self._by_domain.get(name, ())]
+        return [held for held in found if self.could_serve(held, needy)]
+
+    def could_serve(self, held: Held, needy: Site) -> bool:
+        site, member = held
+        if member not in site.supply.ready:
+            return False
+        if site.wanted == needy.wanted:
+            return True
+        if member.holding.domain not in needy.possible_domains:
+            return False
+        if site.wanted.session is not None or replace(site.wanted, target=needy.wanted.target) != needy.wanted:
+            return False
+        domain = self._domains.of(needy)
+        may_match = member.holding.domain == domain if domain else needy.supply.denial is None
+        return may_match and member.holding.exit.allows(needy.wanted.host)
+
+    def must_ask_server(self, needy: Site) -> bool:
+        """Whether the site could borrow a lease once a create has confirmed its domain."""
+        return bool(self.of(needy)) and self._domains.of(needy) is None
+
+    def find_loan(self, needy: Site) -> Held | None:
+        """The lenders are the other hosts of the same adapter."""
+        if not (candidates := self.of(needy)) or self._domains.of(needy) is None:
+            return None
+        busy = {member.holding for site, member in candidates if site.queue.waiters or not member.is_idle}
+        idle = [it for it in candidates if it.member.holding not in busy]
+        return _best([it for it in idle if it.is_kept or _can_move(it.member, needy)], needy)
+
+    def find_share(self, needy: Site) -> Held | None:
+        """The lenders belong to other adapters with the same identity."""
+        shareable = [it for it in self.of(needy) if it.is_kept or _can_share(it.member)]
+        return _best([it for it in shareable if it.site.wanted == needy.wanted or self._domains.of(needy)], needy)
+
+    @cached_property
+    def _by_domain(self) -> dict[str | None, list[Held]]:
+        found = defaultdict(list)
+        for site in self._sites:
+            for member in site.supply.members:
+                # The server may spell the name of a host differently.
+                domain = member.holding.domain
+                found[domain if domain in site.possible_domains else site.possible_domains[0]].append(
+                    Held(site, member)
+                )
+        return found
+
+
+def _can_move(member: Member, needy: Site) -> bool:
+    can_name_host = member.pacer is None or member.pacer.turns.can_name(needy.wanted.host)
+    return can_name_host and member.works and _may_skip_server(member)
+
+
+def _can_share(member: Member) -> bool:
+    return not member.holding.rotates or _may_skip_server(member)
+
+
+def _may_skip_server(member: Member) -> bool:
+    """Under a rate, the turns that the server gives are fairer, and no slower."""
+    return member.rate == math.inf and not member.owes_offer
+
+
+def _best(candidates: list[Held], needy: Site) -> Held | None:
+    """A lease that the site has just left comes last."""
+
+    def order(held: Held) -> tuple[bool, int, float]:
+        holding = held.member.holding
+        return holding is needy.supply.last_left, holding.users, held.member.last_used
+
+    return min((it for it in candidates if not it.member.visit.is_leaving), key=order, default=None)

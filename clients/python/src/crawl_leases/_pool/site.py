@@ -75,6 +75,9 @@ class Site:
         self.announced = wanted
         if rotation is not None:
             self.announced = replace(wanted, crawl=uuid.uuid4().hex, needed_leases=rotation.needed_leases)
+        #: Its host and all parents of that, one of which is its registrable domain.
+        labels = wanted.host.removesuffix(".").split(".")
+        self.possible_domains = [".".join(labels[first:]) for first in range(len(labels))]
         self.supply = Supply()
         self.queue = Queue()
         self.spread = Spread(wanted, capacity.max_leases, rotates_from_start=bool(rotation and rotation.is_from_start))
@@ -91,6 +94,7 @@ class Site:
         plan = Plan(unneeded=supply.refresh())
         if supply.denial is not None and supply.is_site_blocked:
             queue.fail(supply.denial)
+        plan.unneeded += supply.remove([it for it in supply.members if self._ends_share(it) and it.is_idle])
         ready = supply.ready
         if self._rotation is not None and (spares := self._rotate(self._rotation, ready)):
             plan.unneeded += supply.remove(spares)
@@ -118,10 +122,11 @@ class Site:
         member = self.spread.choose(free)
         return self._start_request(member, free, host) if member.is_plain else None
 
-    def add_lease(self, holding: Holding) -> None:
-        self.supply.add(holding)
+    def add_lease(self, holding: Holding) -> Member:
+        self.supply.add(member := Member(holding, holding.exit, self.wanted.host))
         if self._rotation is not None:
             self._rotation.note_new_lease()
+        return member
 
     def remove_leases_of_retries(self) -> list[Member]:
         """Retries may have leased more than the maximum. Returns the leases to release."""
@@ -185,6 +190,12 @@ class Site:
         """This includes the extra leases of a crawl that waits for a rate."""
         return self._rotation.most_leases if self._rotation else self.capacity.max_leases
 
+    def _ends_share(self, member: Member) -> bool:
+        """A lease can offer its exit only while it has a single user."""
+        if not (member.is_shared and member.holding.rotates and member.owes_offer):
+            return False
+        return member is not self.kept and not member.is_held and monotonic() >= member.visit.keep_until
+
     def _rotate(self, rotation: Rotation, ready: list[Member]) -> list[Member]:
         """Returns the leases that the crawl no longer needs."""
         waiters, kept = self.queue.waiters, self.kept
@@ -228,7 +239,9 @@ class Site:
         return choose_for_retry(tried, waiter.host, ready, lambda: forecast(self, tried))
 
     def _for_first_attempt(self, ready: list[Member]) -> list[Member]:
-        return [kept] if (kept := self.kept) else ready[: self._most_leases]
+        if kept := self.kept:
+            return [kept]
+        return [member for member in ready[: self._most_leases] if not self._ends_share(member)]
 
     def _with_room(self, members: list[Member]) -> list[Member]:
         """The site gets no more requests at a time than it would get from a pool with enough proxies."""
@@ -248,6 +261,7 @@ class Site:
     def _start_request(self, member: Member, free: list[Member], host: str | None) -> Use:
         now, overlaps = monotonic(), member.requests > 0 and member.requests >= member.usual_overlap
         self.spread.note_request(self.supply.members, len(self.queue.waiters))
+        host = member.paced_host(host)
         member.start_request(host, now)
         self._spares.observe(free)
         self.queue.note_start(host, now)

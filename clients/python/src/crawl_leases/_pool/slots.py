@@ -12,6 +12,7 @@ from ..errors import LeaseError
 from .login import LoginSign
 from .member import Member
 from .retry_exits import HANDOVER_SECONDS, Outlook, Tried
+from .sharing import Held, Lenders
 from .site import Site
 from .supply import Line
 
@@ -53,7 +54,7 @@ class Slots:
 
     # --- Who gets a slot -----------------------------------------------------------------------
 
-    def admit(self, wanting: list[Site], unconfirmed: int) -> Iterator[Site]:
+    def admit(self, wanting: list[Site], unconfirmed: int, lenders: Lenders) -> Iterator[Site]:
         """Yields the sites that may create a lease now. The `unconfirmed` releases still take their slots.
 
         In a full pool, sites wait here for a release, because the server's queue costs twice the requests.
@@ -68,7 +69,7 @@ class Slots:
             pool = site.wanted.source
             if creates[pool] >= MAX_CREATES:
                 site.supply.join_line(Line.FOR_API)
-            elif self._must_wait_for_slot(site, full, unconfirmed, now):
+            elif self._must_wait_for_slot(site, full, unconfirmed, now) and not lenders.must_ask_server(site):
                 site.supply.join_line(Line.FOR_SLOT)
             else:
                 creates[pool] += 1
@@ -143,12 +144,18 @@ class Slots:
         """Whether a site has a lease that it releases only for a site that certainly needs the slot."""
         return not self.has_many_sites and any(site.kept for site in self._sites)
 
-    def find_idle(self, needy: list[Site]) -> Iterator[tuple[Site, Member]]:
+    def find_idle(self, needy: list[Site], lenders: Lenders) -> Iterator[tuple[Site, Member]]:
         """Yields the leases to release. `needy` has the sites that need a slot."""
         now, is_stuck = monotonic(), {site: site.is_stuck for site in needy}
         for site in self._sites:
             for member in site.supply.members:
-                if member.is_idle and now >= member.last_used + self._idle_seconds(site, member, is_stuck, now):
+                if not member.is_idle:
+                    continue
+                rivals = is_stuck
+                if member is site.kept:
+                    # The other hosts of its domain use it together with the login.
+                    rivals = {it: rivals[it] for it in rivals if not lenders.could_serve(Held(site, member), it)}
+                if now >= member.last_used + self._idle_seconds(site, member, rivals, now):
                     yield site, member
 
     def _idle_seconds(self, site: Site, member: Member, is_stuck: dict[Site, bool], now: float) -> float:

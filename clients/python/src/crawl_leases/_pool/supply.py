@@ -88,8 +88,8 @@ class Supply:
     def expect(self, holding: Holding | None) -> None:
         self.incoming, self._line = holding, None
 
-    def add(self, holding: Holding) -> None:
-        self.members.append(Member(holding, holding.exit))
+    def add(self, member: Member) -> None:
+        self.members.append(member)
         self.forget_denial()
 
     def remove(self, members: list[Member]) -> list[Member]:
@@ -107,6 +107,8 @@ class Supply:
             if isinstance(state, Bound):
                 member.follow(state)
                 self.fallback_pools = state.exit.fallback_pools
+                if member.holding.was_lent and not state.exit.allows(member.host):
+                    ended.append(member)  # The server has chosen this exit for another host.
             elif isinstance(state, Lost | Unheld):
                 if _blocks_site(state.failure):
                     self.deny(state.failure)

@@ -61,6 +61,10 @@ class Ticket:
         """The exit that the lease has exchanged for this one at a rotation."""
         return self._use.visit.previous
 
+    def has_worked_for_others(self, host: str) -> bool:
+        """The server knows that only about the target of the lease."""
+        return self.exit.host_has_worked and self._use.member.holding.is_for(host)
+
     @property
     def route(self) -> str:
         """Requests with the same route may share connections. The hash of a string is salted."""

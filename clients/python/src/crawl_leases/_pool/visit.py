@@ -8,6 +8,8 @@ from time import monotonic
 from .._lease.exit import Exit
 from .speed import VisitTimes
 
+#: The seconds for which a lease keeps its exit before it offers it to other crawlers.
+SHORTEST_VISIT = 5.0
 #: The weight of the last page in the mean time of a page.
 PAGE_WEIGHT = 0.1
 

@@ -6,7 +6,6 @@ such requests get leases of their own, which then compete with the others for ex
 
 import logging
 from collections import OrderedDict
-from collections.abc import Collection
 from dataclasses import replace
 from functools import lru_cache
 
@@ -62,12 +61,7 @@ class Targets:
         if exit.url.startswith("https:") and self._handlers.needs_plain_proxy(request):
             self._pools_with_tls.add(wanted.source)
             return False
-        allowed, denied = exit.allowed_targets, exit.denied_targets
-        if not (allowed or denied):
-            return True
-        host = _host(request)
-        is_allowed = (not allowed or _is_listed(host, allowed)) and not _is_listed(host, denied)
-        return is_allowed or not self._name_host(request, wanted)
+        return exit.allows(_host(request)) or not self._name_host(request, wanted)
 
     def has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
         """Whether `wanted` now returns a lease that this denial does not apply to.
@@ -112,8 +106,3 @@ def _host(request: Request) -> str:
 def _domain(host: str) -> str:
     parts = _split_domain(host)
     return f"{parts.domain}.{parts.suffix}" if parts.domain and parts.suffix else host
-
-
-def _is_listed(host: str, entries: Collection[str]) -> bool:
-    """An entry includes its subdomains."""
-    return any(host == entry or host.endswith(f".{entry}") for entry in entries)
