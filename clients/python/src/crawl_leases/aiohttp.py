@@ -137,10 +137,15 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
 def _end_body_at_deadline(response: ClientResponse) -> None:
     """The program reads the body after the middleware has returned."""
-    if response.connection is None or (seconds := running_deadline.get().shorten()) is None:
+
+    def end() -> None:
+        response.content.set_exception(aiohttp.ServerTimeoutError("the body has not come within its deadline"))
+        deadline.on_late_body()
+
+    deadline = running_deadline.get()
+    if response.connection is None or (seconds := deadline.shorten()) is None:
         return
-    error = aiohttp.ServerTimeoutError("the body has not come within the deadline")
-    timer = asyncio.get_running_loop().call_later(seconds, response.content.set_exception, error)
+    timer = asyncio.get_running_loop().call_later(seconds, end)
     response.connection.add_callback(timer.cancel)
 
 

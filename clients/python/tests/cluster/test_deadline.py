@@ -1,7 +1,9 @@
 """Each of these pages would take minutes without its deadline."""
 
+import asyncio
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import httpx
@@ -9,12 +11,14 @@ import pytest
 import requests
 from crawling.node import connect
 from crawling.run import crawl
-from crawling.web import FORBIDDEN
+from crawling.web import EXITS, FORBIDDEN
 from curl_cffi.requests.exceptions import Timeout as CurlTimeout
 from test_adapters import client, each_library
 from test_nodejs import CHEERIO, FETCH, launch_options, run
 
 from crawl_leases import ConfigurationError, lease
+from crawl_leases._log.crawl_log import end_all
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.httpx import LeaseTransport
 from crawl_leases.requests import LeaseSession
 
@@ -69,6 +73,16 @@ def test_the_next_page_leaves_a_proxy_that_hangs(shop):
         assert get(shop.http) == 200
 
 
+def test_a_busy_crawl_avoids_a_proxy_that_hangs_and_names_it(shop, caplog):
+    caplog.set_level("INFO")
+    hung = []
+    shop.delay, shop.latency = 0.5, lambda exit: (hung.append(exit) or 600) if exit == EXITS[0] else 0
+    with LeaseSession("six", deadline=DEADLINE) as session, ThreadPoolExecutor(6) as threads:
+        calls = [threads.submit(session.get, shop.http) for _ in range(120)]
+    assert len(hung) == sum(call.exception() is not None for call in calls) <= 2
+    assert '"no response within the deadline" through six-' in caplog.messages[-1]
+
+
 @pytest.fixture
 def trickling(web):
     """The URL of a page whose body comes byte by byte. With the path /head, a header does so."""
@@ -97,6 +111,19 @@ def test_requests_ends_a_response_that_trickles(trickling, shop, path):
 def test_httpx_ends_a_response_that_trickles(trickling, shop, path):
     with httpx.Client(transport=LeaseTransport("six", verify=False, deadline=2)) as session, times_out("httpx"):
         session.get(trickling + path)
+
+
+def test_the_log_counts_a_body_that_aiohttp_has_ended(trickling, shop, caplog):
+    async def read():
+        leases = LeaseMiddleware("six", deadline=DEADLINE)
+        async with lease_session(leases) as session, session.get(trickling, ssl=False) as response:
+            await response.read()
+
+    end_all()
+    with times_out("aiohttp"):
+        asyncio.run(read())
+    end_all()
+    assert "1 page past the deadline" in caplog.messages[-1]
 
 
 def test_a_program_may_read_a_stream_after_the_deadline(trickling, shop):

@@ -256,7 +256,7 @@ class Adapter(Generic[Request, Response, Transport]):
         cursor.answer(ticket)
         route, request = self._routes.choose(ticket), call.request if resumed is None else resumed
         response: Response | Exception | None = None
-        token = running_deadline.set(page.deadline)
+        token = running_deadline.set(page.deadline._replace(on_late_body=page.expire))
         try:
             async with self._time_limit(page.deadline):
                 response, outcome = await self._send(

@@ -1,6 +1,7 @@
 """The time by which a page ends, with all its waits, retries and redirects."""
 
 import math
+from collections.abc import Callable
 from contextvars import ContextVar
 from time import monotonic
 from typing import NamedTuple
@@ -14,6 +15,8 @@ MARGIN = 0.02
 class Deadline(NamedTuple):
     began: float
     seconds: float
+    #: A library calls this if it ends a body after the program has got the response.
+    on_late_body: Callable[[], object] = lambda: None
 
     @property
     def is_set(self) -> bool:

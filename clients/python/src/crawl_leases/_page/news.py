@@ -6,6 +6,7 @@ import math
 from .._blocks.known import BLOCKS
 from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES, advice_for
 from .._log.site_log import Failure
+from .._pool import Ticket
 from .._responses.outcome import BANNED_STATUS, Outcome, Result, Verdict
 from .._rule.attempt import Kind
 from .._rule.table import Decision, Owner
@@ -66,6 +67,12 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
         outcome.is_bad_certificate,
     )
     case.crawl.log.fail(address.hostname, ticket.started, _exit_of(case), failure)
+
+
+def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
+    """This function needs no lock."""
+    failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, "no response within the deadline")
+    crawl.log.fail(host, ticket.started, ticket.exit.name if ticket.exit.is_fixed else None, failure)
 
 
 def _exit_of(case: Case) -> str | None:

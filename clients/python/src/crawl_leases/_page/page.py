@@ -10,7 +10,7 @@ from .._lease.wanted import Wanted
 from .._log.crawl_log import LONG_WAIT
 from .._pool import HANDOVER_SECONDS, Ticket
 from .._responses.outcome import Outcome, Result
-from .._responses.tunnel import control_connect
+from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import DEFAULT_RETRIES
 from .._rule.retry import Retries
 from . import challenges, news
@@ -100,9 +100,14 @@ class Page:
 
     def cut_off(self, ticket: Ticket) -> None:
         """The deadline has ended an attempt. If its proxy hangs, no retry will find that out, so the lease moves on."""
-        has_had_time = monotonic() > ticket.started + self.deadline.seconds / 2
-        if has_had_time and self.wanted.session is None and not ticket.has_login:
-            self.crawl.pool.reports.replace_exit(ticket, {"result": "OK"})
+        pool, now = self.crawl.pool, monotonic()
+        if now > ticket.started + self.deadline.seconds / 2:
+            news.count_cut_off(self.crawl, self.address.hostname, ticket)
+            if self._memory.host.worked_from > ticket.started and not pool.has_worked_since(ticket, ticket.started):
+                # Only other proxies have worked meanwhile. In a busy pool, the lease will get this one again.
+                pool.feedback.set_backoff(ticket, ticket.backoff.after_lost_page(now))
+            if self.wanted.session is None and not ticket.has_login:
+                pool.reports.replace_exit(ticket, {"result": "OK"})
         self.abandon(ticket, was_sent=True)
 
     def expire(self) -> str:
@@ -179,8 +184,9 @@ class Page:
         with self.crawl.lock:
             may_be_proxy = outcome.result == Result.ERROR and judge.needs_control_connect(case)
         if may_be_proxy and ticket.exit.probe_target:
-            opens_tunnels = yield Wait(_background.submit(control_connect(ticket.exit, ticket.exit.probe_target)))
-            outcome = replace(outcome, is_proxy_at_fault=not opens_tunnels)
+            test = control_connect(ticket.exit, ticket.exit.probe_target, self.deadline.shorten(CONTROL_SECONDS))
+            opens_tunnels = yield Wait(_background.submit(test))
+            outcome = replace(outcome, is_proxy_at_fault=not (opens_tunnels or self.deadline.has_passed))
         if outcome.is_proxy_at_fault or (outcome.no_tunnel and ticket.backoff.is_failing):
             yield CloseIdleConnections()
         if outcome.is_refusing_challenge and not self.is_in_fallback:

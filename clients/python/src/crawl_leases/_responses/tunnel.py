@@ -118,11 +118,11 @@ async def connect_to_proxy(exit: Exit, **options: Any) -> tuple[asyncio.StreamRe
     return await asyncio.open_connection(proxy.hostname, proxy.port or port, ssl=tls, **options)
 
 
-async def control_connect(exit: Exit, target: str) -> bool:
+async def control_connect(exit: Exit, target: str, seconds: float | None = CONTROL_SECONDS) -> bool:
     """Whether the proxy opens a tunnel to `target`, which is "host:port". It runs in the background loop."""
     login = f"Proxy-Authorization: {exit.authorization}\r\n" if exit.authorization else ""
     try:
-        async with asyncio.timeout(CONTROL_SECONDS):
+        async with asyncio.timeout(seconds):
             reader, writer = await connect_to_proxy(exit)
             with closing(writer):
                 writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n".encode())

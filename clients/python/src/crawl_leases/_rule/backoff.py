@@ -31,5 +31,10 @@ class LeaseBackoff:
     def after_failure(self, now: float) -> "LeaseBackoff":
         return LeaseBackoff(self.failures + 1, min(self.failing_since, now), now)
 
+    def after_lost_page(self, now: float) -> "LeaseBackoff":
+        """Each further test of the proxy may cost another page, so the longest backoff follows at once."""
+        following = self.after_failure(now)
+        return following if backoff(following.failures) == MAX_BACKOFF else following.after_lost_page(now)
+
 
 NO_BACKOFF = LeaseBackoff()
