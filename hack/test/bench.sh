@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder broad-crawl hostile-site rate-limit replicas fallback failures simulation comparison known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison known-blocks control-plane
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        broad-crawl | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | known-blocks | control-plane)
+        ordinary | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | known-blocks | control-plane)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, broad-crawl, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, known-blocks and control-plane" >&2
             exit 2
             ;;
     esac
@@ -52,7 +52,7 @@ install_control_plane_programs() {
 
 ulimit -n hard
 for bench in "${in_python[@]}"; do
-    module=(crawling.bench "$bench" "${ROUNDS:-3}")
+    module=(crawling.bench "${ROUNDS:-3}")
     if [ "$bench" = rate-limit ]; then
         # This case has no crawler, and its 1,000 proxies would disturb the others.
         if [ "${RATE_LIMIT_BENCH_CASES:-idle-probes}" = idle-probes ]; then
@@ -70,10 +70,10 @@ for bench in "${in_python[@]}"; do
         manuals=$PWD/target/bench/manuals
         if [ ! -d "$manuals" ]; then download_manuals "$manuals"; fi
         module=(crawling.bench_known_blocks "$manuals")
-    elif [ "$bench" = control-plane ]; then
+    elif [ "$bench" = control-plane ] || [ "$bench" = ordinary ]; then
         programs=${BENCH_PROGRAMS:-${CARGO_TARGET_DIR:-target}/bench/programs}
         [ -n "${BENCH_PROGRAMS:-}" ] || install_control_plane_programs "$programs"
-        BENCH_PROGRAMS=$programs "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m crawling.bench_control_plane
+        BENCH_PROGRAMS=$programs "$step" "Benchmark $bench" ./hack/lib/with-local-system.sh -m "crawling.bench_${bench//-/_}"
         continue
     elif [ "$bench" = failures ]; then
         # It starts its systems itself, because it may need a second one for the last release.

@@ -1,4 +1,4 @@
-"""The benchmarks `broad-crawl` and `hostile-site` of docs/benchmarks.md: python -m crawling.bench NAME [ROUNDS]"""
+"""The benchmark `hostile-site`: python -m crawling.bench [ROUNDS]"""
 
 import json
 import random
@@ -28,19 +28,6 @@ class CaptchaPolicy(BanDetectionPolicy):
 
 def seconds(run):
     return float(re.search(r"'elapsed_time_seconds': ([\d.]+)", run.log)[1])
-
-
-def broad_crawl(web, folder, contender):
-    site = web.site()
-    site.delay = 0.2
-    urls, settings = web.aliases(site, 1000), {}
-    if contender != "ours":
-        urls = [(url, {"proxy": web.static[number % 6]}) for number, url in enumerate(urls)]
-        settings = {"DOWNLOADER_MIDDLEWARES": {}, "CONCURRENT_REQUESTS": 6}
-    with Run(folder, urls, LOG_LEVEL="INFO", **settings) as run:
-        pass
-    assert len(run.parsed) == len(urls)
-    return {("1,000 sites on 6 slots", "s"): seconds(run)}
 
 
 def hostile_site(web, folder, contender):
@@ -77,26 +64,19 @@ def hostile_site(web, folder, contender):
     }
 
 
-BENCHMARKS = {
-    "broad-crawl": (broad_crawl, ["6 fixed proxies"]),
-    "hostile-site": (hostile_site, ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]),
-}
-GOALS = {
-    "1,000 sites on 6 slots": ("<= 1.20", lambda ours, peer: ours <= 1.2 * peer),
-    "pages lost": ("none", lambda ours, peer: ours == 0),
-}
+PEERS = ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]
+GOALS = {"pages lost": ("none", lambda ours, peer: ours == 0)}
 
 
-def main(benchmark, rounds=3):
-    measure, peers = BENCHMARKS[benchmark]
-    results = {contender: [] for contender in ["ours", *peers]}
+def main(rounds=3):
+    results = {contender: [] for contender in ["ours", *PEERS]}
     with Web() as web, pools(web):
         for contender in list(results) * int(rounds):
             with tempfile.TemporaryDirectory() as folder:
-                results[contender].append(measure(web, Path(folder), contender))
+                results[contender].append(hostile_site(web, Path(folder), contender))
             print(contender, *(f"{value:.0f}" for value in results[contender][-1].values()), file=sys.stderr)
     rows = []
-    for peer_name in peers:
+    for peer_name in PEERS:
         for name, unit in results["ours"][0]:
             ours, peer = (median(result[name, unit] for result in results[who]) for who in ("ours", peer_name))
             goal, is_met = GOALS.get(name, (None, lambda *_: None))
@@ -104,7 +84,7 @@ def main(benchmark, rounds=3):
             rows.append(row | {"ratio": ours / peer if peer else None, "goal": goal, "met": is_met(ours, peer)})
             print(f"{name:40} {ours:8.1f} {peer:8.1f} {unit:9} {goal or '':8} {peer_name}")
     RESULTS.mkdir(parents=True, exist_ok=True)
-    (RESULTS / f"{benchmark}.json").write_text(json.dumps(rows, indent=2))
+    (RESULTS / "hostile-site.json").write_text(json.dumps(rows, indent=2))
 
 
 if __name__ == "__main__":

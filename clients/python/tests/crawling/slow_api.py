@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import random
 import ssl
 from base64 import b64decode
@@ -22,6 +23,8 @@ class Faults:
     exchange_delay: float = 0
     #: This share of the requests is carried out, and then its connection is closed without an answer.
     dropped_share: float = 0
+    #: All requests, also reads and watches, wait in one queue that lets this many through.
+    requests_per_second: float = math.inf
 
 
 def _has_exchange(body: bytes) -> bool:
@@ -37,6 +40,7 @@ class SlowApi:
         self.pending = 0
         self.dropped = 0
         self._faults, self._random = faults, random.Random(1)
+        self._free_at = 0.0
         config = own_kubeconfig()
         cluster = config["clusters"][0]["cluster"]
         self._server, self._tls = urlsplit(cluster["server"]), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -49,6 +53,9 @@ class SlowApi:
         try:
             while True:
                 method, path, headers, body = await _read(client)
+                now = asyncio.get_running_loop().time()
+                self._free_at = max(self._free_at + 1 / self._faults.requests_per_second, now)
+                await asyncio.sleep(self._free_at - now)
                 if "watch=" in path:
                     _write(to_server, f"{method} {path} HTTP/1.1", headers, body)
                     await asyncio.gather(_copy(client, to_server), _copy(server, to_client))

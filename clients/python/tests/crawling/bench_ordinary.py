@@ -1,0 +1,238 @@
+"""The benchmark `ordinary` runs everyday jobs through healthy proxies, with our client and with round robin.
+
+ORDINARY_BENCH_CASES selects jobs with a regular expression. A job is repeated with each setting that the log advises.
+"""
+
+import itertools
+import json
+import math
+import os
+import random
+import re
+import subprocess
+import sys
+import uuid
+from collections import Counter
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+
+from .bench import RESULTS
+from .bench_comparison import PEERS
+from .run import pages
+from .slow_api import Faults, SlowApi
+from .system import kubectl, pod, wait_for
+from .vendor_pools import created_pool, endpoints
+from .web import Web
+
+FOLDER = RESULTS / "ordinary"
+TIME_LIMIT = 600
+#: The gates: the API requests for each of many domains, and the seconds of a call that only our own leases delay.
+API_REQUESTS, LONGEST_CALL = 3.5, 30
+#: The bad hosts among a hundred domains of a list. This mix is an assumption.
+UNKNOWN, HANGS = "unknown", "hangs"
+BAD_HOSTS = 7 * [UNKNOWN] + 5 * [403] + [500, 503, 429, HANGS]
+
+
+@dataclass
+class Setup:
+    """One way to run a job with our client."""
+
+    title: str = "default"
+    options: dict = field(default_factory=dict)
+    #: The log must have these words, because they lead to the next setup.
+    advice: str = ""
+    pool_spec: dict = field(default_factory=dict)
+    is_pod: bool = False
+    api_rate: float = math.inf
+
+
+@dataclass
+class Job:
+    program: str
+    at_once: int
+    #: It sets up the sites, and returns the URLs and how many of them are good.
+    sites: Callable
+    setups: list = field(default_factory=lambda: [Setup()])
+    proxies: int = 10
+    logs_in: bool = False
+    most_api_requests: float = math.inf
+    longest_call: float = math.inf
+
+
+def _site(web, seconds, status=200):
+    site = web.site()
+    site.delay, site.page = seconds, (status, {}, "A page")
+    return site
+
+
+def one_host(web, *, count, seconds):
+    return pages(_site(web, seconds).https, count), count
+
+
+def many_hosts(web, *, count, seconds, each=1, bad=(), share_domain=False):
+    """The names are new each time, because the server remembers hosts."""
+    ending = f"{'.' if share_domain else '-'}{uuid.uuid4().hex[:8]}.com"
+    hosts = [f"host{number}{ending}" for number in range(count)]
+    web.name(_site(web, seconds), hosts[len(bad) :])
+    for host, trouble in zip(hosts, bad, strict=False):
+        if trouble != UNKNOWN:
+            web.name(_site(web, TIME_LIMIT) if trouble == HANGS else _site(web, seconds, trouble), [host])
+    urls = [url for host in hosts for url in pages(f"https://{host}", each)]
+    random.Random(1).shuffle(urls)
+    return urls, each * (count - len(bad))
+
+
+def logins(web):
+    """A cookie is valid only for the address that got it, so a login that moves loses its pages."""
+
+    def answer(visit):
+        cookie = f"visitor={visit.address}"
+        return (
+            (200, {"Set-Cookie": cookie}, "Hello") if visit.headers.get("cookie") in (None, cookie) else (401, {}, "")
+        )
+
+    site = _site(web, 1)
+    site.policy = answer
+    return pages(site.https, 100), 100
+
+
+def tokens(web):
+    """A token is valid for ten pages."""
+    site, uses, numbers = _site(web, 0.1), Counter(), itertools.count()
+
+    def answer(visit):
+        if visit.path == "/token":
+            return 200, {}, str(next(numbers))
+        uses[token := visit.headers.get("authorization")] += 1
+        return (403, {"X-Renew-At": f"{site.https}/token"}, "Expired") if uses[token] > 10 else None
+
+    site.policy = answer
+    return pages(site.https, 20), 20
+
+
+JOBS = {
+    "1000-domains": Job(
+        "spider",
+        128,
+        partial(many_hosts, count=1000, seconds=3),
+        [
+            Setup("a pod with the default quota", advice="--max-leases-per-pod", is_pod=True),
+            Setup("50 slots", advice="maxLeases", pool_spec={"template": {"spec": {"maxLeases": 5}}}),
+            Setup("20 API requests a second", advice="the lease API", api_rate=20),
+            Setup("without a pod's quota"),
+        ],
+        most_api_requests=API_REQUESTS * 1000,
+    ),
+    "400-mixed-domains": Job(
+        "one_session",
+        8,
+        partial(many_hosts, count=400, seconds=0.3, bad=4 * BAD_HOSTS),
+        [Setup("deadline=30", {"deadline": 30})],
+    ),
+    "40-subdomains": Job(
+        "one_session",
+        16,
+        partial(many_hosts, count=40, each=10, seconds=0.5, share_domain=True),
+        [Setup(advice="maxLeasesPerTarget"), Setup("maxLeasesPerTarget: 2", pool_spec={"maxLeasesPerTarget": 2})],
+    ),
+    "session-per-thread": Job("session_per_thread", 10, logins, proxies=5, logs_in=True, longest_call=LONGEST_CALL),
+    "processes": Job("processes", 5, partial(one_host, count=100, seconds=0.5), proxies=5, longest_call=LONGEST_CALL),
+    "200-tasks": Job(
+        "tasks",
+        200,
+        partial(one_host, count=1000, seconds=2),
+        [Setup(advice="requests_per_proxy"), Setup("requests_per_proxy=20", {"requests_per_proxy": 20})],
+    ),
+    "call-503": Job("one_session", 1, partial(many_hosts, count=1, seconds=0.3, bad=[503])),
+    "expired-token": Job(
+        "one_session",
+        1,
+        tokens,
+        [Setup("deadline=15", {"deadline": 15}, "banned_status=[]"), Setup("banned_status=[]", {"banned_status": []})],
+    ),
+}
+
+
+def _api_requests():
+    """Counts what kube-apiserver has passed on to the lease server."""
+    metrics = kubectl("get", "--raw", "/metrics")
+    return int(sum(map(float, re.findall(r'dispatched_requests_total{flow_schema="crawl-leases".* (\S+)', metrics))))
+
+
+def _run(web, job, log, client, environment=None):
+    urls, good = job.sites(web)
+    order = {"program": job.program, "at_once": job.at_once, "logs_in": job.logs_in, "urls": urls} | client
+    # No program checks certificates, and requests would parse those of the system for each connection.
+    environment = os.environ | {"SSL_CERT_FILE": os.devnull} | (environment or {})
+    command, before = [sys.executable, "-m", "crawling.ordinary_programs"], _api_requests()
+    with log.open("w") as errors:
+        output = subprocess.check_output(
+            command, input=json.dumps(order), text=True, stderr=errors, env=environment, timeout=TIME_LIMIT
+        )
+    result = json.loads(output)
+    statuses, times = zip(*result.pop("calls"), strict=True)
+    return result | {"lost": good - statuses.count(200), "longest": max(times), "api": _api_requests() - before}
+
+
+def _run_ours(web, job, log, proxies, setup):
+    pool, environment = f"ordinary-{uuid.uuid4().hex[:8]}", {}
+    with created_pool(pool, "\n".join(proxies)), ExitStack() as stack:
+        patch = json.dumps({"spec": setup.pool_spec})
+        slots = int(kubectl("patch", "proxypool", pool, "--type=merge", "-p", patch, "-ojsonpath={..spec.maxLeases}"))
+        wait_for("the pool", lambda: [it["max"] for it in endpoints(pool) if it["accepting"]] == job.proxies * [slots])
+        if setup.is_pod:
+            environment["KUBECONFIG"] = stack.enter_context(pod())
+        if setup.api_rate < math.inf:
+            SlowApi(web, kubeconfig := FOLDER / "kubeconfig", Faults(requests_per_second=setup.api_rate))
+            stack.callback(kubeconfig.unlink)
+            environment["KUBECONFIG"] = str(kubeconfig)
+        return _run(web, job, log, {"pool": pool, "options": setup.options}, environment)
+
+
+def _failed_gates(job, setup, result, log):
+    gates = {
+        "has lost good pages": result["lost"] > 0,
+        "has no count of its API requests, or too many": not 0 < result["api"] <= job.most_api_requests,
+        "has waited for itself": result["longest"] > job.longest_call,
+        f"has a log that does not name {setup.advice}": setup.advice not in log.read_text(),
+    }
+    return [gate for gate, has_failed in gates.items() if has_failed]
+
+
+def main():
+    if not (names := [name for name in JOBS if re.search(os.environ.get("ORDINARY_BENCH_CASES", ""), name)]):
+        sys.exit(f"error: ORDINARY_BENCH_CASES matches none of these jobs: {', '.join(JOBS)}")
+    FOLDER.mkdir(parents=True, exist_ok=True)
+    rows, failures = [], []
+
+    def show(name, client, result):
+        rows.append({"job": name, "client": client} | result)
+        figures = "{lost} | {seconds:.1f} | {processor:.1f} | {api} | {longest:.1f}".format(**result)
+        print(f"| {name} | {client} | {figures} |", flush=True)
+
+    print("| job | client | pages lost | seconds | processor seconds | API requests | longest call |")
+    with Web() as web:
+        exits = [f"127.0.200.{number}" for number in range(1, 11)]
+        all_proxies = [web._proxy(lambda _, exit=exit: exit, exit) for exit in exits]
+        for name in names:
+            job, peers = JOBS[name], {"round robin": {}}
+            proxies = all_proxies[: job.proxies]
+            if job.program == "spider":
+                peers["scrapy-rotating-proxies"] = PEERS["scrapy-rotating-proxies"]
+            for peer, options in peers.items():
+                show(
+                    name, peer, _run(web, job, FOLDER / f"{name} {peer}.log", {"proxies": proxies, "options": options})
+                )
+            for setup in job.setups:
+                log = FOLDER / f"{name} {setup.title}.log"
+                show(name, f"ours, {setup.title}", result := _run_ours(web, job, log, proxies, setup))
+                failures += [f"{name} ({setup.title}) {gate}" for gate in _failed_gates(job, setup, result, log)]
+    (RESULTS / "ordinary.json").write_text(json.dumps(rows, indent=2))
+    if failures:
+        sys.exit(f"error: {'; '.join(failures)}. The logs are in {FOLDER}")
+
+
+if __name__ == "__main__":
+    main()
