@@ -270,7 +270,7 @@ fn setups() -> Vec<Setup> {
     setups
 }
 
-/// docs/benchmarks.md states these times.
+/// benches/README.md states these times.
 #[test]
 fn twenty_replicas_become_two_in_the_documented_time() {
     for setup in setups() {
@@ -370,6 +370,7 @@ proptest! {
 
     /// Every poll checks that a decrease leaves enough replicas for the true load.
     #[test]
+    #[ignore = "group: slow"]
     fn no_sequence_removes_needed_replicas_or_prevents_shrinking_for_ever(
         setup in proptest::sample::select(setups()),
         periods in proptest::collection::vec(period(), 1..5),

@@ -44,7 +44,9 @@ async fn run_commands_of_page(fleet: &Fleet) {
         "--listen {address} >&2 &\ntrap 'kill $!' EXIT\n\
          for _ in $(seq 600); do kubectl px connect --check --listen {address} && break; sleep 0.1; done\n"
     );
-    let script = Commands::of(&["docs/forwarder.md"]).take_all().concat();
+    let script = Commands::of(&["docs/crawlers/forwarder.md"])
+        .take_all()
+        .concat();
     let script = script
         .replace("&\n", &start)
         .replace("127.0.0.1:3128", &address)
@@ -92,6 +94,7 @@ async fn run_commands_of_page(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_small_pool() {
     let fleet = Fleet::start("forwarder-domains", |pool| {
         pool.template.spec.max_leases = 2;

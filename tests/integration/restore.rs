@@ -1,4 +1,4 @@
-//! Tests restores from a backup, as docs/backup.md describes them.
+//! Tests restores from a backup, as docs/operate/backup.md describes them.
 
 use std::collections::BTreeSet;
 
@@ -175,7 +175,8 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
     }
     backup.restore(&new, "ProxyPool");
     assert_eq!(wait_for_fleet(&new).await, backup.names("Proxy"));
-    new.wait_for_event("Restored", "docs/backup.md").await;
+    new.wait_for_event("Restored", "docs/operate/backup.md")
+        .await;
     let secret = secrets(&new).get("single-proxy-auth").await.unwrap();
     assert!(
         !backup.has_password_of(&secret),
@@ -201,6 +202,7 @@ async fn a_new_cluster_gets_the_same_members_and_deletes_old_instances_only_when
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_restore_in_reverse_order_ends_with_as_many_proxies_and_instances_as_before() {
     let env = Environment::new("restore-reverse").await;
     let backup = Backup::of_new_fleet(&env).await;

@@ -258,7 +258,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whether a proxy is free for a lease, by the rules in `docs/leasing.md`.
+/// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`.
 fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) -> bool {
     let used_by = |is_counted: &dyn Fn(&LeaseRow) -> bool| {
         let mut used: BTreeMap<&str, usize> = BTreeMap::new();
@@ -356,6 +356,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 20_000, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "group: slow"]
     fn nobody_waits_or_is_refused_while_a_proxy_is_free_for_it(steps in prop::collection::vec(step(), 1..120)) {
         run(steps);
     }

@@ -24,6 +24,7 @@ const HALF_MISSING: [(Scaler, Fault); 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: prometheus; needs: prometheus, victoria-metrics"]
 async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half_lack_the_metric() {
     let systems = start_systems(Pace::Shortened).await;
     join_all(systems.iter().map(rise_and_descend)).await;
@@ -86,7 +87,7 @@ async fn assert_nothing_was_removed(workload: &Workload<'_>) {
     check();
 }
 
-/// Prints the times of docs/benchmarks.md. Rises and descents have workloads of their own, so that all of them run at once.
+/// Prints the times of benches/README.md. Rises and descents have workloads of their own, so that all of them run at once.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes half an hour; `make test-autoscaler` runs it"]
 async fn with_the_documented_times_beside_a_real_hpa() {

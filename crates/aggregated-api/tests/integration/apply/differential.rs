@@ -36,6 +36,7 @@ struct Servers {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     let cluster = Cluster::start(Options::default()).await.unwrap();
     let servers = Servers::start(&cluster).await;
@@ -219,7 +220,7 @@ fn has_refused_its_own_null((code, body): &Response) -> bool {
     *code == 422 && message.contains(r#"Invalid value: "null""#)
 }
 
-/// `docs/decisions.md` has the reasons.
+/// `docs/contributing/decisions.md` has the reasons.
 fn is_documented_deviation(write: &Write, old: &Value, [ours, theirs]: &[Response; 2]) -> bool {
     if !matches!(write.action, Action::Apply { .. }) {
         return false;

@@ -1,1 +1,0 @@
-"""Sites, proxies and a spider for the tests and the benchmarks of whole crawls."""

@@ -1,1 +1,0 @@
-"""The parts of the benchmark `failures`, which draws its cases from seeds. docs/benchmarks.md has the method."""

@@ -1,0 +1,214 @@
+"""The running system. KUBECONFIG is that of a crawler, and TEST_ADMIN_KUBECONFIG that of the administrator. The folder
+TEST_PIDS has a file with the process ID of each server that may be restarted."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+import uuid
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+
+from crawl_leases import Client, _background
+from crawl_leases._kube.api import GROUP_VERSION
+
+TIMEOUT = 90
+#: Whether other tests may be using the servers now.
+is_shared = False
+_reservations = []
+_client = Client()
+
+
+@cache
+def _administrator() -> Client:
+    """The system may start after this module was imported."""
+    return Client(os.environ["TEST_ADMIN_KUBECONFIG"])
+
+
+def wait_for(what, check, timeout=TIMEOUT):
+    """Polls until `check` returns something true."""
+    deadline = time.monotonic() + timeout
+    while (started := time.monotonic()) < deadline:
+        if found := check():
+            return found
+        # An expensive check, such as a request to the API, is repeated less often.
+        time.sleep(min(0.05 + 20 * (time.monotonic() - started), 0.25))
+    raise AssertionError(f"not within {timeout} s: {what}")
+
+
+def reserve_port(host="127.0.0.1"):
+    """A port for a server that starts later. It stays bound, so the kernel gives it to nobody else. The server can
+    listen on it all the same, because both sockets have SO_REUSEADDR and this one never listens."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind((host, 0))
+    _reservations.append(reservation)
+    return reservation.getsockname()[1]
+
+
+def namespace():
+    """The namespace of the crawler."""
+    return _client.api().namespace
+
+
+def _path(resource, version=GROUP_VERSION):
+    return f"/{'api' if version == 'v1' else 'apis'}/{version}/namespaces/{namespace()}/{resource}"
+
+
+def _request(client, method, path, body=b""):
+    return _background.submit(client.api()._http.request(method, path, body)).result()
+
+
+def _list(resource):
+    with suppress(OSError, EOFError):
+        response = _request(_client, "GET", _path(resource))
+        return response.status == 200 and json.loads(response.body)
+
+
+def administer(method, resource, body=None, version=GROUP_VERSION):
+    """Sends a request as the administrator, which costs much less than a run of kubectl.
+
+    `resource` is the part of the path after the namespace. If an object to read does not exist, the result is empty.
+    """
+    response = _request(_administrator(), method, _path(resource, version), json.dumps(body).encode() if body else b"")
+    if (method, response.status) == ("GET", 404):
+        return {}
+    assert response.status < 300, f"{method} {resource}: {response.body}"
+    return json.loads(response.body)
+
+
+def objects(resource):
+    return wait_for("the lease API", lambda: _list(resource))["items"]
+
+
+def cooldowns(site):
+    """The exits that are in cooldown for the site."""
+    return {item["spec"]["exitIP"] for item in objects("proxycooldowns") if item["spec"].get("target") == site.host}
+
+
+def end_cooldowns(site):
+    """Lets the cooldowns for the site run out now. Deleting them would also make the server forget the bans."""
+    for item in objects("proxycooldowns"):
+        if item["spec"].get("target") == site.host:
+            item["spec"]["until"] = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 5))
+            administer("PUT", f"proxycooldowns/{item['metadata']['name']}", item)
+    wait_for("the end of the cooldowns", lambda: not cooldowns(site))
+
+
+@contextmanager
+def pools(web, wanted=None, specs=None, dead=()):
+    """Creates pools. `wanted` has the URLs of the proxies and the spec of the members, by the name of the pool.
+
+    By default, `six` has six exits with one slot each, and `one` the first of them. `rotating` and `sessions` have a
+    gateway. `specs` has further fields for some pools. Nobody waits for the URLs in `dead`.
+    """
+    session = {"usernameTemplate": "{{username}}-{{session}}"}
+    wanted = wanted or {
+        "six": (web.static, {"maxLeases": 1}),
+        "one": (web.static[:1], {"maxLeases": 1}),
+        "rotating": ([web.rotating], {"maxLeases": 1, "exit": {"mode": "Rotating"}}),
+        "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
+    }
+    lists = {name: ({"proxies": "\n".join(urls)}, proxy) for name, (urls, proxy) in wanted.items()}
+    with listed_pools(lists, sum(url not in dead for urls, _ in wanted.values() for url in urls), specs):
+        yield
+
+
+def kubectl(*arguments, **options):
+    """Runs kubectl as the administrator, and returns its output."""
+    # kubectl accepts no flag before the name of a plugin.
+    flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", namespace()]
+    return subprocess.check_output(["kubectl", *arguments, *flags], text=True, **options)
+
+
+def own_kubeconfig() -> dict:
+    """The crawler's kubeconfig, with one cluster, one user and one context."""
+    return json.loads(
+        subprocess.check_output(["kubectl", "config", "view", "--raw", "--minify", "--flatten", "-ojson"])
+    )
+
+
+@contextmanager
+def pod(in_namespace=None):
+    """Creates a pod of the ServiceAccount `crawler`, and yields a kubeconfig with its token. No kubelet runs it."""
+    name, place = f"crawler-{uuid.uuid4().hex[:8]}", in_namespace or namespace()
+
+    def run(*arguments):
+        flags = ["--kubeconfig", os.environ["TEST_ADMIN_KUBECONFIG"], "-n", place]
+        return subprocess.check_output(["kubectl", *arguments, *flags], text=True).strip()
+
+    run("run", name, "--image=crawler", "--overrides", '{"spec": {"serviceAccountName": "crawler"}}')
+    token = run("create", "token", "crawler", "--bound-object-kind=Pod", f"--bound-object-name={name}")
+    config = json.loads(run("config", "view", "--raw", "--minify", "--flatten", "--output=json"))
+    config["users"][0]["user"], config["contexts"][0]["context"]["namespace"] = {"token": token}, place
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(json.dumps(config).encode())
+        try:
+            yield file.name
+        finally:
+            run("delete", "pod", name, "--wait=false")
+
+
+@contextmanager
+def listed_pools(lists, size, specs=None):
+    """`lists` has the keys of the Secret and the fields of the template for each pool. Waits for `size` proxies."""
+    items = []
+    for name, (keys, proxy) in lists.items():
+        metadata, source = {"name": name}, {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
+        spec = {"external": source, "template": {"spec": {"mode": "External", **proxy}}}
+        spec |= (specs or {}).get(name, {})
+        items += [
+            {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": keys},
+            {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": metadata, "spec": spec},
+        ]
+    resources = {"Secret": "secrets", "ProxyPool": "proxypools"}
+
+    def accepting():
+        return {item["metadata"]["name"] for item in objects("proxyendpoints") if item["status"].get("accepting")}
+
+    others = accepting()
+    for item in items:
+        administer("POST", resources[item["kind"]], item, item["apiVersion"])
+    try:
+        wait_for("proxies", lambda: len(accepting() - others) == size, TIMEOUT + size)
+        yield
+    finally:
+        for item in items:
+            administer("DELETE", f"{resources[item['kind']]}/{item['metadata']['name']}", version=item["apiVersion"])
+
+
+def _has_ended(process):
+    """Its ports are free only when its last thread has ended."""
+    try:
+        status = (process / "status").read_text()
+    except OSError:
+        return True
+    return "\nState:\tZ" in status and "\nThreads:\t1\n" in status
+
+
+@contextmanager
+def killed(server, *, gently=False):
+    """Kills a server of the test system, and starts it again after the block."""
+    assert not is_shared, "a test that kills a server needs @pytest.mark.alone"
+    file = Path(os.environ["TEST_PIDS"], server)
+    pid = int(file.read_text())
+    process = Path(f"/proc/{pid}")
+    command = (process / "cmdline").read_text().split("\0")[:-1]
+    assert server in command[0]
+    folder, log = (process / "cwd").readlink(), (process / "fd/1").readlink()
+    os.kill(pid, signal.SIGTERM if gently else signal.SIGKILL)
+    wait_for("the end of the server", lambda: _has_ended(process))
+    try:
+        yield
+    finally:
+        with log.open("a") as output:
+            restarted = subprocess.Popen(command, cwd=folder, stdout=output, stderr=output, process_group=0)
+        # The script that owns the system stops this process, and then waits until its parent has reaped it.
+        file.write_text(str(restarted.pid))
+        threading.Thread(target=restarted.wait, daemon=True).start()
+        wait_for(f"the start of {server}", lambda: _list("proxyleases"), timeout=300)

@@ -1,0 +1,404 @@
+#!/usr/bin/env python3
+"""Follows docs/start/your-list.md and docs/sites/crawl-openly.md, with a project from `scrapy startproject`.
+
+The vendor's proxies are tinyproxy servers that allow only port 443. Everything but pip runs in a network namespace, in
+which the site and the default probe URL are on loopback. The demo runs in a copy of its scripts, so that the test
+cannot touch a user's own `.demo-list`. Start this with the Python of hack/setup/python.sh, after `cargo build`.
+"""
+
+import base64
+import json
+import os
+import re
+import select
+import shlex
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.request import urlopen
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+PASSWORD = "s3cret-of-the-vendor"
+#: The last one is in the user's own network.
+EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]
+HOSTS = ["shop.example.com", "www.gstatic.com"]
+#: Enough for the middleware to name the setting that holds the crawl back.
+PAGES = 60
+#: Only a broken test takes this long.
+DEADLINE_SECONDS = 600
+DAY_SECONDS = 86_400
+DEMO = "make -C ~/proxy-operator demo"
+ENV = "source ~/proxy-operator/.demo/env\n"
+SPIDER = f"""
+import scrapy
+
+class Shop(scrapy.Spider):
+    name = "shop"
+    start_urls = [f"https://shop.example.com/{{page}}" for page in range({PAGES})]
+
+    def parse(self, response):
+        yield {{"url": response.url, "exit": response.text}}
+"""
+
+
+class Blocks:
+    """The code blocks of the pages. The test must take each of them."""
+
+    def __init__(self) -> None:
+        pages = ["docs/start/your-list.md", "docs/sites/crawl-openly.md"]
+        text = "".join((REPOSITORY / page).read_text() for page in pages)
+        self.left: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+
+    def take(self, beginning: str) -> str:
+        (block,) = (block for block in self.left if block.startswith(beginning))
+        self.left.remove(block)
+        return block
+
+
+class Site(BaseHTTPRequestHandler):
+    """Answers with the visitor's address. The shop allows each address one page in `spacing` seconds."""
+
+    spacing = 0.0
+    last_page: dict[str, float] = {}
+
+    def do_GET(self) -> None:
+        visitor, status = self.client_address[0], 200
+        if self.path == "/generate_204":
+            visitor, status = "", 204
+        elif self.path[1:].isdigit():
+            if time.monotonic() - self.last_page.get(visitor, 0) < self.spacing:
+                status = 429
+            else:
+                self.last_page[visitor] = time.monotonic()
+        self.send_response(status)
+        self.send_header("Content-Type", "text/plain")
+        self.send_header("Content-Length", str(len(visitor)))
+        self.end_headers()
+        self.wfile.write(visitor.encode())
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+class Gateway(BaseHTTPRequestHandler):
+    """A vendor's gateway. A session keeps its exit, and the country chooses the network of the exits."""
+
+    networks = {"de": "127.49.0", "fr": "127.33.0"}
+    #: The vendor ends TLS itself if this is the port of its own server.
+    site_port = 443
+
+    def do_CONNECT(self) -> None:
+        login = base64.b64decode(self.headers["Proxy-Authorization"].split()[1]).decode()
+        parts = re.fullmatch(rf"me(?:-country-(\w+)-session-(\w+))?:{PASSWORD}", login)
+        assert parts, "the login is wrong"
+        exit = f"{self.networks.get(parts[1], '127.9.0')}.{hash(parts[2] or self.client_address) % 250 + 1}"
+        with socket.create_connection(("127.0.0.1", self.site_port), source_address=(exit, 0)) as site:
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+            other_end = {site: self.connection, self.connection: site}
+            with suppress(OSError):
+                while data := (ready := select.select(other_end, [], [])[0][0]).recv(65536):
+                    other_end[ready].sendall(data)
+
+
+def run(script: str, *, fails: bool = False) -> str:
+    """Returns both outputs, which must never have the password."""
+    print(f"$ {script}", flush=True)
+    command = ["timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c", script]
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    print(done.stdout, flush=True)
+    assert bool(done.returncode) == fails, f"the status is {done.returncode}"
+    assert PASSWORD not in done.stdout
+    return done.stdout
+
+
+def get(what: str) -> Any:
+    return json.loads(run(f"{ENV}kubectl get {what} -o json"))
+
+
+def wait_for(what: str, holds: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not holds():
+        assert time.monotonic() < deadline, f"timeout: {what}"
+        time.sleep(1)
+
+
+def append(path: Path, text: str) -> None:
+    path.write_text(path.read_text() + text)
+
+
+def check_items(output: str, exits: Iterable[str] = EXITS) -> None:
+    items = [json.loads(line) for line in output.splitlines() if line.startswith('{"url"')]
+    assert len({item["url"] for item in items}) == PAGES
+    assert {item["exit"] for item in items} <= set(exits)
+
+
+def addresses(network: str) -> list[str]:
+    return [f"{network}.{number}" for number in range(256)]
+
+
+def warnings() -> list[str]:
+    """Returns the warnings and failures of the doctor, followed by the cards of the dashboard."""
+    findings = json.loads(run(f"{ENV}kubectl px doctor -o json"))["findings"]
+    with subprocess.Popen(["bash", "-c", f"{ENV}exec kubectl-px dashboard"], stdout=subprocess.PIPE) as dashboard:
+        try:
+            assert dashboard.stdout
+            with urlopen(dashboard.stdout.readline().decode().strip() + "api/overview") as response:
+                cards = json.load(response)["problems"]
+        finally:
+            dashboard.terminate()
+    return [it["message"] for it in findings if it["level"] in ("warn", "fail")] + [it["title"] for it in cards]
+
+
+def prepare(home: Path) -> None:
+    """Creates the clone and the project. `~/image` stands for the image, with the packages of the Dockerfile."""
+    blocks, clone = Blocks(), home / "proxy-operator"
+    for folder in ["hack", "config", "manifests", "clients/python", "testing/devcluster/pinned"]:
+        shutil.copytree(REPOSITORY / folder, clone / folder, ignore=shutil.ignore_patterns(".*", "__pycache__"))
+    shutil.copy(REPOSITORY / "Makefile", clone)
+    run(f"cd {home}; scrapy startproject project; python3 -m venv image")
+    os.chdir(home / "project")
+    Path("project/spiders/shop.py").write_text(SPIDER)
+    (copy,) = re.findall("^cp .*", blocks.take("kubectl create namespace"), re.MULTILINE)
+    (install,) = re.findall("^RUN (pip [^&]*)", blocks.take("FROM"), re.MULTILINE)
+    run(f"(HOME={home}; {copy}); {home}/image/bin/{install}")
+
+
+def start_site(name: str, port: int) -> None:
+    """Its certificate is `~/NAME.crt`."""
+    run(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+        -keyout ~/{name}.key -out ~/{name}.crt \
+        -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(Path.home() / f"{name}.crt", Path.home() / f"{name}.key")
+    site = ThreadingHTTPServer(("127.0.0.1", port), Site)
+    site.socket = tls.wrap_socket(site.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=site.serve_forever, daemon=True).start()
+
+
+def start_internet(stack: ExitStack) -> None:
+    home = Path.home()
+    assert home.name.startswith("own-list-"), "only main() may pass --isolated"
+    (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
+    run(f"""ip link set lo up; ip address add {EXITS[-1]}/32 dev lo
+        mount --bind ~/hosts /etc/hosts; mount -t tmpfs tmpfs /var/run""")
+    os.environ["SSL_CERT_FILE"] = os.environ["CURL_CA_BUNDLE"] = str(home / "site.crt")
+    ThreadingHTTPServer.request_queue_size = 128
+    start_site("site", 443)
+    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 7777), Gateway).serve_forever, daemon=True).start()
+    for address in EXITS:
+        config = home / f"{address}.conf"
+        config.write_text(f"Listen {address}\nBind {address}\nPort 8888\nConnectPort 443\nBasicAuth me {PASSWORD}\n")
+        stack.callback(subprocess.Popen(["tinyproxy", "-d", "-c", config], stdout=subprocess.DEVNULL).kill)
+    (home / "proxies.txt").write_text("".join(f"{address}:8888:me:{PASSWORD}\r\n" for address in EXITS))
+
+
+def bad_input_starts_nothing(_: Blocks) -> None:
+    (Path.home() / "bad list.txt").write_text(f"# May\n{EXITS[0]}:88888:me:{PASSWORD}\n")
+    assert "line 2: its port" in run(f"{DEMO} LIST='~/bad list.txt'", fails=True)
+    assert "LIST must name" in run(f"{DEMO} LIST=missing.txt", fails=True)
+    assert "LIST must name" in run(f"{DEMO} PRICE_PER_GB=4", fails=True)
+    assert "price" in run(f"{DEMO} LIST=~/proxies.txt PRICE_PER_GB=cheap", fails=True)
+    assert "{{city}} is no" in run(DEMO + " LIST=~/proxies.txt GATEWAY='{{city}}-{{session}}'", fails=True)
+    assert "CA_FILE must name" in run(f"{DEMO} LIST=~/proxies.txt CA_FILE=~/proxies.txt", fails=True)
+    run("test ! -e ~/proxy-operator/.demo-list/cluster")
+
+
+def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
+    append(Path("project/settings.py"), blocks.take("DOWNLOADER_MIDDLEWARES"))
+    output = run(blocks.take(f"{DEMO} LIST=~/proxies.txt PRICE"))
+    assert "3 of 3 proxies work" in output
+    assert "limited by DOWNLOAD_DELAY" in output
+    check_items(Path("pages.jsonl").read_text())
+    output = run(f"{ENV}trap 'kill $!; wait' EXIT\n" + blocks.take("kubectl px connect").rstrip() + " >~/exit")
+    assert (Path.home() / "exit").read_text() in EXITS, output
+
+
+def only_a_stopped_operator_causes_a_warning(_: Blocks) -> None:
+    assert warnings() == []
+    run("kill $(cat ~/proxy-operator/.demo-list/pids/proxy-operator)")
+    wait_for("the warning", lambda: "The operator has no working leader" in warnings())
+    run(f"{DEMO} LIST=~/proxies.txt")
+    assert warnings() == []
+
+
+def only_the_user_can_read_the_passwords(_: Blocks) -> None:
+    data = Path.home() / "proxy-operator/.demo-list"
+    assert data.stat().st_mode & 0o077 == 0
+    assert not [log for log in data.rglob("*.log") if PASSWORD in log.read_text()]
+    (pid,) = re.findall(r"(\d+) etcd", (data / "cluster/pids").read_text())
+    client, peer = re.findall(r"--listen-\w+-urls=([^\0]+)", Path(f"/proc/{pid}/cmdline").read_text())
+    for url in client, peer:
+        request = f"cd {data}/cluster/pki; curl -sS --fail --http1.1 --cacert etcd-ca.crt {url}/version"
+        run(f"{request} --cert etcd-client.crt --key etcd-client.key")
+        run(request, fails=True)
+
+
+def the_tokens_last_for_a_year(_: Blocks) -> None:
+    for server in "operator", "lease-apiserver":
+        config = (Path.home() / f"proxy-operator/.demo-list/{server}.kubeconfig").read_text()
+        (claims,) = re.findall(r"token: [\w-]+\.([\w-]+)", config)
+        assert json.loads(base64.urlsafe_b64decode(claims + "=="))["exp"] > time.time() + 365 * DAY_SECONDS
+
+
+def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) -> None:
+    def rates() -> list[object]:
+        return [site.get("status", {}).get("learnedRequestsPerSecond") for site in get("proxysites")["items"]]
+
+    append(Path("project/settings.py"), blocks.take("DOWNLOAD_DELAY"))
+    Site.spacing = 0.5
+    wait_for("a learned rate", lambda: run(f"{ENV}scrapy crawl shop -L INFO") and any(rates()))
+    Site.spacing = 0
+    run(ENV + blocks.take("kubectl get proxysites"))
+    run(f"{ENV}kubectl px cool {get('proxies')['items'][0]['metadata']['name']} --site example.net --for 24h")
+    # The day may end during the test.
+    top = ENV + blocks.take("kubectl px top").rstrip() + " --since 2d"
+    output = run(top)
+    (usage,) = re.findall(r"^example\.com +crawlers/vendor .*", output, re.MULTILINE)
+    assert "COST" in output
+
+    run(f"{ENV}kubectl config view --raw --flatten >~/of-running-crawler")
+    run(f"{DEMO}-stop")
+    run(f"{ENV}kubectl get proxies", fails=True)
+    # The plain demo has deleted its old data when it finds that it has no programs.
+    assert "has no program" in run(f"{DEMO} DEMO_PROGRAMS=missing", fails=True)
+    run(f"{DEMO} LIST=~/proxies.txt")
+    assert any(rates())
+    assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
+    assert usage in run(top)
+    run(f"{ENV}kubectl get proxyleases --kubeconfig ~/of-running-crawler")
+    assert get("proxypool vendor")["spec"]["pricePerGB"] == "4.00"
+
+
+def two_starts_at_once_work_after_a_crash(_: Blocks) -> None:
+    run("cd ~/proxy-operator/.demo-list; kill -KILL $(cat pids/* cluster/pid)")
+    output = run(f"{DEMO} LIST=~/proxies.txt & {DEMO} LIST=~/proxies.txt; wait $!")
+    assert (output.count("== Start Kubernetes"), output.count("3 of 3 proxies work")) == (1, 2)
+    assert warnings() == []
+    assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
+
+
+def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
+    Path("job.yaml").write_text(blocks.take("apiVersion"))
+    run(f"{ENV}docker() {{ :; }}\n" + blocks.take("kubectl create namespace"))
+    wait_for("the pod of the Job", lambda: get("pods -n shop")["items"])
+    pod = get("pods -n shop")["items"][0]
+    (entrypoint,) = re.findall("^ENTRYPOINT (.*)", blocks.take("FROM"), re.MULTILINE)
+    command = shlex.join(json.loads(entrypoint) + pod["spec"]["containers"][0]["args"])
+    output = run(f"""{ENV}account=/var/run/secrets/kubernetes.io/serviceaccount
+        mkdir -p $account; echo shop >$account/namespace; cp ~/proxy-operator/.demo-list/cluster/pki/ca.crt $account
+        kubectl create token -n shop {pod["spec"]["serviceAccountName"]} >$account/token \
+            --bound-object-kind=Pod --bound-object-name={pod["metadata"]["name"]}
+        server=$(kubectl config view -o jsonpath='{{.clusters[0].cluster.server}}')
+        env -i HOME=/nonexistent PATH=~/image/bin KUBERNETES_SERVICE_HOST=127.0.0.1 \
+            KUBERNETES_SERVICE_PORT=${{server##*:}} {command}""")
+    check_items(output)
+
+
+def the_commands_for_open_crawls_work(blocks: Blocks) -> None:
+    run(ENV + blocks.take("kubectl apply --server-side") + blocks.take("kubectl get proxies "))
+
+
+def a_failed_probe_names_its_url_and_another_url_helps_without_a_restart(_: Blocks) -> None:
+    pids = run("cat ~/proxy-operator/.demo-list/pids/*")
+    run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
+    output = run(f"{DEMO} LIST=~/proxies.txt PROBE_URL=https://shop.example.com:8443/", fails=True)
+    assert "the probe requested https://shop.example.com:8443/; healthCheck.probeUrl" in output
+    assert "PROBE_URL=" in output
+    assert "3 of 3 proxies work" in run(f"{DEMO} LIST=~/proxies.txt PROBE_URL=https://shop.example.com/")
+    assert run("cat ~/proxy-operator/.demo-list/pids/*") == pids
+
+
+def one_line_becomes_a_gateway(blocks: Blocks) -> None:
+    (Path.home() / "proxies.txt").write_text(f"127.0.0.1:7777:me:{PASSWORD}\n")
+    assert "GATEWAY=" in run(f"{DEMO} LIST=~/proxies.txt")
+    assert "GATEWAY=" not in run(blocks.take(f"{DEMO} LIST=~/proxies.txt GATEWAY"))
+    append(Path("project/settings.py"), blocks.take("CONCURRENT_REQUESTS"))
+    run(f"{ENV}scrapy crawl shop -L INFO -O pages.jsonl")
+    check_items(Path("pages.jsonl").read_text(), addresses("127.9.0"))
+
+
+def each_country_gets_its_pool(blocks: Blocks) -> None:
+    run(ENV + blocks.take("for country"))
+    check_items(Path("fr.jsonl").read_text(), addresses(Gateway.networks["fr"]))
+    rows = (f"{exit},8888,me,{PASSWORD},{code}\r\n" for exit, code in zip(EXITS, ["DE", "FR", "DE"], strict=True))
+    (Path.home() / "proxies.csv").write_text("ip,port,username,password,country\r\n" + "".join(rows))
+    whole_list = "kubectl px pool create all --from-file ~/proxies.csv --dry-run=client >/dev/null"
+    assert 'ignores these columns: "country"' in run(ENV + whole_list)
+    output = run(ENV + blocks.take("for code"))
+    assert "ignores these columns" not in output and "2 of 2 proxies" in output and "1 of 1 proxies" in output
+    check_items(Path("de.jsonl").read_text(), EXITS[::2])
+
+
+def a_vendor_with_its_own_ca_gets_a_remedy(_: Blocks) -> None:
+    start_site("vendor", 8444)
+    Gateway.site_port = 8444
+    run(f"{ENV}kubectl delete proxypool vendor --cascade=foreground")
+    assert "CA_FILE=" in run(f"{DEMO} LIST=~/proxies.txt GATEWAY=rotating", fails=True)
+    assert "1 of 1 proxies work" in run(f"{DEMO} LIST=~/proxies.txt CA_FILE=~/vendor.crt")
+    run(f"""{ENV}python3 -c 'from crawl_leases.requests import LeaseSession
+LeaseSession("vendor").get("https://shop.example.com/", verify="{Path.home()}/vendor.crt").raise_for_status()'""")
+
+
+STEPS: list[Callable[[Blocks], None]] = [
+    bad_input_starts_nothing,
+    the_spider_and_curl_use_the_list,
+    only_a_stopped_operator_causes_a_warning,
+    only_the_user_can_read_the_passwords,
+    the_tokens_last_for_a_year,
+    rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo,
+    two_starts_at_once_work_after_a_crash,
+    the_job_crawls_with_its_service_account,
+    the_commands_for_open_crawls_work,
+    a_failed_probe_names_its_url_and_another_url_helps_without_a_restart,
+    one_line_becomes_a_gateway,
+    each_country_gets_its_pool,
+    a_vendor_with_its_own_ca_gets_a_remedy,
+]
+
+
+def follow_pages() -> None:
+    blocks = Blocks()
+    with ExitStack() as stack:
+        start_internet(stack)
+        stack.callback(run, f"{DEMO}-stop")
+        for step in STEPS:
+            print(f"==> {step.__name__}")
+            step(blocks)
+    assert not blocks.left, f"the test does not use {blocks.left}"
+    print(f"{len(STEPS)} passed, 0 failed, 0 skipped")
+
+
+def main() -> None:
+    os.environ["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "proxy-operator"
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PROXY_OPERATOR_CACHE": os.environ.get("PROXY_OPERATOR_CACHE") or str(cache),
+        "KUBEBUILDER_ASSETS": os.environ.get("KUBEBUILDER_ASSETS", ""),
+        "DEMO_PROGRAMS": str((TARGET / "debug").resolve()),
+    }
+    # The plain demo could not download this in the namespace.
+    run(f"{REPOSITORY}/hack/setup/python.sh requests")
+    user = ["--map-user=0", "--map-group=0"] if os.geteuid() else []
+    command = ["unshare", *user, "--net", "--mount", sys.executable, __file__, "--isolated"]
+    with tempfile.TemporaryDirectory(prefix="own-list-") as home:
+        prepare(Path(home))
+        sys.exit(subprocess.call(command, env={**environment, "HOME": home}))
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["--isolated"]:
+        follow_pages()
+    else:
+        main()

@@ -1,0 +1,461 @@
+"""The same cases for requests, httpx, aiohttp, Crawlee and curl_cffi."""
+
+import asyncio
+import gc
+import logging
+import os
+import pickle
+import threading
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, contextmanager
+
+import aiohttp
+import httpx
+import pytest
+import requests
+from crawlee import Request
+from crawlee.crawlers import BasicCrawler, HttpCrawler
+from crawlee.storage_clients import MemoryStorageClient
+from crawlee.storages import RequestQueue
+from crawling.proxy_sites import apply_site, site_status, wait_for_refusal
+from crawling.run import pages
+from crawling.system import cooldowns, kubectl, objects, wait_for
+from crawling.usage import usage
+from crawling.web import CAPTCHA, DIRECT, EXITS, SECRETS
+
+from crawl_leases import Client, ConfigurationError, NoProxyAvailable, PageRefused, _background, alease, lease
+from crawl_leases._log import crawl_log
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
+from crawl_leases.curl_cffi import AsyncLeaseSession
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
+from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
+each_library = pytest.mark.parametrize("library", LIBRARIES)
+TOO_MANY = (429, {"Retry-After": "1"}, "Slow down")
+
+
+def captcha(response):
+    return "Banned" if "captcha" in response.text else None
+
+
+async def async_captcha(response):
+    return "Banned" if b"captcha" in await response.read() else None
+
+
+@contextmanager
+def client(library, pool, **options):
+    """Yields a function that sends a request, and returns the status code. It fetches a list of URLs in parallel."""
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        match library:
+            case "requests":
+                session = LeaseSession(pool, rule=captcha, **options)
+            case "httpx":
+                session = httpx.Client(transport=LeaseTransport(pool, verify=False, rule=captcha, **options))
+            case "async httpx":
+                session = httpx.AsyncClient(transport=AsyncLeaseTransport(pool, verify=False, rule=captcha, **options))
+            case "aiohttp":
+                session = lease_session(LeaseMiddleware(pool, rule=async_captcha, **options))
+            case "crawlee":
+                session = LeaseHttpClient(pool, impit={"verify": False}, rule=async_captcha, **options)
+            case "curl_cffi":
+                session = CurlSession(pool, verify=False, rule=captcha, **options)
+            case "async curl_cffi":
+                session = AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
+        blocks = library in ("requests", "httpx", "curl_cffi")
+        session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
+
+        async def fetch(method, url, body):
+            match library:
+                case "async curl_cffi":
+                    return (await session.request(method, url, data=body)).status_code
+                case "requests" | "curl_cffi":
+                    return session.request(method, url, data=body, verify=False).status_code
+                case "httpx":
+                    return session.request(method, url, content=body, follow_redirects=True).status_code
+                case "async httpx":
+                    return (await session.request(method, url, content=body, follow_redirects=True)).status_code
+                case "aiohttp":
+                    return (await session.request(method, url, data=body, ssl=False)).status
+                case "crawlee":
+                    return (await session.send_request(url, method=method, payload=body)).status_code
+
+        async def fetch_all(urls):
+            calls = [fetch("GET", url, None) for url in urls]
+            return await asyncio.gather(*(asyncio.to_thread(asyncio.run, it) if blocks else it for it in calls))
+
+        try:
+            yield lambda url, body=None: runner.run(
+                fetch_all(url) if isinstance(url, list) else fetch("POST" if body else "GET", url, body)
+            )
+        finally:
+            runner.run(stack.aclose())
+
+
+def shows_password(error, log=""):
+    text = repr(error) + "".join(traceback.format_exception(error)) + log
+    return any(secret in text for secret in SECRETS)
+
+
+@pytest.mark.group("slow", main=["True-requests"])
+@each_library
+@pytest.mark.parametrize("pace", [True, False])
+def test_bans_bad_pages_and_broken_proxies_are_told_apart(library, shop, monkeypatch, pace):
+    monkeypatch.setenv("NO_PROXY", f"*,{shop.host}")
+    shop.break_first(502)
+    shop.ban_first(1, CAPTCHA)
+    with client(library, "six", pace=pace) as fetch:
+        assert fetch(f"{shop.https}/form?item=a%20b c#top", b"order") == 200
+        assert [visit.body for visit in shop.visits] == [b"order"] * 2
+        # The POST may have been a login, so the first page takes its exit. The other three test the suspected exits.
+        assert [fetch(url) for url in pages(shop.http, 4)] == [200] * 4
+        assert [fetch(url) for url in pages(shop.https, 3, "forbidden")] == [403] * 3
+        with pytest.raises(PageRefused):
+            fetch(f"{shop.http}/captcha")
+        shop.proxy_error = lambda exit: None
+        assert fetch(f"{shop.http}/crash", b"payment") == 500
+    # The banned exit may get its turn again after a pause. A POST that it refuses is not carried out, and is retried.
+    assert sum(visit.body == b"payment" and visit.address != shop.addresses()[0] for visit in shop.visits) == 1
+    assert cooldowns(shop) <= {shop.addresses()[0], *(shop.broken if pace else ())}
+    wait_for_refusal(shop) if pace else wait_for("the cooldown", lambda: cooldowns(shop))
+    assert DIRECT not in shop.addresses()
+    assert not any("authorization" in name for visit in shop.visits for name in visit.headers)
+
+
+@pytest.mark.group("slow")
+def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
+    """The site refuses the page twice, and then the control request."""
+    shop.policy = lambda visit: (403 if 2 <= len(shop.visits) <= 4 else 200, {}, "page")
+    with LeaseSession("one", retries=1) as session:
+        assert [session.get(url).status_code for url in pages(shop.http, 2)] == [200, 200]
+
+
+def test_a_request_that_outlives_its_session_causes_no_second_summary(shop, caplog):
+    def redirect_late(visit):
+        return (302, {"Location": "/page/0"}, "") if visit.path == "/late" and is_closed.wait(60) else None
+
+    caplog.set_level(logging.INFO)
+    is_closed, shop.policy = threading.Event(), redirect_late
+    with ThreadPoolExecutor() as threads:
+        with LeaseSession("six") as session:
+            assert all(session.get(url).ok for url in pages(shop.http, 10))
+            late = threads.submit(session.get, f"{shop.http}/late")
+            wait_for("the last request", lambda: len(shop.visits) > 10)
+        is_closed.set()
+        assert late.result().ok
+    session.close()
+    crawl_log.end_all()
+    assert caplog.text.count("Summary of") == 1
+
+
+@pytest.mark.group("slow", main=["rotating-httpx", "sessions-aiohttp"])
+@each_library
+@pytest.mark.parametrize("pool", ["rotating", "sessions"])
+def test_a_gateway_changes_the_exit_after_a_ban(library, pool, shop):
+    shop.ban_first(3)
+    with client(library, pool) as fetch:
+        assert fetch(shop.https) == 200
+
+
+@pytest.mark.group("more-crawls", main=["aiohttp", "requests"])
+@each_library
+def test_a_refusal_at_a_gateway_costs_only_its_own_connection(library, shop):
+    shop.policy, shop.delay = lambda visit: CAPTCHA if visit.address in shop.addresses()[1:2] else None, 0.05
+    with client(library, "rotating", max_leases=1, requests_per_proxy=2) as fetch:
+
+        def fetch_two():
+            earlier = len(shop.visits)
+            assert fetch(pages(shop.https, 2)) == [200, 200]
+            return {visit.address for visit in shop.visits[earlier:]}
+
+        wait_for("a second connection", lambda: fetch_two() and len(shop.addresses()) > 1)
+        good, banned = shop.addresses()[:2]
+        wait_for("the good connection", lambda: good in fetch_two(), timeout=20)
+    assert sum(visit.address == banned for visit in shop.visits) == 1
+
+
+@pytest.mark.group("slow", main=["aiohttp", "requests"])
+@each_library
+def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
+    shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 100_000)
+    with client(library, "one") as fetch:
+        assert fetch(shop.http) == 200
+    assert len(shop.visits) == 2 and cooldowns(shop) == set()
+    counted = usage(shop)
+    assert (counted["pages"], counted["refusals"]) == (1, 1) and 100_200 < counted["bytes"] < 101_500
+
+
+def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
+    shop.ban_first(1, TOO_MANY)
+    with LeaseSession("six", pace=False) as session:
+        assert session.get(shop.http).ok
+    assert cooldowns(shop) == set(shop.addresses()[:1])
+
+
+def test_waiting_for_a_ceiling_is_no_lack_of_proxies(shop, caplog, monkeypatch):
+    """The last request waits for longer than `wait`."""
+    apply_site(shop, maxRequestsPerSecond=4)
+    with ThreadPoolExecutor(32) as threads, LeaseSession("six", wait=0) as session:
+        # On a busy machine, the first lease can take any time.
+        with monkeypatch.context() as patient:
+            patient.setattr("crawl_leases._adapter.adapter.MIN_REPLACE_SECONDS", 120)
+            assert session.get(shop.http).ok
+        caplog.clear()
+        assert all(response.ok for response in threads.map(session.get, pages(shop.http, 32)))
+        assert len(objects("proxyleases")) < 6
+    assert "waiting for a proxy" not in caplog.text
+
+
+def test_a_blocked_site_is_refused_at_once(shop):
+    apply_site(shop, blocked=True)
+    with LeaseSession("six") as session, pytest.raises(NoProxyAvailable, match="SiteBlocked"):
+        session.get(shop.http)
+    assert shop.visits == []
+
+
+@each_library
+def test_errors_and_logs_have_no_password(library, shop, caplog):
+    caplog.set_level(logging.DEBUG)
+    shop.proxy_error = lambda exit: 503
+    with client(library, "six") as fetch, pytest.raises(Exception) as failure:
+        fetch(shop.https)
+    assert shop.proxy_errors >= 6
+    assert not shows_password(failure.value, caplog.text)
+
+
+def test_a_plain_lease_gives_aiohttp_the_login_apart(shop):
+    async def main():
+        async with alease("six") as proxy, aiohttp.ClientSession() as session:
+            assert proxy.exit_ip in await (await session.get(shop.http, **proxy.aiohttp)).text()
+            shop.proxy_error = lambda exit: 503
+            await session.get(shop.https, **proxy.aiohttp)
+
+    with pytest.raises(aiohttp.ClientHttpProxyError, match="503") as failure:
+        asyncio.run(main())
+    assert not shows_password(failure.value)
+
+
+def test_each_move_of_a_plain_lease_with_a_session_causes_a_warning(shop, caplog):
+    with lease("six", target=shop.host, session=f"account-{shop.host}") as proxy:
+        for _ in range(2):
+            first = proxy.exit
+            proxy.banned()
+            wait_for("another exit", lambda first=first: proxy.exit != first)
+    assert caplog.text.count("SessionMoved") == 2
+
+
+def test_the_only_exit_gets_no_cooldown_and_a_refusal_is_returned_after_the_wait(shop):
+    # The server calls a host closed after five seconds of refusals, and may hear of the first one late.
+    with LeaseSession("one", wait=10) as session:
+        assert session.get(shop.http).ok
+        shop.ban_first()
+        assert session.get(f"{shop.http}/next").status_code == 403
+    wait_for("the status", lambda: site_status(shop).get("hosts", [{}])[0].get("refusesAllExitsSince"))
+    assert f"{shop.host} refuses every exit" in kubectl("px", "why", "--pool=one", f"--site={shop.host}")
+    assert cooldowns(shop) == set()
+
+
+@pytest.mark.group("slow")
+def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(shop):
+    with LeaseSession("one", wait=0, pace=False) as session:
+        paths = ["/forbidden/1", "/", "/forbidden/2"]
+        assert [session.get(shop.http + path).status_code for path in paths] == [403, 200, 403]
+        assert cooldowns(shop) == set()
+        shop.ban_first()
+        with pytest.raises(NoProxyAvailable, match="InCooldown"):
+            session.get(f"{shop.http}/next")
+    assert cooldowns(shop) == {EXITS[0]}
+
+
+@pytest.mark.group("slow")
+def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
+    shop.proxy_error = {EXITS[0]: 502}.get
+    with ExitStack() as stack:
+        for exit in [stack.enter_context(lease("six", target=shop.host)).exit for _ in EXITS]:
+            if exit.exit_ip != EXITS[0]:
+                ban = {"result": "Banned", "binding": exit.binding}
+                _background.submit(Client().api().report(exit.lease_name, ban)).result()
+    assert cooldowns(shop) == set(EXITS[1:])
+    with ThreadPoolExecutor(8) as threads, LeaseSession("six") as session:
+        waiting = [threads.submit(session.get, url) for url in pages(shop.http, 8)]
+        wait_for("the reason", lambda: "InCooldown" in caplog.text)
+        assert not any(page.done() for page in waiting)
+
+
+@pytest.mark.group("slow")
+def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses_run_out(shop):
+    with LeaseSession("six", session=shop.host) as session:
+        greeting = session.get(shop.http).text
+        shop.policy = lambda visit: (503, {}, "Later") if len(shop.visits) < 6 else None
+        assert session.get(f"{shop.http}/busy").text == greeting
+        shop.ban_first()
+        response = session.get(f"{shop.http}/next")
+        assert response.ok and response.text != greeting
+
+
+@pytest.mark.parametrize("pace", [True, False])
+def test_an_account_leaves_its_exit_for_a_ban_but_not_for_a_page(shop, pace):
+    shop.ban_first()
+    with LeaseSession("six", session=shop.host, pace=pace) as session:
+        greeting = session.get(shop.http).text
+        assert session.get(f"{shop.http}/forbidden").status_code == 403
+        assert session.get(shop.http).text == greeting
+    assert cooldowns(shop) == (set() if pace else set(shop.addresses()[:1]))
+
+
+def test_a_broken_proxy_is_left_even_without_retries(shop):
+    shop.break_first(402)
+    with LeaseSession("six", retries=0, max_leases=1) as session:
+        assert session.get(shop.http).status_code == 402
+        wait_for("another exit", lambda: session.get(shop.http).ok)
+    assert cooldowns(shop) == set()
+
+
+def test_a_rule_that_fails_does_not_keep_the_lease(shop):
+    with LeaseSession("one", rule=lambda response: len(shop.visits) == 1) as session:
+        with pytest.raises(ConfigurationError, match='"Banned".*True'):
+            session.get(shop.http)
+        assert session.get(shop.http).ok
+
+
+def test_no_side_door_leaves_without_a_proxy(shop):
+    challenge = (401, {"WWW-Authenticate": 'Digest realm="shop", nonce="1"'}, "")
+    shop.policy = lambda visit: None if "authorization" in visit.headers else challenge
+    with LeaseSession("six") as session:
+        assert session.get(shop.http, auth=requests.auth.HTTPDigestAuth("jane", "secret")).ok
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=3))
+        with pytest.raises(ConfigurationError):
+            session.get(shop.http)
+
+    async def without_middlewares():
+        async with lease_session(LeaseMiddleware("six")) as session:
+            await session.get(shop.http, middlewares=())
+
+    with pytest.raises(ConfigurationError):
+        asyncio.run(without_middlewares())
+    with pytest.raises(ConfigurationError):
+        lease_crawler(BasicCrawler, LeaseHttpClient("six"))
+    assert DIRECT not in shop.addresses()
+
+
+def test_cancelled_requests_give_their_places_back(shop):
+    async def main():
+        async with httpx.AsyncClient(transport=AsyncLeaseTransport("one", verify=False)) as session:
+            await session.get(shop.http)
+            for step in range(40):
+                await asyncio.gather(asyncio.wait_for(session.get(shop.http), step / 10_000), return_exceptions=True)
+            return await asyncio.wait_for(session.get(shop.http), 60)
+
+    assert asyncio.run(main()).status_code == 200
+
+
+def test_a_crawler_of_crawlee_gets_all_pages(shop):
+    shop.ban_first()
+    urls, handled = sorted(pages(shop.http, 40)), []
+
+    async def handle(context):
+        handled.append(context.request.url)
+
+    async def main():
+        leases = LeaseHttpClient("six")
+        options = {"storage_client": MemoryStorageClient(), "configure_logging": False, "respect_robots_txt_file": True}
+        await lease_crawler(HttpCrawler, leases, request_handler=handle, **options).run(
+            [*urls, f"{shop.http}/forbidden"]
+        )
+        async with leases, leases.stream(shop.http) as response:
+            assert b"Hello" in b"".join([part async for part in response.read_stream()])
+
+    asyncio.run(main())
+    assert sorted(handled) == urls
+    wait_for_refusal(shop)
+    assert cooldowns(shop) <= set(shop.addresses()[:1])
+    assert DIRECT not in shop.addresses()
+
+
+def test_crawlee_adds_no_retries(web, shop):
+    broken = web.site()
+    broken.proxy_error = lambda exit: 503
+    forms = [Request.from_url(f"{base}/crash/pay", method="POST", payload=base) for base in (shop.http, shop.https)]
+
+    async def main():
+        leases = LeaseHttpClient("six", retries=1, impit={"verify": False})
+        queue = await RequestQueue.open(alias="retries", storage_client=MemoryStorageClient())
+        options = {"storage_client": MemoryStorageClient(), "configure_logging": False, "request_manager": queue}
+        await lease_crawler(HttpCrawler, leases, **options).run([*forms, f"{shop.http}/crash", broken.https])
+
+    asyncio.run(main())
+    assert sorted(visit.body.decode() for visit in shop.visits) == ["", "", shop.http, shop.https]
+    assert broken.proxy_errors == 2
+
+
+@pytest.mark.parametrize("library", ["requests", "httpx", "aiohttp"])
+def test_a_body_from_a_pipe_is_sent_only_once(library, shop):
+    shop.ban_first()
+    reader, writer = os.pipe()
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe, client(library, "six") as fetch:
+        assert fetch(shop.https, pipe) == 403
+    assert len(shop.visits) == 1
+
+
+@each_library
+def test_a_form_that_redirects_to_itself_is_sent_once_and_gets_its_page(library, shop):
+    answers = iter([(303, {"Location": "/form"}, ""), TOO_MANY])
+    shop.policy = lambda visit: next(answers, None)
+    with client(library, "six") as fetch:
+        assert fetch(f"{shop.https}/form", b"order") == 200
+    assert [visit.method for visit in shop.visits] == ["POST", "GET", "GET"]
+
+
+def test_crawlee_repeats_only_the_hop_that_has_failed(shop):
+    answers = iter([(302, {"Location": "/cart"}, ""), (500, {}, "")])
+    shop.policy = lambda visit: next(answers, None)
+    with client("crawlee", "six") as fetch:
+        assert fetch(f"{shop.https}/add") == 200
+    assert [visit.path for visit in shop.visits] == ["/add", "/cart", "/cart"] and len(shop.addresses()) == 1
+
+
+def test_aiohttp_waits_for_100_continue_again_in_a_retry(web, shop):
+    async def serve(reader, writer):
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        if len(heads) == 1:
+            writer.write(b"HTTP/1.1 403 No\r\nContent-Length: 0\r\n\r\n")
+        else:
+            writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n" + await reader.readexactly(5))
+        await reader.read()
+
+    async def main():
+        async with lease_session(LeaseMiddleware("six")) as session:
+            return await (await session.post(url, data=b"order", expect100=True, ssl=False)).read()
+
+    heads, url = [], f"https://{shop.host}:{web._listen(serve, shop.host, web._tls)}"
+    assert asyncio.run(main()) == b"order"
+
+
+def test_a_copy_of_a_session_keeps_its_options_and_releases_its_own_leases(shop):
+    session = pickle.loads(pickle.dumps(LeaseSession("six", client=Client(), banned_status=[])))
+    assert session.get(f"{shop.http}/forbidden").status_code == 403 and len(shop.visits) == 1
+    del session
+    gc.collect()
+    wait_for("the release", lambda: not objects("proxyleases"))
+
+
+def test_the_encoding_that_a_rule_sets_reaches_the_program(shop):
+    shop.page = 200, {}, "Привет".encode("cp1251")
+
+    def rule(response):
+        response.encoding = "cp1251"
+        return captcha(response)
+
+    with httpx.Client(transport=LeaseTransport("six", rule=rule)) as session:
+        assert session.get(shop.http).text == "Привет"
+    with CurlSession("six", rule=rule) as session:
+        assert session.get(shop.http).text == "Привет"
+    with LeaseSession("six", rule=rule) as session:
+        assert session.get(shop.http, stream=True).text == "Привет"

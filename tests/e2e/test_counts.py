@@ -1,0 +1,192 @@
+"""The server's sums are compared with the requests that a site has seen, and with the bytes in its tunnels."""
+
+import asyncio
+import gzip
+import random
+import subprocess
+import uuid
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+from crawling.run import crawl, pages
+from crawling.system import administer, kubectl, wait_for
+from crawling.usage import usage
+from test_adapters import TOO_MANY, each_library
+from test_released import write_kubeconfig
+
+from crawl_leases import Client, lease
+from crawl_leases.aiohttp import LeaseMiddleware, lease_session
+from crawl_leases.crawlee import LeaseHttpClient
+from crawl_leases.curl_cffi import AsyncLeaseSession
+from crawl_leases.curl_cffi import LeaseSession as CurlSession
+from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+
+PAGES = 5
+#: It has about 10 kB when it is compressed, and seven times as much before.
+TEXT = "".join(f'<li class="product in-stock on-sale">{random.Random(n).random():.12f}</li>\n' for n in range(1300))
+GZIP, CHUNKED = {"Content-Encoding": "gzip"}, {"Transfer-Encoding": "chunked"}
+PACKED = gzip.compress(TEXT.encode(), 6)
+RESPONSES = {
+    "large": (200, {}, TEXT * 5),
+    "gzip": (200, GZIP, PACKED),
+    "chunked": (200, GZIP | CHUNKED, PACKED),
+    "new connections": (200, GZIP | {"Connection": "close"}, PACKED),
+}
+
+
+def sites_with(web, responses):
+    sites = {kind: web.site() for kind in responses}
+    for kind, site in sites.items():
+        site.page = responses[kind]
+    return sites
+
+
+def assert_true_counts(sites):
+    for kind, site in sites.items():
+        counted = usage(site)
+        print(f"{kind}: {counted['bytes'] / site.bytes.total():.2f}")
+        assert counted["bytes"] == pytest.approx(site.bytes.total(), rel=0.15), kind
+        assert (counted["pages"], counted["refusals"], counted["errors"]) == (PAGES, 0, 0), kind
+
+
+@asynccontextmanager
+async def client(library):
+    """Yields a function that fetches a page without a rule, so that most libraries read its body late."""
+
+    async def with_requests(url, body, streams):
+        data = iter([body]) if body and streams else body
+        return session.request("PUT" if body else "GET", url, data=data, stream=streams, verify=False).content
+
+    async def with_httpx(url, body, streams):
+        return session.request("PUT" if body else "GET", url, content=iter([body]) if body and streams else body)
+
+    async def parts(body):
+        yield body
+
+    async def with_async_httpx(url, body, streams):
+        await session.request("PUT" if body else "GET", url, content=parts(body) if body and streams else body)
+
+    async def with_aiohttp(url, body, streams):
+        data = parts(body) if body and streams else body
+        await (await session.request("PUT" if body else "GET", url, data=data, ssl=False)).read()
+
+    async def with_crawlee(url, body, streams):
+        if not streams:
+            return await session.send_request(url, method="PUT" if body else "GET", payload=body)
+        async with session.stream(url, method="PUT" if body else "GET", payload=body) as response:
+            return [chunk async for chunk in response.read_stream()]
+
+    async def with_curl_cffi(url, body, streams):
+        content = iter([body]) if body and streams else body
+        response = session.request("PUT" if body else "GET", url, content=content, stream=streams)
+        return list(response.iter_content()) if streams else None
+
+    async def with_async_curl_cffi(url, body, streams):
+        content = parts(body) if body and streams else body
+        response = await session.request("PUT" if body else "GET", url, content=content, stream=streams)
+        return await response.acontent() if streams else None
+
+    match library:
+        # Without a browser's large keys, the resumed handshakes of curl are much smaller than our estimate.
+        case "curl_cffi":
+            with CurlSession("six", verify=False, impersonate="chrome") as session:
+                yield with_curl_cffi
+        case "async curl_cffi":
+            async with AsyncLeaseSession("six", verify=False, impersonate="chrome") as session:
+                yield with_async_curl_cffi
+        case "requests":
+            with LeaseSession("six") as session:
+                yield with_requests
+        case "httpx":
+            with httpx.Client(transport=LeaseTransport("six", verify=False)) as session:
+                yield with_httpx
+        case "async httpx":
+            async with httpx.AsyncClient(transport=AsyncLeaseTransport("six", verify=False)) as session:
+                yield with_async_httpx
+        case "aiohttp":
+            async with lease_session(LeaseMiddleware("six")) as session:
+                yield with_aiohttp
+        case "crawlee":
+            async with LeaseHttpClient("six", impit={"verify": False}) as session:
+                yield with_crawlee
+
+
+@each_library
+def test_an_adapter_counts_the_bytes_on_the_wire(library, web):
+    sites = sites_with(web, RESPONSES | {"upload": None})
+
+    async def main():
+        async with client(library) as fetch:
+            for kind, site in sites.items():
+                for number, url in enumerate(pages(site.https, PAGES)):
+                    await fetch(url, PACKED if kind == "upload" else None, streams=number % 2 == 0)
+
+    asyncio.run(main())
+    assert_true_counts(sites)
+
+
+def test_scrapy_counts_the_bytes_on_the_wire(web, tmp_path):
+    sites = sites_with(web, RESPONSES)
+    crawl(tmp_path, [url for site in sites.values() for url in pages(site.https, PAGES)])
+    assert_true_counts(sites)
+
+
+@pytest.mark.parametrize("pace", [True, False])
+def test_each_request_counts_once_whatever_its_verdict(shop, pace):
+    shop.break_first(502)
+    shop.ban_first(1, TOO_MANY)
+    with LeaseSession("six", pace=pace) as session:
+        for url in [*pages(shop.https, 3), f"{shop.https}/forbidden", *pages(shop.https, 3)]:
+            session.get(url, verify=False)
+    refusals, counted = sum(visit.was_refused for visit in shop.visits), usage(shop)
+    assert len(shop.visits) - refusals > 6, "there was a control request"
+    expected = len(shop.visits) - refusals, refusals, shop.proxy_errors
+    assert (counted["pages"], counted["refusals"], counted["errors"]) == expected
+
+
+def test_a_body_counts_although_its_lease_has_ended(shop):
+    shop.page = (200, CHUNKED, TEXT)
+    with LeaseSession("six") as session:
+        response = session.get(shop.https, stream=True, verify=False)
+    assert response.text == TEXT
+    wait_for("the bytes", lambda: usage(shop)["bytes"] > len(TEXT))
+    assert usage(shop)["pages"] == 1
+
+
+def test_a_single_lease_counts_what_its_program_reports(shop):
+    with lease("six", target=shop.host) as proxy:
+        proxy.ok(bytes=1)
+        proxy.ok(bytes=20)
+        proxy.error()
+        proxy.rate_limited(bytes=300)
+        proxy.banned(bytes=4000)
+        proxy.rotate()
+    assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize("subresources", [["renew", "report"], ["renew"]], ids=["named", "no reports"])
+def test_a_role_that_may_not_send_batches_counts_each_request_once(shop, tmp_path, subresources):
+    name, version = f"narrow-{uuid.uuid4().hex[:8]}", "rbac.authorization.k8s.io/v1"
+    rules = [
+        {"resources": ["proxyleases"], "verbs": ["create", "get", "delete"]},
+        {"resources": [f"proxyleases/{it}" for it in subresources], "verbs": ["create"], "resourceNames": [name]},
+    ]
+    rules = [{"apiGroups": ["leases.crawl.example.com"], **rule} for rule in rules]
+    binding = {"roleRef": {"kind": "Role", "name": name}, "subjects": [{"kind": "ServiceAccount", "name": name}]}
+    administer("POST", "serviceaccounts", {"metadata": {"name": name}}, "v1")
+    administer("POST", "roles", {"metadata": {"name": name}, "rules": rules}, version)
+    administer("POST", "rolebindings", {"metadata": {"name": name}, **binding}, version)
+    kubeconfig = write_kubeconfig(tmp_path, kubectl("create", "token", name).strip())
+    can_lease = ["kubectl", "auth", "can-i", "create", "proxyleases", "--quiet", "--kubeconfig", kubeconfig]
+    wait_for("the role", lambda: subprocess.run(can_lease).returncode == 0)
+    with lease("six", target=shop.host, name=name, ttl=10, client=Client(kubeconfig)) as proxy:
+        proxy.ok(bytes=1)
+        proxy.ok(bytes=20)
+        wait_for("the counts", lambda: usage(shop)["bytes"] == 21)
+        proxy.ok(bytes=300)
+    assert +usage(shop) == {"pages": 3, "bytes": 321}

@@ -1,0 +1,474 @@
+"""`kubectl px dashboard` in Chromium. The incidents are staged on the running system. TEST_CLOUD is its mock cloud.
+
+The page shows all namespaces, so the tests that look at it run alone.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from urllib.parse import urlsplit
+
+import pytest
+import requests
+from crawling.system import TIMEOUT, administer, killed, namespace, objects, wait_for
+from playwright.sync_api import Page, expect, sync_playwright
+
+ADMIN = os.environ.get("TEST_ADMIN_KUBECONFIG")
+LEASES = "leases.crawl.example.com/v1alpha1"
+expect.set_options(timeout=TIMEOUT * 1000)
+
+
+def kubectl(*arguments, send=None):
+    command = ["kubectl", "--kubeconfig", ADMIN, "-n", namespace(), *arguments]
+    return subprocess.run(command, input=json.dumps(send), stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def create(*items):
+    listed = {"apiVersion": "v1", "kind": "List", "items": items}
+    return kubectl("create", "--validate=false", "-o", "json", "-f", "-", send=listed)
+
+
+def lease(name, pool, **spec):
+    spec = {"poolRef": {"name": pool}, "waitSeconds": 300, **spec}
+    return {"apiVersion": LEASES, "kind": "ProxyLease", "metadata": {"name": name}, "spec": spec}
+
+
+def report(name, result, **spec):
+    body = {"apiVersion": LEASES, "kind": "LeaseReport", "spec": {"result": result, **spec}}
+    return administer("POST", f"proxyleases/{name}/report", body)
+
+
+def site(name, **spec):
+    return {"apiVersion": LEASES, "kind": "ProxySite", "metadata": {"name": name}, "spec": spec}
+
+
+@contextmanager
+def crawl(name):
+    """Reports as the holder of a lease who has more work than its pace allows."""
+    ended = threading.Event()
+
+    def keep_reporting():
+        kept = {}
+        while not ended.wait(1):
+            counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
+            pace = report(name, "OK", pace=kept | counts, inTraffic=True, traffic={"ok": 2})["status"]["pace"]
+            kept = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
+
+    with ThreadPoolExecutor() as executor:
+        reports = executor.submit(keep_reporting)
+        try:
+            yield
+        finally:
+            ended.set()
+            reports.result()
+
+
+@contextmanager
+def dashboard(*flags):
+    with subprocess.Popen(["kubectl", "px", "dashboard", *flags], stdout=subprocess.PIPE, text=True) as process:
+        process.url = process.stdout.readline().strip()
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@pytest.fixture(scope="module")
+def url():
+    with dashboard("--kubeconfig", ADMIN) as process:
+        yield process.url
+
+
+@pytest.fixture(scope="module")
+def browser():
+    if not (chromium := shutil.which("chromium")):
+        pytest.skip("chromium is not installed")
+    flags = ["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*"]
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=chromium, args=flags)
+
+
+@pytest.fixture(scope="module")
+def no_leftovers():
+    """Deletes what the earlier tests of all workers have left, because the page would show it."""
+    # kubectl refuses to delete in all namespaces while it has one.
+    everywhere = ["--namespace=", "--all-namespaces"]
+    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", *everywhere, "--wait=false")
+
+
+@pytest.fixture
+def page(browser, no_leftovers):
+    """Fails on errors of scripts, on what the Content-Security-Policy blocks, and on requests to other hosts."""
+    faults = []
+    with browser.new_context() as context:
+        page = context.new_page()
+        # The failures of other tests keep their cards for ten minutes, and must not hide those of this one.
+        page.add_init_script(
+            "setInterval(() => document.querySelector('[data-key=more]')?.setAttribute('open', ''), 200)"
+        )
+        page.on("pageerror", faults.append)
+        page.on("console", lambda line: re.search("Content.Security|Trusted", line.text) and faults.append(line.text))
+        page.on("request", lambda request: urlsplit(request.url).hostname == "127.0.0.1" or faults.append(request.url))
+        yield page
+    assert faults == []
+
+
+@pytest.fixture
+def cleanup():
+    yield
+    kubectl("delete", "proxyleases,proxycooldowns,proxysites", "--all", "--wait=false")
+
+
+def problem(page, title):
+    return page.get_by_role("region", name="Problems").get_by_role("article").filter(has_text=title)
+
+
+def row(page, text):
+    return page.get_by_role("row").filter(has_text=text)
+
+
+def pool_row(page):
+    return page.locator(f'[data-key="Pools"] [data-key="{namespace()}/eu"]')
+
+
+def site_row(page, site):
+    return page.get_by_role("row").filter(has=page.get_by_role("link", name=site, exact=True))
+
+
+def test_only_the_printed_url_works_and_only_for_reading(url):
+    origin = url.rsplit("/", 2)[0]
+    assert origin.startswith("http://127.0.0.1:")
+    assert "default-src 'none'" in requests.get(url).headers["Content-Security-Policy"]
+    for wrong in ["/", "/api/overview", "//api/overview", f"/{'0' * 32}/api/overview"]:
+        assert requests.get(origin + wrong).status_code == 403
+    for host, status in {"localhost:1": 200, "shop.example": 403, "localhost.shop.example": 403}.items():
+        assert requests.get(url, headers={"Host": host}).status_code == status
+    assert requests.post(f"{url}api/overview").status_code == 405
+    again = ["kubectl", "px", "dashboard", "--port", str(urlsplit(url).port)]
+    assert "Choose another --port" in subprocess.run(again, capture_output=True, text=True, timeout=TIMEOUT).stderr
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_the_usage_from_before_the_start_of_the_dashboard_is_shown(page, cleanup):
+    create(lease("counted", "eu", target="counted.example"))
+    report("counted", "OK", inTraffic=True, traffic={"ok": 1200, "refusals": 34, "bytes": 5_600_000})
+    with dashboard("--kubeconfig", ADMIN) as process:
+        page.goto(process.url)
+        page.get_by_role("link", name="By day, site and pool").click()
+        # The first day has no chart. The tests can also run across midnight.
+        expect(page.get_by_text(re.compile("^Pages (today|a day)$"))).to_be_visible()
+        assert page.locator(".pages rect").count() <= 2
+        cells = ["counted.example", f"{namespace()}/eu", namespace(), "1,200", "34", "5.6 MB", "0.00", "0.00"]
+        expect(row(page, "counted.example").get_by_role("cell")).to_have_text(cells)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_the_owner_sees_the_machines_and_their_cost(page: Page) -> None:
+    placement = {"zone": "local-b", "spot": True, "pricePerHour": "1.25"}
+    template = {"spec": {"provider": "local", "placement": {"machineType": "tiny-1"}}}
+    spec = {"replicas": 2, "placements": [placement], "template": template}
+    create({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": "vms"}, "spec": spec})
+    try:
+        with dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
+            page.goto(process.url)
+            expect(page.get_by_role("group", name="Machine cost a day")).to_contain_text("60.00some machines have no")
+            # Earlier tests may have paid for a little traffic.
+            expect(page.get_by_role("group", name="Traffic cost today")).to_contain_text(re.compile(r"today\d+\.\d\d"))
+            costs = '[data-title="Machines a day"], [data-title="Traffic today"]'
+            expect(row(page, f"{namespace()}/vms").locator(costs)).to_have_text(["60.00", "0.00"])
+            expect(pool_row(page).locator(costs)).to_have_text(["no price", "0.00"])
+
+            machine = '[data-title="Provider"], [data-title="Machine"], [data-title="Age"]'
+            age = re.compile(r"^\d+ (s|min|h)$")
+            page.goto(f"{process.url}#proxies?q=spot+tiny-1")
+            expect(page.locator(machine)).to_have_text(["locallocal-b", "tiny-1spot", age] * 2)
+            # The pool eu names no zone, so this one is the provider's default.
+            page.get_by_label("Filter", exact=True).fill(f"{namespace()}/eu")
+            expect(page.locator(machine)).to_have_text(["locallocal-a", "default", age] * 3)
+
+        wide = ["get", "proxies", "-o", "wide", "-l", "crawl.example.com/pool=vms"]
+        wait_for("both instances", lambda: kubectl(*wide).count("local-b") == 2)
+        header, first, _ = kubectl(*wide).splitlines()
+        cells = [first[header.index(title) :].split(" ")[0] for title in ["PROVIDER", "ZONE", "TYPE", "SPOT"]]
+        assert cells == ["local", "local-b", "tiny-1", "true"]
+    finally:
+        kubectl("delete", "proxypool/vms", "--cascade=foreground")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_idle_sites_are_folded_away(page: Page, cleanup: None) -> None:
+    create(*(site(f"idle-{n}.example") for n in range(3)), site("busy.example", maxRequestsPerSecond=2))
+    create(lease("busy", "eu", target="busy.example", keepsPace=True))
+    with crawl("busy"), dashboard("--kubeconfig", ADMIN, "-n", namespace()) as process:
+        page.goto(process.url)
+        expect(site_row(page, "busy.example")).to_be_visible()
+        show = page.get_by_role("link", name=re.compile(r"^Show \d+ idle sites$"))
+        expect(show).to_be_visible()
+        # The idle sites of earlier tests may fill the first page.
+        idle = row(page, re.compile("Idle"))
+        expect(idle).to_have_count(0)
+        show.press("Enter")
+        expect(idle.nth(2)).to_be_visible()
+        # The link keeps the focus.
+        page.keyboard.press("Enter")
+        expect(idle).to_have_count(0)
+        page.get_by_label("Filter", exact=True).fill("idle-1")
+        expect(site_row(page, "idle-1.example")).to_be_visible()
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_site_bans_most_exits(page, url, cleanup):
+    create(*(lease(f"shop-{n}", "eu", target="banning.example") for n in range(3)))
+    for n, result in enumerate(["Banned", "Banned", "OK"]):
+        report(f"shop-{n}", result, httpStatus=200 if result == "OK" else 403)
+    page.goto(url)
+    expect(problem(page, "Mostly banned").first).to_be_visible()
+    page.get_by_label("Filter", exact=True).fill("banning.example")
+    found = site_row(page, "banning.example")
+    expect(found).to_contain_text("banning.example has banned 2 of 3 proxies (403)")
+    exits = [re.compile(r"^banned, \d+ min left 0 ok · 1 refused \(403\)$")] * 2 + ["100% succeed 1 ok"]
+    expect(found.locator(".counts")).to_have_text(exits)
+    found.get_by_role("link", name="Why no proxy?").click()
+    expect(page.get_by_role("status")).to_have_text("A lease for banning.example can get none of 3 proxies")
+    expect(row(page, "because of a ban")).to_contain_text("2InCooldown")
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    row(page, "because of a ban").get_by_role("button", name="Copy").click()
+    forgive = f"kubectl px forgive --pool {namespace()}/eu --site banning.example"
+    wait_for("the command in the clipboard", lambda: page.evaluate("navigator.clipboard.readText()") == forgive)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_block_page_is_named(page, url, cleanup):
+    create(lease("walled", "eu", target="walled.example"))
+    report("walled", "OK", failure={"owner": "Host", "host": "walled.example", "answer": "202", "block": "aws-waf"})
+    page.goto(f"{url}#sites?q=walled.example")
+    expect(site_row(page, "walled.example")).to_contain_text("(aws-waf): only a browser can help")
+    expect(page.locator(".counts").first).to_have_text("block page aws-waf")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_the_status_of_error_pages_is_named(page: Page, url: str, cleanup: None) -> None:
+    create(lease("expired", "eu", target="expired.example"))
+    report("expired", "OK", inTraffic=True, traffic={"ok": 30, "errorPages": 24, "errorStatus": 401})
+    page.goto(url)
+    expect(problem(page, "expired.example: Mostly 4xx")).to_contain_text("(401)")
+    page.goto(f"{url}#sites?q=expired.example")
+    expect(site_row(page, "expired.example")).to_contain_text("80% with 401")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_tunnels_are_not_shown_as_successes(page, url, cleanup):
+    create(lease("blind", "eu", target="blind.example"))
+    report("blind", "OK", inTraffic=True, traffic={"ok": 30, "tunnels": 30})
+    page.goto(f"{url}#sites?q=blind.example")
+    expect(page.locator(".counts").first).to_have_text("responses not seen 30 tunnels")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_pool_is_too_small(page, url, cleanup):
+    metadata, pool = {"name": "small"}, {"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool"}
+    metric = {"name": "leases", "type": "LeaseDemand", "poolRef": metadata, "targetPerReplica": 1}
+    scaling = {"targetRef": {**pool, **metadata}, "minReplicas": 1, "maxReplicas": 2, "metrics": [metric]}
+    create({**pool, "metadata": metadata, "spec": {"template": {"spec": {"provider": "local", "maxLeases": 1}}}})
+    try:
+        wait_for("the pool", lambda: "small" in [demand["metadata"]["name"] for demand in objects("leasedemands")])
+        scaler = {"apiVersion": "autoscale.example.com/v1alpha1", "kind": "AutoScaler", "metadata": metadata}
+        create(*(lease(f"small-{n}", "small") for n in range(5)), {**scaler, "spec": scaling})
+        page.goto(url)
+        found = problem(page, f"Pool {namespace()}/small is too small: no proxy for 3 leases")
+        expect(found).to_contain_text("Raise maxReplicas of AutoScaler small")
+        found.get_by_role("link", name="Why no proxy?").click()
+        expect(row(page, "every slot is taken")).to_contain_text("2AtCapacity")
+        page.get_by_role("link", name="AutoScalers").click()
+        expect(page.get_by_role("listitem")).to_contain_text("1 to 2")
+        expect(page.get_by_role("img", name="Replicas over time: 1, 2")).to_be_visible()
+        expect(page.get_by_role("article")).to_contain_text("TooManyReplicas")
+    finally:
+        kubectl("delete", "autoscaler/small", "proxypool/small", "--ignore-not-found", "--wait=false")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
+    create(site("capped.example", maxRequestsPerSecond=2), site("closed.example", blocked=True))
+    create(
+        lease("paced", "eu", target="www.capped.example", keepsPace=True),
+        *(lease(f"unpaced-{n}", "eu", target="capped.example") for n in range(3)),
+    )
+    with crawl("paced"):
+        page.goto(url)
+        problem(page, "Leases escape the ceiling of capped.example").get_by_role("link", name="Details").click()
+        expect(site_row(page, "capped.example")).to_contain_text("more proxies would not help")
+        expect(page.get_by_role("img", name=re.compile(r"now (?!0 )[\d.]+ pages and 0 refusals"))).to_be_visible()
+        uid = administer("GET", "proxysites/capped.example")["metadata"]["uid"]
+        assert requests.get(f"{url}api/rates?{uid}").json()[uid][-1]["successes"] > 0
+        page.get_by_label("Filter", exact=True).fill("blocked")
+        expect(site_row(page, "closed.example")).to_be_visible()
+
+        page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
+        expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
+        why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
+        assert "The ceiling is 2 requests a second" in why and "add proxies" not in why.lower()
+        doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
+        assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
+    markup = '<img src=x onerror="alert(1)">'
+    created = json.loads(create(lease("marked", "eu", target="https://shop.example/?key=hunter2", session=markup)))
+    password = urlsplit(created["status"]["proxyURL"]).password
+    page.goto(f"{url}#leases")
+    expect(row(page, "marked")).to_contain_text(markup)
+    data = requests.get(f"{url}api/overview").text + requests.get(f"{url}api/leases").text
+    assert "shop.example" in data and password not in data and "hunter2" not in data
+    page.goto(f"{url}#why")
+    page.get_by_label("Site").fill(markup)
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("spec.target: Invalid value")).to_contain_text("<img src=x")
+    expect(page.locator("main img")).to_have_count(0)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_crawler_sees_what_is_forbidden_and_a_stale_page_says_so(page):
+    with dashboard() as process:
+        page.goto(process.url)
+        expect(page.get_by_text("Forbidden, so not checked").locator("..")).to_contain_text("proxies, proxypools")
+        expect(page.get_by_text(f"Forbidden outside namespace {namespace()}")).to_be_visible()
+        expect(pool_row(page)).to_contain_text(re.compile("forbidden.*0 of 6"))
+        expect(pool_row(page).locator(".number")).to_have_text(["forbidden", "0.00"])
+        page.get_by_role("link", name="AutoScalers").click()
+        expect(page.get_by_text("autoscalers: forbidden")).to_be_visible()
+        expect(page.get_by_text("There are no")).to_have_count(0)
+        expect(page.get_by_role("alert")).to_be_empty()
+    process.wait()
+    page.get_by_role("link", name="Proxies", exact=True).click()
+    expect(page.get_by_role("alert")).to_contain_text("This page is stale")
+    expect(row(page, f"{namespace()}/eu")).to_have_count(3)
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_lease_api_that_is_down_is_not_taken_for_empty(page, url):
+    with killed("lease-apiserver"):
+        page.goto(f"{url}#leases")
+        expect(page.get_by_text("proxyleases: unavailable")).to_be_visible()
+        expect(page.get_by_text("There are no")).to_have_count(0)
+        page.get_by_role("link", name="The lease API is unavailable").click()
+        expect(pool_row(page)).to_contain_text(re.compile("3 of 3.*unavailable"))
+
+
+# Gives the page the data of a fleet that has no echo target, and two AutoScalers.
+DEFAULT_INSTALLATION = """
+const json = Response.prototype.json;
+Response.prototype.json = async function () {
+  const data = await json.call(this);
+  for (const lease of data.leases ?? []) Object.assign(lease, {exitIP: null});
+  const samples = [{time: data.now, replicas: 1, recommended: 1}];
+  const scaler = (hold, n) => ({namespace: "n", name: `s${n}`, min: 1, max: 2, why: "", changes: [], samples, hold});
+  if (data.scalers) data.scalers = ["WindowIncomplete", "TooManyReplicas"].map(scaler);
+  return data;
+};
+"""
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, cleanup):
+    create(lease("unnamed", "eu"))
+    page.add_init_script(DEFAULT_INSTALLATION)
+    page.goto(f"{url}#leases")
+    expect(row(page, "unnamed")).to_contain_text("via 127.")
+    page.get_by_role("link", name="AutoScalers").click()
+    expect(page.locator("h3 .badge.warn")).to_have_text(["TooManyReplicas"])
+
+
+# Gives the page copies of a real proxy, a real lease and a real site.
+COPIES = """
+const json = Response.prototype.json;
+Response.prototype.json = async function () {
+  const data = await json.call(this);
+  const copies = ([row], length) => row ? Array.from({length}, (_, n) => ({...row, name: `copy-${n}`})) : [];
+  if (data.proxies) data.proxies = copies(data.proxies, 1000);
+  if (data.leases) data.leases = copies(data.leases, 10000);
+  const running = (row) => ({...row, site: row.name, level: "ok"});
+  if (data.summary) data.summary.sites = copies(data.summary.sites, 500).map(running);
+  return data;
+};
+"""
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_large_fleet_is_usable_by_keyboard(page, url, cleanup):
+    create(lease("model", "eu", target="model.example"))
+    page.add_init_script(COPIES)
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.goto(f"{url}#rates?page=2")
+    page.get_by_role("link", name="copy-20", exact=True).press("Enter")
+    expect(site_row(page, "copy-20").get_by_role("heading", name="Exits")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
+    page.goto(f"{url}#proxies")
+    page.get_by_role("link", name="Next").press("Enter")
+    expect(page.get_by_text("51 to 100 of 1,000")).to_be_visible()
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("101 to 150 of 1,000")).to_be_visible()
+    page.get_by_label("Views").get_by_text("Leases").press("Enter")
+    expect(page.get_by_text("1 to 50 of 10,000")).to_be_visible()
+    page.keyboard.type("/copy-9999")
+    expect(page.locator("tbody tr")).to_have_count(1)
+
+    # An update keeps the focus and the text.
+    kubectl("delete", "proxylease", "model")
+    expect(page.get_by_text("There are no leases")).to_be_visible()
+    expect(page.get_by_label("Filter", exact=True)).to_be_focused()
+    expect(page.get_by_label("Filter", exact=True)).to_have_value("copy-9999")
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_a_cloud_token_expires(page, url, cleanup):
+    """The last test, because the operator leaves the cloud alone for some time afterwards."""
+    faults = f"{os.environ['TEST_CLOUD']}/admin/faults"
+    refusal = {"op": "get", "count": 1000, "fault": {"type": "fail", "with": "unauthorized"}}
+    requests.post(faults, json=refusal).raise_for_status()
+    try:
+        page.goto(url)
+        found = problem(page, "provider local rejects the operator's credentials")
+        expect(found).to_contain_text("providers file")
+        create(*(lease(f"more-{n}", "eu") for n in range(7)))
+        expect(problem(page, f"Pool {namespace()}/eu is too small")).to_contain_text("Mend CredentialsRejected")
+        found.get_by_role("link", name="Proxies").click()
+        expect(row(page, "CredentialsRejected").first).to_contain_text("the credentials are not accepted")
+    finally:
+        requests.delete(faults).raise_for_status()

@@ -1,0 +1,112 @@
+"""Runs the code blocks of the guides for Python, and the example for Go.
+
+shop.example.com is replaced by TEST_TARGET, an HTTPS URL with a certificate of TEST_TARGET_CA. TEST_ACCOUNT is a folder
+like the one that a pod has, and TEST_SERVER the URL of the API server.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from conftest import Leases
+from crawling import REPOSITORY
+
+GO_EXAMPLE = REPOSITORY / "examples/crawlers/go"
+NOT_RUN = "The tests do not run this block"
+
+
+def code_blocks(file: Path) -> Iterator[tuple[str, str, str]]:
+    """Yields the last heading, the language and the text of each block."""
+    page = file.read_text()
+    heading = ""
+    for part in re.finditer(r"^#+ ([^\n]*)$|^(<!--.*?-->\n)?```(\w+)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL):
+        title, comment, language, text = part.groups()
+        if title:
+            heading = title
+        elif NOT_RUN not in (comment or ""):
+            yield heading, language, text
+
+
+PAGES = ["docs/crawlers/scrapy.md", "docs/crawlers/python.md", "docs/crawlers/single-proxy.md", "docs/sites/retries.md"]
+ALL_BLOCKS = [block for page in PAGES for block in code_blocks(REPOSITORY / page)]
+FORWARDER = "Without a library"
+BLOCKS = [block for block in ALL_BLOCKS if block[0] != FORWARDER]
+#: test_forwarder.py runs these.
+FORWARDER_BLOCKS = [text for heading, _, text in ALL_BLOCKS if heading == FORWARDER]
+
+
+def build_go(folder: Path, source: str) -> None:
+    # With the flags of the other Go builds, the standard library is compiled only once.
+    build = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", "crawler", source]
+    subprocess.run(build, cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True, timeout=600)
+
+
+def in_test(text: str) -> str:
+    return (
+        text.replace("https://shop.example.com/", os.environ["TEST_TARGET"])
+        .replace("/var/run/secrets/kubernetes.io/serviceaccount", os.environ["TEST_ACCOUNT"])
+        .replace("https://kubernetes.default.svc", os.environ["TEST_SERVER"])
+    )
+
+
+def build_go_example(folder: Path, example: Path) -> None:
+    shutil.copytree(example, folder, dirs_exist_ok=True)
+    for file in folder.glob("*.go"):
+        file.write_text(in_test(file.read_text()))
+    build_go(folder, ".")
+
+
+def prepare_command(language: str, text: str, folder: Path) -> list[str]:
+    """Returns the command that runs a block in this folder. A block in the language `scrapy` is a spider."""
+    match language:
+        case "python":
+            return [sys.executable, "-c", text]
+        case "bash":
+            return ["bash", "-e", "-u", "-o", "pipefail", "-c", text]
+        case "scrapy":
+            (folder / "spider.py").write_text(text)
+            return [sys.executable, "-m", "scrapy", "runspider", "spider.py", "-L", "WARNING", "-O", "-:csv"]
+        case "go":
+            (folder / "main.go").write_text(text)
+            build_go(folder, "main.go")
+            return ["./crawler"]
+        case "js":
+            if not (shutil.which("node") and shutil.which("npm")):
+                pytest.skip("Node.js with npm is not installed")
+            modules = subprocess.check_output([REPOSITORY / "hack/setup/node-modules.sh"], text=True, timeout=900)
+            (folder / "node_modules").symlink_to(modules.strip())
+            (folder / "crawler.mjs").write_text(text)
+            return ["node", "crawler.mjs"]
+    raise ValueError(f"there is no way to run a block in {language}")
+
+
+def run_block(language: str, text: str, folder: Path) -> str:
+    """Runs a block that takes its own leases, and returns its output."""
+    command = prepare_command(language, in_test(text), folder)
+    certificates = dict.fromkeys(
+        ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"], os.environ["TEST_TARGET_CA"]
+    )
+    # The target is on loopback. Some libraries reach it without the proxy by default.
+    environment = {**os.environ, **certificates, "NO_PROXY": "", "PYTHONPATH": str(REPOSITORY / "clients/python/src")}
+    return subprocess.check_output(command, cwd=folder, env=environment, text=True, timeout=300)
+
+
+@pytest.mark.parametrize(("heading", "language", "text"), BLOCKS, ids=[f"{block[0]}-{block[1]}" for block in BLOCKS])
+def test_a_code_block_works(heading: str, language: str, text: str, leases: Leases, tmp_path: Path) -> None:
+    assert run_block(language, text, tmp_path), "each block prints something"
+
+
+@pytest.mark.group("other-clients")
+@pytest.mark.needs("go")
+def test_go_example_works(leases: Leases, tmp_path: Path) -> None:
+    build_go_example(tmp_path, GO_EXAMPLE)
+    assert re.fullmatch(r"net/http: 200 .*\nColly: 200\n", run_block("bash", "./crawler", tmp_path))
+
+
+def test_the_blocks_are_found() -> None:
+    assert {language for _, language, _ in BLOCKS} == {"python"}

@@ -1,0 +1,145 @@
+"""Refusals that are not about the address rest one exit at most. The client's test_verdicts.py has the long crawls."""
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from crawling.proxy_sites import wait_for_refusal
+from crawling.run import Run, crawl, pages
+from crawling.system import cooldowns, pools, wait_for
+from crawling.web import EXITS, FORBIDDEN
+
+from crawl_leases.requests import LeaseSession
+
+pytestmark = pytest.mark.group("more-crawls")
+
+LIMITED = (429, {}, "Slow down")
+
+
+def test_random_refusals_rest_no_exit(shop, tmp_path):
+    chance = random.Random(1).random
+    shop.policy = lambda visit: FORBIDDEN if chance() < 0.05 else None
+    urls = pages(shop.http, 300)
+    assert crawl(tmp_path, urls).parsed == set(urls)
+    assert cooldowns(shop) == set()
+
+
+def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, shop, tmp_path):
+    proxies = [web._proxy(lambda _, exit=f"127.2.0.{number}": exit, f"127.2.0.{number}") for number in range(1, 41)]
+    banned = set()
+
+    def policy(visit):
+        if len(banned) < 16:
+            banned.add(visit.address)
+        return FORBIDDEN if visit.address in banned else None
+
+    shop.policy, shop.delay, urls = policy, 1, pages(shop.http, 150)
+    with pools(web, {"forty": (proxies, {"maxLeases": 1})}):
+        run = crawl(tmp_path, urls, CRAWL_LEASES_POOL="forty", CONCURRENT_REQUESTS=16, ROBOTSTXT_OBEY=False)
+    assert run.parsed == set(urls)
+
+
+def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
+    def policy(visit):
+        is_banned = len(shop.visits) % 7 > 0 if len(shop.visits) > 4 else len(shop.visits) == 3
+        return (403 if is_banned else 200), {}, "Hello"
+
+    shop.policy = policy
+    with LeaseSession("rotating", retries=2) as session:
+        assert all(session.get(url, headers={"Connection": "close"}).ok for url in pages(shop.http, 8))
+
+
+def test_a_banned_cookie_rests_no_exit(shop, tmp_path):
+    is_banned = True
+
+    def policy(visit):
+        if "cookie" not in visit.headers:
+            return 200, {"Set-Cookie": "visitor=1; Path=/"}, "Hello"
+        return FORBIDDEN if is_banned and len(shop.visits) > 40 else None
+
+    shop.policy, urls = policy, pages(shop.http, 80)
+    with Run(tmp_path, urls) as run:
+        wait_for("the warning", lambda: "check your headers, cookies and login" in run.log or cooldowns(shop))
+        assert cooldowns(shop) == set()
+        is_banned = False
+    assert run.parsed == set(urls)
+    assert cooldowns(shop) == set()
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "pace"), [("forbidden", 403, True), ("limited", 429, True), ("limited", 429, False)]
+)
+def test_the_first_pages_refuse_everybody(shop, monkeypatch, kind, status, pace):
+    monkeypatch.setattr("crawl_leases._rule.retry.RETRY_DEADLINE", 5)
+    with ThreadPoolExecutor(20) as threads, LeaseSession("six", pace=pace, retries=2, wait=20) as session:
+        responses = threads.map(session.get, pages(shop.http, 20, kind) + pages(shop.http, 20))
+        assert [response.status_code for response in responses] == [status] * 20 + [200] * 20
+    assert len(cooldowns(shop)) <= 1
+
+
+@pytest.mark.parametrize(("most", "banned"), [(1, 1), (16, 3)])
+def test_without_pacing_real_bans_are_reported_and_lose_no_page(shop, tmp_path, most, banned):
+    def policy(visit):
+        return FORBIDDEN if len(shop.visits) > 20 and visit.address in shop.addresses()[:banned] else None
+
+    shop.policy, shop.delay, urls = policy, 0.02, pages(shop.http, 80)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_MAX=most, CRAWL_LEASES_PACE=False).parsed == set(urls)
+    assert cooldowns(shop) == set(shop.addresses()[:banned])
+
+
+def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_rotate(shop):
+    shop.ban_first()
+    with LeaseSession("six", max_leases=1) as session:
+        assert all(session.get(url).ok for url in pages(shop.http, 3))
+    earlier = len(shop.visits)
+    with LeaseSession("six", max_leases=1, rotate=True) as session:
+
+        def crawl_on():
+            assert all(session.get(url).ok for url in pages(shop.http, 10))
+            return cooldowns(shop)
+
+        # The first trial of a bad exit comes after a minute.
+        assert wait_for("the cooldown", crawl_on, timeout=300) == set(shop.addresses()[:1])
+    assert not shop.visits[earlier].was_refused
+
+
+def test_without_pacing_a_crawler_whose_exits_are_all_banned_finds_others(shop):
+    with ThreadPoolExecutor(4) as threads, LeaseSession("six", max_leases=3, pace=False) as session:
+
+        def fetch_more():
+            return all(list(threads.map(session.get, pages(shop.http, 8))))
+
+        wait_for("three exits", lambda: fetch_more() and len(shop.addresses()) == 3)
+        banned = set(shop.addresses())
+        shop.policy = lambda visit: FORBIDDEN if visit.address in banned else None
+        wait_for("the reports", lambda: (fetch_more() or pytest.fail("a page is lost")) and cooldowns(shop) == banned)
+
+
+@pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
+@pytest.mark.parametrize("job_folder", [None, "job"])
+def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, refusal, job_folder):
+    def policy(visit):
+        is_unlucky = visit.path == "/page/5" and sum(other.path == visit.path for other in shop.visits) <= 3
+        return refusal if is_unlucky else None
+
+    shop.policy, urls = policy, pages(getattr(shop, scheme), 20)
+    run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0, JOBDIR=job_folder)
+    assert run.parsed == set(urls) and len(shop.visits) <= len(urls) + 4
+    wait_for_refusal(shop)
+    assert cooldowns(shop) == set()
+
+
+def test_without_pacing_a_429_rests_the_exit(shop, tmp_path):
+    shop.policy = lambda visit: LIMITED if len(shop.visits) == 5 else None
+    urls = pages(shop.http, 10)
+    assert crawl(tmp_path, urls, CRAWL_LEASES_PACE=False).parsed == set(urls)
+    assert cooldowns(shop) == {shop.visits[4].address}
+
+
+def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
+    shop.policy = lambda visit: (451, {}, "No") if visit.address == EXITS[0] else None
+    shop.delay = 0.05
+    run = crawl(tmp_path, pages(shop.https, 100))
+    (warning,) = [line for line in run.log.splitlines() if "keeps getting status" in line]
+    assert "WARNING: six-" in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning
+    assert "may be block pages" in run.log and "is healthy" not in run.log

@@ -1,0 +1,283 @@
+"""Crawls without a session that log in to a site which ties the login to the address."""
+
+import itertools
+import math
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from time import monotonic
+
+import pytest
+from crawling.logged_in import LIBRARIES, Worker
+from crawling.proxy_sites import apply_site
+from crawling.run import pages
+from crawling.system import administer, cooldowns, kubectl, objects, wait_for
+from crawling.web import EXITS
+
+from crawl_leases import NoProxyAvailable
+from crawl_leases._pool import login, rotation, slots
+from crawl_leases.requests import LeaseSession
+
+
+class Mail:
+    """Shows its login form, with status 200, to every address but the one that has logged in."""
+
+    def __init__(self, site, last_page=12):
+        self.last_page = last_page
+        #: By number of a page: the statuses and headers of its next responses to the user who has logged in.
+        self.failures = {}
+        self._addresses = {}
+        site.policy, site.delay = self._respond, 0.05
+
+    def _respond(self, visit):
+        token = visit.headers.get("authorization")
+        if visit.path == "/login":
+            login = token or f"sid={len(self._addresses)}"
+            self._addresses[login] = visit.address
+            return 200, {} if token else {"Set-Cookie": login}, "welcome /page/1"
+        number = int(visit.path.rpartition("/")[2])
+        link = f"/page/{number + 1}" if number < self.last_page else ""
+        if self._addresses.get(token or visit.headers.get("cookie")) != visit.address:
+            return 200, {}, f"form {link}"
+        status, headers = next(self.failures.get(number, iter(())), (200, {}))
+        return status, headers, f"{'page' if status == 200 else status} {link}"
+
+
+def members(session):
+    (crawl,) = session.get_adapter("http://")._adapter._crawls.values()
+    return [member for site in crawl.pool._sites.values() for member in site.supply.members]
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize(
+    "library, token", [*((library, None) for library in LIBRARIES), ("requests", "secret"), ("crawlee", "secret")]
+)
+def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, token, caplog):
+    mail = Mail(shop, math.inf)
+    with Worker(library, shop.https, "one", token=token) as worker:
+        wait_for("the login", lambda: worker.pages)
+        with LeaseSession("one", wait=0) as waiting, pytest.raises(NoProxyAvailable, match="may have logged in"):
+            waiting.get(f"{shop.http}/login")
+        mail.last_page = 0
+        assert set(worker.wait()) == {"welcome", "page"}
+    assert "may have logged in" in caplog.text
+
+
+@pytest.mark.group("more-crawls", main=["requests-{}"])
+@pytest.mark.parametrize(
+    "library, options",
+    [
+        ("requests", {}),
+        ("requests", {"rotate": False}),
+        ("requests", {"max_leases": 1}),
+        ("scrapy", {}),
+        ("scrapy", {"CRAWL_LEASES_ROTATE": False}),
+        ("scrapy", {"CONCURRENT_REQUESTS": 1}),
+    ],
+    ids=str,
+)
+def test_it_gets_every_page_that_its_own_exit_can_get(shop, library, options):
+    mail = Mail(shop)
+    mail.failures = {
+        2: itertools.repeat((500, {})),
+        4: iter([(503, {})]),
+        # Only another exit can show that these are not forbidden for everybody, and it gets the form.
+        **{number: itertools.repeat((403, {})) for number in (6, 7, 8)},
+        10: iter([(429, {"Retry-After": "2"})]),
+    }
+    with Worker(library, shop.https, "six", **options) as worker:
+        got = dict(enumerate(worker.wait()))
+    assert got.pop(2) == "500"
+    assert {number for number in got if got[number] != "page"} == {0, 6, 7, 8}
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("errors", [[502], [502] * 3, [503] * 8], ids=["once", "restart", "outage"])
+def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
+    mail, count, errors = Mail(shop), len(errors), iter(errors)
+    shop.proxy_error = lambda _: next(errors, None) if len(shop.visits) == 4 else None
+    with Worker("requests", shop.http, "six", retries=1) as worker:
+        assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
+    assert shop.proxy_errors == count
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_it_stays_while_its_vendor_is_used_up(shop, scheme, monkeypatch):
+    monkeypatch.setattr(login, "PATIENCE", 0)
+    errors = iter([402] * 3)
+    shop.page = 200, {"Connection": "close"}, "Hello"
+    shop.proxy_error = lambda _: next(errors, None) if shop.visits else None
+    with LeaseSession("six") as session:
+        session.cookies["account"] = "7"
+        assert all(session.get(url, verify=False).ok for url in pages(getattr(shop, scheme), 3))
+    assert (shop.proxy_errors, len(shop.addresses())) == (3, 1)
+
+
+@pytest.mark.group("more-crawls")
+def test_it_stays_when_its_connection_is_cut_twice_in_a_row(shop):
+    mail, cuts = Mail(shop), iter([ConnectionResetError()] * 2)
+
+    def respond(visit):
+        if visit.path == "/page/3" and (cut := next(cuts, None)):
+            raise cut
+        return mail._respond(visit)
+
+    shop.policy = respond
+    with Worker("requests", shop.https, "six") as worker:
+        assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
+    assert next(cuts, None) is None
+
+
+@pytest.mark.group("more-crawls")
+def test_why_quotes_the_vendor_to_a_crawl_with_one_thread(shop):
+    shop.proxy_error = lambda _: 402
+    with LeaseSession("six") as session, ThreadPoolExecutor(1) as thread:
+        page = thread.submit(session.get, shop.http)
+        try:
+            wait_for("the answer", lambda: "answered 402" in kubectl("px", "why", "--pool=six", f"--site={shop.host}"))
+        finally:
+            shop.proxy_error = lambda _: None
+        assert page.result().ok
+
+
+@pytest.mark.group("more-crawls")
+def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
+    mail = Mail(shop)
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    with Worker("requests", shop.https, "six") as worker:
+        assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
+        assert worker.log.count("rotate=True") == 1
+
+
+@pytest.mark.group("more-crawls")
+def test_it_may_log_in_after_it_has_waited_for_a_rate(shop):
+    mail = Mail(shop)
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    with LeaseSession("six") as session:
+        wait_for("two exits", lambda: all(map(session.get, pages(shop.http, 4))) and len(shop.addresses()) > 1)
+        session.post(f"{shop.http}/login")
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+
+
+@pytest.mark.group("more-crawls")
+def test_it_may_log_in_after_parallel_requests_and_is_warned_of_later_ones(shop, caplog):
+    def fetch_in_parallel():
+        before = len(shop.visits)
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(session.get, pages(shop.http, 8)))
+        return len({visit.address for visit in shop.visits[before:]}) > 1
+
+    mail = Mail(shop)
+    with LeaseSession("six") as session:
+        wait_for("two exits", fetch_in_parallel)
+        session.post(f"{shop.http}/login")
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+        assert "give it a session" not in caplog.text
+        wait_for("two exits", fetch_in_parallel)
+    assert caplog.text.count("give it a session") == 1
+
+
+@pytest.mark.group("more-crawls")
+def test_it_keeps_the_exit_through_which_its_login_was_retried(shop):
+    mail, respond = Mail(shop), shop.policy
+    shop.policy = lambda visit: (429, {}, "") if len(shop.visits) == 1 else respond(visit)
+    with LeaseSession("six") as session:
+        session.post(f"{shop.http}/login")
+        # Without a pause, the first exit would get the next request.
+        wait_for("the end of the pause", lambda: all(it.turn < monotonic() for it in members(session)))
+        assert {session.get(url).text[:4] for url in pages(shop.http, mail.last_page)} == {"page"}
+
+
+@pytest.mark.group("more-crawls")
+def test_it_keeps_its_lease_while_another_site_waits_for_a_cooldown(web, shop):
+    Mail(shop)
+    other, until = web.site(), "2100-01-01T00:00:00Z"
+    spec = {"exitIP": EXITS[0], "target": other.host, "until": until}
+    administer("POST", "proxycooldowns", {"metadata": {"name": "logged-in"}, "spec": spec})
+    with LeaseSession("one", wait=0) as session:
+        session.get(f"{shop.http}/login")
+        with pytest.raises(NoProxyAvailable):
+            session.get(other.http)
+        assert shop.host in {lease["spec"]["target"] for lease in objects("proxyleases")}
+        # This site needs the slot.
+        assert session.get(web.site().http).ok
+    administer("DELETE", "proxycooldowns/logged-in")
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("trouble", ["ban", "proxy"])
+def test_a_crawl_with_a_cookie_and_little_patience_leaves_a_failing_exit(shop, trouble, caplog):
+    with LeaseSession("six", wait=0) as session:
+        session.cookies["visitor"] = "1"
+        assert session.get(shop.http).ok
+        if trouble == "ban":
+            shop.ban_first(response=(503, {}, ""))
+        else:
+            shop.proxy_error = {shop.visits[0].address: 502}.get
+        assert all(session.get(url).ok for url in pages(shop.http, 3))
+    assert "log in again" in caplog.text
+
+
+@pytest.mark.group("more-crawls")
+def test_it_keeps_its_exit_while_it_is_idle(web, shop, monkeypatch):
+    def sites_with_lease():
+        return {lease["spec"]["target"] for lease in objects("proxyleases")}
+
+    monkeypatch.setattr(slots, "IDLE_SECONDS", 0.1)
+    Mail(shop)
+    other = web.site()
+    with LeaseSession("rotating") as anonymous, LeaseSession("six") as session:
+        for path in ("login", "page/1"):
+            session.get(f"{shop.http}/{path}")
+        anonymous.get(other.http)
+        wait_for("the release of the other lease", lambda: other.host not in sites_with_lease())
+        assert sites_with_lease() == {shop.host}
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("options", [{}, {"max_leases": 1}, {"retries": 1}], ids=str)
+def test_a_crawl_with_a_cookie_leaves_a_banned_exit_and_loses_no_page(shop, options):
+    with LeaseSession("six", **options) as session:
+        session.cookies["visitor"] = "1"
+        assert session.get(shop.http).ok
+        shop.ban_first()
+        urls = (f"{shop.http}/{number}" for number in itertools.count())
+
+        def has_left():
+            before = len(shop.visits)
+            assert all(session.get(next(urls)).ok for _ in range(5))
+            return not any(visit.was_refused for visit in shop.visits[before:])
+
+        wait_for("five pages without a refusal", has_left)
+    assert cooldowns(shop) <= {shop.visits[0].address}
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize(
+    "sends_cookie, threads, options",
+    [(False, 1, {}), (True, 1, {"rotate": True}), (True, 4, {})],
+    ids=["ignores-cookies", "rotate", "parallel"],
+)
+def test_other_crawls_take_turns_on_a_site_that_sets_cookies(shop, monkeypatch, sends_cookie, threads, options):
+    def fetch(url):
+        while not other.done():
+            if not sends_cookie:
+                first.cookies.clear()
+            assert first.get(url).ok
+
+    monkeypatch.setattr(rotation, "SHORTEST_VISIT", 0.3)
+    shop.page, shop.delay = (200, {"Set-Cookie": "visitor=1"}, "page"), 0.05
+    with (
+        LeaseSession("one", **options) as first,
+        LeaseSession("one", wait=30) as second,
+        ThreadPoolExecutor(1 + threads) as pool,
+    ):
+
+        def fetch_once():
+            with second:
+                return second.get(shop.http)
+
+        first.get(shop.http)
+        other = pool.submit(fetch_once)
+        list(pool.map(fetch, pages(shop.http, threads)))
+        assert other.result().ok

@@ -1,0 +1,175 @@
+"""The npm package meets failures of proxies, hosts, exits and pages."""
+
+from collections import Counter
+
+import pytest
+from crawling.node import connect
+from crawling.proxy_sites import site_status
+from crawling.run import pages
+from crawling.system import cooldowns, wait_for
+from test_fallback import PAGE, paid_paths, set_budget, two_pools
+from test_nodejs import CHEERIO, FETCH, requests_for, run, started
+
+from crawl_leases.requests import LeaseSession
+
+pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
+
+#: Each program gets `load(urls)`, which returns the status of each page, or the message of its error.
+LOADERS = {
+    "fetch": FETCH
+    + """
+        const fetch = leaseFetch({ tls, concurrency: 2 });
+        const get = (url) => fetch(url).then(({ status }) => status, ({ message }) => message);
+        const load = (urls, each = () => {}) => Promise.all(urls.map((url) => get(url).finally(() => each(url))));""",
+    "crawlee": CHEERIO
+    + """
+        async function load(urls, each = () => {}) {
+            const results = {};
+            let running = 0;
+            await leaseCrawler(CheerioCrawler, {}, {
+                minConcurrency: 2,
+                maxConcurrency: 2,
+                async requestHandler({ request, response }) {
+                    assert(++running <= 2);
+                    results[request.url] = response.statusCode;
+                    await new Promise(setImmediate).then(() => each(request.url)).finally(() => running--);
+                },
+                failedRequestHandler: ({ request, response }, error) =>
+                    void (results[request.url] = response?.statusCode ?? error.message),
+                maxRequestRetries: 0,
+            }).run(urls);
+            return urls.map((url) => results[url]);
+        }""",
+}
+ALL_PAGES_COME = "assert.deepEqual(await load(urls), urls.map(() => 200));"
+PRINT_WARNINGS = 'process.on("warning", ({ message }) => console.log(message));'
+each_library = pytest.mark.parametrize("loader", LOADERS.values(), ids=LOADERS)
+
+
+def test_a_page_counts_as_failed_although_the_forwarder_has_gone(capfd):
+    text = """
+        const { LeaseError } = await import("crawl-leases");
+        const { Turns } = await import("../node_modules/crawl-leases/dist/turns.js");
+        const turns = new Turns({ forwarder: "http://127.0.0.1:1" });
+        turns.forwarder.turn = async ({ id }) => {
+            if (id === "1") throw new LeaseError("NoForwarder", "the forwarder has gone");
+            return { action: "Fetch", id: "1", exit: "a" };
+        };
+        const send = async ({ url }) => ({ url, status: 500, headers: {} });
+        await turns.load({ url: "https://shop.example/", method: "POST" }, { send });"""
+    run("", text)
+    assert "1 page failed, 100% refused (500)" in capfd.readouterr().err
+
+
+def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
+    shop.ban_first()
+    with connect("six", "--no-pace") as forwarder:
+        run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, urls=pages(shop.https, 10))
+    assert " banned (403)" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("is_dead", "verdict"), [(True, "No proxy gets a page"), (False, "refuses every request")])
+def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead, verdict):
+    def fail_with(answer):
+        return lambda _: answer if len(shop.visits) >= 20 and verdict not in "".join(log) else None
+
+    log, shop.page = [], (200, {"Connection": "close"}, "Hello")
+    shop.policy, shop.proxy_error = fail_with((403, {}, "Forbidden")), fail_with(503 if is_dead else None)
+    text = LOADERS["fetch"] + "for (const url of urls) assert.deepEqual(await load([url]), [200]);"
+    with connect("six") as forwarder, started(forwarder, text, urls=pages(shop.https, 21)):
+        wait_for("the verdict", lambda: log.append(capfd.readouterr().err) or verdict in "".join(log))
+
+
+def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):
+    shop.policy = lambda visit: (302, {"Location": "/new"}, "") if "page" in visit.path else None
+    with connect("six") as forwarder:
+        for wrapper in ([], ["env", "NODE_NO_WARNINGS=1"], ["env", "NODE_OPTIONS=--no-warnings"]):
+            run(forwarder, LOADERS["fetch"] + ALL_PAGES_COME, wrapper=wrapper, urls=pages(shop.https, 10))
+            assert (f"Summary of {shop.host}: 10 pages" in capfd.readouterr().err) == (not wrapper)
+
+
+@pytest.mark.parametrize(
+    ("pool", "scheme", "status"), [("six", "https", 502), ("six", "http", 402), ("rotating", "https", 429)]
+)
+def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, status):
+    shop.proxy_error = lambda _: status if shop.visits else None
+    text = LOADERS["fetch"] + PRINT_WARNINGS + "await load([urls[0]]);" + ALL_PAGES_COME
+    # Without keep-alive, each page needs a tunnel of its own.
+    shop.page = (200, {"Connection": "close"}, "Hello")
+    with connect(pool) as forwarder, started(forwarder, text, urls=pages(getattr(shop, scheme), 8)) as process:
+        assert f"the proxy answers {status} Status" in process.stdout.readline().decode()
+        wait_for("more failures than a page has attempts", lambda: shop.proxy_errors > 16 or pool == "rotating")
+        shop.proxy_error = lambda _: None
+    assert (len(shop.visits), cooldowns(shop), site_status(shop).get("refusals")) == (9, set(), None)
+
+
+@each_library
+def test_the_pages_of_a_dead_host_fail_with_the_answer_of_the_proxy(shop, loader):
+    shop.proxy_error = lambda _: 503
+    text = "for (const result of await load(urls)) assert.match(result, /the proxy answers 503 Status/);"
+    with connect("six") as forwarder:
+        run(forwarder, loader + text, urls=pages(shop.https, 40))
+    assert shop.proxy_errors <= 2 * 40 and cooldowns(shop) == set()
+
+
+@each_library
+def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(shop, loader):
+    def policy(visit):
+        if visit.path.startswith("/sorry"):
+            return 429, {}, "Unusual traffic"
+        return (
+            (302, {"Location": f"/sorry?continue={visit.path}"}, "") if visit.address == shop.addresses()[0] else None
+        )
+
+    shop.policy = policy
+    with connect("six") as forwarder:
+        run(forwarder, loader + ALL_PAGES_COME, urls=pages(shop.https, 30))
+    redirects = [visit for visit in shop.visits if visit.was_refused and not visit.path.startswith("/sorry")]
+    # Each hop has three retries.
+    assert sum(visit.path.startswith("/sorry") for visit in shop.visits) / 4 <= len(redirects) < 15
+    assert cooldowns(shop) <= {shop.addresses()[0]}
+
+
+def test_a_page_outlasts_an_outage_that_redirects_every_page(shop):
+    def policy(visit):
+        if visit.path == "/maintenance":
+            return 503, {}, "Back soon"
+        is_down = visit is not shop.visits[0] and len(requests_for(shop, "/maintenance")) < 5
+        return (302, {"Location": "/maintenance"}, "") if is_down else None
+
+    shop.policy = policy
+    with connect("six") as forwarder:
+        text = LOADERS["fetch"] + "await load([site]);" + ALL_PAGES_COME
+        run(forwarder, text, site=shop.https, urls=pages(shop.https, 1))
+
+
+@each_library
+def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
+    text = """
+        let good = 0;
+        const results = await load(urls, (url) => url.includes("good") && ++good === 10 && console.log("good"));
+        assert.deepEqual(results, [200, ...Array(4).fill(403), ...Array(10).fill(200)]);"""
+    urls = [shop.https, *pages(shop.https, 4, "forbidden"), *pages(shop.https, 10, "good")]
+    shop.page = PAGE
+    with two_pools(web, budgetPerDay="0.01") as pool, connect(pool.cheap, "--wait=1s") as forwarder:
+        with LeaseSession(pool.dear) as session:
+            session.get(shop.http)
+        shop.visits.clear()
+        with started(forwarder, loader + PRINT_WARNINGS + text, urls=urls) as process:
+            lines = iter(process.stdout)
+            seen = ""
+            while "good\n" not in seen or "budgetPerDay" not in seen:
+                seen += next(lines).decode()
+            set_budget(pool, "100")
+    assert set(Counter(paid_paths(shop)).values()) == {2}
+    assert len(requests_for(shop, "/forbidden/0")) <= 6 + 2
+
+
+def test_a_post_gets_another_exit_although_idle_leases_for_other_sites_fill_the_pool(web, shop):
+    shop.ban_first()
+    text = """
+        const fetch = leaseFetch({ tls });
+        for (const other of others) await fetch(other);
+        assert.equal((await fetch(site, { method: "POST", body: "a=1" })).status, 200);"""
+    with connect("six") as forwarder:
+        run(forwarder, FETCH + text, site=shop.https, others=[web.site().https for _ in range(5)])

@@ -1,0 +1,95 @@
+"""A program never waits for a lease that it holds itself. The fixture `shop` fails if a test leaves one behind."""
+
+import gc
+import os
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import httpx
+import pytest
+from crawling.system import objects, wait_for
+
+from crawl_leases import NoProxyAvailable
+from crawl_leases.httpx import LeaseTransport
+from crawl_leases.requests import LeaseSession
+
+WITH_COOKIE = (200, {"Set-Cookie": "visitor=1"}, "Hello")
+ENVIRONMENT = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+ONE_PAGE = "import sys, crawl_leases.requests as it; it.LeaseSession('one').get(sys.argv[1])"
+WORKERS = """
+import multiprocessing, sys
+from crawl_leases.requests import LeaseSession
+
+session = LeaseSession("six")
+
+def fetch(url):
+    return session.get(url).status_code
+
+if __name__ == "__main__":
+    with multiprocessing.get_context(sys.argv[2]).Pool(2) as workers:
+        assert workers.map(fetch, 6 * [sys.argv[1]]) == 6 * [200]
+        if sys.argv[3] == "join":
+            workers.close()
+            workers.join()
+"""
+
+
+def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop):
+    shop.page = WITH_COOKIE
+    with ExitStack() as stack:
+        sessions = [stack.enter_context(LeaseSession("six", wait=20)) for _ in range(10)]
+        for open_from in (0, 0, 6):
+            for number, session in enumerate(sessions):
+                session.get(f"{shop.http}/{number}") if number >= open_from else session.close()
+        wait_for("the release of the leases that nobody shares", lambda: len(objects("proxyleases")) == 4)
+    assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
+
+
+@pytest.mark.group("more-crawls")
+def test_a_named_session_shares_no_lease(shop):
+    shop.page = WITH_COOKIE
+    with LeaseSession("one") as visitor, LeaseSession("one", session="account", wait=0) as account:
+        visitor.get(shop.http)
+        with pytest.raises(NoProxyAvailable, match="A named session needs a lease of its own"):
+            account.get(shop.http)
+
+
+@pytest.mark.group("more-crawls")
+def test_sessions_without_cookies_share_a_lease_and_still_give_way_to_others(shop):
+    ended, shop.delay = threading.Event(), 0.2
+
+    def loop(path):
+        with LeaseSession("one") as session:
+            while not ended.is_set():
+                session.get(shop.http + path)
+
+    with ThreadPoolExecutor() as threads, ExitStack() as stack:
+        stack.callback(ended.set)
+        loops = [threads.submit(loop, path) for path in ("/a", "/b", "/c")]
+        wait_for("requests side by side", lambda: len({visit.path for visit in shop.visits[-3:]}) == 3)
+        subprocess.run([sys.executable, "-c", ONE_PAGE, shop.http], env=ENVIRONMENT, check=True, timeout=120)
+    assert [it.exception() for it in loops] == 3 * [None]
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("new", [lambda: LeaseSession("six"), lambda: httpx.Client(transport=LeaseTransport("six"))])
+def test_a_session_that_is_garbage_releases_its_leases(shop, new):
+    shop.page, session = WITH_COOKIE, new()
+    assert [session.get(shop.http).status_code for _ in range(2)] == [200, 200]
+    del session
+    gc.collect()
+    wait_for("the release", lambda: not objects("proxyleases"))
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("end", ["join", "terminate"])
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, start, end):
+    (tmp_path / "workers.py").write_text(WORKERS)
+    subprocess.run(
+        [sys.executable, tmp_path / "workers.py", shop.http, start, end], env=ENVIRONMENT, check=True, timeout=120
+    )
+    assert not objects("proxyleases")

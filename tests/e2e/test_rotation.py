@@ -1,0 +1,198 @@
+"""Crawls that rotate. The benchmarks `rate-limit` and `replicas` have the large pools, and the default times."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from crawling.endless import Crawler
+from crawling.node import connect
+from crawling.proxy_sites import apply_site
+from crawling.run import MIDDLEWARE, pages
+from crawling.system import cooldowns, objects, pools, wait_for
+from crawling.web import FORBIDDEN, WORKER, Site
+from test_nodejs import FETCH, run, started
+
+from crawl_leases import ConfigurationError, lease
+from crawl_leases._adapter import adapter, routes
+from crawl_leases._pool import rotation, speed, surplus
+from crawl_leases.requests import LeaseSession
+
+POOL = "turning"
+EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(201, 207)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def pool(web):
+    """These exits are its own, because a crawl avoids those that the sessions of other tests remember."""
+    with pools(web, {POOL: ([web._proxy(lambda _, exit=exit: exit, exit) for exit in EXITS], {"maxLeases": 1})}):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def short_visits(monkeypatch):
+    for name, value in {"SHORTEST_VISIT": 0.1, "ASK_SECONDS": 0.1, "VISIT_REQUESTS": 2}.items():
+        monkeypatch.setattr(rotation, name, value)
+
+
+def fetch(session, url, count=1):
+    with ThreadPoolExecutor(count) as threads:
+        assert all(list(threads.map(session.get, pages(url, count))))
+    return True
+
+
+def test_a_crawl_with_two_leases_uses_the_whole_pool(shop):
+    shop.delay = 0.2
+    with LeaseSession(POOL, max_leases=2) as session:
+        wait_for("all exits", lambda: fetch(session, shop.http, 4) and set(shop.addresses()) == set(EXITS))
+        assert len(objects("proxyleases")) == 2
+
+
+@pytest.mark.group("slow", main=["alone"])
+@pytest.mark.parametrize("options", [{}, {"session": "account"}, {"rotate": False}], ids=["alone", "session", "off"])
+def test_a_crawl_that_may_have_logged_in_keeps_its_exit_while_another_rotates(web, shop, options):
+    other = web.site()
+    with LeaseSession(POOL, **options) as staying, LeaseSession(POOL, rotate=True) as rotating:
+        wait_for(
+            "four exits",
+            lambda: fetch(staying, shop.http) and fetch(rotating, other.http) and len(other.addresses()) >= 4,
+        )
+    assert len(shop.addresses()) == 1
+
+
+@pytest.mark.group("slow")
+def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
+    with LeaseSession(POOL) as session:
+        statuses = [session.get(f"{shop.https}/{path}", verify=False).status_code for path in ["in", "crash", *"abcd"]]
+    assert statuses == [200, 500, 200, 200, 200, 200]
+    assert {visit.address for visit in shop.visits[-4:]} == {shop.visits[0].address}
+
+
+@pytest.mark.group("slow")
+def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
+    def returns_to_exit():
+        response = session.get(shop.https, verify=False)
+        assert pools_by_exit.setdefault(response.text, response.raw._pool) is response.raw._pool
+        return len(pools_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
+
+    monkeypatch.setattr(routes, "MAX_ROUTES", 0)
+    pools_by_exit = {}
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        wait_for("the first exit again", returns_to_exit)
+
+
+def test_a_session_cannot_rotate():
+    with pytest.raises(ConfigurationError, match="a session keeps its exit"):
+        LeaseSession(POOL, session="account", rotate=True)
+
+
+def test_a_lease_stays_until_the_program_has_read_a_streamed_body(web, shop):
+    other = web.site()
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        streamed = session.get(shop.http, stream=True)
+        wait_for(
+            "three exits",
+            lambda: fetch(session, shop.http) and fetch(session, other.http) and len(other.addresses()) >= 3,
+        )
+        assert len(shop.addresses()) == 1
+        assert "Hello" in streamed.text
+        wait_for("another exit", lambda: fetch(session, shop.http) and len(shop.addresses()) > 1)
+
+
+@pytest.mark.group("slow")
+def test_a_spider_and_an_adapter_take_turns_on_one_exit(shop):
+    shop.delay = 0.5
+    with Crawler("scrapy", f"{shop.http}/spider", DOWNLOADER_MIDDLEWARES=MIDDLEWARE, CRAWL_LEASES_POOL="one") as spider:
+        wait_for("the spider", lambda: shop.visits)
+        with LeaseSession("one", wait=60) as session:
+            fetch(session, shop.http)
+            wait_for("the spider's next turn", lambda: shop.visits[-1].path.startswith("/spider"))
+        assert spider.lost == []
+
+
+@pytest.mark.group("slow")
+def test_a_crawl_that_waits_for_a_rate_takes_extra_leases_and_releases_them(shop, monkeypatch):
+    monkeypatch.setattr(adapter, "MAX_LEASES", 2)
+    apply_site(shop, maxRequestsPerSecondPerExit=4)
+    with LeaseSession(POOL) as session:
+        wait_for("extra leases", lambda: fetch(session, shop.http, 16) and len(objects("proxyleases")) >= 6)
+        monkeypatch.setattr(surplus, "UNNEEDED_SECONDS", 1)
+        shop.delay = 0.3
+        wait_for("their release", lambda: fetch(session, shop.http) and len(objects("proxyleases")) <= 2)
+
+
+def test_a_crawl_that_rotates_finds_a_ban(shop):
+    shop.policy, shop.delay = lambda visit: FORBIDDEN if visit.address == EXITS[3] else None, 0.2
+    with LeaseSession(POOL, max_leases=2) as session:
+        # If the server moves the lease away, it returns to the exit once a minute, so the cooldown takes two.
+        assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), 300) == {EXITS[3]}
+
+
+@pytest.mark.group("slow")
+def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, monkeypatch):
+    def has_left():
+        fetch(session, shop.http)
+        return slow in shop.addresses() and shop.visits[-1].address != slow
+
+    monkeypatch.setattr(speed, "FEWEST_PAGES", 2)
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        wait_for("two exits", lambda: fetch(session, shop.http) and len(shop.addresses()) >= 2)
+        slow = next(exit for exit in EXITS if exit not in shop.addresses())
+        shop.latency = lambda exit: 1.5 if exit == slow else 0
+        wait_for("the end of the slow visit", has_left)
+    for _ in EXITS:
+        with LeaseSession(POOL) as session:
+            fetch(session, shop.http)
+        assert shop.visits[-1].address != slow
+
+
+def make_bad_exit(shop: Site) -> str | None:
+    """A crawl gets this exit on trial a minute later."""
+    with lease(POOL, target=shop.host) as proxy:
+        bad = proxy.exit_ip
+        proxy.rotate()
+    return bad
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize("has_other", [True, False])
+def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
+    shop: Site, monkeypatch: pytest.MonkeyPatch, has_other: bool
+) -> None:
+    def rotates_to_bad_exit() -> bool:
+        session.get(shop.http)
+        used = {shop.visits[-1].address}
+        return bad in wait_for(
+            "the next exit", lambda: {it["status"]["exitIP"] for it in objects("proxyleases")} - used
+        )
+
+    monkeypatch.setattr(rotation, "VISIT_REQUESTS", 1)
+    bad = make_bad_exit(shop)
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session, ExitStack() as others:
+        wait_for("the trial", rotates_to_bad_exit, 300)
+        for _ in [] if has_other else EXITS[1:]:
+            others.enter_context(lease(POOL, target=shop.host))
+        assert session.post(shop.http).ok
+    assert (bad not in shop.addresses()) == has_other
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
+    def hang(exit: str) -> float:
+        if exit == bad:
+            tests.append(exit)
+            return 300
+        return 0.2
+
+    bad, tests = make_bad_exit(shop), list[str]()
+    shop.latency = hang
+    start = FETCH + "const fetch = leaseFetch({ tls });"
+    gets = "while ((await fetch(url)).ok);"
+    posts = 'for (let n = 0; n < 10; n++) assert.ok((await fetch(url, { method: "POST" })).ok);'
+    with connect(POOL) as forwarder, started(forwarder, start + gets, url=shop.https):
+        try:
+            wait_for("the trial", lambda: tests, 300)
+            run(forwarder, start + posts, url=shop.https)
+            assert tests == [bad]
+        finally:
+            shop.page = 404, {}, "the end"

@@ -1,0 +1,112 @@
+"""Scrapy with slots of its own, and with proxies that cannot take every request."""
+
+import signal
+
+import pytest
+from crawling.proxy_sites import apply_site
+from crawling.run import MIDDLEWARE, Run, crawl, pages
+from crawling.system import pools, wait_for
+from crawling.web import EXITS, FORBIDDEN
+
+pytestmark = pytest.mark.group("more-crawls")
+
+
+def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
+    slots = {shop.host: {"delay": 0.02, "concurrency": 1}, "gentle": {"delay": 0.03, "concurrency": 2}}
+    by_host, own, other = pages(shop.http, 5), pages(web.site().http, 5), pages(web.site().http, 5)
+    urls = by_host + [(url, {"download_slot": "gentle"}) for url in own] + other
+    shop.policy = lambda visit: (403, {}, "Once") if len(shop.visits) == 1 else None
+    middlewares = {**MIDDLEWARE, "crawling.spider.ReadsSlot": 800}
+    run = crawl(tmp_path, urls, DOWNLOAD_SLOTS=slots, DOWNLOADER_MIDDLEWARES=middlewares)
+    for urls, expected in ((by_host, [0.02, 1]), (own, [0.03, 2]), (other, [0, 8])):
+        assert [run.results[url]["meta"]["slot"] for url in urls] == [expected] * 5
+    assert {run.results[url]["meta"]["download_slot"] for url in own} == {"gentle"}
+
+
+@pytest.mark.parametrize("job_folder", [None, "job"])
+def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop, tmp_path, job_folder):
+    fast = web.site()
+    apply_site(shop, maxRequestsPerSecondPerExit=0.01)
+    urls = pages(shop.http, 100) + pages(fast.http, 100)
+    with Run(tmp_path, urls, CRAWL_LEASES_MAX=2, CRAWL_LEASES_STOP_WAIT=1, JOBDIR=job_folder) as run:
+        wait_for("the site without a limit", lambda: len(fast.visits) == 100, timeout=45)
+        run.process.send_signal(signal.SIGINT)
+    assert len(shop.visits) <= 4 and all("text" in result for result in run.results.values())
+
+
+@pytest.mark.parametrize("obeys_robots_txt", [False, True])
+@pytest.mark.parametrize("job_folder", [None, "job"])
+def test_pages_that_wait_hold_up_no_others_and_stay_in_the_scheduler(web, shop, tmp_path, obeys_robots_txt, job_folder):
+    waiting, good = [web.site() for _ in range(5)], pages(shop.http, 60)
+    for site in waiting:
+        site.policy = lambda visit: (429, {"Retry-After": "60"}, "")
+    urls = [url for site in waiting for url in pages(site.http, 300)] + good
+    settings = {"CONCURRENT_REQUESTS": 4, "ROBOTSTXT_OBEY": obeys_robots_txt, "CRAWL_LEASES_POOL": "shared"}
+    settings |= {"CRAWL_LEASES_STOP_WAIT": 1, "JOBDIR": job_folder}
+    middlewares = {**MIDDLEWARE, "crawling.spider.CountsRequests": 1}
+    with (
+        pools(web, {"shared": (web.static[:2], {"maxLeases": 10})}),
+        Run(tmp_path, urls, DOWNLOADER_MIDDLEWARES=middlewares, **settings) as run,
+    ):
+        wait_for("the good pages", lambda: run.parsed == set(good), timeout=45)
+        run.process.send_signal(signal.SIGINT)
+    counts = [run.results[url]["meta"]["counts"] for url in good]
+    assert 4 < max(active for active, _ in counts) < 100
+    assert max(downloading for _, downloading in counts) <= 4
+
+
+def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
+    hosts = ["shop.example.net", "www.example.net"]
+    web.name(shop, hosts)
+    wanted = {
+        "denies": (web.static[:1], {"deniedTargets": hosts[:1]}),
+        "allows": (web.static[1:2], {"allowedTargets": hosts[:1]}),
+    }
+    urls = [(f"http://{host}/{pool}", {"lease_pool": pool}) for pool in wanted for host in hosts]
+    with pools(web, wanted):
+        run = crawl(tmp_path, urls)
+    assert run.parsed == {f"http://{hosts[1]}/denies", f"http://{hosts[0]}/allows"}
+    assert len(shop.visits) == 2 and len(run.results) == 4
+    assert all("NoProxyAvailable" in result["error"] for result in run.results.values() if "error" in result)
+
+
+def test_a_blocked_site_causes_one_error_and_other_sites_go_on(web, shop, tmp_path):
+    apply_site(shop, blocked=True)
+    others = pages(web.site().http, 5)
+    run = crawl(tmp_path, pages(shop.http, 20) + others)
+    (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
+    assert shop.host in error and "Traceback" not in run.log
+    assert run.parsed == set(others) and len(run.results) == 25 and shop.visits == []
+
+
+def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(web, shop, tmp_path):
+    with_ceiling = web.site()
+    apply_site(with_ceiling, maxRequestsPerSecond=100)
+    shop.page = with_ceiling.page = (200, {}, "User-agent: *\nCrawl-delay: 4\n")
+    settings = {"DOWNLOAD_DELAY": 0.05, "CONCURRENT_REQUESTS_PER_DOMAIN": 1, "ROBOTSTXT_OBEY": True}
+    run = crawl(tmp_path, pages(shop.http, 80) + pages(with_ceiling.http, 3), CRAWL_LEASES_MAX=2, **settings)
+    assert run.log.count("limited by DOWNLOAD_DELAY = 0.05 and CONCURRENT_REQUESTS_PER_DOMAIN = 1") == 1
+    (warning,) = [line for line in run.log.splitlines() if "has a Crawl-delay" in line]
+    assert f"{shop.host} " in warning and "maxRequestsPerSecond to 0.25" in warning
+
+
+def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(shop, tmp_path):
+    shop.policy = lambda visit: FORBIDDEN if visit.address in EXITS[:2] else None
+    # The leases of the second crawl know from their start that the site has refused requests.
+    for name in ("first", "second"):
+        (folder := tmp_path / name).mkdir()
+        run = crawl(folder, pages(shop.http, 150), DOWNLOAD_DELAY=0.2, CONCURRENT_REQUESTS_PER_DOMAIN=1)
+        assert run.log.count("is limited by DOWNLOAD_DELAY = 0.2") == 1, name
+
+
+def test_the_log_ends_with_the_delay_that_limits_a_few_pages_at_a_gateway(shop, tmp_path):
+    run = crawl(tmp_path, pages(shop.http, 14), CRAWL_LEASES_POOL="rotating", DOWNLOAD_DELAY=0.3, CONCURRENT_REQUESTS=1)
+    last = run.log.splitlines()[-1]
+    assert f"Summary of {shop.host}: 14 pages" in last and "is limited by DOWNLOAD_DELAY = 0.3" in last
+
+
+@pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])
+def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path, ceiling, delay, lines):
+    apply_site(shop, maxRequestsPerSecondPerExit=ceiling)
+    run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
+    assert run.log.count("is limited by") == lines
