@@ -121,6 +121,7 @@ def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice)
     "kind",
     ["ordinary/few-threads", "ordinary/busy-host", "ordinary/hanging-pages", "ordinary/sessions-without-cookies"],
 )
+@pytest.mark.group("slow")
 def test_a_program_does_not_wait_for_its_own_leases(tmp_path, kind):
     (case,) = simulate(tmp_path, [kind]).values()
     assert case.ours.lost == 0 and case.ours.seconds < 1.2 * case.round_robin.seconds

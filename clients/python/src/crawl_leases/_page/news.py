@@ -15,6 +15,8 @@ from .crawl import Crawl
 
 log = logging.getLogger("crawl_leases")
 
+CUT_OFF = "no response within the deadline"
+
 
 def log_verdict(case: Case, verdict: Verdict, reason: str, level: int, *, gives_up: bool = False) -> None:
     outcome = case.outcome
@@ -71,7 +73,7 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
 
 def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
     """This function needs no lock."""
-    failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, "no response within the deadline")
+    failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, CUT_OFF)
     crawl.log.fail(host, ticket.started, ticket.exit.name if ticket.exit.is_fixed else None, failure)
 
 

@@ -17,6 +17,7 @@ from .._responses.outcome import Outcome, Result
 from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import DEFAULT_RETRIES
 from .._rule.retry import Retries
+from .._rule.table import Owner
 from . import challenges, news
 from .acquire import Acquire
 from .case import IDEMPOTENT, SAFE_METHODS, Address, Case, Progress, Ruling, Sent
@@ -114,12 +115,14 @@ class Page:
         self.abandon(ticket, was_sent=True)
 
     async def _leave_exit(self, ticket: Ticket) -> None:
-        """A busy pool would give the lease the same proxy again, so it pauses if that fails a control CONNECT too."""
-        pool, seconds = self.crawl.pool, min(CONTROL_SECONDS, self.deadline.seconds)
-        if (target := ticket.exit.probe_target) and not await control_connect(ticket.exit, target, seconds):
-            pool.feedback.set_backoff(ticket, ticket.backoff.after_lost_page(monotonic()))
-        if not pool.is_closed:
-            pool.reports.replace_exit(ticket, {"result": "OK"})
+        """A replaced exit rests for a while. That must not happen to all of them just because some pages are slow."""
+        pool, target = self.crawl.pool, ticket.exit.probe_target
+        seconds = min(CONTROL_SECONDS, self.deadline.seconds)
+        if target is None or await control_connect(ticket.exit, target, seconds):
+            pool.release(ticket)
+        elif not pool.is_closed:
+            failure = {"owner": Owner.PROXY, "host": self.address.hostname, "answer": news.CUT_OFF}
+            pool.reports.replace_exit(ticket, {"result": "OK", "failure": failure})
         pool.finish(ticket)
 
     def expire(self) -> str:

@@ -1,9 +1,9 @@
 """The exponential backoff of pages, and of leases whose proxy fails. No I/O and no clock."""
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
-MAX_BACKOFF, FAILURES_FOR_MAX = 16.0, 7
+MAX_BACKOFF = 16.0
 
 
 def backoff(failures: int) -> float:
@@ -30,10 +30,6 @@ class LeaseBackoff:
 
     def after_failure(self, now: float) -> "LeaseBackoff":
         return LeaseBackoff(self.failures + 1, min(self.failing_since, now), now)
-
-    def after_lost_page(self, now: float) -> "LeaseBackoff":
-        """Each further test of the proxy may cost another page, so the longest backoff follows at once."""
-        return replace(self.after_failure(now), failures=max(self.failures + 1, FAILURES_FOR_MAX))
 
 
 NO_BACKOFF = LeaseBackoff()
