@@ -87,6 +87,8 @@ export class Forwarder {
   readonly password: string;
   readonly hasSession: boolean;
   hasAnswered = false;
+  /** An error is an answer too, but only a turn names the protocol. */
+  knowsProtocol = false;
   /** A forwarder before 0.5.0 refuses newer fields such as `wait`, and names no protocol. */
   #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
@@ -135,6 +137,7 @@ export class Forwarder {
     if (error) throw error;
     const turn = JSON.parse(body);
     this.#protocol = turn.protocol ?? 1;
+    this.knowsProtocol = true;
     return turn;
   }
 

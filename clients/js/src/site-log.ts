@@ -33,7 +33,7 @@ const AT_LIMIT: Record<string, string> = {
   Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
 };
 const RATE_OF_OTHERS =
-  "This crawl was never refused, so the rate was learned from another crawl of this namespace. All paths of a host share it, and a namespace of its own gives this crawl a separate one.";
+  "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate.";
 
 /** The verdict of each state. The worst comes first. */
 const VERDICTS = {
@@ -277,7 +277,7 @@ export class SiteLog {
     if (own && (state === "healthy" || (state === "atLimit" && limitsExits(own)))) {
       verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
     }
-    const origin = isSummary && state === "atLimit" && by.startsWith("Site") && !counts.refused && RATE_OF_OTHERS;
+    const origin = state === "atLimit" && by.startsWith("Site") && !this.total.refused && RATE_OF_OTHERS;
     const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
     const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
     const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;

@@ -478,7 +478,7 @@ export class Turns<R extends { url: string; method: string }> {
     const { target, signal } = asking;
     const started = seconds();
     // Only an answer shows whether the forwarder knows `idempotent`, so a first POST gives back an unknown turn.
-    if (!asking.idempotent && !this.forwarder.hasAnswered) await this.forwarder.turn({ id: "none" }, signal);
+    if (!asking.idempotent && !this.forwarder.knowsProtocol) await this.forwarder.turn({ id: "none" }, signal);
     let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
     onAnswer?.(turn);
     const askAgain = () => this.forwarder.turn({ id: turn.id, target }, signal, { wait: true });

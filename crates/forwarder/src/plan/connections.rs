@@ -10,7 +10,7 @@ use super::choice::{
     Choice, Fitness, choose_for_retry, compute_fitness, expects_spare_lease, lacks_untried_exit,
 };
 use super::lease::Lease;
-use super::request::{Purpose, Request, Retry, WaitingConnection};
+use super::request::{Purpose, Request, Retry, Step, WaitingConnection};
 use super::route::Route;
 use super::state::State;
 use crate::destination::Destination;
@@ -118,7 +118,12 @@ fn judge(state: &State, route: &Route, connection: &WaitingConnection, now: Dura
     match state.refusal_for(route, request) {
         Some(refusal) => Verdict::Refuse(refusal.clone()),
         None if waited >= settings.wait.max(API_TIMEOUT) => {
-            Verdict::Refuse(Kind::LeaseAPIUnavailable.because("the lease API does not answer"))
+            let reason = if request.step == Step::InLine {
+                "the lease API has not yet answered for the sites that came first"
+            } else {
+                "the lease API does not answer"
+            };
+            Verdict::Refuse(Kind::LeaseAPIUnavailable.because(reason))
         },
         None => Verdict::Wait,
     }

@@ -37,8 +37,8 @@ AT_LIMIT = {
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
 RATE_OF_OTHERS = (
-    "This crawl was never refused, so the rate was learned from another crawl of this namespace. All paths of a host "
-    "share it, and a namespace of its own gives this crawl a separate one."
+    "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. "
+    "If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate."
 )
 SUSPICION = (
     'Some pages may be block pages or a login form, so read the earlier warning that a proxy "keeps getting" the same '
@@ -315,7 +315,7 @@ class SiteLog:
         status = max(counts.error_pages, key=counts.error_pages.__getitem__, default=None)
         verdict = state.value.format(status=status, limit=limit, advice=advice, **cause._asdict() if cause else {})
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
-        origin = RATE_OF_OTHERS if is_learned and is_summary and not self.total.refused else ""
+        origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
