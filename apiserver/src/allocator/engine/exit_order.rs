@@ -1,8 +1,8 @@
 //! Which new exit a lease gets, and what makes an exit bad or good again.
 //!
 //! A crawl gets the exit that has been unused for longest, and any other lease follows the pool's `leasePolicy` and
-//! then the latency. A bad exit comes last, but is still used if no other is free or if the crawl is throttled. In a
-//! pool with `replaceBanned`, a refused exit comes last only once its ban is confirmed.
+//! then the latency. A bad exit comes last, but is still used if no other is free, if the crawl is throttled, or to
+//! confirm a ban. In a pool with `replaceBanned`, a refused exit comes last only once its ban is confirmed.
 
 use std::sync::Arc;
 

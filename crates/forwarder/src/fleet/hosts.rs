@@ -1,7 +1,7 @@
 //! What clients that take turns have learned about each host.
 //!
 //! All ports of a host share one circuit breaker, and so do all sessions of a pool. Over plain HTTP, a site's own 402
-//! is blamed on the proxy.
+//! is blamed on the proxy before the first good page, and always in a browser context.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
