@@ -221,7 +221,9 @@ def main():
             job, peers = JOBS[name], {"round robin": {}}
             proxies = all_proxies[: job.proxies]
             if job.program == "spider":
-                peers["scrapy-rotating-proxies"] = PEERS["scrapy-rotating-proxies"]
+                # It applies Scrapy's limit for a domain to each proxy.
+                limit = {"CONCURRENT_REQUESTS_PER_DOMAIN": job.at_once}
+                peers["scrapy-rotating-proxies"] = PEERS["scrapy-rotating-proxies"] | limit
             for peer, options in peers.items():
                 show(
                     name, peer, _run(web, job, FOLDER / f"{name} {peer}.log", {"proxies": proxies, "options": options})

@@ -14,8 +14,8 @@ from .cluster import Cluster
 
 #: Limits for the headers of a response: their bytes and their number.
 MAX_HEADERS, MAX_HEADER_LINES = 1 << 20, 100
-#: Idle connections that are kept for the next request.
-MAX_IDLE = 16
+#: Idle connections that are kept for the next request. A crawl of many hosts creates and releases in bursts.
+MAX_IDLE = 64
 
 
 @dataclass
