@@ -229,16 +229,20 @@ def test_a_connect_that_hangs_keeps_no_process_alive_in_node(shop, library):
         run(forwarder, FETCH + CHEERIO + HANGING_PAGE[library], url=shop.https, deadline=DEADLINE)
 
 
-@pytest.mark.group("node")
-@pytest.mark.needs("npm")
-def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop):
+def hang_at_first_exit(shop):
     exits = []
 
-    def hang_at_first_exit(exit):
+    def open_tunnel(exit):
         exits.append(exit)
         shop.tunnel_delay = 600 if exit == exits[0] else 0
 
-    shop.proxy_error = hang_at_first_exit
+    shop.proxy_error = open_tunnel
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop, capfd):
+    hang_at_first_exit(shop)
     text = """
         const fetch = leaseFetch({ deadline, tls });
         await assert.rejects(fetch(url), { name: "TimeoutError" });
@@ -246,3 +250,13 @@ def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop):
         await Promise.all(Array.from({ length: 20 }, () => fetch(url)));"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + text, url=shop.https, deadline=DEADLINE)
+    assert '"no response within the deadline" through six-' in capfd.readouterr().err
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_a_timeout_below_the_deadline_leaves_time_for_another_proxy_in_node(shop):
+    hang_at_first_exit(shop)
+    text = "assert.equal((await leaseFetch({ deadline: 40, timeout: 3, tls })(url)).status, 200);"
+    with connect("six", "--connect-timeout=10m") as forwarder:
+        run(forwarder, FETCH + text, url=shop.https)

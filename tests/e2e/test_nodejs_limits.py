@@ -5,6 +5,7 @@ from crawling.limits import Bucket
 from crawling.node import connect
 from crawling.proxy_sites import apply_site
 from crawling.run import pages
+from crawling.system import pools
 from test_nodejs import FETCH, run
 
 pytestmark = [pytest.mark.group("node"), pytest.mark.needs("npm")]
@@ -51,6 +52,15 @@ def test_a_crawl_that_may_use_only_one_exit_is_not_told_to_add_proxies(shop, cra
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     log = crawl(pages(shop.http, 30), *flags, **options)
     assert advice in log and "more proxies" not in log and "concurrency" not in log
+
+
+def test_named_sessions_that_wait_for_each_other_are_told_why(web, shop, capfd):
+    shop.delay = 5
+    text = 'await Promise.all(["a", "b", "c"].map((session) => leaseFetch({ session })(url)));'
+    text += 'const fetch = leaseFetch({ session: "d" }); await Promise.all([...Array(10)].map(() => fetch(url)));'
+    with pools(web, {"roomy": (web.static[:1], {})}), connect("roomy") as forwarder:
+        run(forwarder, FETCH + text, url=shop.http)
+    assert "maxLeasesPerTarget" in capfd.readouterr().err
 
 
 def test_a_rate_that_another_crawl_has_caused_is_explained(shop, crawl):

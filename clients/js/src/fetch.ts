@@ -44,6 +44,8 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   const { forwarder } = turns;
   const newPlace = hostPlaces(concurrency);
   const timeouts = { headersTimeout: Math.ceil(1000 * timeout), bodyTimeout: Math.ceil(1000 * timeout) };
+  // The forwarder's --connect-timeout may be too long to leave time for another proxy before the deadline.
+  const tunnelTimeout = options.deadline ? timeouts.headersTimeout : undefined;
   const secureContext = createSecureContext(tls);
   const pools = new Map<string, { pool: undici.Dispatcher; idle: NodeJS.Timeout }>();
   let hasNamedStream = false;
@@ -78,7 +80,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const startTls = undici.buildConnector({ secureContext, ...HTTP_1, ...tls });
     const connect: undici.buildConnector.connector = (target, done) =>
       forwarder
-        .tunnel(user, `${hostname}:${port || 443}`)
+        .tunnel(user, `${hostname}:${port || 443}`, tunnelTimeout)
         .then((httpSocket) => startTls({ ...target, httpSocket }, done))
         .catch((error) => done(error, null));
     return new undici.Pool(origin, { ...timeouts, ...HTTP_1, connect });

@@ -141,9 +141,13 @@ export class Forwarder {
     return turn;
   }
 
-  async tunnel(user: string, address: string): Promise<Socket> {
+  async tunnel(user: string, address: string, timeoutMs?: number): Promise<Socket> {
     const headers = { ...this.authorization(user), host: address };
-    const [response, socket] = await this.#send("connect", { method: "CONNECT", path: address, headers, agent: false });
+    const controller = new AbortController();
+    const giveUp = () => controller.abort(new LeaseError("TargetTimeout", "the proxy has opened no tunnel in time"));
+    const timer = timeoutMs ? setTimeout(giveUp, timeoutMs) : undefined;
+    const options = { method: "CONNECT", path: address, headers, agent: false, signal: controller.signal };
+    const [response, socket] = await this.#send("connect", options).finally(() => clearTimeout(timer));
     if (response.statusCode === 200) return socket.setNoDelay();
     socket.destroy();
     throw forwarderError(response.headers) ?? this.#missing();

@@ -8,8 +8,9 @@ const MUCH_TIME = 0.2;
 const LIMITS = {
   Slots: "the slots of the pool. Add proxies or raise their maxLeases",
   Quota: "a quota",
-  LeaseAPI: "the lease API, which needs long to grant leases",
+  LeaseAPI: "the lease API, which needs long to grant leases. Check the load of kube-apiserver and lease-apiserver",
   LeasesPerSite: "the forwarder's number of leases for a site. Raise --leases-per-site",
+  LeasesPerTarget: "the leases that its sessions get for a site. Add proxies, or raise the pool's maxLeasesPerTarget",
   Session: "the rate of one exit, which its session keeps. If it has not logged in, leave out the option session",
   Concurrency: "the requests to one host at a time. Raise the option concurrency",
 };

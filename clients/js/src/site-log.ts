@@ -32,11 +32,12 @@ const AT_LIMIT: Record<string, string> = {
   CeilingPerExit: "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
   Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
 };
+const FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again.";
 const RATE_OF_OTHERS =
   "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate.";
 
 /** The verdict of each state. The worst comes first. */
-const VERDICTS = {
+export const VERDICTS = {
   proxiesFail:
     'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",
@@ -146,6 +147,11 @@ export class Counts {
       .sort((a, b) => b[1] - a[1])
       .map(([status]) => status)
       .slice(0, MAX_NAMES);
+  }
+
+  /** It is missing unless most pages are error pages. */
+  get usualErrorStatus(): number | undefined {
+    return this.pages >= FEW_REQUESTS && 2 * this.errorPages > this.pages ? this.errorStatuses[0] : undefined;
   }
 
   isMany(failed: number): boolean {
@@ -269,13 +275,17 @@ export class SiteLog {
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
-      status: counts.errorStatuses[0],
+      status: counts.usualErrorStatus,
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
     let verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
     const own = counts.ownLimits.worst(until - counts.since);
     if (own && (state === "healthy" || (state === "atLimit" && limitsExits(own)))) {
       verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
+    } else if (state === "healthy" && counts.expired) {
+      verdict = FEW_EXPIRED;
+    } else if (state === "manyExpired" && own) {
+      verdict += ` The speed is limited by ${describeLimit(own)}.`;
     }
     const origin = state === "atLimit" && by.startsWith("Site") && !this.total.refused && RATE_OF_OTHERS;
     const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
@@ -293,7 +303,7 @@ export class SiteLog {
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
-    if (counts.pages >= FEW_REQUESTS && 2 * counts.errorPages > counts.pages) return "mostly4xx";
+    if (counts.usualErrorStatus) return "mostly4xx";
     if (counts.expired > MANY_LOST * counts.pages) return "manyExpired";
     return counts.isSuspect ? "suspect" : isAtLimit ? "atLimit" : "healthy";
   }

@@ -142,6 +142,10 @@ function proxyOf({ proxy, exitIP, exit }: Turn): string {
   return proxy ?? exitIP ?? exit;
 }
 
+function addressOf({ gateway, exitIP, proxy }: Turn): string | undefined {
+  return gateway ? undefined : (exitIP ?? proxy);
+}
+
 function isBadCertificate(error: unknown): boolean {
   const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
   return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${cause?.code ?? code} ${error}`);
@@ -284,7 +288,7 @@ export class Turns<R extends { url: string; method: string }> {
         if (attempt.isGood && !sent.limit?.heldBack && place?.isWanted?.())
           crawlLog.holdBack(host, started, { by: "Concurrency" });
         const { reply, report, block } = attempt;
-        const address = sent.gateway ? undefined : (sent.exitIP ?? sent.proxy);
+        const address = addressOf(sent);
         const countSuccess = (isPage: boolean) =>
           crawlLog.succeed(host, started, address, sent.limit, isPage, reply?.status);
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
@@ -373,6 +377,14 @@ export class Turns<R extends { url: string; method: string }> {
       // The proxy may hang, so the forwarder hears of a request that the deadline has cut off.
       const hasHadTime = sendsSince && seconds() > sendsSince + (this.options.deadline ?? 0) / 2;
       const report = sendsSince ? { result: "Error", retry: false, cutOff: turn.anonymousControl && hasHadTime } : {};
+      if (deadline.hasPassed && hasHadTime) {
+        const failure = {
+          kind: "NoResponse",
+          proxy: proxyOf(turn),
+          answer: "no response within the deadline",
+        } as const;
+        crawlLog.fail(asking.target, sendsSince, addressOf(turn), failure);
+      }
       if (deadline.hasPassed) await Promise.race([finish(report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
       else await finish();
       const hasLastResponse = deadline.hasPassed && refused?.reply?.body !== undefined && !(browser || isRefusalStale);

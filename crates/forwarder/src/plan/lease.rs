@@ -92,6 +92,7 @@ pub(crate) enum Bottleneck {
     Quota(Refusal),
     LeaseApi,
     LeasesPerSite,
+    LeasesPerTarget,
 }
 
 pub(super) struct Lease {

@@ -111,8 +111,10 @@ impl State {
     ) -> Option<Bottleneck> {
         let request = self.requests.get(&id)?;
         let key = &self.routes.get(&request.route)?.key;
-        if !key.is_shared() || request.purpose != Purpose::Needed {
+        if request.purpose != Purpose::Needed {
             return None;
+        } else if !key.is_shared() {
+            return bottleneck_of(request);
         }
         let line = self.lines.entry(key.selection.clone()).or_default();
         if request.step == Step::Asking {
@@ -121,16 +123,28 @@ impl State {
                 line.full = Some((full.clone(), now));
             }
         }
-        let wait = &request.wait;
         // The leases that wait for a full pool can use up a quota, which is then not the real limit.
-        let fills_quota = wait.is_for_quota() && recent_denial(line, now).is_some();
+        let fills_quota = request.wait.is_for_quota() && recent_denial(line, now).is_some();
         if line.is_api_slow {
             Some(Bottleneck::LeaseApi)
-        } else if fills_quota || wait.denial.as_ref().is_some_and(is_pool_full) {
+        } else if fills_quota {
             Some(Bottleneck::Slots)
         } else {
-            let at_quota = request.refusal.clone().filter(|_| wait.is_for_quota());
-            at_quota.map(Bottleneck::Quota)
+            // Crawls take turns on a site's exits, so only a session has to wait for long.
+            bottleneck_of(request).filter(|it| *it != Bottleneck::LeasesPerTarget)
         }
+    }
+}
+
+/// Returns the limit of ours for which the server has denied this request.
+fn bottleneck_of(request: &Request) -> Option<Bottleneck> {
+    let denial = request.wait.denial.as_ref()?;
+    if is_pool_full(denial) {
+        Some(Bottleneck::Slots)
+    } else if request.wait.is_for_quota() {
+        request.refusal.clone().map(Bottleneck::Quota)
+    } else {
+        let is_site_full = denial.is_ended_by(EndedBy::ReleaseForTarget);
+        is_site_full.then_some(Bottleneck::LeasesPerTarget)
     }
 }

@@ -216,9 +216,14 @@ class CrawlLog:
             more = "at least " if len(order) == MAX_SITES else ""
             figures = ", ".join(total.figures(until, is_summary=is_summary))
             line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} hosts: {figures}. "
-            line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
-            setting = total.own_limit(until) or setting
-            self._write(line + (f" The speed is limited by {setting}." if setting else ""), is_problem=problems > 0)
+            if status := total.usual_error_status:
+                # Each host alone may have too few pages to show that.
+                line += State.MOSTLY_4XX.value.format(status=status)
+            else:
+                line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
+                if setting := total.own_limit(until) or setting:
+                    line += f" The speed is limited by {setting}."
+            self._write(line, is_problem=bool(problems or status))
             order = [site for site in order[:FEW_LINES] if lines[site][0] is not State.HEALTHY]
         for state, line in map(lines.__getitem__, order):
             self._write(line, is_problem=state.is_problem)

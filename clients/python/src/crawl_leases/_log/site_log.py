@@ -36,6 +36,7 @@ AT_LIMIT = {
     "CeilingPerExit": "Your ceiling limits each proxy, so only more proxies make the crawl faster.",
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
+FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again."
 RATE_OF_OTHERS = (
     "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. "
     "If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate."
@@ -177,6 +178,12 @@ class Counts:
         if failure.is_lost:
             self.lost, self.last_lost = self.lost + 1, failure
 
+    @property
+    def usual_error_status(self) -> int | None:
+        """It is None unless most pages are error pages."""
+        is_most = 2 * self.error_pages.total() > self.pages >= FEW_REQUESTS
+        return self.error_pages.most_common(1)[0][0] if is_most else None
+
     def is_many(self, failed: int) -> bool:
         return failed > MANY_FAILED * self.requests and (failed >= FEW_REQUESTS or not self.pages)
 
@@ -312,13 +319,17 @@ class SiteLog:
         usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
         block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
-        status = max(counts.error_pages, key=counts.error_pages.__getitem__, default=None)
+        status = counts.usual_error_status
         verdict = state.value.format(status=status, limit=limit, advice=advice, **cause._asdict() if cause else {})
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
         if state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
+        elif state is State.HEALTHY and counts.expired:
+            verdict = FEW_EXPIRED
+        elif state is State.MANY_EXPIRED and setting:
+            verdict += f" The speed is limited by {setting}."
         verb = "have waited" if self.ended > self._waited_at else "are waiting"
         wait = f"Requests {verb} for a proxy: {self.waits_for}" if self.waits_for else ""
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
@@ -334,7 +345,7 @@ class SiteLog:
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
-            State.MOSTLY_4XX: 2 * counts.error_pages.total() > counts.pages >= FEW_REQUESTS,
+            State.MOSTLY_4XX: counts.usual_error_status,
             State.MANY_EXPIRED: counts.expired > MANY_LOST * counts.pages,
             State.SUSPECT: counts.is_suspect,
             State.AT_LIMIT: is_at_limit,

@@ -26,7 +26,7 @@ SLOW_API = "the lease API, which needs long to grant leases. Check the load of k
 KEPT_EXITS = (
     "Crawls take turns, but a session keeps its exit, and so does a crawl that may have logged in because it sends a "
     "cookie or an Authorization header. If those have not logged in, give them rotate=True (in Scrapy, "
-    "CRAWL_LEASES_ROTATE)"
+    "CRAWL_LEASES_ROTATE). A crawler that was killed keeps its leases too, so see kubectl get proxyleases"
 )
 ONE_EXIT = (
     "the rate of one exit, because it sends a cookie or an Authorization header. If it has not logged in, pass "
@@ -34,7 +34,7 @@ ONE_EXIT = (
 )
 MORE_SLOTS = "Add proxies, or raise their maxLeases"
 MORE_FOR_DOMAIN = "Add proxies, or raise the pool's maxLeasesPerTarget"
-OWN_EXIT = "A named session needs a lease of its own, so close those that you no longer use, or add proxies"
+OWN_EXIT = "A named session needs a lease of its own, so close those that you no longer use"
 REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY)"
 
 #: It gets the host and the reason.
@@ -52,7 +52,7 @@ def denial_of(site: Site, slots: Slots) -> LeaseError | None:
 
 def _advice(site: Site, slots: Slots) -> str | None:
     if site.wanted.session is not None:
-        return OWN_EXIT
+        return f"{OWN_EXIT}. {MORE_SLOTS if site.supply.lacks_first_slot else MORE_FOR_DOMAIN}"
     if slots.has_rival(site):
         return MORE_SLOTS
     return KEPT_EXITS if monotonic() > site.queue.last_progress + TURN_SECONDS else None

@@ -232,6 +232,7 @@ impl Attempts {
                 },
                 Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
                 Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
+                Bottleneck::LeasesPerTarget => json!({"by": "LeasesPerTarget"}),
             },
         )
     }
