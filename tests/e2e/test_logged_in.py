@@ -55,7 +55,7 @@ def test_it_does_not_give_way_and_the_waiting_crawler_says_why(shop, library, to
     mail = Mail(shop, math.inf)
     with Worker(library, shop.https, "one", token=token) as worker:
         wait_for("the login", lambda: worker.pages)
-        with LeaseSession("one", wait=0) as waiting, pytest.raises(NoProxyAvailable, match="may have logged in"):
+        with LeaseSession("one", wait=20) as waiting, pytest.raises(NoProxyAvailable, match="may have logged in"):
             waiting.get(f"{shop.http}/login")
         mail.last_page = 0
         assert set(worker.wait()) == {"welcome", "page"}

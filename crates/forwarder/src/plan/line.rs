@@ -111,10 +111,10 @@ impl State {
     ) -> Option<Bottleneck> {
         let request = self.requests.get(&id)?;
         let key = &self.routes.get(&request.route)?.key;
-        if request.purpose != Purpose::Needed {
-            return None;
-        } else if !key.is_shared() {
+        if !key.is_shared() {
             return bottleneck_of(request);
+        } else if request.purpose != Purpose::Needed {
+            return None;
         }
         let line = self.lines.entry(key.selection.clone()).or_default();
         if request.step == Step::Asking {
