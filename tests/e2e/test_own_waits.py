@@ -93,3 +93,30 @@ def test_the_workers_of_multiprocessing_release_their_leases(shop, tmp_path, sta
         [sys.executable, tmp_path / "workers.py", shop.http, start, end], env=ENVIRONMENT, check=True, timeout=120
     )
     assert not objects("proxyleases")
+
+
+@pytest.mark.group("more-crawls")
+def test_a_worker_releases_its_leases_if_sigterm_comes_just_as_it_closes(shop):
+    program = """
+import multiprocessing, signal, sys
+from crawl_leases import _background
+from crawl_leases.requests import LeaseSession
+
+def work():
+    (session := LeaseSession("six")).get(sys.argv[1])
+    pool, submit = session.get_adapter("http://")._adapter._crawl().pool, _background.submit
+
+    def interrupt(coroutine):
+        _background.submit = submit
+        submit(coroutine)
+        while not pool.is_closed:
+            pass
+        signal.raise_signal(signal.SIGTERM)
+
+    _background.submit = interrupt
+    session.close()
+
+multiprocessing.get_context("fork").Process(target=work).start()
+"""
+    subprocess.run([sys.executable, "-c", program, shop.http], env=ENVIRONMENT, check=True, timeout=120)
+    assert shop.visits and not objects("proxyleases")

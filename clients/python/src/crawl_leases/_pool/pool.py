@@ -54,8 +54,8 @@ MANY_WAITING, REST_SECONDS = 32, 0.025
 
 #: The pools that were not closed, with the ID of their process.
 _open: "WeakKeyDictionary[Pool, int]" = WeakKeyDictionary()
-#: The releases that are under way. The process waits for them before it ends, even if a signal interrupts its exit.
-_closing: "set[_background.Future[None]]" = set()
+#: The pools whose releases are under way. The process waits for them, even if a signal interrupts its exit.
+_closing: "set[Pool]" = set()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_closing.clear)
 
@@ -150,9 +150,9 @@ class Pool:
         return _background.submit(_wait_turn(use_of(ticket), gives_up))
 
     def close(self) -> "_background.Future[None]":
-        _closing.add(closing := _background.submit(self._close()))
-        closing.add_done_callback(_closing.discard)
-        return closing
+        """A second call only waits for the releases of the first."""
+        _closing.add(self)
+        return _background.submit(self._close())
 
     @property
     def is_closed(self) -> bool:
@@ -233,6 +233,7 @@ class Pool:
                 self._leasing.close(self._sites.popitem()[1])
         self._cancel_update()
         await wait_for_releases(self._api, self._leasing.unconfirmed | self.reports.unconfirmed)
+        _closing.discard(self)
 
     # --- Updates -------------------------------------------------------------------------------
 
@@ -380,8 +381,6 @@ async def _wait_turn(use: Use, gives_up: Callable[[], bool]) -> bool:
 @atexit.register
 def _close_all() -> None:
     """For programs that do not close their adapter, and for a spider that was interrupted twice."""
-    for pool, process in list(_open.items()):
-        if process == os.getpid():
-            pool.close()
-    for closing in list(_closing):
+    pools = {pool for pool, process in list(_open.items()) if process == os.getpid()} | _closing
+    for closing in [pool.close() for pool in pools]:
         _background.wait_at_exit(closing)
