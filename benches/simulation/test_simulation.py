@@ -22,6 +22,7 @@ KINDS = [
     "posts/limits",
     "bad-luck/no-retries",
     "special/mostly-banned",
+    "special/hops-without-turns",
     "special/second-crawler-falls-back",
 ]
 
@@ -57,7 +58,9 @@ def test_a_healthy_site_costs_no_more_requests_than_with_round_robin(results):
     assert case.ours.requests == case.round_robin.requests > 0
 
 
-@pytest.mark.parametrize("kind", ["failures/vendor-outage", "rate-limit/real-nginx", "special/mostly-banned"])
+@pytest.mark.parametrize(
+    "kind", ["failures/vendor-outage", "rate-limit/real-nginx", "special/mostly-banned", "special/hops-without-turns"]
+)
 def test_we_get_the_pages_that_round_robin_loses(results, kind):
     assert results[kind].ours.lost == 0 < results[kind].round_robin.lost
 

@@ -229,6 +229,13 @@ def _limited_neighbour(chance: Random) -> Scenario:
     return scenario
 
 
+def _hops_without_turns(chance: Random) -> Scenario:
+    """The library follows each redirect at once, which is too soon for a limiter without a burst."""
+    case = healthy_case(chance, "redirects every page, and allows no burst", pool="4", pages=20, page_seconds=0.05)
+    case.rate_limit = RateLimit(2, 1, answers.TOO_MANY)
+    return Scenario.of(case, Cart, threads=chance.choice([1, 4]), hides_redirects=True)
+
+
 KINDS = seeded(
     {
         "special/first-pages-forbidden": _first_pages_forbidden,
@@ -254,5 +261,6 @@ KINDS = seeded(
         "special/returning-visitor": _returning_visitor,
         "special/cookie-under-rate": _cookie_under_rate,
         "special/limited-neighbour": _limited_neighbour,
+        "special/hops-without-turns": _hops_without_turns,
     }
 )

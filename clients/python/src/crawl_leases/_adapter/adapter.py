@@ -287,7 +287,9 @@ class Adapter(Generic[Request, Response, Transport]):
         self._routes.give_back(route, ticket, has_worked=outcome.result == Result.OK and not may_be_ban)
         headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
         sign = LoginSign.of(call.method, self._library.request_headers(call.request), headers)
-        cursor.answer(Final(sign, (lambda: call.request) if call.can_resend and not call.is_stream else None))
+        # A control request must not repeat a redirect, whose hop would have no turn.
+        last = call.request if hop is None else hop
+        cursor.answer(Final(sign, (lambda: last) if call.can_resend and not call.is_stream else None))
         done = cursor.expect(Done)
         resumes = hop is not None and self._resumes_at_hop(page, call, outcome)
         return Attempted(ticket, response, done.outcome, done.tries_again, hop if resumes else None)
@@ -307,7 +309,8 @@ class Adapter(Generic[Request, Response, Transport]):
                 if not await self._result(page.crawl.pool.wait_turn(ticket), page.deadline.shorten()):
                     return None
                 response, outcome = await self._send(page.crawl, ticket, request, url, route)
-                if was_redirected and outcome.result != Result.OK and self._library.last_hop(response):
+                hop, _ = self._library.last_hop(response) or (request, None)
+                if was_redirected and outcome.result != Result.OK and hop is not request:
                     # The redirect itself is the refusal.
                     outcome = replace(outcome, redirect=page.address.host_and_path)
             case AnonymousControl(ticket, request):
