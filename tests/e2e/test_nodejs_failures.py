@@ -100,8 +100,8 @@ def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, s
         assert f"the proxy answers {status} Status" in process.stdout.readline().decode()
         wait_for("more failures than a page has attempts", lambda: shop.proxy_errors > 16 or pool == "rotating")
         shop.proxy_error = lambda _: None
-    # A 402 may be the site's own, so control requests follow it.
-    assert len(shop.visits) >= 9 if status == 402 else len(shop.visits) == 9
+    # A 402 may be the site's own, so each of the eight pages may get one control request through to it.
+    assert 9 <= len(shop.visits) <= 9 + (8 if status == 402 else 0)
     assert (cooldowns(shop), site_status(shop).get("refusals")) == (set(), None)
 
 

@@ -280,14 +280,16 @@ export class SiteLog {
     };
     let verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
     const own = counts.ownLimits.worst(until - counts.since);
-    if (own && (state === "healthy" || (state === "atLimit" && limitsExits(own)))) {
+    const lacksExits = state === "atLimit" && own && limitsExits(own);
+    if (own && (state === "healthy" || lacksExits)) {
       verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
     } else if (state === "healthy" && counts.expired) {
       verdict = FEW_EXPIRED;
     } else if (state === "manyExpired" && own) {
       verdict += ` The speed is limited by ${describeLimit(own)}.`;
     }
-    const origin = state === "atLimit" && by.startsWith("Site") && !this.total.refused && RATE_OF_OTHERS;
+    const isAtLearnedRate = state === "atLimit" && by.startsWith("Site");
+    const origin = isAtLearnedRate && !this.total.refused && RATE_OF_OTHERS;
     const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;
     const verb = this.ended > this.#waitedAt ? "have waited" : "are waiting";
     const wait = this.waitsFor && `Requests ${verb} for a proxy: ${this.waitsFor}`;

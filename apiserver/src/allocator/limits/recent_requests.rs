@@ -17,7 +17,7 @@ const WINDOW: f64 = 60.0;
 const SLICE: f64 = 5.0;
 /// If a namespace has so many sites, the half that has been silent for longest is forgotten.
 const MAX_SITES: usize = 5000;
-/// A site remembers so many different answers of refusals, and as many of error pages.
+/// The most statuses or names of block pages that one [`Answers`] holds.
 const MAX_ANSWERS: usize = 3;
 
 /// Numbers of requests by their result. The tunnels and the error pages are among the pages.

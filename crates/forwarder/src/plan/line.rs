@@ -13,7 +13,7 @@ use super::route::{RequestId, Route, RouteId};
 use super::state::State;
 use crate::refusal::Refusal;
 
-/// So many requests for one pool are under way at a time. A crawl of no more sites needs no line.
+/// The most lease requests for one pool that are at the server at a time. Smaller crawls need no line.
 pub(super) const MAX_UNDER_WAY: usize = 32;
 /// For this long a pool counts as full after a denial.
 const FULL_TIME: Duration = Duration::from_secs(10);
@@ -130,13 +130,13 @@ impl State {
         } else if fills_quota {
             Some(Bottleneck::Slots)
         } else {
-            // Crawls take turns on a site's exits, so only a session has to wait for long.
+            // Without a session, leases rotate and soon free an exit, so maxLeasesPerTarget is not worth naming.
             bottleneck_of(request).filter(|it| *it != Bottleneck::LeasesPerTarget)
         }
     }
 }
 
-/// Returns the limit of ours for which the server has denied this request.
+/// Returns the quota or the pool's setting that has made the server deny this lease.
 fn bottleneck_of(request: &Request) -> Option<Bottleneck> {
     let denial = request.wait.denial.as_ref()?;
     if is_pool_full(denial) {

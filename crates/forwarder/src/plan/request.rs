@@ -35,7 +35,7 @@ pub(crate) struct Connection<'a> {
     pub(crate) tried: Option<&'a [LeaseId]>,
     /// The address of an exit that the turn waits for, as long as the route has a good lease of it.
     pub(crate) preferred_exit: Option<&'a str>,
-    /// Whether it is a turn that would be repeated after any failure, so that it may test a bad exit.
+    /// Whether the client would send this request again. Only then may it test an exit that has recently failed.
     pub(crate) can_retry: bool,
 }
 

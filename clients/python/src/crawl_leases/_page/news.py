@@ -39,7 +39,7 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
     is_page = is_page and not (address.is_robots_txt or outcome.redirect)
     status = outcome.status or 0
     case.crawl.log.succeed(
-        address.hostname, ticket.started, _exit_of(case), ticket.limit, is_page=is_page, status=status
+        address.hostname, ticket.started, _exit_of(ticket), ticket.limit, is_page=is_page, status=status
     )
     if is_page and 400 <= status < 500:
         case.crawl.pool.reports.count(ticket, errorPages=1, errorStatus=status)
@@ -68,17 +68,17 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
         not case.has_control_page,
         outcome.is_bad_certificate,
     )
-    case.crawl.log.fail(address.hostname, ticket.started, _exit_of(case), failure)
+    case.crawl.log.fail(address.hostname, ticket.started, _exit_of(ticket), failure)
 
 
 def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
     """This function needs no lock."""
     failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, CUT_OFF)
-    crawl.log.fail(host, ticket.started, ticket.exit.name if ticket.exit.is_fixed else None, failure)
+    crawl.log.fail(host, ticket.started, _exit_of(ticket), failure)
 
 
-def _exit_of(case: Case) -> str | None:
-    return case.ticket.exit.name if case.ticket.exit.is_fixed else None
+def _exit_of(ticket: Ticket) -> str | None:
+    return ticket.exit.name if ticket.exit.is_fixed else None
 
 
 def tell_of_long_wait(crawl: Crawl, host: str, reason: str, last: Outcome | None) -> None:

@@ -12,6 +12,7 @@ from .._lease.holding import Holding
 from .._lease.wanted import Source
 from ..errors import ApiError, LeaseError, NoProxyAvailable
 from .member import Member
+from .sharing import Held
 from .site import Site
 from .slots import Slots
 
@@ -40,15 +41,17 @@ class Leasing:
         site.supply.expect(holding)
         self._creating[site] = _background.keep_running(self._create(site, holding))
 
-    def join(self, site: Site, other: Member, *, is_kept: bool) -> None:
+    def join(self, site: Site, held: Held) -> None:
         """The site uses another site's lease in place of the one that it was waiting for."""
         self.cancel_create(site)
+        other = held.member
         other.holding.join(self._on_change, site.wanted.target)
         self._slots.note_grant(site)
         if other.pacer is not None:
-            other.pacer.turns.of(other.paced_host(None))  # Only the first hosts get a rate of their own.
+            # A lease keeps separate rates for only a few hosts, so the lender reserves one of those places now.
+            other.pacer.turns.of(other.paced_host(None))
         visit = site.add_lease(other.holding).visit
-        visit.note_offer(monotonic() if is_kept else other.visit.offered_at)
+        visit.note_offer(monotonic() if held.is_kept else other.visit.offered_at)
         visit.watch_streams(other.visit.is_streaming)
         self._on_change()
 

@@ -107,7 +107,7 @@ def log_line(line: list[Site], slots: Slots, releases: int, on_limit: OnLimit) -
         on_limit(None, f"the {full.slots} slots that it gets in the pool. {MORE_SLOTS}")
 
 
-def waits_like_borrower(site: Site, now: float) -> bool:
+def may_wait_for_domain(site: Site, now: float) -> bool:
     if not site.needs_slot or now > site.queue.last_progress + STALLED_SECONDS:
         return False
     supply = site.supply

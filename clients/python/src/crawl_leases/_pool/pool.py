@@ -34,7 +34,7 @@ from .obstacles import (
     log_limit,
     log_line,
     log_wait,
-    waits_like_borrower,
+    may_wait_for_domain,
 )
 from .reports import Reports
 from .retry_exits import Outlook, Tried
@@ -288,7 +288,7 @@ class Pool:
     def _tell_log(self, now: float) -> None:
         line, borrowers, lenders = [], {}, self._lenders()
         for site in self._sites.values():
-            if waits_like_borrower(site, now) and (domain := lenders.domain_of(site)):
+            if may_wait_for_domain(site, now) and (domain := lenders.domain_of(site)):
                 borrowers[site] = domain
             elif self._slots.is_in_moving_line(site):
                 line.append(site)
@@ -331,7 +331,7 @@ class Pool:
     def _borrow(self, site: Site, lenders: Lenders) -> bool:
         self._domains.learn(site)
         if held := lenders.find_loan(site):
-            self._leasing.join(site, held.member, is_kept=held.is_kept)
+            self._leasing.join(site, held)
             if not held.is_kept:
                 self._leasing.release(held.site.supply.remove([held.member]))
         return held is not None
@@ -339,7 +339,7 @@ class Pool:
     def _share(self, site: Site, lenders: Lenders) -> bool:
         is_denied = (site.supply.is_pending or site.supply.awaits_release) and not site.supply.ready
         if held := lenders.find_share(site) if is_denied else None:
-            self._leasing.join(site, held.member, is_kept=held.is_kept)
+            self._leasing.join(site, held)
         return held is not None
 
     def _lenders(self) -> Lenders:
