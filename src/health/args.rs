@@ -30,7 +30,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "echo_url")]
     pub echo_key_file: Option<PathBuf>,
     /// Certificate authorities (PEM) that probes trust for targets, in addition to the system's.
-    /// The owner of such an authority can intercept traffic without being noticed.
+    /// Whoever controls such an authority can intercept traffic without being noticed.
     #[arg(long, value_name = "FILE")]
     pub probe_ca_file: Option<PathBuf>,
     /// Certificate authorities (PEM) that probes trust for proxies with the scheme https, in

@@ -413,7 +413,7 @@ pub struct LeasedEndpoint {
 pub struct Holder {
     /// The authenticated user.
     pub username: String,
-    /// The pod with which the lease ends: an owner of the lease, or the pod of the user's token.
+    /// The pod with which the lease ends. It comes from the lease's `ownerReferences` or from the user's token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_name: Option<String>,
     /// Uid of that pod.

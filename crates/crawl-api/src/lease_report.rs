@@ -176,10 +176,10 @@ pub struct Sender {
     pub last: bool,
 }
 
-/// The name of a block has at most this many characters.
+/// The name of a block page has at most this many characters.
 pub const MAX_BLOCK_CHARS: usize = 40;
 
-/// Whether a report may call a block by this name. A name has lower-case letters, digits and hyphens, and does not begin
+/// Whether a report may give a block page this name. It has lower-case letters, digits and hyphens, and does not begin
 /// with a hyphen.
 pub fn is_block_name(name: &str) -> bool {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
@@ -204,7 +204,7 @@ pub struct Failure {
     /// What the proxy or the host answered last, or the error if there was no answer. The server keeps 200 characters.
     #[serde(default)]
     pub answer: String,
-    /// The name of the block page that every exit gets, such as `aws-waf`. The owner must be Host.
+    /// The name of the block page that every exit gets, such as `aws-waf`. The field `owner` must then be Host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<String>,
 }

@@ -77,7 +77,7 @@ pub struct LeaseReviewStatus {
     /// The verdict for each proxy. At most 1000 are listed, those that a lease could get first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ReviewedProxy>,
-    /// The registrable domains whose ceiling or block would bind a lease for them. Only `onlyLimitedSites` asks for these.
+    /// The registrable domains for which a lease would have a ceiling or be forbidden. Only `onlyLimitedSites` asks for these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limited_sites: Option<Vec<String>>,
     /// The pool whose proxies were reviewed instead of those of `spec.poolRef`, because the site refuses that one.

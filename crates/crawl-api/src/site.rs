@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::lease_report::ReportedFailure;
 use crate::pace::{Rate, RateLimit};
 
-/// The limits that an owner sets for a site. They hold for all leases of this namespace, and for all leases of its proxies.
+/// The limits that you set for a site. They hold for all leases of this namespace, and for all leases of its proxies.
 #[derive(
     CustomResource, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema,
 )]
@@ -27,7 +27,7 @@ use crate::pace::{Rate, RateLimit};
     category = "crawl",
     namespaced,
     status = "ProxySiteStatus",
-    doc = "The rate at which a site may be crawled: what the server has learned from its refusals, and the ceilings or the block of an owner. Its name is the registrable domain of the site, such as example.com.",
+    doc = "The rate at which a site may be crawled. It shows what the server has learned from the site's refusals, and lets you set ceilings or forbid the site. Its name is the registrable domain of the site, such as example.com.",
     derive = "Default",
     derive = "PartialEq",
     printcolumn(
