@@ -110,3 +110,15 @@ def test_the_log_names_a_delay_only_if_it_is_slower_than_the_rate(shop, tmp_path
     apply_site(shop, maxRequestsPerSecondPerExit=ceiling)
     run = crawl(tmp_path, pages(shop.http, 100), CRAWL_LEASES_MAX=2, DOWNLOAD_DELAY=delay)
     assert run.log.count("is limited by") == lines
+
+
+def test_the_log_names_the_delay_that_limits_a_few_pages_of_a_session(shop, tmp_path):
+    urls = [(url, {"lease_account": "account-7"}) for url in pages(shop.http, 8)]
+    run = crawl(tmp_path, urls, DOWNLOAD_DELAY=1, RANDOMIZE_DOWNLOAD_DELAY=False, CONCURRENT_REQUESTS_PER_DOMAIN=1)
+    assert "is limited by DOWNLOAD_DELAY = 1" in run.log.splitlines()[-1]
+
+
+def test_a_crawl_whose_rule_raises_for_every_page_is_not_healthy(shop, tmp_path):
+    (tmp_path / "rules.py").write_text("def is_ban(response): assert response.url.endswith('robots.txt')")
+    run = crawl(tmp_path, pages(shop.http, 3), CRAWL_LEASES_RULE="rules.is_ban", ROBOTSTXT_OBEY=True)
+    assert "No page has arrived" in run.log.splitlines()[-1]

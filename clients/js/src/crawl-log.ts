@@ -4,7 +4,7 @@ import { check } from "./options.js";
 import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
 import type { Failure, Limit, State } from "./site-log.js";
-import { Counts, FEW_REQUESTS, isProblem, SiteLog, STATES, stateOf, VERDICTS } from "./site-log.js";
+import { Counts, FEW_REQUESTS, isProblem, NO_PAGES, SiteLog, STATES, stateOf, VERDICTS } from "./site-log.js";
 
 const LINE_MS = 60_000;
 /** The seconds after which a page that still waits says why. */
@@ -188,9 +188,9 @@ export class CrawlLog {
       const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
       // Each host alone may have too few pages to show that most of them are errors.
       const status = total.usualErrorStatus;
-      const verdict = status
-        ? VERDICTS.mostly4xx.replace("{status}", `${status}`)
-        : `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
+      let verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
+      if (status) verdict = VERDICTS.mostly4xx.replace("{status}", `${status}`);
+      else if (!total.pages && !problems) verdict = NO_PAGES;
       this.#write(`${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`, Boolean(problems || status));
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
     }

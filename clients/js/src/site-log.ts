@@ -33,6 +33,8 @@ const AT_LIMIT: Record<string, string> = {
   Ceiling: "Your ceiling limits all proxies together, so more proxies would not help.",
 };
 const FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again.";
+export const NO_PAGES =
+  "No page has arrived. Redirects and robots.txt do not count, nor does a response for which a rule raises an exception.";
 const RATE_OF_OTHERS =
   "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate.";
 
@@ -281,7 +283,10 @@ export class SiteLog {
     let verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
     const own = counts.ownLimits.worst(until - counts.since);
     const lacksExits = state === "atLimit" && own && limitsExits(own);
-    if (own && (state === "healthy" || lacksExits)) {
+    const isHealthy = state === "healthy" || lacksExits;
+    if (isHealthy && !counts.pages) {
+      verdict = NO_PAGES;
+    } else if (isHealthy && own) {
       verdict = `The crawl is healthy. Its speed is limited by ${describeLimit(own)}.`;
     } else if (state === "healthy" && counts.expired) {
       verdict = FEW_EXPIRED;

@@ -172,10 +172,14 @@ export class UnknownBlocks {
     const others = [...this.#samples].filter(([other]) => other !== key);
     const start = body.toString("utf8", 0, 2 * COMPARED_LENGTH);
     const texts = [...start.matchAll(/<(?:title|h1|h2|p)\b[^<>]*>([^<]+)/gi)].map(([, text = ""]) => text);
-    return [...texts, ...start.split(/[<>]/)]
+    const found = [...texts, ...start.split(/[<>]/)]
       .flatMap((text) => text.split(/[\r\n]|(?<!\S)\S*[\d/]\S*/))
       .map((piece) => piece.trim().slice(0, MAX_MARKER_LENGTH))
       .filter((marker) => marker.length >= MIN_MARKER_LENGTH && earlier.includes(marker))
       .find((marker) => !others.some(([, sample]) => sample.includes(marker)));
+    if (!found) return undefined;
+    // A whole title or text keeps its delimiters, so that "Check" does not match "Checkout".
+    const whole = start.match(`(<title)?>\\s*${found.replace(/\W/g, "\\$&")}\\s*<(/title>)?`)?.[0];
+    return whole && earlier.includes(whole) ? whole : found;
   }
 }

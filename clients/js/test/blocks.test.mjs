@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { findBlock } from "../dist/blocks.js";
+import { setLog } from "../dist/crawl-log.js";
 import { leaseFetch } from "../dist/fetch.js";
+import { UnknownBlocks } from "../dist/unknown-blocks.js";
 
 const { blocks } = JSON.parse(readFileSync("../../config/known-blocks.json"));
 
@@ -16,4 +18,15 @@ test("the block pages of the table match, and its good pages do not", () => {
 
 test("the option knownBlocks is a boolean", () => {
   assert.throws(() => leaseFetch({ knownBlocks: "no" }), /knownBlocks must be true or false/);
+});
+
+test("the rule for an unknown block matches the whole title", () => {
+  const [watcher, lines] = [new UnknownBlocks(), []];
+  setLog((line) => lines.push(line));
+  for (let n = 0; n < 20; n++) {
+    const url = `https://shop.example/${n}`;
+    const [exit, body] = n % 2 ? ["a", "<title>Check</title>Solve the captcha"] : ["b", "x".repeat(n + 1)];
+    watcher.add(exit, exit, url, { url, status: 200, headers: {} }, body);
+  }
+  assert.ok(lines[0].includes('text.includes("<title>Check</title>")'), lines[0]);
 });

@@ -25,7 +25,7 @@ for (const { name, steps, lines, words } of [...cases, ...healthCases]) {
         if (wait !== undefined) log.wait(host, wait);
         else if (step.expired) log.expire(host, request[1]);
         else if (failure) log.fail(...request, failure);
-        else if (host) log.succeed(...request, limit, true, step.status);
+        else if (host) log.succeed(...request, limit, step.isPage ?? true, step.status);
       }
     }
     if (words) assert.ok(written.at(-1).includes(words), name);

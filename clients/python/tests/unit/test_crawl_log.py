@@ -49,7 +49,9 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                 if "suspect" in step:
                     log.suspect(host, started)
                 limit = Limit(*step["limit"].values()) if "limit" in step else None
-                log.succeed(host, started, exit, limit, is_page=True, status=step.get("status", 200))
+                log.succeed(
+                    host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200)
+                )
     lines = [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records]
     assert case["words"] in lines[-1] if "words" in case else lines == case["lines"]
 

@@ -25,7 +25,7 @@ GOOD_PAGES = {
     "large": lambda rng, path: (200, {}, None),
 }
 BLOCK_PAGES = {
-    "b'Access denied' in body": lambda rng, path: html("Access denied", f"No {path} for ID {rng.getrandbits(64):x}"),
+    "b'<title>Check</title>' in body": lambda rng, path: html("Check", f"No {path} for ID {rng.getrandbits(64):x}"),
     "== '/blocked'": lambda rng, path: (302, {"location": f"/blocked?from={path}"}, b""),
     "== 200 and not response.content": lambda rng, path: (200, {"content-length": "0"}, None),
     """b'{"error": "blocked"}' in body""": lambda rng, path: (200, {}, b'{"error": "blocked"}'),

@@ -227,7 +227,9 @@ class UnknownBlocks:
                 marker = piece.strip()[:MAX_MARKER_BYTES]
                 is_steady = len(marker) >= MIN_MARKER_BYTES and marker in (earlier or body)
                 if is_steady and not any(marker in other for other in others):
-                    return bytes(marker)
+                    # A whole title or text keeps its delimiters, so that "Check" does not match "Checkout".
+                    whole = re.search(rb"(<title)?>\s*%b\s*<(/title>)?" % re.escape(marker), start)
+                    return bytes(whole[0] if whole and whole[0] in (earlier or body) else marker)
         return None
 
 

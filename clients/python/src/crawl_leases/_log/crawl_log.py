@@ -15,7 +15,7 @@ from time import monotonic
 from .. import _background
 from .._lease.pace import Limit
 from .._rule.attempt import Kind
-from .site_log import FEW_REQUESTS, Counts, Failure, SiteLog, State, state_of
+from .site_log import FEW_REQUESTS, NO_PAGES, Counts, Failure, SiteLog, State, state_of
 
 log = logging.getLogger("crawl_leases")
 
@@ -219,6 +219,8 @@ class CrawlLog:
             if status := total.usual_error_status:
                 # Each host alone may have too few pages to show that.
                 line += State.MOSTLY_4XX.value.format(status=status)
+            elif not (total.pages or problems):
+                line += NO_PAGES
             else:
                 line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
                 if setting := total.own_limit(until) or setting:

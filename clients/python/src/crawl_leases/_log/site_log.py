@@ -37,6 +37,11 @@ AT_LIMIT = {
     "Ceiling": "Your ceiling limits all proxies together, so more proxies would not help.",
 }
 FEW_EXPIRED = "The crawl is healthy, but fetch the pages that have reached their deadline again."
+#: This is no warning, because a host may have nothing but redirects to another one.
+NO_PAGES = (
+    "No page has arrived. Redirects and robots.txt do not count, nor does a response for which a rule raises an "
+    "exception."
+)
 RATE_OF_OTHERS = (
     "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. "
     "If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate."
@@ -324,7 +329,9 @@ class SiteLog:
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
-        if state is State.HEALTHY and setting:
+        if state is State.HEALTHY and not counts.pages:
+            verdict = NO_PAGES
+        elif state is State.HEALTHY and setting:
             verdict = f"The crawl is healthy. Its speed is limited by {setting}."
         elif state is State.HEALTHY and counts.expired:
             verdict = FEW_EXPIRED

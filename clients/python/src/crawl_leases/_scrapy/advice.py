@@ -11,7 +11,7 @@ from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
 from .._log.crawl_log import FEW_LINES, CrawlLog
-from .._pool import Load, Ticket
+from .._pool import REQUESTS_PER_PROXY, Load, Ticket
 from .slots import SLOT
 
 log = logging.getLogger("crawl_leases")
@@ -25,6 +25,8 @@ class Advice:
         self._crawler, self._log = crawler, crawl_log
         #: When each count may begin, and what has held requests back since then.
         self._counts: dict[str | None, tuple[float, Counter[str]]] = {}
+        #: The setting that has held back the latest request of each count.
+        self._latest: dict[str | None, str] = {}
         #: The Crawl-delay of each host that has had no request since its robots.txt.
         self._delays: dict[str | None, float] = {}
         if robots_parsed := getattr(signals, "robots_parsed", None):
@@ -44,12 +46,18 @@ class Advice:
         if monotonic() < begins or (slot := self._crawler.engine.downloader.slots.get(request.meta[SLOT])) is None:
             return
         load = ticket.load
+        limit = self._latest[key] = self._limit(request, load, slot) or ""
         # Without a rate, nothing can have taken the place of a setting. The last requests of a crawl just do not wait.
-        if (limit := self._limit(request, load, slot) or "") or load.rate < math.inf:
+        if limit or load.rate < math.inf:
             counts[limit] += 1
             if counts[limit] == HELD_BACK_REQUESTS:
                 self._log.name_setting(key, limit)
                 self._counts[key] = monotonic() + RECOUNT_SECONDS, Counter()
+
+    def log_limit(self, host: str | None, limit: str) -> None:
+        """More requests for each proxy do not help while they would wait for a setting. Any thread may call this."""
+        setting = self._latest.get(host, self._latest.get(None))
+        self._log.limit(host, setting if setting and REQUESTS_PER_PROXY in limit else limit)
 
     def _limit(self, request: Request, load: Load, slot: Any) -> str | None:
         downloader, settings = self._crawler.engine.downloader, self._crawler.settings
