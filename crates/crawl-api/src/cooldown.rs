@@ -93,6 +93,12 @@ pub fn exits_covering(exit_ip: &str) -> impl Iterator<Item = String> + use<> {
         json_path = ".metadata.creationTimestamp",
         type_ = "date",
         description = "Time since the create"
+    ),
+    printcolumn(
+        name = "Proxy",
+        json_path = ".status.proxyName",
+        type_ = "string",
+        description = "Name of the proxy, if its exit IP is unknown"
     )
 )]
 #[serde(rename_all = "camelCase")]
@@ -158,6 +164,9 @@ pub struct ProxyCooldownStatus {
     /// a member only if the namespace is in the pool's `replaceBanned.trustedNamespaces`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenant_ban: Option<TenantBan>,
+    /// Name of the proxy that `spec.proxyUID` refers to, if it is in this object's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_name: Option<String>,
 }
 
 impl ProxyCooldownSpec {

@@ -11,9 +11,10 @@ use kube::api::{ListParams, Patch};
 use serde_json::{Value, json};
 
 use crate::error::Error;
+use crate::existing::enumerate;
 use crate::selection::{Selection, members_of, qualified_name};
 use crate::session::{KubeFlags, Session, patch_params};
-use crate::terminal::{exit_code, print, print_to_stderr};
+use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 use crate::waiting::{self, WaitFlags};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +93,7 @@ pub(crate) async fn run_drain(flags: DrainFlags) -> ExitCode {
 async fn drain(flags: &DrainFlags) -> Result<(), Error> {
     let (session, draining) = apply(Operation::Drain, &flags.common).await?;
     Box::pin(warn_of_empty_pools(&session, &draining)).await;
+    Box::pin(warn_of_shared_addresses(&session, &draining)).await;
     let late = |seconds| {
         format!(
             "not drained within {seconds}s (--timeout); draining continues. kubectl px doctor PROXY shows \
@@ -125,6 +127,27 @@ async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
             "Warning: pool {pool} has no proxy left that can be leased, and a drain starts no other.{} To use the drained \
              proxies again, run kubectl px uncordon {flag}.",
             if is_managed { &replace } else { "" }
+        ));
+    }
+}
+
+/// A machine that is in two pools has two Proxies, and stays in use until both are drained.
+async fn warn_of_shared_addresses(session: &Session, draining: &[Proxy]) {
+    let Ok(proxies) = session.list::<Proxy>(&ListParams::default()).await else {
+        return;
+    };
+    let address = |proxy: &Proxy| proxy.endpoint().map(|it| (it.host.clone(), it.port));
+    let drained: BTreeSet<_> = draining.iter().filter_map(address).collect();
+    let others: Vec<_> = proxies
+        .readable
+        .iter()
+        .filter(|proxy| !proxy.spec.drain && address(proxy).is_some_and(|it| drained.contains(&it)))
+        .map(ResourceExt::name_any)
+        .collect();
+    if !others.is_empty() {
+        print_warning(&format!(
+            "before you stop the machine, also drain the other proxies with the same address and port: {}",
+            enumerate(&others)
         ));
     }
 }

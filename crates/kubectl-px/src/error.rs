@@ -77,7 +77,7 @@ impl Error {
     /// Adds a sentence to the message of the server.
     pub(crate) fn with_hint(mut self, hint: Option<String>) -> Self {
         if let (Self::Request(kube::Error::Api(status)), Some(hint)) = (&mut self, hint) {
-            status.message = format!("{}. {hint}", status.message);
+            status.message = format!("{}. {hint}", status.message.trim_end_matches('.'));
         }
         self
     }

@@ -58,7 +58,12 @@ impl Selection {
         let session = kube.session_for_pool(pool.as_ref()).await?;
         let mut found = Vec::new();
         for name in &self.names {
-            found.push(session.get(name).await?);
+            match session.get(name).await {
+                Err(error) if error.is_object_missing() => {
+                    return Err(error.with_hint(Box::pin(address_hint(&session, name)).await));
+                },
+                proxy => found.push(proxy?),
+            }
         }
         if self.is_group() {
             found = Box::pin(self.read_group(&session, pool.as_ref())).await?;
@@ -106,6 +111,27 @@ impl Selection {
         }
         Ok(found)
     }
+}
+
+/// Names the proxies at `HOST` or `HOST:PORT`, for a user who has written an address in the place of a name.
+pub(crate) async fn address_hint(session: &Session, address: &str) -> Option<String> {
+    let proxies = session.list::<Proxy>(&ListParams::default()).await.ok()?;
+    let names: Vec<_> = proxies
+        .readable
+        .iter()
+        .filter(|proxy| {
+            proxy.endpoint().is_some_and(|it| {
+                it.host == address || format!("{}:{}", it.host, it.port) == address
+            })
+        })
+        .map(ResourceExt::name_any)
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Use the name of a proxy with this address: {}",
+            enumerate(&names)
+        )
+    })
 }
 
 /// The plugin knows neither all zones nor all providers, so one counts as mistyped if no proxy of the namespace is there.

@@ -308,6 +308,29 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
     text
 }
 
+/// Explains why the summary counts more banned proxies than the table shows in cooldown.
+fn explain_bans_without_cooldown(
+    status: &LeaseReviewStatus,
+    summary: &SiteSummary,
+    asked: &Question<'_>,
+) -> Option<String> {
+    let in_cooldown = lasting_reasons(status)
+        .find(|(name, _)| *name == Reason::InCooldown.name())
+        .map_or(0, |(_, proxies)| proxies);
+    if summary.exits?.banned <= in_cooldown {
+        return None;
+    }
+    let namespace = summary.pool_namespace.as_deref().unwrap_or(asked.namespace);
+    let top = Scope::group_of(namespace, summary.pool.as_deref())
+        .command("top")
+        .unwrap_or_else(|| format!("kubectl px top -n {namespace}"));
+    Some(format!(
+        "A banned proxy can still be leased while it has no cooldown, which can take two minutes of refusals to begin.\n  \
+         To see which proxies the site refuses: {top} --site {} --by exit\n",
+        summary.site
+    ))
+}
+
 /// Everything above the table. It begins with the answer.
 fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
     let notes: String = limits
@@ -317,7 +340,10 @@ fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>)
         .collect();
     let reasons = render_reasons(status, limits, asked);
     match &limits.summary {
-        Some(summary) => format!("{}{notes}\n{reasons}", render_summary(summary)),
+        Some(summary) => {
+            let bans = explain_bans_without_cooldown(status, summary, asked).unwrap_or_default();
+            format!("{}{notes}\n{reasons}{bans}", render_summary(summary))
+        },
         None => reasons + &notes,
     }
 }
@@ -406,6 +432,19 @@ mod tests {
              20 AtTargetCapacity: taken\n  \
              This is normal while a crawl runs, and further crawls share these proxies with it.\n"
         );
+    }
+
+    #[test]
+    fn a_ban_without_a_cooldown_leads_to_the_command_that_names_the_proxy() {
+        let banned = json!({"bannedProxies": 1});
+        let text = answer(&json!({"free": 20}), &banned, &Value::Null);
+        let command = "kubectl px top --pool fleet/eu --site example.com --by exit\n";
+        assert!(
+            text.contains("no cooldown") && text.ends_with(command),
+            "{text}"
+        );
+        let text = answer(&full("InCooldown", json!({})), &banned, &Value::Null);
+        assert!(!text.contains("no cooldown"), "{text}");
     }
 
     #[test]

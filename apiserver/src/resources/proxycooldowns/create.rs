@@ -25,6 +25,7 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
     fn prepare(&self, ctx: &RequestCtx, cooldown: &mut ProxyCooldown) -> Result<(), ApiError> {
         cooldown.status = Some(ProxyCooldownStatus::default());
         fields::prepare(cooldown);
+        fields::name_proxy(cooldown, &ctx.namespace, &self.allocator);
         let name = &mut cooldown.metadata.name;
         if name.as_deref().unwrap_or_default().is_empty() {
             cooldown.spec.exit_ip = cooldown.spec.canonical_exit_ip();

@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use runtime_kit::clock::Clock;
 
+use crate::allocator::Allocator;
 use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, ReportedBan};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
@@ -31,6 +32,15 @@ pub fn key(cooldown: &ProxyCooldown) -> CooldownKey {
 pub(super) fn prepare(cooldown: &mut ProxyCooldown) {
     cooldown.spec.until = api_time(cooldown.spec.until.0);
     cooldown.status.get_or_insert_default().target = cooldown.spec.domain();
+}
+
+/// Sets `status.proxyName` of a cooldown in `namespace`. Its readers must not learn the names in other namespaces.
+pub(crate) fn name_proxy(cooldown: &mut ProxyCooldown, namespace: &str, allocator: &Allocator) {
+    let uid = cooldown.spec.proxy_uid.as_deref();
+    cooldown.status.get_or_insert_default().proxy_name = uid
+        .and_then(|uid| allocator.proxy(uid))
+        .filter(|proxy| *proxy.namespace == *namespace)
+        .map(|proxy| proxy.name.to_string());
 }
 
 pub(super) fn validate_until(until: &Time, now: Timestamp) -> Option<FieldError> {
@@ -140,6 +150,7 @@ pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
             shown.refused_at_once = ban.refused_at_once;
             shown
         }),
+        proxy_name: None,
     });
     object
 }

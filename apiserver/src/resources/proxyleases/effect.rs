@@ -189,7 +189,8 @@ impl LeaseStrategy {
                  rested many exits of this pool within an hour"
             ));
         }
-        let object = proxycooldowns::fields::object(&cooldown, &*ctx.clock);
+        let mut object = proxycooldowns::fields::object(&cooldown, &*ctx.clock);
+        proxycooldowns::fields::name_proxy(&mut object, &cooldown.key.namespace, &self.allocator);
         proxycooldowns::write(&self.cooldowns, &object).await?;
         pending.finish();
         Ok(true)

@@ -85,6 +85,27 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
 }
 
 #[tokio::test]
+async fn a_cooldown_without_an_exit_ip_names_a_proxy_of_its_namespace() {
+    let server = Server::start().await;
+    for (name, namespace) in [("a", "crawlers"), ("b", "others")] {
+        let mut proxy = Server::proxy_info(name, 9);
+        (proxy.namespace, proxy.exit_ip) = (namespace.into(), None);
+        server.context.allocator.observe_proxy(proxy);
+    }
+    let shop = lease("x", &json!({"target": "shop.example.com"}));
+    assert_eq!(server.create(&CRAWLER, &shop).await.0, 201);
+    let ban = json!({"result": "Banned"});
+    assert_eq!(server.report(&CRAWLER, "x", &ban).await.0, 201);
+    assert_eq!(server.cooldowns().await[0]["status"]["proxyName"], "a");
+
+    for (uid, name) in [("uid-a", Some("a")), ("uid-b", None)] {
+        let spec = json!({"proxyUID": uid, "until": "2100-01-01T00:00:00Z"});
+        let (code, made) = server.create_cooldown(&OWNER, &spec).await;
+        assert_eq!((code, made["status"]["proxyName"].as_str()), (201, name));
+    }
+}
+
+#[tokio::test]
 async fn a_cooldown_ends_when_its_object_is_deleted() {
     let (server, _) = leased().await;
     let limited = json!({"result": "RateLimited", "retryAfterSeconds": 7200, "then": "Release"});

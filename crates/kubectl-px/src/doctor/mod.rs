@@ -34,6 +34,7 @@ pub(crate) use self::scope::Scope;
 use crate::error::Error;
 use crate::existing::enumerate;
 use crate::pool_flags::PoolFlags;
+use crate::selection::address_hint;
 use crate::session::{KubeFlags, Session};
 use crate::terminal::{escape_control_characters, print, print_to_stderr};
 
@@ -163,9 +164,13 @@ impl Doctor {
                 let pools = session.pool_names().await.filter(|names| !names.is_empty());
                 let pools =
                     pools.map(|names| format!(", which has these pools: {}", enumerate(&names)));
-                let pools = pools.unwrap_or_default();
+                let hint = Box::pin(address_hint(session, name)).await;
+                let hint = hint
+                    .map(|it| format!(". {it}"))
+                    .or(pools)
+                    .unwrap_or_default();
                 Err(Error::Usage(format!(
-                    "no proxy and no pool is named {name:?} in namespace {}{pools}",
+                    "no proxy and no pool is named {name:?} in namespace {}{hint}",
                     session.namespace
                 )))
             },

@@ -152,7 +152,7 @@ pub(crate) fn denial_remedy(reason: Reason, scope: &Scope, site: Option<&str>) -
         (Reason::Cordoned, Some(uncordon)) => {
             Remedy::run("when the work on the proxies is done, allow leases again", uncordon)
         },
-        (Reason::Draining, Some(uncordon)) => Remedy::run("if you have drained them, nothing replaces them until you run kubectl px replace. Otherwise wait for the operator. To allow leases on them again", uncordon
+        (Reason::Draining, Some(uncordon)) => Remedy::run("if you have drained them, they stay out of service and nothing replaces them. Otherwise wait for the operator. To allow leases on them again", uncordon
         ),
         (Reason::InCooldown, _) => Remedy::run("wait, and crawl the site more slowly. After wrong reports, end the cooldowns",
             scope.forgive_command(site)

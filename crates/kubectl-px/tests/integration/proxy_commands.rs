@@ -13,7 +13,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy, ProxySpec, ProxyStatus};
 use devcluster::{Cluster, Options};
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -103,6 +103,36 @@ async fn write_status(api: &Api<Proxy>, name: &str, status: &ProxyStatus) -> Pro
         .expect("written")
 }
 
+async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>) {
+    let proxies = [("vm-1", 3128), ("vm-2", 3128), ("vm-3", 3129)];
+    for (name, port) in proxies {
+        let mut status = create(api, name, name, "a").await.status.expect("a status");
+        let endpoint = json!({"host": "127.0.8.1", "port": port});
+        status.endpoint = serde_json::from_value(endpoint).expect("an endpoint");
+        write_status(api, name, &status).await;
+    }
+    for verb in ["drain", "doctor", "forgive"] {
+        for (address, names) in [
+            ("127.0.8.1", ": vm-1, vm-2, vm-3\n"),
+            ("127.0.8.1:3129", ": vm-3\n"),
+        ] {
+            let (_, stderr) = fails(cluster, &[verb, address]);
+            assert!(
+                stderr.ends_with(names) && !stderr.contains(".."),
+                "{stderr}"
+            );
+        }
+    }
+    let (_, _, stderr) = px(cluster, &["drain", "vm-1"]);
+    assert!(stderr.ends_with("address and port: vm-2\n"), "{stderr}");
+    assert_eq!(px(cluster, &["drain", "vm-2"]).2, "");
+    for (name, _) in proxies {
+        api.delete(name, &DeleteParams::default())
+            .await
+            .expect("deleted");
+    }
+}
+
 fn with_condition(
     status: &ProxyStatus,
     type_: &'static str,
@@ -179,6 +209,8 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     assert!(stderr.contains("select proxies by name"), "{stderr}");
     let (_, stderr) = fails(&cluster, &["cordon", "eu-1", "--as", "jane"]);
     assert!(stderr.contains("Error from server (Forbidden)"), "{stderr}");
+
+    proxies_with_one_address_are_named(&cluster, &api).await;
 
     // Waiting.
     let waiting = command(&cluster, &["drain", "eu-1", "--wait"])
