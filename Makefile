@@ -13,7 +13,7 @@ help: ## Show this help
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  make %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
-demo: ## Start the whole system on this machine and show it at work (LIST=proxies.txt: with your proxies; DEMO_PROGRAMS=target/debug: compile nothing)
+demo: ## Start the whole system on this machine and show it at work (LIST=proxies.txt: with your proxies; DEMO_PROGRAMS=FOLDER: compile nothing)
 	@./hack/demo/$(if $(LIST)$(GATEWAY)$(PRICE_PER_GB)$(PROBE_URL)$(CA_FILE),own-list,demo).sh
 
 .PHONY: demo-stop
@@ -109,7 +109,7 @@ soak: ## Lease for 20 minutes on each store while servers are killed (SOAK_STORE
 
 .PHONY: conformance
 conformance: ## Compare the aggregated API with the Go API server (CASE=part of an ID)
-	@$(STEP) "Conformance cases" cargo test $(CARGO_FLAGS) --quiet --package aggregated-api --test conformance -- $(CASE)
+	@$(STEP) "Conformance cases" cargo test $(CARGO_FLAGS) --quiet --workspace --test conformance -- $(CASE)
 
 .PHONY: manifests
 manifests: ## Generate the CRDs and the copies of the tables of reasons and of blocks, and render the chart into manifests

@@ -14,7 +14,6 @@ concurrency:
 env:
   # Each run starts with an empty build folder, so these would only cost time and disk space.
   CARGO_INCREMENTAL: "0"
-  CARGO_PROFILE_DEV_DEBUG: "0"
 
 jobs:
   check:

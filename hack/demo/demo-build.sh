@@ -63,12 +63,12 @@ show_cargo_progress() {
 compile_programs() {
     echo "Compiling ${#programs[@]} programs. The first time, this takes several minutes, and the last parts take longest."
     CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=always CARGO_TERM_PROGRESS_WIDTH=80 \
-        cargo build --locked --profile demo --workspace "${programs[@]/#/--bin=}" 2>&1 | show_cargo_progress
+        cargo build --locked --workspace "${programs[@]/#/--bin=}" 2>&1 | show_cargo_progress
 }
 
 # Links our programs and kubectl into $bin. Sets KUBEBUILDER_ASSETS if the control plane is from conda-forge.
 build_programs() {
-    local built=${DEMO_PROGRAMS:-${CARGO_TARGET_DIR:-target}/demo} conda_job program kubectl
+    local built=${DEMO_PROGRAMS:-${CARGO_TARGET_DIR:-target}/debug} conda_job program kubectl
     # The downloads run while cargo compiles.
     hack/setup/prebuilt.sh "${control_plane[@]}" >"$dir/kubernetes-bin" &
     conda_job=$!
