@@ -218,6 +218,7 @@ def test_a_blocked_site_is_refused_at_once(shop):
     assert shop.visits == []
 
 
+@pytest.mark.group("slow", main=["requests"])
 @each_library
 def test_errors_and_logs_have_no_password(library, shop, caplog):
     caplog.set_level(logging.DEBUG)

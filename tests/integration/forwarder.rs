@@ -31,6 +31,7 @@ async fn the_commands_of_the_page_work() {
 
 /// The server withholds the second exit for some seconds after the rotation, so the last command has to wait for it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn the_commands_of_the_page_work_if_only_the_banned_exit_is_free() {
     let fleet = Fleet::start("forwarder-page-small", |pool| pool.replicas = 2).await;
     run_commands_of_page(&fleet).await;

@@ -125,6 +125,7 @@ fn write_load(dir: &TempDir, minutes: u32, load: impl Fn(u32) -> u32) -> String 
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn both_sides_are_tuned_and_the_printed_settings_replay_to_the_printed_figures() {
     let (_dir, text) = run_documented("--tune", "");
     let [default_hpa, tuned_hpa, _present, tuned] = row(&text, "Together")[..] else {

@@ -208,6 +208,7 @@ async fn a_broken_cloud_init_halts_the_rollout_and_a_working_one_completes_it() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_others() {
     let env = shared_env("secret-edited").await;
     let _operator = env.operator();

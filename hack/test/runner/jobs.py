@@ -18,8 +18,8 @@ DEFAULT_ENVIRONMENT = {
     "GOGC": "400",
     "GOMEMLIMIT": "800MiB",
 }
-# These start first, so that they do not end last.
-LONGEST = ["proxy-operator/integration", "e2e", "lease-apiserver/integration"]
+# These start first and in this order, so that they do not end last.
+LONGEST = ["proxy-operator/integration", "e2e", "lease-apiserver/integration", "python/unit", "kubectl-px/integration"]
 
 
 @dataclass
@@ -41,7 +41,8 @@ class Job:
 
 
 def run_all(jobs: list[Job], results: Results) -> None:
-    jobs = sorted(jobs, key=lambda job: (job.program.name not in LONGEST, job.program.name.endswith("/lib")))
+    ranks = {name: rank for rank, name in enumerate(LONGEST)}
+    jobs = sorted(jobs, key=lambda job: (ranks.get(job.program.name, len(ranks)), job.program.name.endswith("/lib")))
     pool = ThreadPoolExecutor(JOBS)
     try:
         running = {pool.submit(job.run): job for job in jobs}

@@ -121,6 +121,7 @@ async fn a_pool_grows_to_the_needed_size_without_a_poll_and_says_when_it_cannot(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_pool_makes_up_for_a_cordoned_proxy() {
     let fleet = Fleet::start("scale-cordoned", 3, 2).await;
     let proxies = fleet.env.proxies().list(&ListParams::default()).await;

@@ -137,6 +137,7 @@ async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_connection_that_gets_no_turn_under_a_ceiling_is_told_so() {
     let fleet = Fleet::start("forwarder-ceiling", |_| {}).await;
     let (forwarder, shop) = (fleet.forwarder(&["--wait=0"]).await, site(1).await);

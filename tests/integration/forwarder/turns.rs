@@ -160,6 +160,7 @@ async fn a_late_or_repeated_report_leaves_the_next_exit_of_a_session_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
 async fn a_crawl_rotates_although_its_tunnels_stay_open() {
     let fleet = Fleet::start("forwarder-turns-rotate", |_| {}).await;
     let (forwarder, shop) = (fleet.forwarder(&[]).await, site(1).await);

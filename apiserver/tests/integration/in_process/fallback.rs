@@ -337,6 +337,7 @@ async fn a_seen_success_among_tunnels_opens_a_pool() {
 }
 
 #[tokio::test]
+#[ignore = "group: slow"]
 async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
     let reported_ban = json!({"result": "Banned", "then": "Replace"});
     for (ban, renews, pool) in [

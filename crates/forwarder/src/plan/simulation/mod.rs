@@ -148,6 +148,7 @@ fn more_sessions_with_one_site_than_exits_take_turns_on_their_own_exits() {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn a_session_keeps_even_its_lease_beside_a_crawl_that_fills_the_pool() {
     for seed in seeds() {
         let mut world = World::new(seed, sample_pool(), &[settings()]);
@@ -385,6 +386,7 @@ fn sessions_that_were_denied_for_a_cordon_share_the_slot_afterwards() {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn more_sessions_than_the_quota_allows_take_turns() {
     for seed in seeds() {
         let mut world = World::new(seed, sample_pool(), &[settings()]);
