@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
+use crawl_api::{conditions, names};
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch};
 use serde_json::{Value, json};
@@ -131,17 +131,21 @@ async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
     }
 }
 
-/// A machine that is in two pools has two Proxies, and stays in use until both are drained.
+/// A machine that is in two pools has two Proxies, and stays in use until both are drained. Members of one pool that share
+/// an address are different exits behind a vendor's gateway, so they need no warning.
 async fn warn_of_shared_addresses(session: &Session, draining: &[Proxy]) {
     let Ok(proxies) = session.list::<Proxy>(&ListParams::default()).await else {
         return;
     };
     let address = |proxy: &Proxy| proxy.endpoint().map(|it| (it.host.clone(), it.port));
+    let pool = |proxy: &Proxy| proxy.labels().get(names::LABEL_POOL).cloned();
     let drained: BTreeSet<_> = draining.iter().filter_map(address).collect();
+    let drained_pools: BTreeSet<_> = draining.iter().filter_map(pool).collect();
     let others: Vec<_> = proxies
         .readable
         .iter()
         .filter(|proxy| !proxy.spec.drain && address(proxy).is_some_and(|it| drained.contains(&it)))
+        .filter(|proxy| pool(proxy).is_none_or(|it| !drained_pools.contains(&it)))
         .map(ResourceExt::name_any)
         .collect();
     if !others.is_empty() {

@@ -325,7 +325,7 @@ fn explain_bans_without_cooldown(
         .command("top")
         .unwrap_or_else(|| format!("kubectl px top -n {namespace}"));
     Some(format!(
-        "A banned proxy can still be leased while it has no cooldown, which can take two minutes of refusals to begin.\n  \
+        "A proxy counts as banned until it works again, and can be leased while it has no cooldown.\n  \
          To see which proxies the site refuses: {top} --site {} --by exit\n",
         summary.site
     ))

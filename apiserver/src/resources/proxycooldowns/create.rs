@@ -130,7 +130,7 @@ impl CooldownStrategy {
         let number = self.cooldowns.counts(namespace).all;
         if number >= MAX_COOLDOWNS {
             let why = format!(
-                "namespace {namespace:?} has {number} cooldowns, which is the limit: delete some, or block a site for all exits with a ProxySite"
+                "namespace {namespace:?} has {number} cooldowns, which is the limit: delete some, or forbid a site for all exits with a ProxySite"
             );
             return Err(ApiError::forbidden(self.cooldowns.resource(), name, &why));
         }

@@ -95,7 +95,7 @@ macro_rules! reasons {
 reasons! {
     SiteBlocked, SITE_BLOCKED: Nothing, Mismatch,
         "a ProxySite blocks this target",
-        "Ask the owner why the site is blocked. kubectl get proxysites shows the block, in the namespace of the proxies or in yours";
+        "Ask the pool's owner why the site is forbidden. kubectl get proxysites shows it under BLOCKED, in the namespace of the proxies or in yours";
     SessionExitGone, SESSION_EXIT_GONE: Nothing, Unusable,
         "the exit of the session does not exist any more",
         "No proxy has the exit of the session any more: use sessionPolicy Preferred to get another one";

@@ -313,7 +313,7 @@ fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
         None => unfit(
             pool,
             demand.fit_no_proxy,
-            "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A blocked site and a spent budget have this effect, too.",
+            "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A forbidden site and a spent budget have this effect, too.",
             "Correct the lease, the ProxySite, or allowedTargets, deniedTargets and budgetPerDay of the pool. More proxies would not help",
         )?,
     };

@@ -104,16 +104,21 @@ async fn write_status(api: &Api<Proxy>, name: &str, status: &ProxyStatus) -> Pro
 }
 
 async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>) {
-    let proxies = [("vm-1", 3128), ("vm-2", 3128), ("vm-3", 3129)];
-    for (name, port) in proxies {
-        let mut status = create(api, name, name, "a").await.status.expect("a status");
+    let proxies = [
+        ("vm-1", "first", 3128),
+        ("vm-2", "second", 3128),
+        ("vm-3", "third", 3129),
+        ("vm-4", "first", 3128),
+    ];
+    for (name, pool, port) in proxies {
+        let mut status = create(api, name, pool, "a").await.status.expect("a status");
         let endpoint = json!({"host": "127.0.8.1", "port": port});
         status.endpoint = serde_json::from_value(endpoint).expect("an endpoint");
         write_status(api, name, &status).await;
     }
     for verb in ["drain", "doctor", "forgive"] {
         for (address, names) in [
-            ("127.0.8.1", ": vm-1, vm-2, vm-3\n"),
+            ("127.0.8.1", ": vm-1, vm-2, vm-3, vm-4\n"),
             ("127.0.8.1:3129", ": vm-3\n"),
         ] {
             let (_, stderr) = fails(cluster, &[verb, address]);
@@ -125,8 +130,8 @@ async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>)
     }
     let (_, _, stderr) = px(cluster, &["drain", "vm-1"]);
     assert!(stderr.ends_with("address and port: vm-2\n"), "{stderr}");
-    assert_eq!(px(cluster, &["drain", "vm-2"]).2, "");
-    for (name, _) in proxies {
+    assert_eq!(px(cluster, &["drain", "vm-2", "vm-4"]).2, "");
+    for (name, ..) in proxies {
         api.delete(name, &DeleteParams::default())
             .await
             .expect("deleted");

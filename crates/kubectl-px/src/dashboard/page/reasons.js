@@ -2,7 +2,7 @@
 // `make manifests` generates this file from crates/crawl-api/src/lease/denial.rs.
 
 export const REMEDIES = new Map([
-  ["SiteBlocked", "Ask the owner why the site is blocked. kubectl get proxysites shows the block, in the namespace of the proxies or in yours."],
+  ["SiteBlocked", "Ask the pool's owner why the site is forbidden. kubectl get proxysites shows it under BLOCKED, in the namespace of the proxies or in yours."],
   ["SessionExitGone", "No proxy has the exit of the session any more: use sessionPolicy Preferred to get another one."],
   ["OtherExit", "The session accepts only its own exit: use waitSeconds to wait for it, or sessionPolicy Preferred without sessionWaits to get another one meanwhile."],
   ["RotatingExit", "A gateway with exit.mode Rotating cannot keep the exit of a session: use another pool, or no session."],
