@@ -122,3 +122,10 @@ def test_a_crawl_whose_rule_raises_for_every_page_is_not_healthy(shop, tmp_path)
     (tmp_path / "rules.py").write_text("def is_ban(response): assert response.url.endswith('robots.txt')")
     run = crawl(tmp_path, pages(shop.http, 3), CRAWL_LEASES_RULE="rules.is_ban", ROBOTSTXT_OBEY=True)
     assert "No page has arrived" in run.log.splitlines()[-1]
+
+
+def test_the_log_does_not_blame_a_short_delay_for_the_slow_pages_of_a_session(shop, tmp_path):
+    shop.delay = 0.5
+    urls = [(url, {"lease_account": "account-7"}) for url in pages(shop.http, 16)]
+    run = crawl(tmp_path, urls, DOWNLOAD_DELAY=0.02, CRAWL_LEASES_REQUESTS_PER_PROXY=1)
+    assert "is limited by its session" in run.log.splitlines()[-1]

@@ -281,7 +281,8 @@ class LeaseMiddleware:
                 lambda wanted: slots.requests_per_exit(wanted.target or ""),
                 self._rotation,
                 self._log.wait,
-                self._advice.log_limit,
+                self._log.limit,
+                self._advice.limiting_setting,
             )
             self._crawl = Crawl(
                 pool,

@@ -5,7 +5,6 @@ A request acquires a `Ticket` from the `Pool`, and the pool learns its result th
 
 from .capacity import MAX_PACED
 from .login import LOGIN_HEADERS, LoginSign
-from .obstacles import REQUESTS_PER_PROXY
 from .pool import Pool
 from .retry_exits import HANDOVER_SECONDS, Tried
 from .rotation import Policy
@@ -13,7 +12,6 @@ from .slots import FEW_SITES
 from .ticket import Load, Ticket
 
 __all__ = [
-    "REQUESTS_PER_PROXY",
     "FEW_SITES",
     "HANDOVER_SECONDS",
     "LOGIN_HEADERS",

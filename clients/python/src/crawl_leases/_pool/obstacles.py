@@ -41,6 +41,8 @@ REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_P
 OnWait = Callable[[str, str | None], None]
 #: It gets the host, or None for the whole crawl, and the limit with its remedy. It is called once a second.
 OnLimit = Callable[[str | None, str], None]
+#: It gets the host, and returns the setting of the HTTP library that holds its requests back, or an empty string.
+LimitingSetting = Callable[[str], str]
 
 
 def denial_of(site: Site, slots: Slots) -> LeaseError | None:
@@ -67,12 +69,15 @@ def log_wait(site: Site, slots: Slots, outage: LeaseError | None, now: float, on
         on_wait(host or site.wanted.host, reason)
 
 
-def log_limit(site: Site, on_limit: OnLimit) -> None:
-    if site.queue.waiters and (limit := _own_limit(site)):
-        on_limit(site.queue.waiters[0].host or site.wanted.host, limit)
+def log_limit(site: Site, on_limit: OnLimit, limiting_setting: LimitingSetting) -> None:
+    if site.queue.waiters:
+        host = site.queue.waiters[0].host or site.wanted.host
+        if limit := _own_limit(site, limiting_setting(host)):
+            on_limit(host, limit)
 
 
-def _own_limit(site: Site) -> str | None:
+def _own_limit(site: Site, setting: str) -> str | None:
+    """More requests for each proxy do not help while they would wait for the library's `setting`."""
     capacity, ready = site.capacity, site.supply.ready
     if kept := site.kept:
         is_slowed = kept.has_own_rate and site.spread.login.sign is LoginSign.SENT and capacity.max_leases > 1
@@ -81,14 +86,16 @@ def _own_limit(site: Site) -> str | None:
         return None
     running = sum(member.requests for member in ready)
     if site.wanted.session is not None:
-        return f"its session, which has {running} running at a time. Raise {REQUESTS_PER_PROXY}"
+        return setting or f"its session, which has {running} running at a time. Raise {REQUESTS_PER_PROXY}"
     if len(ready) >= capacity.max_leases:
-        return f"max_leases = {capacity.max_leases} (in Scrapy, CRAWL_LEASES_MAX). Raise that or {REQUESTS_PER_PROXY}"
+        limit = f"max_leases = {capacity.max_leases} (in Scrapy, CRAWL_LEASES_MAX)"
+        return setting or f"{limit}. Raise that or {REQUESTS_PER_PROXY}"
     if site.supply.is_at_quota:
         return _quota(site.supply.denial)
     if site.supply.is_pending:
         proxies = "one proxy" if len(ready) == 1 else f"{len(ready)} proxies"
-        return f"the requests at a time, which are {running} through {proxies}. Raise {REQUESTS_PER_PROXY}"
+        limit = f"the requests at a time, which are {running} through {proxies}"
+        return setting or f"{limit}. Raise {REQUESTS_PER_PROXY}"
     return None
 
 

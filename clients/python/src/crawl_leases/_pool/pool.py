@@ -27,6 +27,7 @@ from .feedback import Feedback
 from .leasing import Leasing
 from .obstacles import (
     EXPLAIN_AFTER,
+    LimitingSetting,
     OnLimit,
     OnWait,
     denial_of,
@@ -70,6 +71,7 @@ class Pool:
         rotation: Policy | None = None,
         on_wait: OnWait = lambda _host, _reason: None,
         on_limit: OnLimit = lambda _host, _limit: None,
+        limiting_setting: LimitingSetting = lambda _host: "",
     ) -> None:
         """Without `requests_per_lease`, the sites choose it. `library_limit` says how many requests the HTTP library
         sends through one exit at a time; more would wait there, and miss their turns."""
@@ -78,7 +80,7 @@ class Pool:
         self._requests_per_lease = requests_per_lease
         self._library_limit = library_limit
         self._rotation, self._warn_once = rotation, cache(warn_of_move)
-        self._on_wait, self._on_limit = on_wait, on_limit
+        self._on_wait, self._on_limit, self._limiting_setting = on_wait, on_limit, limiting_setting
         self._lock = _background.lock()
         self._sites: dict[Wanted, Site] = {}
         self._slots = Slots(self._sites.values())
@@ -294,7 +296,7 @@ class Pool:
                 line.append(site)
             else:
                 log_wait(site, self._slots, self._api.outage, now, self._on_wait)
-                log_limit(site, self._on_limit)
+                log_limit(site, self._on_limit, self._limiting_setting)
         log_line(line, self._slots, len(self._leasing.unconfirmed), self._on_limit)
         log_borrowers(borrowers, self._on_limit)
 

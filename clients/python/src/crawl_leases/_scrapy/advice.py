@@ -11,7 +11,7 @@ from scrapy.crawler import Crawler
 from scrapy.utils.httpobj import urlparse_cached
 
 from .._log.crawl_log import FEW_LINES, CrawlLog
-from .._pool import REQUESTS_PER_PROXY, Load, Ticket
+from .._pool import Load, Ticket
 from .slots import SLOT
 
 log = logging.getLogger("crawl_leases")
@@ -54,10 +54,9 @@ class Advice:
                 self._log.name_setting(key, limit)
                 self._counts[key] = monotonic() + RECOUNT_SECONDS, Counter()
 
-    def log_limit(self, host: str | None, limit: str) -> None:
-        """More requests for each proxy do not help while they would wait for a setting. Any thread may call this."""
-        setting = self._latest.get(host, self._latest.get(None))
-        self._log.limit(host, setting if setting and REQUESTS_PER_PROXY in limit else limit)
+    def limiting_setting(self, host: str) -> str:
+        """Returns the setting that has held back the host's latest request, if any. Any thread may call this."""
+        return self._latest.get(host, self._latest.get(None, ""))
 
     def _limit(self, request: Request, load: Load, slot: Any) -> str | None:
         downloader, settings = self._crawler.engine.downloader, self._crawler.settings
@@ -71,6 +70,8 @@ class Advice:
         # The leases of a rotating gateway share one slot, so their requests wait there.
         if len(slot.transferring) >= slot.concurrency or (load.has_waiters and load.requests >= slot.concurrency):
             names.append("CONCURRENT_REQUESTS_PER_DOMAIN")
+        elif load.has_waiters and not (is_delayed or slot.queue):
+            return None  # Scrapy sends this request at once, so the others wait for a limit of ours.
         if not names:
             return None if load.has_waiters else f"CONCURRENT_REQUESTS = {settings['CONCURRENT_REQUESTS']}"
         # These settings are the limit only if they leave a longer gap between requests than the rate does.
