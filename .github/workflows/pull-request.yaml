@@ -12,7 +12,7 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  # Each run starts with an empty build folder, so these would only cost time and disk space.
+  # Each run starts with an empty build folder, so incremental compilation would only cost time.
   CARGO_INCREMENTAL: "0"
 
 jobs:
