@@ -68,6 +68,7 @@ from ._scrapy.redirects import Redirects
 from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
 from ._scrapy.retry_middleware import BuiltInRetries
 from ._scrapy.robots import hide_own_robots_txt
+from ._scrapy.settings import warn_of_unknown
 from ._scrapy.slots import Place
 from ._scrapy.stop import Stop
 from ._scrapy.targets import Targets, UnusableProxies
@@ -106,6 +107,7 @@ class LeaseMiddleware:
             return at_least(minimum, name, settings.getint(name, default))
 
         _versions.warn_if_untested("scrapy")
+        warn_of_unknown(settings)
         self._crawler = crawler
         self._source = _configured_source(crawler)
         self._ttl = number("CRAWL_LEASES_TTL", 300, 1)

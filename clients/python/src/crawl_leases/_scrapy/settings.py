@@ -1,0 +1,38 @@
+"""Warns of mistyped settings, which Scrapy itself accepts."""
+
+import logging
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+log = logging.getLogger("crawl_leases")
+
+PREFIX = "CRAWL_LEASES_"
+#: Our settings without their prefix. A test compares them with the reference.
+NAMES = (
+    "ALLOWED_HANDLERS",
+    "BANNED_STATUS",
+    "DEADLINE",
+    "KNOWN_BLOCKS",
+    "MAX",
+    "PACE",
+    "POOL",
+    "RAISE_PAGE_REFUSED",
+    "RAISE_REFUSED",
+    "RATE_LIMITED_STATUS",
+    "REQUESTS_PER_PROXY",
+    "RETRY_TIMES",
+    "ROTATE",
+    "RULE",
+    "SELECTOR",
+    "STOP_WAIT",
+    "TTL",
+)
+
+
+def warn_of_unknown(settings: Iterable[object]) -> None:
+    """This raises no exception, because a project may use our prefix for settings of its own."""
+    for setting in map(str, settings):
+        if setting.startswith(PREFIX) and (name := setting.removeprefix(PREFIX)) not in NAMES:
+            similar = get_close_matches(name, NAMES, n=1)
+            remedy = f"Did you mean {PREFIX}{similar[0]}?" if similar else "See docs/reference/client-options.md"
+            log.warning("LeaseMiddleware has no setting %s, and ignores it. %s", setting, remedy)
