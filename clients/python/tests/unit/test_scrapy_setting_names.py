@@ -18,7 +18,11 @@ def test_the_known_settings_are_those_of_the_reference():
 
 @pytest.mark.parametrize(
     ("setting", "remedy"),
-    [("CRAWL_LEASES_RULES", "Did you mean CRAWL_LEASES_RULE?"), ("CRAWL_LEASES_COUNTRY", "client-options.md")],
+    [
+        ("CRAWL_LEASES_RULES", "Did you mean CRAWL_LEASES_RULE?"),
+        ("CRAWL_LEASE_POOL", "Did you mean CRAWL_LEASES_POOL?"),
+        ("CRAWL_LEASES_COUNTRY", "client-options.md"),
+    ],
 )
 def test_an_unknown_setting_causes_a_warning(setting, remedy, caplog):
     LeaseMiddleware(get_crawler(settings_dict={setting: "x", "CRAWL_LEASES_POOL": "eu", "TWISTED_REACTOR": None}))
