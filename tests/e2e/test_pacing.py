@@ -188,7 +188,7 @@ def test_a_block_stops_running_crawls_and_covers_later_exits(web, shop, two_exit
     visits = len(shop.visits)
     assert visits < len(urls)
     assert "'crawl_leases/gave_up': " in run.log
-    assert any("blocked" in line and shop.host in line for line in run.log.splitlines())
+    assert any("forbidden" in line and shop.host in line for line in run.log.splitlines())
 
     assert denial(two_exits) == ["SiteBlocked"]
     with pools(web, {"later": (web.static[2:3], {"maxLeases": 1})}):
