@@ -3836,7 +3836,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: mock-cloud
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         command: [mock-cloud]
         args:
@@ -3916,7 +3916,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -4009,7 +4009,7 @@ spec:
       initContainers:
       # The target of health probes. It reports the address that a request comes from.
       - name: echo
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         restartPolicy: Always
         command: [proxy-operator, echo]
@@ -4040,7 +4040,7 @@ spec:
           readOnlyRootFilesystem: true
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:

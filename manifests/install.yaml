@@ -3821,7 +3821,7 @@ spec:
       terminationGracePeriodSeconds: 45
       containers:
       - name: lease-apiserver
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         command: [lease-apiserver]
         args:
@@ -3911,7 +3911,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: proxy-operator
-        image: proxy-operator:0.6.0
+        image: proxy-operator:0.7.0
         imagePullPolicy: IfNotPresent
         command: [proxy-operator]
         args:
