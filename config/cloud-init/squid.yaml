@@ -13,9 +13,20 @@ write_files:
     hash=$(printf %s '{{proxy.passwordBase64}}' | base64 -d | openssl passwd -6 -stdin)
     printf '%s:%s\n' '{{proxy.usernamePlain}}' "$hash" > /etc/squid/passwd
     chown proxy:proxy /etc/squid/passwd
+    # squid appends key_extras to each line, and basic_ncsa_auth would take it for a part of the password.
+    cat > /etc/squid/check-password <<'PROGRAM'
+    #!/bin/sh
+    set -e
+    while read -r user password extras; do
+      printf '%s %s\n' "$user" "$password"
+    done | /usr/lib/squid/basic_ncsa_auth /etc/squid/passwd
+    PROGRAM
+    chmod 755 /etc/squid/check-password
     cat > /etc/squid/squid.conf <<'CONFIG'
     http_port {{proxy.port}}
-    auth_param basic program /usr/lib/squid/basic_ncsa_auth /etc/squid/passwd
+    auth_param basic program /etc/squid/check-password
+    # Without this, simultaneous requests with one user name share a verdict, whatever their passwords are.
+    auth_param basic key_extras "%#{Proxy-Authorization}>h"
     auth_param basic realm proxy
     auth_param basic children 20 startup=1 idle=1
     auth_param basic credentialsttl 1 hour

@@ -1,14 +1,19 @@
 //! Tests who can use the proxy servers that the shipped cloud-init templates configure, and for
 //! which targets.
 
-use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 
 use base64::Engine as _;
 use ipnet::IpNet;
 
-use crate::support::isolated_network;
-use crate::support::proxy_server::{ProxyServer, Setup, dante, squid, squid_allowlist, tinyproxy};
+use crate::support::name_server::NAME_WITH_LONG_ANSWER;
+use crate::support::proxy_server::{
+    CloudConfig, DEADLINE, FIREWALL, ProxyServer, Setup, dante, load_firewall, read_template,
+    squid, squid_allowlist, tinyproxy,
+};
+use crate::support::{isolated_network, name_server};
 
 type Credentials<'a> = Option<(&'a str, &'a str)>;
 
@@ -28,14 +33,18 @@ fn start_target() -> SocketAddr {
     start_target_at(Ipv4Addr::LOCALHOST, 0)
 }
 
-fn start_target_at(ip: Ipv4Addr, port: u16) -> SocketAddr {
-    let listener = TcpListener::bind((ip, port)).unwrap();
+fn start_target_at(ip: impl Into<IpAddr>, port: u16) -> SocketAddr {
+    let listener = TcpListener::bind((ip.into(), port)).unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            let mut buffer = [0; 4096];
-            if stream.read(&mut buffer).is_ok_and(|read| read > 0) {
+            // tinyproxy sends a request in pieces, and gives up if the connection closes between them.
+            let has_request = BufReader::new(&stream)
+                .lines()
+                .map_while(Result::ok)
+                .any(|line| line.is_empty());
+            if has_request {
                 let _disconnected = stream.write_all(
                     b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok",
                 );
@@ -47,13 +56,22 @@ fn start_target_at(ip: Ipv4Addr, port: u16) -> SocketAddr {
 
 /// Returns the status codes of a GET and a CONNECT request through the proxy.
 fn statuses(proxy: &ProxyServer, target: &str, credentials: Credentials<'_>) -> [u16; 2] {
+    statuses_over(|| proxy.connect().unwrap(), target, credentials)
+}
+
+/// Like [`statuses`], for a client that opens its connections to the proxy with `connect`.
+fn statuses_over(
+    connect: impl Fn() -> TcpStream,
+    target: &str,
+    credentials: Credentials<'_>,
+) -> [u16; 2] {
     let header = credentials.map_or_else(String::new, |(username, password)| {
         let pair = format!("{username}:{password}");
         let pair = base64::engine::general_purpose::STANDARD.encode(pair);
         format!("proxy-authorization: Basic {pair}\r\n")
     });
     [format!("GET http://{target}/"), format!("CONNECT {target}")].map(|request| {
-        let mut stream = proxy.connect().unwrap();
+        let mut stream = connect();
         let text = format!("{request} HTTP/1.1\r\nhost: {target}\r\n{header}\r\n");
         stream.write_all(text.as_bytes()).unwrap();
         let mut answer = Vec::new();
@@ -155,6 +173,25 @@ fn squid_requires_the_credentials() {
     }
 }
 
+/// By default squid keeps one verdict for each user name, and simultaneous requests overwrite it.
+#[test]
+#[ignore = "group: proxy-servers; needs: squid"]
+fn squid_tells_simultaneous_right_and_wrong_passwords_apart() {
+    let target = start_target().to_string();
+    let proxy = squid(&setup(CREDENTIALS, &[]));
+    let client = || {
+        for _ in 0..40 {
+            assert_eq!(statuses(&proxy, &target, CREDENTIALS), [200, 200]);
+            assert_eq!(statuses(&proxy, &target, WRONG_PASSWORD), [407, 407]);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(client);
+        }
+    });
+}
+
 /// Stands for a site on the Internet (RFC 5737).
 const PUBLIC: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 /// One address of each range of RFC 1918 and RFC 6598.
@@ -167,7 +204,13 @@ const PRIVATE: [Ipv4Addr; 4] = [
 
 /// Runs a test in a network without a route out. It gets one web server that proxies may reach, and some that they may not.
 fn with_forbidden_targets(test: impl FnOnce(SocketAddr, &[SocketAddr])) {
-    isolated_network::run(&[&[PUBLIC], PRIVATE.as_slice()].concat(), || {
+    with_more_addresses(&[], test);
+}
+
+/// Like [`with_forbidden_targets`], in a network that also has these addresses.
+fn with_more_addresses(more: &[IpAddr], test: impl FnOnce(SocketAddr, &[SocketAddr])) {
+    let addresses = [&[PUBLIC.into()], PRIVATE.map(IpAddr::V4).as_slice(), more].concat();
+    isolated_network::run(&addresses, || {
         let mut forbidden = PRIVATE.map(|ip| start_target_at(ip, 80)).to_vec();
         forbidden.push(start_target_at(PUBLIC, 25));
         test(start_target_at(PUBLIC, 80), &forbidden);
@@ -177,9 +220,12 @@ fn with_forbidden_targets(test: impl FnOnce(SocketAddr, &[SocketAddr])) {
 /// Checks that a configuration denies the metadata services of clouds, by the networks in the lines that begin with
 /// `rule`. No test sends a request there, because it would arrive if the rule were broken.
 fn assert_denies_metadata(config: &str, rule: &str) {
-    let rules = config.lines().filter_map(|line| line.strip_prefix(rule));
-    let words = rules.flat_map(str::split_whitespace);
-    let denied: Vec<IpNet> = words.filter_map(|word| word.parse().ok()).collect();
+    let denied: Vec<IpNet> = config
+        .lines()
+        .filter_map(|line| line.trim_start().strip_prefix(rule))
+        .flat_map(|networks| networks.split([' ', ',']))
+        .filter_map(|word| word.parse().ok())
+        .collect();
     for address in ["169.254.169.254", "fd00:ec2::254", "fe80::1"] {
         let address: IpAddr = address.parse().unwrap();
         let is_denied = denied.iter().any(|network| network.contains(&address));
@@ -252,6 +298,144 @@ fn tinyproxy_serves_only_the_allowed_networks() {
     assert_eq!(statuses(&other_network, &target, CREDENTIALS), [403, 403]);
     let this_network = tinyproxy(&setup(CREDENTIALS, &["127.0.0.0/8"]));
     assert_eq!(statuses(&this_network, &target, CREDENTIALS), [200, 200]);
+}
+
+/// Stands for a site on the Internet (RFC 3849).
+const PUBLIC_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+const PRIVATE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1));
+
+/// tinyproxy answers with 500 if it cannot connect to the target.
+const UNABLE_TO_CONNECT: [u16; 2] = [500, 500];
+
+#[test]
+#[ignore = "group: proxy-servers; needs: ipv6, namespaces, nftables, tinyproxy"]
+fn tinyproxy_denies_private_addresses_and_mail_ports() {
+    with_more_addresses(&[PUBLIC_V6, PRIVATE_V6], |allowed, forbidden| {
+        let allowed = [allowed, start_target_at(PUBLIC_V6, 80)];
+        let mut forbidden: Vec<_> = forbidden.iter().map(ToString::to_string).collect();
+        forbidden.extend(
+            [
+                start_target_at(Ipv4Addr::LOCALHOST, 80),
+                start_target_at(Ipv4Addr::new(127, 0, 0, 9), 80),
+                start_target_at(Ipv6Addr::LOCALHOST, 80),
+                start_target_at(PRIVATE_V6, 80),
+                start_target_at(PUBLIC_V6, 25),
+            ]
+            .map(|target| target.to_string()),
+        );
+        let other_spellings = [
+            "localhost:80",
+            "0.0.0.0:80",
+            "[::]:80",
+            "[::ffff:10.0.0.1]:80",
+            "167772161:80",
+        ];
+        forbidden.extend(other_spellings.map(String::from));
+
+        let proxy = tinyproxy(&setup(CREDENTIALS, &[]));
+        let statuses = |target: &str| statuses(&proxy, target, CREDENTIALS);
+        for target in &forbidden {
+            assert_eq!(statuses(target), [200, 200], "{target} without a firewall");
+        }
+        let rules = load_firewall(&proxy);
+        for target in allowed {
+            assert_eq!(statuses(&target.to_string()), [200, 200], "{target}");
+        }
+        for target in &forbidden {
+            assert_eq!(statuses(target), UNABLE_TO_CONNECT, "{target}");
+        }
+        let refusals: Vec<_> = rules
+            .lines()
+            .filter(|rule| rule.ends_with("goto refuse"))
+            .collect();
+        assert_denies_metadata(&refusals.join("\n"), "ip");
+        assert_eq!(load_firewall(&proxy), rules, "a restart changes no rule");
+    });
+}
+
+#[test]
+#[ignore = "group: proxy-servers; needs: namespaces, nftables, tinyproxy"]
+fn tinyproxy_answers_clients_in_private_networks() {
+    with_forbidden_targets(|allowed, _| {
+        let proxy = tinyproxy(&setup(CREDENTIALS, &[]));
+        load_firewall(&proxy);
+        for ip in PRIVATE {
+            let connect = || {
+                let stream = TcpStream::connect((ip, proxy.port())).unwrap();
+                assert_eq!(stream.local_addr().unwrap().ip(), ip);
+                stream.set_read_timeout(Some(DEADLINE)).unwrap();
+                stream
+            };
+            let statuses = statuses_over(connect, &allowed.to_string(), CREDENTIALS);
+            assert_eq!(statuses, [200, 200], "{ip}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "group: proxy-servers; needs: ipv6, namespaces, nftables, tinyproxy"]
+fn tinyproxy_reaches_only_the_dns_port_of_a_private_resolver() {
+    const RECORDS: name_server::Records = &[
+        ("shop.example", IpAddr::V4(PUBLIC)),
+        (NAME_WITH_LONG_ANSWER, IpAddr::V4(PUBLIC)),
+        ("private.example", IpAddr::V4(PRIVATE[0])),
+        ("private-v6.example", PRIVATE_V6),
+    ];
+    with_more_addresses(&[PRIVATE_V6], |_, _| {
+        let systemd_resolved = IpAddr::from([127, 0, 0, 53]);
+        start_target_at(systemd_resolved, 80);
+        start_target_at(PRIVATE_V6, 80);
+        let no_resolver = start_target_at(PRIVATE[1], name_server::PORT);
+        let resolv_conf = isolated_network::replace_file(Path::new("/etc/resolv.conf"));
+        for resolver in [systemd_resolved, PRIVATE[0].into(), PRIVATE_V6] {
+            name_server::start(resolver, RECORDS);
+            let content = format!("# nameserver {}\nnameserver {resolver}\n", no_resolver.ip());
+            std::fs::write(&resolv_conf, content).unwrap();
+            let proxy = tinyproxy(&setup(CREDENTIALS, &[]));
+            load_firewall(&proxy);
+            let statuses = |target: &str| statuses(&proxy, target, CREDENTIALS);
+            for name in ["shop.example", NAME_WITH_LONG_ANSWER] {
+                assert_eq!(
+                    statuses(&format!("{name}:80")),
+                    [200, 200],
+                    "{name} at {resolver}"
+                );
+            }
+            for target in [
+                "private.example:80",
+                "private-v6.example:80",
+                &SocketAddr::new(resolver, 80).to_string(),
+                &no_resolver.to_string(),
+            ] {
+                assert_eq!(
+                    statuses(target),
+                    UNABLE_TO_CONNECT,
+                    "{target} with {resolver}"
+                );
+            }
+        }
+    });
+}
+
+/// No test runs gost, so its template relies on the firewall that is tested with tinyproxy.
+#[test]
+fn tinyproxy_and_gost_start_only_behind_the_same_firewall() {
+    let units = [
+        ("tinyproxy", "tinyproxy.service.d/proxy-setup.conf"),
+        ("gost", "gost.service"),
+    ];
+    let [first, second] = units.map(|(name, unit)| {
+        let config: CloudConfig = serde_saphyr::from_str(&read_template(name)).unwrap();
+        assert!(config.packages.iter().any(|package| package == "nftables"));
+        let unit = config.file(&format!("/etc/systemd/system/{unit}"));
+        // systemd runs a command with "+" as root, and does not start the server if it fails.
+        assert!(
+            unit.contains(&format!("\nExecStartPre=+{FIREWALL} {name}\n")),
+            "{unit}"
+        );
+        config.file(FIREWALL).to_owned()
+    });
+    assert_eq!(first, second);
 }
 
 #[test]

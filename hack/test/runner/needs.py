@@ -108,6 +108,7 @@ NEEDS: dict[str, Need] = {
     "microsocks": debian("microsocks"),
     "namespaces": namespaces,
     "newest-node": newest_node,
+    "nftables": debian("nftables", program("nft")),
     "nginx": debian("nginx"),
     "npm": npm_packages,
     "nss-wrapper": debian("libnss-wrapper", nss_wrapper),

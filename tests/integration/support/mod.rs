@@ -13,6 +13,7 @@ pub(crate) mod fake_hetzner;
 pub(crate) mod isolated_network;
 pub(crate) mod maxmind;
 pub(crate) mod metrics_server;
+pub(crate) mod name_server;
 mod objects;
 pub(crate) mod proxy_server;
 pub(crate) mod serving;

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -17,13 +17,16 @@ use proxy_operator::proxy::cloud_init::{Values, render};
 use serde::Deserialize;
 use tempfile::TempDir;
 
-use super::repository;
+use super::{isolated_network, repository};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 
 /// A copy of the configuration from before the test adapted it.
 const RENDERED: &str = "rendered.conf";
+
+/// The script with which a template loads its firewall.
+pub(crate) const FIREWALL: &str = "/usr/local/sbin/proxy-firewall";
 
 /// Only root may give files away, and only a server that root starts changes its user.
 const CHOWN: (&str, &str) = ("chown", r#"[ "$(id -u)" != 0 ] || command -p chown "$@""#);
@@ -161,6 +164,36 @@ pub(crate) fn tinyproxy(setup: &Setup<'_>) -> ProxyServer {
     })
 }
 
+/// Loads the firewall of tinyproxy.yaml for a running server, and returns the rules as the kernel has them.
+pub(crate) fn load_firewall(tinyproxy: &ProxyServer) -> String {
+    assert!(isolated_network::is_inside(), "this changes the firewall");
+    let config: CloudConfig = serde_saphyr::from_str(&read_template("tinyproxy")).unwrap();
+    let script = config.file(FIREWALL);
+    // The test has created this directory, so it belongs to the current user.
+    let current_user = tinyproxy.directory.path().metadata().unwrap().uid();
+    if current_user == 0 {
+        run_shell(script, "tinyproxy");
+    } else {
+        // The server could not change its user, so the rules would also keep the test from connecting to it.
+        run_shell(script, &current_user.to_string());
+        let exception = r#"nft insert rule inet proxy output tcp dport "$1" accept"#;
+        run_shell(exception, &tinyproxy.port().to_string());
+    }
+    run_shell(r#"nft list table inet "$1""#, "proxy")
+}
+
+/// Runs a script with one argument, and returns its output.
+fn run_shell(script: &str, argument: &str) -> String {
+    let script = format!("PATH=$PATH:/usr/sbin:/sbin\n{script}");
+    let output = Command::new("sh")
+        .args(["-c", &script, "sh", argument])
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 /// dante uses the system's users. The stubs write them to files in the test's directory, and
 /// nss_wrapper makes dante read these.
 pub(crate) fn dante(setup: &Setup<'_>) -> ProxyServer {
@@ -288,14 +321,29 @@ fn start(
 }
 
 #[derive(Deserialize)]
-struct CloudConfig {
-    packages: Vec<String>,
+pub(crate) struct CloudConfig {
+    pub(crate) packages: Vec<String>,
     write_files: Vec<WrittenFile>,
+}
+
+impl CloudConfig {
+    /// The content of a file that the template writes.
+    pub(crate) fn file(&self, path: &str) -> &str {
+        let file = self.write_files.iter().find(|file| file.path == path);
+        &file
+            .unwrap_or_else(|| panic!("the template does not write {path}"))
+            .content
+    }
 }
 
 #[derive(Deserialize)]
 struct WrittenFile {
+    path: String,
     content: String,
+}
+
+pub(crate) fn read_template(name: &str) -> String {
+    fs::read_to_string(repository().join(format!("config/cloud-init/{name}.yaml"))).unwrap()
 }
 
 /// Returns the script that a template installs on the instance.
@@ -314,8 +362,7 @@ fn render_script(template: &Template, setup: &Setup<'_>, port: u16) -> String {
         credentials: credentials.as_ref(),
         allowed_cidrs: &allowed_cidrs,
     };
-    let path = format!("config/cloud-init/{}.yaml", template.name);
-    let text = fs::read_to_string(repository().join(path)).unwrap();
+    let text = read_template(template.name);
     let config: CloudConfig = serde_saphyr::from_str(&render(&text, &values).unwrap()).unwrap();
     assert!(config.packages.iter().any(|name| name == template.package));
     config.write_files[0].content.clone()

@@ -12,7 +12,7 @@ packages=(
 # The proxy servers are only downloaded. The templates install them, from this folder.
 # shellcheck disable=SC2016
 mmdebstrap --quiet --variant=apt --include="${packages[*]}" \
-    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only squid tinyproxy dante-server' \
+    --customize-hook='APT_CONFIG=$MMDEBSTRAP_APT_CONFIG apt-get install -qq --download-only squid tinyproxy nftables dante-server' \
     --customize-hook='mkdir "$1/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/packages"' \
     bookworm "$root"
 (cd "$root/packages" && dpkg-scanpackages . >Packages)

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""A web site on port 80. Its page shows the client's address and the headers of the request."""
+"""A web site: shop.py [PORT]. Its page shows the client's address and the headers of the request."""
 
 import json
 import socket
+import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
@@ -18,4 +19,5 @@ class Server(ThreadingHTTPServer):
     address_family = socket.AF_INET6
 
 
-Server(("::", 80), Page).serve_forever()
+port = int(sys.argv[1]) if len(sys.argv) > 1 else 80
+Server(("::", port), Page).serve_forever()

@@ -42,6 +42,10 @@ for name in proxy-operator mock-cloud kube-apiserver etcd; do
     rm "$dir/pids/$name"
 done
 
+# A proxy that connected to the mail port would get a page.
+start mail tests/e2e/scripts/test-node/shop.py 25
+wait_until 60 "the start of the site on the mail port" curl --silent --fail http://198.18.0.1:25/
+
 # fetch HOST [FLAG ...]: prints the page, or `refused`.
 fetch() {
     curl --silent --fail --max-time 60 --proxy "$scheme://$host:8128" "http://$1/" "${@:2}" || echo refused
@@ -58,11 +62,7 @@ use_proxy() {
             expect "$tunnel: no password" refused "$(fetch shop.example.com $tunnel)"
             expect "$tunnel: a wrong password" refused "$(fetch shop.example.com --proxy-user crawler:wrong $tunnel)"
         fi
-        # tinyproxy cannot refuse these. It shows that the guest reaches them.
-        if [ "$template" = tinyproxy ]; then
-            expect "$tunnel: a private target" "$address" "$(fetch 10.0.0.1 "${login[@]}" $tunnel | jq -r .client)"
-            continue
-        fi
+        expect "$tunnel: the mail port" refused "$(fetch shop.example.com:25 "${login[@]}" $tunnel)"
         for target in "${private[@]}"; do
             expect "$tunnel: the private target $target" refused "$(fetch "$target" "${login[@]}" $tunnel)"
         done
