@@ -56,6 +56,16 @@ spec:
       name: Reason
       priority: 1
       type: string
+    - description: The machine type, unless it is the provider's default
+      jsonPath: .spec.placement.machineType
+      name: Type
+      priority: 1
+      type: string
+    - description: Whether the provider may take the instance back at any time
+      jsonPath: .spec.placement.spot
+      name: Spot
+      priority: 1
+      type: boolean
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -97,7 +107,8 @@ spec:
                   rotateSeconds:
                     description: >-
                       Maximum age of generated credentials, in seconds. After that the operator
-                      replaces the instance and its credentials.
+                      replaces the instance and its credentials. A pool replaces the whole member, as its
+                      `strategy` says.
                     format: int32
                     maximum: 31536000.0
                     minimum: 300.0

@@ -25,7 +25,7 @@ spec:
       jsonPath: .status.replicas
       name: Current
       type: integer
-    - description: Members that match the template and are not too old
+    - description: Members that the pool has no reason to replace
       jsonPath: .status.updatedReplicas
       name: Updated
       type: integer
@@ -210,8 +210,14 @@ spec:
                 maximum: 100000.0
                 minimum: 1.0
                 type: integer
+              placementPolicy:
+                description: How a pool chooses among its placements.
+                enum:
+                - Ordered
+                - Spread
+                type: string
               placements:
-                description: "Where members run, in order of preference. A new member goes to the first placement that has capacity and is not paused. Default: where the template says."
+                description: "Where members run. `placementPolicy` says which placement a new member gets, among those that have capacity and are not paused. Default: where the template says."
                 items:
                   description: >-
                     A place for members. It overrides the template's provider, and `zone` and
@@ -236,12 +242,20 @@ spec:
                       default: false
                       description: Whether the provider may take instances back at any time, at a lower price.
                       type: boolean
+                    weight:
+                      description: "With `placementPolicy: Spread`, this placement's share of the members, relative to the other weights: from 1 to 1000. Default: 1."
+                      format: int32
+                      type: integer
                     zone:
                       description: "The provider's zone or location. Default: that of the template."
                       maxLength: 63
                       minLength: 1
                       type: string
                   type: object
+                  x-kubernetes-validations:
+                  - fieldPath: .weight
+                    message: "weight must be a whole number from 1 to 1000: to give a placement no new members, set paused to true"
+                    rule: "!has(self.weight) || (self.weight >= 1 && self.weight <= 1000)"
                 maxItems: 32
                 type: array
               pricePerGB:
@@ -249,7 +263,7 @@ spec:
                 maxLength: 16
                 type: string
               replaceBanned:
-                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace count. Unless `limits.createsPerHour` is set, the limit for an hour is `replicas` replacements, or three in a smaller pool. Default: banned members stay."
+                description: "Replaces members whose address a site has banned, as `strategy` says. Write `{}` for the defaults. Only bans that were reported from the pool's own namespace, or from one in `trustedNamespaces`, count. Unless `limits.createsPerHour` is set, the limit for an hour is `replicas` replacements, or three in a smaller pool. Default: banned members stay."
                 properties:
                   minCooldownSeconds:
                     default: 300
@@ -261,7 +275,66 @@ spec:
                     maximum: 86000.0
                     minimum: 0.0
                     type: integer
+                  trustedNamespaces:
+                    description: "Other namespaces whose bans may replace members. Those of the pool's own namespace always may. This list gives nobody the permission to lease. Default: none."
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: set
+                    x-kubernetes-validations:
+                    - message: "trustedNamespaces takes only names of namespaces: write each name in lower case, and without *"
+                      rule: self.all(a, a.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                 type: object
+              replaceRequests:
+                description: >-
+                  Requests to give members new machines, as `strategy` says. Each new token
+                  replaces the selected members once, and removing a request cancels it. `kubectl px
+                  replace` adds one.
+                items:
+                  description: >-
+                    A request to replace the members that exist now. With `provider`, `zone` or
+                    `proxies`, it applies only to the members that match all of these.
+                  properties:
+                    provider:
+                      description: Selects the members at this provider.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    proxies:
+                      description: Selects the members with these names.
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      maxItems: 256
+                      minItems: 1
+                      type: array
+                    token:
+                      description: >-
+                        Any text that this pool has not had as a token before, such as a date in quotes
+                        or the name of a ticket.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    zone:
+                      description: Selects the members in this zone.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                  required:
+                  - token
+                  type: object
+                  x-kubernetes-validations:
+                  - message: "a request cannot be changed: give it a new token"
+                    rule: self == oldSelf
+                maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - token
+                x-kubernetes-list-type: map
               replicas:
                 default: 1
                 description: "How many members the pool has. Leave it out with `external.listFrom`: there each line of the list is a member, and the pool cannot be scaled."
@@ -274,7 +347,7 @@ spec:
                   maxSurge: 25%
                   maxUnavailable: 0
                   minReadySeconds: 0
-                description: How members are replaced when the template changes or they are too old.
+                description: "How members are replaced: when the template or one of its Secrets changes, when they are too old, or on request."
                 properties:
                   maxSurge:
                     default: 25%
@@ -365,7 +438,8 @@ spec:
                           rotateSeconds:
                             description: >-
                               Maximum age of generated credentials, in seconds. After that the operator
-                              replaces the instance and its credentials.
+                              replaces the instance and its credentials. A pool replaces the whole member, as its
+                              `strategy` says.
                             format: int32
                             maximum: 31536000.0
                             minimum: 300.0
@@ -858,6 +932,19 @@ spec:
               message: "replaceBanned needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies"
               reason: FieldValueForbidden
               rule: "!has(self.replaceBanned) || self.template.spec.mode != 'External'"
+            - fieldPath: .replaceRequests
+              message: "replaceRequests needs machines that the operator creates, and this pool has none: remove it, and get new addresses from whoever runs the proxies"
+              reason: FieldValueForbidden
+              rule: "!has(self.replaceRequests) || self.template.spec.mode != 'External'"
+            - fieldPath: .placements
+              message: "placementPolicy Spread needs placements: list the zones or providers to spread the members over"
+              reason: FieldValueRequired
+              rule: "!has(self.placementPolicy) || self.placementPolicy != 'Spread' || (has(self.placements) && size(self.placements) > 0)"
+            - fieldPath: .placementPolicy
+              message: "weights count only in a spread: set placementPolicy to Spread, or remove the weights to keep an order of preference"
+              rule: >-
+                (has(self.placementPolicy) && self.placementPolicy == 'Spread') ||
+                !has(self.placements) || self.placements.all(p, !has(p.weight))
             - fieldPath: .ipv6PrefixLength
               message: >-
                 ipv6PrefixLength must be 64, which counts a whole /64 as one exit, or 128,
@@ -960,8 +1047,8 @@ spec:
               conditions:
                 description: >-
                   Ready, Progressing, and Withheld while something prevents new members or
-                  replacements. Shrinking while there are surplus members, and ListValid with
-                  `external.listFrom`.
+                  replacements. Shrinking while there are surplus members, PlacementsMet while members
+                  are misplaced, and ListValid with `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1058,7 +1145,9 @@ spec:
                 type: integer
               updatedReplicas:
                 default: 0
-                description: Members that match the template and are not too old.
+                description: >-
+                  Members that match the template and its Secrets, and that the pool has no other
+                  reason to replace.
                 format: int32
                 type: integer
             type: object
