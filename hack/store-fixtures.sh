@@ -183,6 +183,29 @@ count_totals() {
     kubectl delete --raw "$api/proxyleases/ended" >/dev/null
 }
 
+# Servers have read flat selectors, stored the bans of tenants and named proxies in cooldowns since 0.6.0.
+has_tenant_bans() {
+    kubectl get --raw "/openapi/v3/apis/$group/$api_version" | grep -F tenantBan >/dev/null
+}
+
+# The pool fleet/trusting trusts the crawlers, who report a ban. Its proxy also gets a cooldown by its UID.
+ban_as_tenant() {
+    local uid
+    create_pool trusting 8 'replaceBanned: {trustedNamespaces: [crawlers]}'
+    create ProxyLease tenant '"poolRef":{"namespace":"fleet","name":"trusting"},"target":"trusted.example"'
+    report tenant '"result":"Banned","retryAfterSeconds":3600,"then":"Release"'
+    uid=$(kubectl get -n fleet proxy p8 -o 'jsonpath={.metadata.uid}')
+    kubectl create -n fleet -f - <<YAML
+apiVersion: $group/$api_version
+kind: ProxyCooldown
+metadata: {name: named}
+spec: {proxyUID: $uid, target: named.example, until: "$cooldowns_end"}
+YAML
+    kubectl delete -n crawlers proxylease tenant --ignore-not-found
+    kubectl delete -n fleet proxies,proxypools --all
+    wait_until 120 "the end of the pool" has_no_endpoints
+}
+
 # save STATE SIGNAL
 save() {
     local out=apiserver/tests/stores/$release/$1 file
@@ -241,6 +264,10 @@ if [[ $resources = *proxyusages* ]]; then
 fi
 create_leases 11 20
 create ProxyLease waiting '"waitSeconds":300,"selector":{"matchLabels":{"geo":"nowhere"}}'
+if has_tenant_bans; then
+    ban_as_tenant
+    create ProxyLease flat '"waitSeconds":300,"selector":{"geo":"far"}'
+fi
 if has_batches; then
     ban_two_exits
     count_totals

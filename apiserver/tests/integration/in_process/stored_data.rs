@@ -1,8 +1,9 @@
 //! Starts on stores that earlier releases wrote, and on damaged ones.
 //!
-//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each has 20 leases on 25 slots, and a waiting one.
+//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each has 20 leases on 25 slots, and one or two that wait.
 
 mod backups;
+mod tenants_and_selectors;
 mod totals_and_bans;
 
 use std::io::Read;
@@ -195,7 +196,7 @@ fn assert_contains(new: &Value, old: &Value, path: &str) {
 #[tokio::test]
 async fn the_stores_of_earlier_releases_open_whole() {
     let stores: Vec<_> = paths_in(STORES).flat_map(paths_in).collect();
-    assert!(stores.len() >= 12);
+    assert!(stores.len() >= 14);
     for path in stores {
         println!("{}", path.display());
         let fixture = Fixture::unpack(&path);
@@ -219,6 +220,8 @@ async fn sessions_and_cooldowns_of_earlier_releases_still_apply() {
         "e3f7aff5/closed",
         "9b033be1/killed",
         "9b033be1/closed",
+        "353ed95c/killed",
+        "353ed95c/closed",
     ] {
         let fixture = Fixture::unpack(name);
         assert_sessions_and_cooldowns_apply(&fixture.start().await).await;
@@ -234,6 +237,8 @@ async fn ceilings_blocks_and_learned_rates_of_earlier_releases_still_apply() {
         "e3f7aff5/closed",
         "9b033be1/killed",
         "9b033be1/closed",
+        "353ed95c/killed",
+        "353ed95c/closed",
     ] {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
@@ -270,6 +275,8 @@ async fn the_rates_of_hosts_of_earlier_releases_still_apply() {
         "e3f7aff5/closed",
         "9b033be1/killed",
         "9b033be1/closed",
+        "353ed95c/killed",
+        "353ed95c/closed",
     ] {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;
@@ -291,6 +298,8 @@ async fn closed_pools_and_spent_budgets_of_earlier_releases_still_apply() {
         "e3f7aff5/closed",
         "9b033be1/killed",
         "9b033be1/closed",
+        "353ed95c/killed",
+        "353ed95c/closed",
     ] {
         let fixture = Fixture::unpack(name);
         let server = fixture.start().await;

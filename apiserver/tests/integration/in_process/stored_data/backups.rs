@@ -74,7 +74,7 @@ async fn the_backups_that_earlier_releases_made_are_restored_whole() {
     let stores: Vec<_> = stores
         .filter(|path| path.join("leases.backup.gz").exists())
         .collect();
-    assert!(stores.len() >= 8);
+    assert!(stores.len() >= 10);
     for path in stores {
         let fixture = Fixture::unpack(&path);
         let backup = std::fs::read(fixture.folder.path().join("leases.backup")).unwrap();

@@ -8,7 +8,12 @@ use serde_json::json;
 use super::{CRAWLER, Caller, Fixture, Server, USAGES};
 use crate::lease;
 
-const STORES: [&str; 2] = ["9b033be1/killed", "9b033be1/closed"];
+const STORES: [&str; 4] = [
+    "9b033be1/killed",
+    "9b033be1/closed",
+    "353ed95c/killed",
+    "353ed95c/closed",
+];
 
 async fn counted_pages(server: &Server) -> u64 {
     let usages = server.read(USAGES).await.unwrap();

@@ -1,0 +1,60 @@
+//! The bans of tenants, the names of proxies in cooldowns, and flat selectors, which stores have had since 0.6.0.
+
+use lease_apiserver::allocator::testing;
+use serde_json::json;
+
+use super::{Fixture, Server};
+
+const STORES: [&str; 2] = ["353ed95c/killed", "353ed95c/closed"];
+const FLEET: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/fleet";
+
+#[tokio::test]
+async fn a_tenants_ban_of_an_earlier_release_counts_while_the_pool_trusts_that_tenant() {
+    for name in STORES {
+        let fixture = Fixture::unpack(name);
+        let cooldown = fixture
+            .served("ProxyCooldown")
+            .into_iter()
+            .find(|cooldown| cooldown["spec"]["target"] == "trusted.example")
+            .unwrap();
+        let server = fixture.start().await;
+        let pool = server.pool_with_spec("fleet", "trusting", json!({"replaceBanned": {}}));
+        let mut proxy = testing::proxy("banned", 5);
+        proxy.uid = cooldown["status"]["tenantBan"]["proxyUID"]
+            .as_str()
+            .unwrap()
+            .into();
+        proxy.exit_ip = cooldown["spec"]["exitIP"].as_str().map(Into::into);
+        proxy.pool = Some(pool.clone());
+        let allocator = &server.context.allocator;
+        allocator.observe_proxy(proxy);
+
+        let path = format!("{FLEET}/leasedemands/trusting");
+        let demand = server.read(&path).await.unwrap();
+        assert_eq!(demand["status"]["ignoredBans"], 1, "{name}: {demand}");
+        allocator.set_trusted_namespaces(&pool, &["crawlers".to_owned()]);
+        let demand = server.read(&path).await.unwrap();
+        let ban = &demand["status"]["bans"][0];
+        assert_eq!(ban["site"], "trusted.example", "{name}: {demand}");
+        assert_eq!(ban["refusedAtOnce"], true, "{name}: {demand}");
+
+        let named = server.read(&format!("{FLEET}/proxycooldowns/named")).await;
+        assert_eq!(named.unwrap()["status"]["proxyName"], "p8", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_lease_that_waited_with_a_flat_selector_gets_only_a_proxy_with_its_labels() {
+    for name in STORES {
+        let fixture = Fixture::unpack(name);
+        let server = fixture.start().await;
+        let mut proxy = Server::proxy_info("far", 5);
+        proxy.labels.insert("geo".to_owned(), "far".to_owned());
+        server.context.allocator.observe_proxy(proxy);
+        let granted = async || {
+            let lease = server.get("flat").await?;
+            lease["status"]["proxy"]["name"].as_str().map(str::to_owned)
+        };
+        assert_eq!(server.until("the grant", granted).await, "far", "{name}");
+    }
+}
