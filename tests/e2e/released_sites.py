@@ -19,6 +19,10 @@ def has_cookie(visit: Visit) -> bool:
     return f"pass={visit.address}" in visit.headers.get("cookie", "").split("; ")
 
 
+def is_first_for_its_path(site: Site, visit: Visit) -> bool:
+    return sum(earlier.path == visit.path for earlier in site.visits) == 1
+
+
 def require_login(site: Site) -> None:
     def policy(visit: Visit) -> Response | None:
         if (visit.method, visit.path) == ("POST", "/login"):
@@ -37,10 +41,10 @@ def require_pass(site: Site, status: int, header: str) -> None:
     site.policy = policy
 
 
-def show_captcha(site: Site) -> None:
+def show_captcha(site: Site, captcha: Response = (200, {}, AMAZON_CAPTCHA)) -> None:
     def policy(visit: Visit) -> Response | None:
         is_blocked = visit.path == "/sealed" or visit.address == site.visits[0].address
-        return (200, {}, AMAZON_CAPTCHA) if is_blocked else None
+        return captcha if is_blocked else None
 
     site.policy = policy
 
@@ -58,8 +62,27 @@ def fail_once(site: Site, statuses: dict[str, int]) -> None:
     usual = site.policy
 
     def policy(visit: Visit) -> Response | None:
-        is_first = sum(earlier.path == visit.path for earlier in site.visits) == 1
         status = next((status for start, status in statuses.items() if visit.path.startswith(start)), None)
-        return (status, {}, "Try again") if is_first and status else usual(visit)
+        return (status, {}, "Try again") if status and is_first_for_its_path(site, visit) else usual(visit)
 
     site.policy = policy
+
+
+def show_yandex_captcha(site: Site) -> None:
+    show_captcha(site, (200, {"x-yandex-captcha": "captcha"}, "<title>A check</title>"))
+
+
+def serve_one_time_links(site: Site) -> None:
+    def policy(visit: Visit) -> Response | None:
+        if not visit.path.startswith("/link/"):
+            return None
+        file = visit.path.replace("/link/", "/file/")
+        return (302, {"Location": file}, "") if is_first_for_its_path(site, visit) else (410, {}, "Used up")
+
+    site.policy = policy
+    fail_once(site, {"/file/": 502})
+
+
+def echo_uploads(site: Site) -> None:
+    site.policy = lambda visit: (200, {}, visit.body.decode())
+    fail_once(site, {"/": 429})

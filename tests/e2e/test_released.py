@@ -17,7 +17,16 @@ from crawling.proxy_sites import apply_site
 from crawling.system import kubectl, namespace, pools, wait_for
 from crawling.usage import usage
 from crawling.web import DIRECT, EXITS, FORBIDDEN, Site, Web
-from released_sites import fail_once, redirect_first_address, require_login, require_pass, show_captcha
+from released_sites import (
+    echo_uploads,
+    fail_once,
+    redirect_first_address,
+    require_login,
+    require_pass,
+    serve_one_time_links,
+    show_captcha,
+    show_yandex_captcha,
+)
 from test_forwarder import installed_chromium
 
 RELEASED = REPOSITORY / "tests/released"
@@ -69,6 +78,16 @@ def start_site(web, kind):
             rules = (200, {"Content-Type": "text/plain"}, "User-agent: *\nDisallow: /private\n")
             site.policy = lambda visit: rules if visit.path == "/robots.txt" else None
             fail_once(site, {"/robots.txt": 503})
+        case "LINK":
+            serve_one_time_links(site)
+        case "LOCKED":
+            site.page = (429, {"Retry-After": "100"}, "Come back later")
+        case "SILENT":
+            site.delay = 600
+        case "UPLOAD":
+            echo_uploads(site)
+        case "YANDEX":
+            show_yandex_captcha(site)
         case _:
             raise ValueError(f"there is no site of the kind {kind}")
     return site
@@ -175,6 +194,18 @@ def test_a_released_script_of_an_owner_succeeds(web: Web, site_urls: dict[str, s
         run([sys.executable, RELEASED / name], tmp_path, KUBECONFIG=write_kubeconfig(tmp_path), **site_urls)
     finally:
         kubectl("delete", "proxypools,secrets", *lists, "--ignore-not-found")
+
+
+@pytest.mark.group("slow")
+@pytest.mark.parametrize("name", programs("machines.py"))
+def test_a_released_script_replaces_machines(shop: Site, tmp_path: Path, name: str) -> None:
+    try:
+        run([sys.executable, RELEASED / name, f"{shop.http}/page"], tmp_path, KUBECONFIG=write_kubeconfig(tmp_path))
+    finally:
+        kubectl("delete", "proxypool", "vms", "--ignore-not-found")
+        kubectl("delete", "proxies", "--selector", "crawl.example.com/pool=vms")
+        kubectl("delete", "secret", "vms", "--ignore-not-found")
+    assert shop.visits and DIRECT not in shop.addresses()
 
 
 def browser_options() -> str:

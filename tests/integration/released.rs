@@ -20,6 +20,10 @@ mod crawl_api_0_4_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../released/0.5.0/crawl_api.rs"]
 mod crawl_api_0_5_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../released/0.6.0/crawl_api.rs"]
+mod crawl_api_0_6_0;
 
 use std::path::Path;
 use std::process::Command;

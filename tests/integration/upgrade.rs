@@ -1,6 +1,6 @@
 //! Tests that an upgrade replaces no instance and changes no address.
 //!
-//! `tests/released/0.5.0/fleet.json` has the objects that the operator of that release left behind. The test creates them
+//! The file `fleet.json` of a release in `tests/released` has the objects that its operator left behind. A test creates them
 //! again, each Proxy with an instance, and then starts today's operator.
 
 use crawl_api::pool::ProxyPool;
@@ -42,8 +42,9 @@ fn link(metadata: &mut ObjectMeta, owners: &[impl ResourceExt]) {
 }
 
 /// Creates the recorded objects and their instances. Returns the Proxies.
-async fn restore_fleet(env: &Environment, gce: &FakeGce) -> Vec<Proxy> {
-    let fleet = std::fs::read(repository().join("tests/released/0.5.0/fleet.json")).unwrap();
+async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<Proxy> {
+    let file = repository().join(format!("tests/released/{release}/fleet.json"));
+    let fleet = std::fs::read(file).unwrap();
     let mut fleet: Fleet = serde_json::from_slice(&fleet).unwrap();
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
     for pool in &mut fleet.pools {
@@ -146,14 +147,20 @@ async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> (String, St
 }
 
 fn start_operator(env: &mut Environment, gce: &FakeGce) -> Operator {
-    let credentials = env.cluster.dir().join("upgrade-credentials.json");
+    let credentials = env
+        .cluster
+        .dir()
+        .join(format!("{}-credentials.json", env.namespace));
     std::fs::write(&credentials, gce.user_credentials()).unwrap();
     let providers = json!({"providers": [
         {"name": "local", "type": "mock", "mock": {"url": format!("http://{}", env.cloud.address)}},
         {"name": "gcp", "type": "gcp", "gcp": {
             "project": "p-1", "zones": [ZONE], "credentialsFile": credentials, "endpoint": gce.url}},
     ]});
-    let file = env.cluster.dir().join("upgrade-providers.yaml");
+    let file = env
+        .cluster
+        .dir()
+        .join(format!("{}-providers.yaml", env.namespace));
     std::fs::write(&file, providers.to_string()).unwrap();
     env.set_flag("--providers-config", file.to_str().unwrap());
     env.operator()
@@ -177,10 +184,20 @@ fn identity(proxy: &Proxy) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_of_the_last_release_keep_their_instances_until_a_secret_changes() {
-    let mut env = Environment::new("upgrade").await;
+    upgrade_from("0.6.0", "upgrade").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn released_pools_without_copies_of_their_passwords_keep_their_instances() {
+    upgrade_from("0.5.0", "upgrade-without-copies").await;
+}
+
+async fn upgrade_from(release: &str, namespace: &'static str) {
+    let mut env = Environment::new(namespace).await;
     env.allow_secrets();
     let gce = FakeGce::start(&["--proxy-port", "3128"]).await;
-    let before = restore_fleet(&env, &gce).await;
+    let before = restore_fleet(&env, &gce, release).await;
     let operator = start_operator(&mut env, &gce);
 
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
@@ -189,7 +206,7 @@ async fn pools_of_the_last_release_keep_their_instances_until_a_secret_changes()
         let copy = format!("{name}-instance-auth");
         wait_until(&secrets, &copy, "the copy", |copy| copy.map(drop)).await;
         let probes = format!(
-            r#"proxy_operator_probes_total{{name="{name}",namespace="upgrade",result="ProbeSucceeded"}}"#
+            r#"proxy_operator_probes_total{{name="{name}",namespace="{namespace}",result="ProbeSucceeded"}}"#
         );
         operator.wait_for_increase(&probes, 1.0).await;
     }

@@ -82,6 +82,7 @@ fn values_that_were_written_for_a_release_keep_their_effect() {
             ("clusterRoles", "ClusterRole"),
             ("priorityLevels", "PriorityLevelConfiguration"),
             ("networkPolicies", "NetworkPolicy"),
+            ("prometheusRules", "PrometheusRule"),
         ] {
             for (name, texts) in case[key].as_object().into_iter().flatten() {
                 let object = find(&all, kind, name).to_string();

@@ -16,6 +16,10 @@ mod released_0_4_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../released/0.5.0/lease_client.rs"]
 mod released_0_5_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../released/0.6.0/lease_client.rs"]
+mod released_0_6_0;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +67,15 @@ async fn released_crawlers_leave_a_refused_exit_and_rotate() {
 async fn released_crawlers_avoid_bad_exits_and_count_each_request_once() {
     let fleet = Fleet::start("rust-client-released-totals", |_| {}).await;
     let crawl = released_0_5_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
+    timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
+    assert!(fleet.leases().await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn released_crawlers_select_by_label_and_count_error_pages() {
+    let fleet = Fleet::start("rust-client-released-labels", |pool| pool.replicas = 1).await;
+    let crawl = released_0_6_0::crawl(fleet.env.client.clone(), fleet.env.namespace);
     timeout(TIMEOUT, Box::pin(crawl)).await.unwrap().unwrap();
     assert!(fleet.leases().await.is_empty());
 }

@@ -16,3 +16,7 @@ mod version_0_3_0;
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
 #[path = "../../../../tests/released/0.5.0/aggregated_api.rs"]
 mod version_0_5_0;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
+#[path = "../../../../tests/released/0.6.0/aggregated_api.rs"]
+mod version_0_6_0;

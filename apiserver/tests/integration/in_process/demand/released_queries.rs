@@ -6,6 +6,7 @@ use prometheus::proto::MetricType;
 use serde_json::{Value, json};
 
 use super::{CRAWLER, Server, wanted};
+use crate::in_process::LEASES;
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/released");
 
@@ -49,8 +50,26 @@ async fn start_in(state: &str) -> Server {
         for _ in 0..2 {
             assert_eq!(server.report(&CRAWLER, "first", &report).await.0, 201);
         }
+    } else if state == "batch" {
+        send_batch(&server).await;
     }
     server
+}
+
+async fn send_batch(server: &Server) {
+    let renewal = |name: &str| json!({"name": name, "subresource": "renew", "body": {}});
+    let success = json!({"spec": {"result": "OK"}});
+    let report = json!({"name": "first", "subresource": "report", "body": success});
+    let items = [
+        renewal("first"),
+        renewal("second"),
+        renewal("missing"),
+        report,
+    ];
+    let batch = json!({"items": items});
+    let path = format!("{LEASES}/_batch/report");
+    let sent = server.call(&CRAWLER, "POST", &path, "application/json", Some(&batch));
+    assert_eq!(sent.await.0, 201);
 }
 
 /// The gauges and counters of the server, as the input of a test of promtool.
@@ -92,7 +111,7 @@ fn released_queries() -> Vec<Value> {
 async fn promtool_gets_the_results_that_the_queries_had_in_their_release() {
     let queries = released_queries();
     let mut tests = Vec::new();
-    for state in ["banned", "full", "spent", "totals"] {
+    for state in ["banned", "full", "spent", "totals", "batch"] {
         let cases = queries.iter().filter_map(|case| {
             let samples = json!([{"labels": "{}", "value": case["results"].get(state)?}]);
             Some(json!({"expr": case["query"], "eval_time": "0s", "exp_samples": samples}))
