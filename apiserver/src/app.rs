@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aggregated_api::admission::{Mode, ValidatingAdmission};
+use aggregated_api::auth::SubjectAccessReviewAuthorizer;
 use aggregated_api::registry::StoreCache;
 use aggregated_api::server::{Server, ServerConfig};
 use aggregated_api::store::Store;
@@ -153,7 +154,7 @@ impl Startup {
         let admission = self.start_admission(&clients.main)?;
         let server = Server::start(ServerConfig {
             authentication_client: clients.authentication,
-            authorization_client: clients.authorization,
+            authorization_client: clients.authorization.clone(),
             audiences: self.args.api_audiences,
             store_history: self.args.store_history,
             shutdown_delay: self.args.shutdown_delay_duration,
@@ -173,7 +174,10 @@ impl Startup {
         let dropping =
             memory::drop_old_history(Arc::clone(server.cache()), Arc::clone(&self.clock));
         crate::controllers::spawn(&self.tasks, "history in memory", dropping);
+        let authorizer =
+            SubjectAccessReviewAuthorizer::new(clients.authorization, Arc::clone(&self.clock));
         let lease_api = LeaseApi::new(LeaseApiConfig {
+            authorizer: Arc::new(authorizer),
             store,
             cache: Arc::clone(server.cache()),
             clock: self.clock,

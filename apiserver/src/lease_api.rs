@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aggregated_api::auth::Authorizer;
 use aggregated_api::http::ApiServiceBuilder;
 use aggregated_api::registry::{Resource, StoreCache};
 use aggregated_api::store::Store;
@@ -12,6 +13,8 @@ use prometheus::Registry;
 use runtime_kit::admin::Health;
 use runtime_kit::clock::Clock;
 
+use crate::access::HolderAccess;
+use crate::access::rule::AccessRule;
 use crate::allocator::Allocator;
 use crate::allocator::ban_history::BanTimes;
 use crate::allocator::quotas::LeaseLimits;
@@ -32,6 +35,8 @@ pub struct LeaseApiConfig {
     pub cache: Arc<StoreCache>,
     pub clock: Arc<dyn Clock>,
     pub lookup: Arc<dyn ClusterLookup>,
+    /// Says whether holders may still have their leases.
+    pub authorizer: Arc<dyn Authorizer>,
     pub metrics: Registry,
     pub health: Health,
     pub max_ttl: Duration,
@@ -56,6 +61,7 @@ impl LeaseApi {
             cache,
             clock,
             lookup,
+            authorizer,
             metrics: registry,
             health,
             max_ttl,
@@ -66,7 +72,14 @@ impl LeaseApi {
         let metrics = Metrics::new(&registry)?;
         let allocator = Allocator::new(Arc::clone(&clock), limits);
         let cluster = Arc::new(ClusterCache::new(&namespaces));
+        let rule = AccessRule::new(
+            authorizer,
+            Arc::clone(&cluster),
+            Arc::clone(&lookup),
+            &clock,
+        );
         let context = ControllerContext {
+            access: HolderAccess::new(rule, allocator.clone(), Arc::clone(&clock)),
             usage: Usage::new(
                 allocator.clone(),
                 Arc::clone(&cluster),
@@ -92,6 +105,7 @@ impl LeaseApi {
         demand_metrics::register(&registry, context.allocator.clone(), cluster)?;
         warn_when_full(&health, Arc::clone(&store));
         let strategy = Arc::new(LeaseStrategy {
+            context: context.clone(),
             allocator: context.allocator.clone(),
             leases: context.collections.leases.clone(),
             cooldowns: context.collections.cooldowns.clone(),

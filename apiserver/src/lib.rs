@@ -3,6 +3,7 @@
 //! [`app`] starts the process. [`resources`] handles requests, [`allocator`] chooses the proxy of each lease,
 //! [`controllers`] do the background work, and [`watches`] watch proxies, pools and pods.
 
+pub mod access;
 pub mod admission;
 pub mod allocator;
 pub mod app;

@@ -1,4 +1,4 @@
-//! Runs the recipe "Limit a team to one pool" of docs/leases/rbac.md, and checks the limits that the page states.
+//! Runs the recipes "Limit a team to one pool" and "Remove a person or a team" of docs/leases/rbac.md, and checks the limits that the page states.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,10 +10,14 @@ use crate::support::crawler::Crawler;
 use crate::support::{Environment, cluster_with_lease_apiserver, create, wait_for};
 
 /// Other tests share the cluster, so the namespaces of the page get other names.
-const FLEET: &str = "teams-fleet";
-const TEAM: &str = "teams-shop";
+#[derive(Clone, Copy)]
+struct Namespaces {
+    fleet: &'static str,
+    team: &'static str,
+}
 
 struct Shell {
+    namespaces: Namespaces,
     path: std::ffi::OsString,
     home: PathBuf,
     kubeconfig: PathBuf,
@@ -27,7 +31,8 @@ impl Shell {
     }
 
     fn output(&self, script: &str) -> (bool, String) {
-        let script = script.replace("fleet", FLEET).replace("shop-team", TEAM);
+        let Namespaces { fleet, team } = self.namespaces;
+        let script = script.replace("fleet", fleet).replace("shop-team", team);
         let output = Command::new("bash")
             .args(["-e", "-u", "-c", &script])
             .env_clear()
@@ -53,7 +58,32 @@ impl Shell {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
-    let env = Environment::on(cluster_with_lease_apiserver().await, FLEET).await;
+    let namespaces = Namespaces {
+        fleet: "teams-fleet",
+        team: "teams-shop",
+    };
+    Box::pin(follow_the_page(namespaces, Until::Suspended)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn the_lease_of_a_removed_team_is_revoked() {
+    let namespaces = Namespaces {
+        fleet: "removal-fleet",
+        team: "removal-shop",
+    };
+    Box::pin(follow_the_page(namespaces, Until::Revoked)).await;
+}
+
+/// How far a test follows the lease of the removed team. It is revoked 30 seconds after it was suspended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Suspended,
+    Revoked,
+}
+
+async fn follow_the_page(namespaces: Namespaces, until: Until) {
+    let env = Environment::on(cluster_with_lease_apiserver().await, namespaces.fleet).await;
     let _operator = env.operator();
     let us = json!({
         "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "metadata": {"name": "us"},
@@ -63,6 +93,7 @@ async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
     let insider = Crawler::start(&env).await;
     let system = ["/usr/bin", "/bin"].map(PathBuf::from);
     let shell = |kubeconfig| Shell {
+        namespaces,
         path: std::env::join_paths(insider.programs.iter().chain(&system)).unwrap(),
         home: env.cluster.dir().to_owned(),
         kubeconfig,
@@ -73,11 +104,15 @@ async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
     admin.run(&page.take("kubectl create namespace")).unwrap();
     admin.run(&page.take("kubectl apply")).unwrap();
     let trial = admin.succeeds(&page.take("crawler=")).await;
+    let removal = page.take("kubectl delete rolebinding");
+    let wait_for_the_end = page.take("holder=");
     page.assert_empty();
     assert!(trial.contains("created"), "{trial}");
     assert!(trial.contains("/us is not open to namespace"), "{trial}");
 
-    let kubeconfig = env.cluster.service_account_kubeconfig(TEAM, "crawler");
+    let kubeconfig = env
+        .cluster
+        .service_account_kubeconfig(namespaces.team, "crawler");
     let team = shell(kubeconfig.await.unwrap());
     let lease =
         "kubectl create lease mine -n shop-team --pool fleet/eu --site shop.example.com --ttl 1h";
@@ -85,7 +120,8 @@ async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
     let listed = team.run("kubectl px lease list -n shop-team --site www.example.com");
     let listed = listed.unwrap();
     let row: Vec<_> = listed.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!(row[..4], ["mine", "Bound", "teams-fleet/eu", "example.com"]);
+    let pool = format!("{}/eu", namespaces.fleet);
+    assert_eq!(row[..4], ["mine", "Bound", &pool, "example.com"]);
 
     // No other way leads to the proxies of the fleet, and no answer tells which pools it has.
     for (command, reason) in [
@@ -109,14 +145,20 @@ async fn rbac_limits_a_team_to_one_pool_of_another_namespace() {
     team.succeeds("kubectl create lease -n shop-team --pool fleet/us --dry-run=server")
         .await;
 
-    // Without the binding there are no new leases, but an existing one can be renewed.
-    admin
-        .run("kubectl delete rolebinding shop-team-eu -n fleet")
-        .unwrap();
+    // Without the binding there are no new leases, and an existing one gets nothing more.
+    admin.run(&removal).unwrap();
     let another = "kubectl create lease -n shop-team --pool fleet/eu --dry-run=server";
     team.is_refused(another, "is not open to namespace").await;
-    team.run("kubectl px lease renew mine -n shop-team")
-        .unwrap();
+    for command in ["renew", "rotate"] {
+        let script = format!("kubectl px lease {command} mine -n shop-team");
+        team.is_refused(&script, "is not open to namespace").await;
+    }
+    if until == Until::Revoked {
+        let listed = admin.run(&wait_for_the_end).unwrap();
+        assert!(listed.contains("Revoked"), "{listed}");
+    }
+    let of_another = admin.run("kubectl px lease list -n shop-team --holder jane");
+    assert!(of_another.unwrap().contains("No proxyleases found"));
     team.run("kubectl px lease release mine -n shop-team")
         .unwrap();
 }

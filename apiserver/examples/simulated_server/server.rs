@@ -77,6 +77,7 @@ impl Server {
             cache: StoreCache::start(store).await?,
             clock: Arc::new(clock),
             lookup: Arc::new(Cluster),
+            authorizer: Arc::new(ListAuthorizer::allow_all()),
             metrics: registry.clone(),
             health: Health::new(),
             max_ttl: defaults.max_lease_ttl,

@@ -12,6 +12,7 @@ mod endpoint_schedule;
 mod lease_conditions;
 mod lease_expiry;
 mod lease_retention;
+mod lost_access;
 mod proxy_credentials;
 mod proxy_endpoints;
 mod restore;
@@ -37,6 +38,7 @@ use tokio::sync::Notify;
 
 use self::cluster_heartbeat::ClusterHeartbeat;
 use self::proxy_credentials::CredentialReads;
+use crate::access::HolderAccess;
 use crate::allocator::Allocator;
 use crate::allocator::lease::LeaseKey;
 use crate::binding_log::{EndedBinding, POD_ENDED};
@@ -59,6 +61,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct ControllerContext {
     pub allocator: Allocator,
+    pub access: Arc<HolderAccess>,
     pub collections: Collections,
     pub ended_leases: Arc<EndedLeases>,
     pub past_bindings: Arc<PastBindings>,
@@ -106,6 +109,8 @@ impl ControllerContext {
         spawn(spawner, "past bindings", past_bindings);
         let missing_pods = self.clone().delete_leases_of_missing_pods();
         spawn(spawner, "leases of missing pods", missing_pods);
+        let lost_access = self.clone().end_leases_without_access();
+        spawn(spawner, "leases without access", lost_access);
     }
 
     /// Does `work` for all items, concurrently.
@@ -139,7 +144,7 @@ impl ControllerContext {
 
     /// Ends a lease and frees its slot in one transaction. Returns `false` if the lease was changed since it
     /// was read.
-    async fn end_lease(&self, lease: &ProxyLease, reason: EndReason) -> Result<bool, ApiError> {
+    async fn end_lease(&self, lease: &ProxyLease, reason: EndReason<'_>) -> Result<bool, ApiError> {
         let key = fields::key(lease);
         let extras = self.release(lease, reason.name()).await?;
         let mut ended = lease.clone();

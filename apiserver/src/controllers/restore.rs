@@ -7,6 +7,7 @@ use aggregated_api::store::{Error, REVISION_SKIP};
 
 use super::ControllerContext;
 use super::resync::{decode_record, is_kept_by_finalizers};
+use crate::access::HolderAccess;
 use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::host_records::HostNews;
 use crate::allocator::lease::StoredState;
@@ -61,9 +62,13 @@ impl ControllerContext {
         }
         let (mut active, mut ended) = (0_usize, 0_usize);
         let mut waiting = Vec::new();
+        let mut holders = HolderAccess::read(&*self.store).await?;
         for lease in self.collections.leases.try_iter() {
             let lease = &lease?;
             let stored = status::stored_lease(lease);
+            if let Some(holder) = holders.remove(&stored.key.uid) {
+                self.access.restore(lease, holder);
+            }
             match &stored.state {
                 StoredState::Ended => {
                     ended += 1;
@@ -91,6 +96,8 @@ impl ControllerContext {
                 },
             }
         }
+        let deleted: Vec<_> = holders.into_keys().collect();
+        self.access.remove(&*self.store, &deleted).await?;
         // Waiting leases keep their order.
         waiting
             .sort_by_cached_key(|(created, lease)| (created.clone(), Arc::clone(&lease.key.name)));

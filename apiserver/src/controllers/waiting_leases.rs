@@ -1,10 +1,11 @@
 //! Gives waiting leases the slots that are reserved for them.
 
 use aggregated_api::error::ApiError;
-use aggregated_api::registry::Written;
+use aggregated_api::registry::{TxnExtras, Written};
 use crawl_api::lease::LeasePhase;
 
 use super::{ControllerContext, SYNC_POLL_INTERVAL, next_work};
+use crate::access::{Access, MAX_AGE_FOR_REQUESTS};
 use crate::allocator::lease::LeaseKey;
 use crate::cluster::cache::WatchState;
 use crate::resources::proxyleases::status;
@@ -38,6 +39,21 @@ impl ControllerContext {
                 self.allocator.dequeue(&key.uid);
                 return Ok(());
             };
+            // A suspended lease has left the queue, and has given its slot back.
+            if self.access.review(&key.uid, MAX_AGE_FOR_REQUESTS).await != Access::Open {
+                return Ok(());
+            }
+            // The slot may be in one of those pools, so the lease joins the queue again.
+            if self.access.remove_denied_fallback_pools(&mut lease).await {
+                let leases = &self.collections.leases;
+                let written = leases.replace(lease, TxnExtras::default()).await?;
+                let Written::Committed(lease) = written else {
+                    continue;
+                };
+                self.allocator.dequeue(&key.uid);
+                self.allocator.sync_lease(status::stored_lease(&lease));
+                return Ok(());
+            }
             // A lease whose slot is no longer reserved keeps waiting.
             let Some((slot, extras)) = self.allocator.bind(&key.uid) else {
                 return Ok(());

@@ -35,6 +35,10 @@ pub const REASON_NO_PROXY_AVAILABLE: &str = "NoProxyAvailable";
 /// again.
 pub const REASON_REQUEST_ID_REUSED: &str = "RequestIDReused";
 
+/// Reason of the condition [`BOUND`] of a lease that was revoked because its holder may no longer create it, or may no
+/// longer use its pool.
+pub const REASON_ACCESS_LOST: &str = "AccessLost";
+
 /// Condition of a lease: it has a proxy.
 pub const BOUND: &str = "Bound";
 /// Condition of a lease: the holder should create another one. Present only while it is true.
@@ -83,6 +87,7 @@ pub fn has_random_id(metadata: &ObjectMeta) -> bool {
     derive = "Default",
     derive = "PartialEq",
     selectable = ".status.phase",
+    selectable = ".status.holder.username",
     printcolumn(
         name = "Phase",
         json_path = ".status.phase",

@@ -143,6 +143,19 @@ impl State {
         }
     }
 
+    /// If the lease waits, it gets no slot until [`Self::resume_waiting`]. Its time keeps running.
+    pub(crate) fn pause_waiting(&mut self, uid: &str) {
+        self.unreserve(uid);
+        self.waiting.pause(uid);
+    }
+
+    pub(crate) fn resume_waiting(&mut self, uid: &str) {
+        if let Some(position) = self.waiting.resume(uid) {
+            self.arrived.push(position);
+            self.proxies.offer_released_slots();
+        }
+    }
+
     /// Frees the slot that is reserved for a waiting lease. The lease keeps its place in the queue.
     pub(super) fn unreserve(&mut self, uid: &str) {
         if let Some((id, request)) = self.waiting.unreserve(uid) {

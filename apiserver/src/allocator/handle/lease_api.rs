@@ -17,6 +17,7 @@ use crate::allocator::limits::quotas::ExceededQuota;
 use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::denial::{Denial, Verdict};
 use crate::allocator::model::lease::{LeaseKey, NewLease, RequestKey, TrackedLease};
+use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyInfo;
 use crate::allocator::model::request::LeaseRequest;
 
@@ -116,6 +117,23 @@ impl Allocator {
     /// Removes a lease from the queue if it waits for a slot.
     pub fn dequeue(&self, lease_uid: &str) {
         self.0.update(|state| state.dequeue(lease_uid));
+    }
+
+    /// If the lease waits, it gets no slot and keeps none from others, until [`Self::resume_waiting`].
+    pub(crate) fn pause_waiting(&self, lease_uid: &str) {
+        self.0.update(|state| state.pause_waiting(lease_uid));
+    }
+
+    /// A paused lease gets its place in the queue back.
+    pub(crate) fn resume_waiting(&self, lease_uid: &str) {
+        self.0.update(|state| state.resume_waiting(lease_uid));
+    }
+
+    /// The pool that the proxy of a lease is in.
+    pub(crate) fn pool_of_lease(&self, uid: &str) -> Option<PoolKey> {
+        let state = self.0.read();
+        let proxy = state.leases().get(uid)?.proxy?;
+        state.proxies().get(proxy)?.info()?.pool.clone()
     }
 
     /// A controller will read the lease again. For writes whose outcome is unknown.

@@ -41,6 +41,8 @@ pub(crate) struct WaitQueue {
     /// By uid of the lease.
     positions: HashMap<Arc<str>, Position>,
     last_position: Position,
+    /// Waiters that must get no slot for now, by uid of the lease. They are in none of the other maps.
+    paused: HashMap<Arc<str>, (Position, Waiter)>,
     /// Number of reserved slots of each session.
     sessions: HashMap<SessionSlot, usize>,
 }
@@ -178,7 +180,23 @@ impl WaitQueue {
     }
 
     pub(crate) fn remove(&mut self, uid: &str) -> Option<Waiter> {
-        self.take(uid).map(|(_, waiter)| waiter)
+        let removed = self.take(uid).or_else(|| self.paused.remove(uid));
+        removed.map(|(_, waiter)| waiter)
+    }
+
+    /// Passes over a waiter until [`WaitQueue::resume`].
+    pub(crate) fn pause(&mut self, uid: &str) {
+        if let Some((position, waiter)) = self.take(uid) {
+            let uid = Arc::clone(&waiter.lease.uid);
+            self.paused.insert(uid, (position, waiter));
+        }
+    }
+
+    /// Gives a paused waiter its position back, and returns that.
+    pub(crate) fn resume(&mut self, uid: &str) -> Option<Position> {
+        let (position, waiter) = self.paused.remove(uid)?;
+        self.restore(position, waiter);
+        Some(position)
     }
 
     /// Removes a waiter and returns its position, for [`WaitQueue::restore`].

@@ -27,7 +27,7 @@ use crate::allocator::denied_leases::AttemptId;
 use crate::allocator::lease::NewLease;
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::allocator::quotas::ExceededQuota;
-use crate::allocator::{Decision, Denial, GrantOutcome};
+use crate::allocator::{Decision, Denial, GrantOutcome, joined};
 use crate::cluster::cache::WatchState;
 use crate::resources::{references, target_domain};
 
@@ -193,9 +193,11 @@ impl LeaseStrategy {
                 },
             };
             self.warn_of_ceiling(ctx, &lease);
+            // It comes first, so that the holder is known before a waiting lease gets a slot.
+            let identity = self.context.access.add(&lease, &ctx.user);
             return Ok(CreatePlan::Write {
                 object: lease,
-                extras,
+                extras: joined(identity, extras),
                 response,
             });
         }

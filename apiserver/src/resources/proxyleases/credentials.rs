@@ -30,13 +30,13 @@ impl SubresourceStrategy<ProxyLease> for Credentials {
     async fn plan(
         &self,
         ctx: &RequestCtx,
-        lease: ProxyLease,
+        mut lease: ProxyLease,
         _: &LeaseCredentials,
     ) -> Result<SubresourceWrite<ProxyLease, LeaseCredentials>, ApiError> {
         let Self(strategy) = self;
         let action = "get the credentials of";
         strategy.check_holder(ctx, &lease, action).await?;
-        strategy.check_bound(&lease, "used")?;
+        strategy.check_usable(ctx, &mut lease, "used").await?;
         let credentials = strategy.read_credentials(&lease)?;
         let answer = LeaseCredentials {
             metadata: response_metadata(&lease),

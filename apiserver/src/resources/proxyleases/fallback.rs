@@ -93,9 +93,12 @@ impl LeaseStrategy {
 
     /// Follows changes of the pool and of the holder's permissions. If these cannot be read, the list stays as it is.
     pub(super) async fn update_fallback_pools(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
-        if status::holder(lease).is_some_and(|it| it.username == ctx.user.name)
-            && let Ok(pools) = self.fallback_pools(ctx, lease).await
-        {
+        if !status::is_held_by(lease, &ctx.user.name) {
+            self.context
+                .access
+                .remove_denied_fallback_pools(lease)
+                .await;
+        } else if let Ok(pools) = self.fallback_pools(ctx, lease).await {
             lease.status.get_or_insert_default().fallback_pools = pools;
         }
     }

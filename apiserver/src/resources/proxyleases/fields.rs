@@ -93,7 +93,7 @@ pub(super) fn crawl(namespace: &str, spec: &ProxyLeaseSpec) -> Option<Arc<CrawlK
     }))
 }
 
-pub(super) fn pool(namespace: &str, spec: &ProxyLeaseSpec) -> Option<PoolKey> {
+pub(crate) fn pool(namespace: &str, spec: &ProxyLeaseSpec) -> Option<PoolKey> {
     spec.pool_ref.as_ref().map(|pool| PoolKey {
         namespace: pool.namespace.as_deref().unwrap_or(namespace).into(),
         name: pool.name.as_str().into(),

@@ -24,6 +24,7 @@ mod rotation;
 mod size_limit;
 pub mod status;
 mod store_space;
+mod suspension;
 mod update;
 
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub use self::store_space::StoreSpace;
 use crate::allocator::Allocator;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::lookup::ClusterLookup;
+use crate::controllers::ControllerContext;
 use crate::ended_leases::EndedLeases;
 use crate::metrics::Metrics;
 use crate::proxy_traffic::ProxyTraffic;
@@ -61,6 +63,8 @@ const REASON_REVOKED: &str = "LeaseRevoked";
 
 /// Implements the verbs of `proxyleases`. aggregated-api calls it for each request.
 pub struct LeaseStrategy {
+    /// For a request that finds that its lease must end.
+    pub context: ControllerContext,
     pub allocator: Allocator,
     pub leases: Collection<ProxyLease>,
     pub cooldowns: Collection<ProxyCooldown>,
@@ -126,7 +130,13 @@ impl LeaseStrategy {
             LeasePhase::Bound => return Ok(()),
             LeasePhase::Pending => (REASON_PENDING, "it waits for a proxy"),
             LeasePhase::Expired => (REASON_EXPIRED, "it has expired; create another one"),
-            LeasePhase::Revoked => (REASON_REVOKED, "it was revoked; create another one"),
+            LeasePhase::Revoked => {
+                let why = status::why_access_was_lost(lease);
+                (
+                    REASON_REVOKED,
+                    why.unwrap_or("it was revoked; create another one"),
+                )
+            },
         };
         let name = lease.name_any();
         let text = format!("lease {name:?} cannot be {action}: {why}");

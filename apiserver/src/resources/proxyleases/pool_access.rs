@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aggregated_api::auth::Attributes;
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::RequestCtx;
-use crawl_api::lease::{PoolRef, ProxyLease, VERB_LEASE};
-use crawl_api::names::{GROUP, VERSION};
+use crawl_api::lease::{PoolRef, ProxyLease};
 use crawl_api::pool::ProxyPool;
 use kube::ResourceExt;
 
 use super::{LeaseStrategy, invalid};
+use crate::access::rule::{describe_closed_pool, has_selector, lease_from};
 use crate::allocator::pool_info::PoolKey;
 
 impl LeaseStrategy {
@@ -34,10 +33,7 @@ impl LeaseStrategy {
         };
         // Comes before the check that the pool exists. Otherwise users could find out the names of all pools.
         if !self.may_lease(ctx, &key, pool.as_deref()).await? {
-            let why = format!(
-                "pool {namespace}/{} is not open to namespace {:?}, and user {:?} may not {VERB_LEASE:?} from it",
-                key.name, ctx.namespace, ctx.user.name
-            );
+            let why = describe_closed_pool(&key, &ctx.namespace, &ctx.user.name);
             let name = lease.name_any();
             return Err(ApiError::forbidden(self.resource(), &name, &why));
         }
@@ -65,8 +61,7 @@ impl LeaseStrategy {
 
     /// Whether the pool's `allowedNamespaces` include a namespace.
     async fn is_open(&self, pool: &ProxyPool, namespace: &str) -> Result<bool, ApiError> {
-        let allowed = pool.spec.allowed_namespaces.as_ref();
-        let labels = if allowed.is_some_and(|allowed| allowed.selector.is_some()) {
+        let labels = if has_selector(pool) {
             self.lookup.namespace_labels(namespace).await?
         } else {
             BTreeMap::new()
@@ -76,17 +71,5 @@ impl LeaseStrategy {
             tracing::warn!(pool = %pool.name_any(), error = error.to_string(), "the selector of allowedNamespaces is invalid");
             false
         }))
-    }
-}
-
-fn lease_from(pool: &PoolKey) -> Attributes {
-    Attributes::Resource {
-        verb: VERB_LEASE.to_owned(),
-        group: GROUP.to_owned(),
-        version: VERSION.to_owned(),
-        resource: "proxypools".to_owned(),
-        subresource: String::new(),
-        namespace: pool.namespace.to_string(),
-        name: pool.name.to_string(),
     }
 }

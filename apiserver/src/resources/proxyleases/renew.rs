@@ -40,7 +40,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         let name = lease.name_any();
         check_name(body, &name)?;
         strategy.check_holder(ctx, &lease, "renew").await?;
-        strategy.check_bound(&lease, "renewed")?;
+        strategy.check_usable(ctx, &mut lease, "renewed").await?;
         strategy.update_fallback_pools(ctx, &mut lease).await;
 
         let mut counts =

@@ -42,17 +42,25 @@ impl LeaseStrategy {
         &self,
         ctx: &RequestCtx,
         lease: ProxyLease,
-        existing: ProxyLease,
+        mut existing: ProxyLease,
     ) -> Result<CreatePlan<ProxyLease>, ApiError> {
         let name = existing.name_any();
-        let holder = status::holder(&existing).map(|holder| &holder.username);
-        if holder != Some(&ctx.user.name) {
+        if !status::is_held_by(&existing, &ctx.user.name) {
             return Err(self.already_exists(&name, "and is held by another user"));
         }
         if existing.metadata.deletion_timestamp.is_some() {
             return Err(ApiError::already_exists(self.resource(), &name));
         }
+        if let Some(suspension) = self.review_access(ctx, &mut existing).await? {
+            return Err(self.suspended(&existing, &suspension));
+        }
         if status::has_ended(&existing) {
+            // A create that will be refused must not delete the lease that says why.
+            if let Some(pool) = &lease.spec.pool_ref
+                && status::why_access_was_lost(&existing).is_some()
+            {
+                self.check_pool_access(ctx, &lease, pool).await?;
+            }
             self.past_bindings.add(&existing);
             let extras = TxnExtras::with_hook(DeleteEnded {
                 ended_leases: Arc::clone(&self.ended_leases),

@@ -25,6 +25,7 @@ use super::meaning::{Event, ParsedReport};
 use super::recent_reports::{LockedProgress, Stage};
 use super::renew::count_on_commit;
 use super::status::{self, EndReason, REASON_RELEASED, REASON_REPLACED};
+use super::suspension::Suspension;
 use super::{LeaseStrategy, failure, fields, pace, response_metadata, rotation};
 use crate::allocator::{BadResult, joined};
 use crate::binding_log::{EndedBinding, ROTATED};
@@ -52,6 +53,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         if let Some(error) = error.or_else(|| rotation::validate_report(&lease, spec)) {
             return Err(invalid(&lease.name_any(), error));
         }
+        let suspension = strategy.review_access(ctx, &mut lease).await?;
         let named = spec.binding.as_ref();
         let present = Binding::of(&lease, &*ctx.clock)
             .filter(|present| named.is_none_or(|named| present.is(named)));
@@ -79,6 +81,12 @@ impl SubresourceStrategy<ProxyLease> for Report {
             }
         }
         let has_left = progress.stage == Stage::Left;
+        // The repeat of an offer that has caused an exchange would get the password of the new exit.
+        let wants_proxy = (has_proxy && spec.then == Some(AfterReport::Replace))
+            || (has_left && spec.rotation.is_some());
+        if let Some(suspension) = suspension.as_ref().filter(|_| wants_proxy) {
+            return Err(strategy.suspended_report(&lease, spec, suspension));
+        }
         let taken = strategy.take_in(ctx, &mut report, binding.as_ref(), &mut progress);
         let mut result = taken.await?;
         let before = (status::phase(&lease), lease.binding());
@@ -95,7 +103,8 @@ impl SubresourceStrategy<ProxyLease> for Report {
                 leaves: false,
             };
             let (lease, extras) = if has_proxy {
-                self.change(ctx, lease, accepted, &mut result).await?
+                self.change(ctx, lease, accepted, suspension, &mut result)
+                    .await?
             } else {
                 (lease, TxnExtras::with_hook(accepted))
             };
@@ -180,10 +189,15 @@ impl Report {
         ctx: &RequestCtx,
         lease: ProxyLease,
         accepted: AcceptedReport,
+        suspension: Option<Suspension>,
         result: &mut LeaseReportStatus,
     ) -> Result<(ProxyLease, TxnExtras), ApiError> {
         let Self(strategy) = self;
         let (report, effect) = (&accepted.report, &accepted.progress.effect);
+        if suspension.is_some() && report.spec.then != Some(AfterReport::Release) {
+            result.rotation = report.spec.rotation.map(|_| Suspension::kept_exit());
+            return Ok((lease, TxnExtras::with_hook(accepted)));
+        }
         if let Some(asked) = report.spec.rotation {
             return self.rotate(ctx, lease, asked, accepted, result).await;
         }

@@ -113,7 +113,7 @@ fn show_exchange(
     with_password: Option<Box<ProxyLease>>,
     rotation: &mut Rotation,
 ) {
-    let is_holder = status::holder(lease).is_some_and(|it| it.username == ctx.user.name);
+    let is_holder = status::is_held_by(lease, &ctx.user.name);
     let with_password = with_password.filter(|_| is_holder);
     let shown = with_password.map_or_else(|| lease.status.clone(), |it| it.status);
     (rotation.outcome, rotation.lease) = (RotationOutcome::Exchanged, shown.map(Box::new));

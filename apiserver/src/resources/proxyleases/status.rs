@@ -6,8 +6,8 @@ use crawl_api::conditions::{self, ConditionUpdate, api_time};
 use crawl_api::lease::denial::{Reason, SITE_BLOCKED};
 pub use crawl_api::lease::{BOUND, DRAINING};
 use crawl_api::lease::{
-    Holder, LeasePhase, LeasedEndpoint, LeasedProxy, ProxyLease, ProxyLeaseStatus, SESSION_MOVED,
-    session_moved,
+    Holder, LeasePhase, LeasedEndpoint, LeasedProxy, ProxyLease, ProxyLeaseStatus,
+    REASON_ACCESS_LOST, SESSION_MOVED, session_moved,
 };
 use crawl_api::progress::Progress;
 use jiff::Timestamp;
@@ -37,24 +37,27 @@ const PASSWORD_HINT: &str =
     "; only create -o yaml and the subresource credentials show its password";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EndReason {
+pub enum EndReason<'a> {
     /// It was not renewed in time.
     Expired,
     /// No proxy became free within `waitSeconds`.
     WaitTimedOut,
     /// lease-apiserver ended it early. The condition `Bound` gets this reason.
     Revoked(&'static str),
+    /// Its holder may no longer have it. The text says which permission is missing.
+    AccessLost(&'a str),
     /// It was deleted, and finalizers delay the deletion of the object.
     Released,
 }
 
-impl EndReason {
+impl EndReason<'_> {
     /// The reason of the condition `Bound`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Expired => REASON_NOT_RENEWED,
             Self::WaitTimedOut => REASON_WAIT_TIMED_OUT,
             Self::Revoked(reason) => reason,
+            Self::AccessLost(_) => REASON_ACCESS_LOST,
             Self::Released => REASON_RELEASED,
         }
     }
@@ -79,6 +82,16 @@ pub fn has_ended(lease: &ProxyLease) -> bool {
 
 pub fn holder(lease: &ProxyLease) -> Option<&Holder> {
     lease.status.as_ref()?.holder.as_ref()
+}
+
+pub(super) fn is_held_by(lease: &ProxyLease, user: &str) -> bool {
+    holder(lease).is_some_and(|holder| holder.username == user)
+}
+
+/// The message of the condition `Bound`, if the lease was revoked because its holder has lost a permission.
+pub(super) fn why_access_was_lost(lease: &ProxyLease) -> Option<&str> {
+    let bound = conditions::find(&lease.status.as_ref()?.conditions, BOUND)?;
+    (bound.reason == REASON_ACCESS_LOST).then_some(&*bound.message)
 }
 
 pub fn renewed_at(lease: &ProxyLease) -> Option<Timestamp> {
@@ -328,7 +341,8 @@ pub fn endpoint(proxy: &ProxyInfo) -> Option<LeasedEndpoint> {
     })
 }
 
-pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
+pub fn set_ended(lease: &mut ProxyLease, reason: EndReason<'_>, now: Timestamp) {
+    let lost_access;
     let (phase, text) = match reason {
         EndReason::Expired => (LeasePhase::Expired, "the lease was not renewed in time"),
         EndReason::WaitTimedOut => (
@@ -340,6 +354,10 @@ pub fn set_ended(lease: &mut ProxyLease, reason: EndReason, now: Timestamp) {
             LeasePhase::Revoked,
             "lease-apiserver ended the lease early; create another one",
         ),
+        EndReason::AccessLost(why) => {
+            lost_access = format!("the lease was revoked, because {why}");
+            (LeasePhase::Revoked, &*lost_access)
+        },
         EndReason::Released => (
             LeasePhase::Revoked,
             "the lease was deleted; finalizers delay the deletion of the object",

@@ -60,6 +60,8 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         old: &ProxyLease,
     ) -> Result<TxnExtras, ApiError> {
         self.check_holder(ctx, old, "change").await?;
+        // A suspended lease may be changed, because that gives it nothing. If it ends now, the write has a conflict.
+        self.review_access(ctx, &mut old.clone()).await?;
         let existing = old.metadata.owner_references.as_deref();
         self.check_owners(new, existing.unwrap_or_default()).await?;
         let is_kept = will_be_kept(new);

@@ -13,7 +13,7 @@ use crate::lease;
 
 const TRIAL: Duration = Duration::from_mins(10);
 
-fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
+pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
     spec["template"] = json!({"spec": {"mode": "External"}});
     let pool = json!({"metadata": {"name": name, "namespace": "owner"}, "spec": spec});
     let pool: ProxyPool = serde_json::from_value(pool).unwrap();
@@ -32,7 +32,7 @@ fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
     }
 }
 
-fn with_pools(server: Server, cheap_exits: usize) -> Server {
+pub(super) fn with_pools(server: Server, cheap_exits: usize) -> Server {
     add_pool(&server, "dear", 1, json!({}));
     add_pool(&server, "unfit", 1, json!({}));
     let spec = json!({"fallbackPools": ["missing", "unfit", "dear"], "allowedNamespaces": {"names": ["crawlers"]}});
@@ -87,7 +87,7 @@ async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
     pool_of(server, name).await
 }
 
-async fn closed() -> Server {
+pub(super) async fn closed() -> Server {
     let server = with_pools(Server::start().await, 4);
     crawl(&server, "a").await;
     assert_eq!(fall_back(&server, "a", 16).await, "dear");

@@ -2,6 +2,7 @@
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
+mod access;
 mod apply;
 mod batches;
 mod binding_log;
@@ -66,6 +67,8 @@ use runtime_kit::{SteppedClock, Supervisor};
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
+use self::access::Permissions;
+
 const DEADLINE: Duration = Duration::from_mins(2);
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
 const COOLDOWNS: &str =
@@ -76,12 +79,24 @@ const ENDPOINTS: &str =
 #[derive(Clone, Copy)]
 pub struct Caller {
     name: &'static str,
+    group: Option<&'static str>,
     pod: Option<(&'static str, &'static str)>,
 }
 
 impl Caller {
     pub const fn named(name: &'static str) -> Self {
-        Self { name, pod: None }
+        Self {
+            name,
+            group: None,
+            pod: None,
+        }
+    }
+
+    pub const fn in_group(self, group: &'static str) -> Self {
+        Self {
+            group: Some(group),
+            ..self
+        }
     }
 
     /// With a token that is bound to this pod.
@@ -109,8 +124,9 @@ impl Authenticator for HeaderAuthenticator {
         }
         Ok(header("x-user").map(|name| User {
             name: name.to_owned(),
+            uid: "uid-of-user".to_owned(),
+            groups: header("x-group").map(str::to_owned).into_iter().collect(),
             extra,
-            ..User::default()
         }))
     }
 }
@@ -120,6 +136,8 @@ impl Authenticator for HeaderAuthenticator {
 struct FakeLookup {
     /// Without it, the server may not read Secrets.
     secret: Mutex<Option<Secret>>,
+    /// The labels of every namespace.
+    labels: Mutex<BTreeMap<String, String>>,
 }
 
 #[async_trait]
@@ -137,7 +155,7 @@ impl ClusterLookup for FakeLookup {
     }
 
     async fn namespace_labels(&self, _: &str) -> Result<BTreeMap<String, String>, LookupError> {
-        Ok(BTreeMap::new())
+        Ok(self.labels.lock().clone())
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, LookupError> {
@@ -158,6 +176,7 @@ pub struct Server {
     context: ControllerContext,
     pub clock: SteppedClock,
     lookup: Arc<FakeLookup>,
+    permissions: Arc<Permissions>,
     registry: Registry,
     _tasks: Arc<Supervisor>,
 }
@@ -192,11 +211,13 @@ impl Server {
         let registry = Registry::new();
         let lookup = Arc::new(FakeLookup::default());
         let cluster_lookup: Arc<dyn ClusterLookup> = Arc::<FakeLookup>::clone(&lookup);
+        let permissions = Arc::new(Permissions::default());
         let api = LeaseApi::new(LeaseApiConfig {
             store: Arc::clone(&store),
             cache: StoreCache::start(store).await.unwrap(),
             clock: Arc::clone(&shared),
             lookup: cluster_lookup,
+            authorizer: Arc::<Permissions>::clone(&permissions),
             metrics: registry.clone(),
             health: Health::new(),
             max_ttl: Duration::from_hours(24),
@@ -228,6 +249,7 @@ impl Server {
             context,
             clock,
             lookup,
+            permissions,
             registry,
             _tasks: Arc::new(tasks),
         }
@@ -361,6 +383,9 @@ impl Server {
             .header("x-user", caller.name)
             .header("content-type", content_type)
             .header("accept", "application/json");
+        if let Some(group) = caller.group {
+            request = request.header("x-group", group);
+        }
         if let Some((name, uid)) = caller.pod {
             request = request.header("x-pod", name).header("x-pod-uid", uid);
         }

@@ -170,6 +170,19 @@ pub trait Authorizer: Send + Sync {
     /// # Errors
     /// [`AuthError::Unavailable`] when the cluster's API server does not respond.
     async fn authorize(&self, user: &User, attrs: &Attributes) -> Result<Decision, AuthError>;
+
+    /// As [`Self::authorize`], for a caller that takes something away after a denial. The decision comes from no cache,
+    /// and a denial is certain.
+    ///
+    /// # Errors
+    /// [`AuthError::Unavailable`] also when the authorizer could not evaluate all of its rules.
+    async fn authorize_afresh(
+        &self,
+        user: &User,
+        attrs: &Attributes,
+    ) -> Result<Decision, AuthError> {
+        self.authorize(user, attrs).await
+    }
 }
 
 /// Paths that need no authorization, so that the kubelet can probe them while the cluster's API server is down.

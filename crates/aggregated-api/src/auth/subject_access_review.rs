@@ -41,12 +41,7 @@ impl SubjectAccessReviewAuthorizer {
 #[async_trait]
 impl Authorizer for SubjectAccessReviewAuthorizer {
     async fn authorize(&self, user: &User, attrs: &Attributes) -> Result<Decision, AuthError> {
-        if user.in_group(GROUP_MASTERS) {
-            return Ok(Decision::Allow);
-        }
-        if let Attributes::NonResource { path, .. } = attrs
-            && is_always_allowed(path)
-        {
+        if needs_no_review(user, attrs) {
             return Ok(Decision::Allow);
         }
         let client = &self.client;
@@ -55,17 +50,53 @@ impl Authorizer for SubjectAccessReviewAuthorizer {
                 &(user, attrs),
                 |(asked_user, asked_attrs)| asked_user == user && asked_attrs == attrs,
                 || (user.clone(), attrs.clone()),
-                |request| review(client.clone(), request),
+                |request| review_for_cache(client.clone(), request),
             )
             .await
     }
+
+    async fn authorize_afresh(
+        &self,
+        user: &User,
+        attrs: &Attributes,
+    ) -> Result<Decision, AuthError> {
+        if needs_no_review(user, attrs) {
+            return Ok(Decision::Allow);
+        }
+        match review(self.client.clone(), user, attrs).await? {
+            (Decision::Deny(_), Some(error)) => Err(AuthError::Unavailable {
+                review: "SubjectAccessReview",
+                cause: error.into(),
+            }),
+            (decision, _) => Ok(decision),
+        }
+    }
 }
 
-async fn review(
+fn needs_no_review(user: &User, attrs: &Attributes) -> bool {
+    user.in_group(GROUP_MASTERS)
+        || matches!(attrs, Attributes::NonResource { path, .. } if is_always_allowed(path))
+}
+
+async fn review_for_cache(
     client: Client,
     request: Arc<Request>,
 ) -> Result<(Decision, Option<Duration>), AuthError> {
     let (user, attrs) = &*request;
+    let (decision, error) = review(client, user, attrs).await?;
+    if let (Decision::Deny(_), Some(error)) = (&decision, error) {
+        tracing::debug!(user = %user.name, %error, "the authorizer could not evaluate all of its rules");
+    }
+    let keep = (length(user, attrs) <= MAX_CACHED_LEN).then_some(CACHE_TTL);
+    Ok((decision, keep))
+}
+
+/// Returns the decision, and the `evaluationError` of the review if it has one.
+async fn review(
+    client: Client,
+    user: &User,
+    attrs: &Attributes,
+) -> Result<(Decision, Option<String>), AuthError> {
     let review = SubjectAccessReview {
         spec: build_spec(user, attrs),
         ..Default::default()
@@ -78,13 +109,10 @@ async fn review(
     let decision = if status.allowed && !status.denied.unwrap_or(false) {
         Decision::Allow
     } else {
-        if let Some(error) = status.evaluation_error.filter(|error| !error.is_empty()) {
-            tracing::debug!(user = %user.name, %error, "the authorizer could not evaluate all of its rules");
-        }
         Decision::Deny(status.reason.unwrap_or_default())
     };
-    let keep = (length(user, attrs) <= MAX_CACHED_LEN).then_some(CACHE_TTL);
-    Ok((decision, keep))
+    let error = status.evaluation_error.filter(|error| !error.is_empty());
+    Ok((decision, error))
 }
 
 fn build_spec(user: &User, attrs: &Attributes) -> SubjectAccessReviewSpec {

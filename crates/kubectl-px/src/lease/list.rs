@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use clap::builder::NonEmptyStringValueParser;
 use crawl_api::lease::{PoolRef, ProxyLease};
 use crawl_api::target;
 use kube::api::ListParams;
@@ -40,6 +41,10 @@ pub(crate) struct List {
     /// Only the leases for this site, as a host name or URL.
     #[arg(long = "site", alias = "target", value_name = "HOST", value_parser = target::registrable)]
     domain: Option<String>,
+
+    /// Only the leases of this user, such as jane or system:serviceaccount:NAMESPACE:NAME.
+    #[arg(long, value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+    holder: Option<String>,
 
     /// Show the leases of all namespaces.
     #[arg(short = 'A', long)]
@@ -109,6 +114,13 @@ impl List {
         }
         if self.domain.is_some() {
             leases.retain(|lease| domain_of(lease) == self.domain);
+        }
+        // A server before 0.7.0 would refuse a field selector for the holder.
+        if let Some(wanted) = &self.holder {
+            leases.retain(|lease| {
+                let holder = lease.status.as_ref().and_then(|it| it.holder.as_ref());
+                holder.is_some_and(|holder| holder.username == *wanted)
+            });
         }
         Ok(leases)
     }

@@ -264,3 +264,29 @@ async fn an_oversized_question_is_not_remembered() {
     }
     assert_eq!(calls.count(), 2);
 }
+
+#[tokio::test]
+async fn a_fresh_decision_is_not_cached_and_an_evaluation_error_is_no_denial() {
+    let (authorizer, calls, _) = authorizer(|call: Call| async move {
+        let namespace = &call.body["spec"]["resourceAttributes"]["namespace"];
+        let error = if namespace == "closed" {
+            ""
+        } else {
+            "the webhook is down"
+        };
+        status(&json!({"allowed": namespace == "open", "evaluationError": error}))
+    });
+    let afresh = async |namespace| {
+        let attributes = create_in(namespace);
+        authorizer.authorize_afresh(&bob(), &attributes).await
+    };
+    let denial = Decision::Deny(String::new());
+    let cached = authorizer.authorize(&bob(), &create_in("unclear")).await;
+    assert_eq!(cached.unwrap(), denial);
+    let error = afresh("unclear").await.unwrap_err().to_string();
+    assert!(error.contains("the webhook is down"), "{error}");
+    assert_eq!(afresh("open").await.unwrap(), Decision::Allow);
+    assert_eq!(afresh("closed").await.unwrap(), denial);
+    assert_eq!(afresh("closed").await.unwrap(), denial);
+    assert_eq!(calls.all().len(), 5);
+}

@@ -1,0 +1,66 @@
+//! Recent answers of kube-apiserver, so that all leases of a holder share one request.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use runtime_kit::clock::Clock;
+
+/// An answer of this age is of no use to anybody.
+const FORGET_AFTER: Duration = Duration::from_mins(1);
+
+/// The latest answer to one question. It is locked while the question is being asked.
+type Latest<A> = Arc<tokio::sync::Mutex<Option<Answer<A>>>>;
+
+struct Answer<A> {
+    value: A,
+    /// Monotonic time.
+    received_at: Duration,
+}
+
+/// Unlike in a cache with a fixed time to live, each caller says how new its answer must be.
+pub(super) struct Answers<Q, A> {
+    clock: Arc<dyn Clock>,
+    latest: Mutex<HashMap<Q, Latest<A>>>,
+}
+
+impl<Q: Clone + Eq + Hash, A: Clone> Answers<Q, A> {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            latest: Mutex::default(),
+        }
+    }
+
+    /// Returns the latest answer if it came after the monotonic time `oldest` or just then, and otherwise that of `ask`.
+    pub(super) async fn get(
+        &self,
+        question: &Q,
+        oldest: Duration,
+        ask: impl Future<Output = A>,
+    ) -> A {
+        let latest = Arc::clone(self.latest.lock().entry(question.clone()).or_default());
+        let mut latest = latest.lock().await;
+        if let Some(answer) = latest.as_ref().filter(|it| it.received_at >= oldest) {
+            return answer.value.clone();
+        }
+        let value = ask.await;
+        *latest = Some(Answer {
+            value: value.clone(),
+            received_at: self.clock.elapsed(),
+        });
+        value
+    }
+
+    pub(super) fn forget_old(&self) {
+        let oldest = self.clock.elapsed().saturating_sub(FORGET_AFTER);
+        self.latest.lock().retain(|_, latest| {
+            let Ok(answer) = latest.try_lock() else {
+                return true;
+            };
+            answer.as_ref().is_some_and(|it| it.received_at >= oldest)
+        });
+    }
+}

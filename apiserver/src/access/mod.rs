@@ -1,0 +1,328 @@
+//! Follows whether the holder of each lease may still have it, by the [`rule`] that a create has to pass.
+//!
+//! The first clear denial *suspends* a lease: it keeps its proxy, but gets no other one, no password and no more time. If the
+//! permission returns, the lease goes on. If it is still denied after [`GRACE_PERIOD`], the lease has lost its access, and
+//! `controllers/lost_access.rs` ends it.
+
+mod answers;
+mod record;
+pub(crate) mod rule;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::auth::User;
+use aggregated_api::registry::{CommitHook, TxnExtras};
+use aggregated_api::store::{self, Op, Revision, Store};
+use crawl_api::lease::ProxyLease;
+use parking_lot::Mutex;
+use runtime_kit::clock::Clock;
+
+use self::rule::{AccessRule, Claim, Finding, Requirement};
+use crate::allocator::Allocator;
+use crate::allocator::lease::LeaseKey;
+use crate::resources::proxyleases::fields;
+
+/// How long a denial must last before it ends a lease. A GitOps tool may delete a RoleBinding and create it again.
+pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The age up to which a request relies on an earlier permission. The authorizer's own cache keeps one for as long.
+pub(crate) const MAX_AGE_FOR_REQUESTS: Duration = Duration::from_secs(10);
+/// The age up to which a denial is relied on, and so how soon a suspended lease can go on.
+pub(crate) const MAX_AGE_OF_DENIALS: Duration = Duration::from_secs(5);
+
+/// What a lease may still get. The texts say which permission its holder lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Nothing is known against the holder.
+    Open,
+    /// The lease keeps what it has, and gets nothing more.
+    Suspended(String),
+    /// The lease must end.
+    Lost(String),
+}
+
+/// The identities of the holders, and the suspensions of their leases.
+pub struct HolderAccess {
+    rule: AccessRule,
+    allocator: Allocator,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By the uid of the lease. A lease from an older store is missing until its holder sends a request.
+    leases: HashMap<Arc<str>, Entry>,
+    /// The leases of one holder share its identity, which can be large.
+    users: HashSet<Arc<User>>,
+}
+
+struct Entry {
+    claim: Claim,
+    /// The monotonic time at which this identity was seen first. An older denial may be outdated.
+    known_since: Duration,
+    is_saved: bool,
+    suspension: Option<Suspension>,
+}
+
+struct Suspension {
+    unmet: Requirement,
+    /// The monotonic time from which another denial ends the lease. It is `None` after a failed check, because it is then
+    /// unknown whether the denial has lasted.
+    deadline: Option<Duration>,
+}
+
+impl State {
+    fn insert(&mut self, mut claim: Claim, now: Duration, is_saved: bool) {
+        if let Some(known) = self.users.get(&claim.user) {
+            claim.user = Arc::clone(known);
+        } else {
+            self.users.insert(Arc::clone(&claim.user));
+        }
+        let uid = Arc::clone(&claim.lease.uid);
+        let entry = Entry {
+            claim,
+            known_since: now,
+            is_saved,
+            // A new token does not begin the grace period again.
+            suspension: self.leases.remove(&uid).and_then(|old| old.suspension),
+        };
+        self.leases.insert(uid, entry);
+    }
+}
+
+impl Entry {
+    fn deadline(&self) -> Option<Duration> {
+        self.suspension.as_ref()?.deadline
+    }
+
+    /// The monotonic time before which a denial is too old to act on.
+    fn oldest_valid_denial(&self, now: Duration) -> Duration {
+        let passed_deadline = self.deadline().filter(|deadline| *deadline <= now);
+        now.saturating_sub(MAX_AGE_OF_DENIALS)
+            .max(self.known_since)
+            .max(passed_deadline.unwrap_or_default())
+    }
+
+    /// Takes in the result of a check that began at `began` and has ended `now`.
+    fn apply(&mut self, finding: Finding, began: Duration, now: Duration) -> Access {
+        self.suspension = match finding {
+            Finding::Allowed => None,
+            Finding::Denied(unmet) => Some(Suspension {
+                unmet,
+                deadline: self.deadline().or(Some(now + GRACE_PERIOD)),
+            }),
+            Finding::Failed(unchecked) => self
+                .suspension
+                .take()
+                .filter(|earlier| unchecked.contains(&earlier.unmet))
+                .map(|earlier| Suspension {
+                    deadline: None,
+                    ..earlier
+                }),
+        };
+        let Some(suspension) = &self.suspension else {
+            return Access::Open;
+        };
+        let why = suspension.unmet.describe_denial(&self.claim);
+        if suspension.deadline.is_some_and(|it| it <= began) {
+            Access::Lost(why)
+        } else {
+            Access::Suspended(why)
+        }
+    }
+}
+
+/// Whether leases may go on.
+impl HolderAccess {
+    pub(crate) fn new(rule: AccessRule, allocator: Allocator, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            rule,
+            allocator,
+            clock,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Checks the holder of a lease, and suspends the lease or lets it go on. Permissions may be as old as `max_age`.
+    pub(crate) async fn review(&self, uid: &str, max_age: Duration) -> Access {
+        let began = self.clock.elapsed();
+        let (claim, oldest_denial, is_suspended) = match self.state.lock().leases.get(uid) {
+            Some(entry) => (
+                entry.claim.clone(),
+                entry.oldest_valid_denial(began),
+                entry.suspension.is_some(),
+            ),
+            None => return Access::Open,
+        };
+        let present = self.allocator.pool_of_lease(uid);
+        let present = present.as_ref();
+        let oldest = if is_suspended {
+            oldest_denial
+        } else {
+            began.saturating_sub(max_age)
+        };
+        let mut finding = self.rule.check(&claim, present, oldest).await;
+        if matches!(finding, Finding::Denied(_)) && oldest < oldest_denial {
+            finding = self.rule.check(&claim, present, oldest_denial).await;
+        }
+
+        let mut state = self.state.lock();
+        let Some(entry) = state.leases.get_mut(uid) else {
+            return Access::Open;
+        };
+        let was_suspended = entry.suspension.is_some();
+        let access = entry.apply(finding, began, self.clock.elapsed());
+        let namespace = &*claim.lease.namespace;
+        let lease = &*claim.lease.name;
+        // The queue changes under the lock, so that it agrees with the suspension after concurrent reviews.
+        match &access {
+            Access::Open if was_suspended => {
+                self.allocator.resume_waiting(uid);
+                tracing::info!(namespace, lease, "the lease is no longer suspended");
+            },
+            Access::Open => {},
+            Access::Suspended(why) | Access::Lost(why) => {
+                self.allocator.pause_waiting(uid);
+                if !was_suspended {
+                    tracing::info!(namespace, lease, why, "the lease is suspended");
+                }
+            },
+        }
+        access
+    }
+
+    /// Removes the pools from `status.fallbackPools` that the holder may no longer use. Returns whether there were any.
+    pub(crate) async fn remove_denied_fallback_pools(&self, lease: &mut ProxyLease) -> bool {
+        let key = fields::key(lease);
+        let status = lease.status.get_or_insert_default();
+        let Some(claim) = self.claim(&key.uid) else {
+            return false;
+        };
+        let Some(named) = &claim.pool else {
+            return false;
+        };
+        let oldest = self.clock.elapsed().saturating_sub(MAX_AGE_FOR_REQUESTS);
+        let listed = std::mem::take(&mut status.fallback_pools);
+        for name in &listed {
+            let pool = Requirement::Pool(named.sibling(name));
+            if self.rule.is_met(&pool, &claim, oldest).await != Some(false) {
+                status.fallback_pools.push(name.clone());
+            }
+        }
+        status.fallback_pools != listed
+    }
+
+    fn claim(&self, uid: &str) -> Option<Claim> {
+        Some(self.state.lock().leases.get(uid)?.claim.clone())
+    }
+
+    /// The leases whose holder's identity is known.
+    pub(crate) fn leases(&self) -> Vec<LeaseKey> {
+        let state = self.state.lock();
+        let entries = state.leases.values();
+        entries.map(|entry| entry.claim.lease.clone()).collect()
+    }
+
+    /// The next monotonic time after `now` at which a grace period ends.
+    pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
+        let state = self.state.lock();
+        let deadlines = state.leases.values().filter_map(Entry::deadline);
+        deadlines.filter(|deadline| *deadline > now).min()
+    }
+}
+
+/// The identities, in memory and in the store.
+impl HolderAccess {
+    /// What the create of a lease must contain, so that the identity of its holder is stored with it.
+    pub(crate) fn add(self: &Arc<Self>, lease: &ProxyLease, holder: &Arc<User>) -> TxnExtras {
+        let claim = Claim::of(lease, Arc::clone(holder));
+        TxnExtras {
+            ops: vec![record::put(&claim.lease.uid, holder)],
+            ..TxnExtras::with_hook(PendingEntry {
+                access: Arc::clone(self),
+                claim,
+            })
+        }
+    }
+
+    /// Takes the identity from a request of the holder, whose groups may have changed since the create.
+    pub(crate) fn observe_holder(&self, lease: &ProxyLease, holder: &Arc<User>) {
+        let uid = lease.metadata.uid.as_deref().unwrap_or_default();
+        let mut state = self.state.lock();
+        let known = state.leases.get(uid);
+        if known.is_none_or(|entry| entry.claim.user != *holder) {
+            let claim = Claim::of(lease, Arc::clone(holder));
+            state.insert(claim, self.clock.elapsed(), false);
+        }
+    }
+
+    /// Reads the stored identities at the start. Returns them by the uid of the lease, for [`Self::restore`].
+    pub(crate) async fn read(store: &dyn Store) -> Result<HashMap<Arc<str>, User>, store::Error> {
+        record::read_all(store).await
+    }
+
+    /// Adds a lease that was read at the start, with its stored holder.
+    pub(crate) fn restore(&self, lease: &ProxyLease, holder: User) {
+        let claim = Claim::of(lease, Arc::new(holder));
+        self.state.lock().insert(claim, self.clock.elapsed(), true);
+    }
+
+    /// Forgets the holders of leases that have ended, by the uids of these leases.
+    pub(crate) async fn remove(
+        &self,
+        store: &dyn Store,
+        ended: &[Arc<str>],
+    ) -> Result<(), store::Error> {
+        let deletes = ended.iter().map(|uid| record::delete(uid));
+        record::write(store, deletes.collect()).await?;
+        let mut state = self.state.lock();
+        for uid in ended {
+            state.leases.remove(uid);
+        }
+        self.rule.forget_old_answers();
+        state.users.retain(|user| Arc::strong_count(user) > 1);
+        Ok(())
+    }
+
+    /// Stores the identities that have changed since the create.
+    pub(crate) async fn save(&self, store: &dyn Store) -> Result<(), store::Error> {
+        let unsaved = self.unsaved();
+        let put = |claim: &Claim| record::put(&claim.lease.uid, &claim.user);
+        let puts: Vec<Op> = unsaved.iter().map(put).collect();
+        record::write(store, puts).await?;
+        let mut state = self.state.lock();
+        for saved in unsaved {
+            if let Some(entry) = state.leases.get_mut(&saved.lease.uid) {
+                entry.is_saved = entry.claim.user == saved.user;
+            }
+        }
+        Ok(())
+    }
+
+    fn unsaved(&self) -> Vec<Claim> {
+        let state = self.state.lock();
+        let unsaved = state.leases.values().filter(|entry| !entry.is_saved);
+        unsaved.map(|entry| entry.claim.clone()).collect()
+    }
+}
+
+/// Adds the holder of a new lease when its create has finished. It does so after a failure too, because the store may have
+/// committed the create although its response was lost. The entry of a lease that does not exist is removed later.
+struct PendingEntry {
+    access: Arc<HolderAccess>,
+    claim: Claim,
+}
+
+impl CommitHook for PendingEntry {
+    fn committed(self: Box<Self>, _: Revision) {}
+}
+
+impl Drop for PendingEntry {
+    fn drop(&mut self) {
+        let now = self.access.clock.elapsed();
+        let mut state = self.access.state.lock();
+        state.insert(self.claim.clone(), now, true);
+    }
+}

@@ -1,0 +1,71 @@
+//! The identity of a lease's holder in the store.
+//!
+//! It has an internal key, because those who may read a lease should not learn its holder's groups and extra attributes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use aggregated_api::auth::User;
+use aggregated_api::store::{Error, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Op, Store};
+use serde::Deserialize;
+use serde_json::json;
+
+/// The uid of the lease follows.
+const KEY_PREFIX: &str = "/internal/holders/";
+/// The values in one transaction. The other half is left for keys and encryption.
+const MAX_VALUE_BYTES: usize = MAX_TRANSACTION_BYTES / 2;
+
+#[derive(Deserialize)]
+struct Record {
+    name: String,
+    uid: String,
+    groups: Vec<String>,
+    extra: BTreeMap<String, Vec<String>>,
+}
+
+fn key(lease_uid: &str) -> Arc<str> {
+    format!("{KEY_PREFIX}{lease_uid}").into()
+}
+
+pub(super) fn put(lease_uid: &str, user: &User) -> Op {
+    let record =
+        json!({"name": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+    Op::Put(key(lease_uid), record.to_string().into())
+}
+
+pub(super) fn delete(lease_uid: &str) -> Op {
+    Op::Delete(key(lease_uid))
+}
+
+/// Commits any number of operations, in as many transactions as the store needs.
+pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> {
+    let size = |op: &Op| match op {
+        Op::Put(_, value) => value.len(),
+        Op::Delete(_) => 0,
+    };
+    let largest = ops.iter().map(size).max().unwrap_or_default();
+    // The other half is left for what a store that wraps another one adds.
+    let per_transaction = (MAX_VALUE_BYTES / largest.max(1)).clamp(1, MAX_OPERATIONS / 2);
+    for part in ops.chunks(per_transaction) {
+        store.txn(Vec::new(), part.to_vec()).await?;
+    }
+    Ok(())
+}
+
+/// All stored identities, by the uid of the lease.
+pub(super) async fn read_all(store: &dyn Store) -> Result<HashMap<Arc<str>, User>, Error> {
+    let mut users = HashMap::new();
+    for stored in store.list(KEY_PREFIX, None, None, None).await?.records {
+        let record: Record = serde_json::from_slice(&stored.value)
+            .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
+        let user = User {
+            name: record.name,
+            uid: record.uid,
+            groups: record.groups,
+            extra: record.extra,
+        };
+        let lease_uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
+        users.insert(lease_uid.into(), user);
+    }
+    Ok(users)
+}

@@ -1,0 +1,247 @@
+//! What the holder of a lease must be allowed: to create the lease, and to use both the pool that it names and the pool
+//! that its proxy is in.
+//!
+//! The permission to renew is no evidence, because a dispatcher may create leases that only its workers renew.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::auth::{Attributes, Authorizer, Decision, User};
+use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION, ProxyLease, VERB_LEASE};
+use crawl_api::names::{GROUP, VERSION};
+use crawl_api::pool::ProxyPool;
+use kube::ResourceExt;
+use runtime_kit::clock::Clock;
+
+use super::answers::Answers;
+use crate::allocator::lease::LeaseKey;
+use crate::allocator::pool_info::PoolKey;
+use crate::cluster::cache::ClusterCache;
+use crate::cluster::lookup::ClusterLookup;
+use crate::resources::proxyleases::fields;
+
+type Labels = BTreeMap<String, String>;
+
+/// A lease and its holder, as far as the rule needs them.
+#[derive(Clone)]
+pub(super) struct Claim {
+    pub(super) lease: LeaseKey,
+    pub(super) user: Arc<User>,
+    /// The pool in `spec.poolRef`.
+    pub(super) pool: Option<PoolKey>,
+    /// Whether a server-side apply may have created the lease. A role can allow that for single names.
+    is_applied: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Requirement {
+    /// The holder may create the lease. That alone opens the proxies of the lease's own namespace.
+    Create,
+    /// The pool is open to the namespace of the lease, or the holder has the verb `lease` on it.
+    Pool(PoolKey),
+}
+
+pub(super) enum Finding {
+    Allowed,
+    Denied(Requirement),
+    /// Nothing was denied, but these requirements could not be checked.
+    Failed(Vec<Requirement>),
+}
+
+/// Asks kube-apiserver. In its answers, `None` stands for a check that has failed.
+pub(crate) struct AccessRule {
+    authorizer: Arc<dyn Authorizer>,
+    cluster: Arc<ClusterCache>,
+    lookup: Arc<dyn ClusterLookup>,
+    permissions: Answers<(Arc<User>, Attributes), Option<bool>>,
+    /// By namespace.
+    labels: Answers<Arc<str>, Option<Arc<Labels>>>,
+}
+
+impl Claim {
+    pub(super) fn of(lease: &ProxyLease, user: Arc<User>) -> Self {
+        let key = fields::key(lease);
+        let mut managers = lease.managed_fields().iter();
+        Self {
+            pool: fields::pool(&key.namespace, &lease.spec),
+            lease: key,
+            user,
+            is_applied: managers.any(|it| it.operation.as_deref() == Some("Apply")),
+        }
+    }
+}
+
+impl Requirement {
+    pub(super) fn describe_denial(&self, claim: &Claim) -> String {
+        let namespace = &claim.lease.namespace;
+        let user = &claim.user.name;
+        match self {
+            Self::Create => {
+                format!("user {user:?} may not create proxyleases in namespace {namespace:?}")
+            },
+            Self::Pool(pool) => describe_closed_pool(pool, namespace, user),
+        }
+    }
+}
+
+impl AccessRule {
+    pub(crate) fn new(
+        authorizer: Arc<dyn Authorizer>,
+        cluster: Arc<ClusterCache>,
+        lookup: Arc<dyn ClusterLookup>,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            authorizer,
+            cluster,
+            lookup,
+            permissions: Answers::new(Arc::clone(clock)),
+            labels: Answers::new(Arc::clone(clock)),
+        }
+    }
+
+    /// Checks all requirements, with no answer from before the monotonic time `oldest`. `present` is the pool of the
+    /// lease's proxy.
+    pub(super) async fn check(
+        &self,
+        claim: &Claim,
+        present: Option<&PoolKey>,
+        oldest: Duration,
+    ) -> Finding {
+        let named = claim.pool.as_ref();
+        let fallback = present.filter(|_| present != named);
+        let mut requirements = vec![Requirement::Create];
+        requirements.extend(named.cloned().map(Requirement::Pool));
+        requirements.extend(fallback.cloned().map(Requirement::Pool));
+        let mut unchecked = Vec::new();
+        for requirement in requirements {
+            match self.is_met(&requirement, claim, oldest).await {
+                Some(true) => {},
+                Some(false) => return Finding::Denied(requirement),
+                None => unchecked.push(requirement),
+            }
+        }
+        if unchecked.is_empty() {
+            Finding::Allowed
+        } else {
+            Finding::Failed(unchecked)
+        }
+    }
+
+    pub(super) async fn is_met(
+        &self,
+        requirement: &Requirement,
+        claim: &Claim,
+        oldest: Duration,
+    ) -> Option<bool> {
+        let namespace = &claim.lease.namespace;
+        match requirement {
+            Requirement::Create => {
+                let any_name = self.may(claim, create_in(namespace, ""), oldest).await;
+                if any_name == Some(false) && claim.is_applied {
+                    let this_name = create_in(namespace, &claim.lease.name);
+                    return self.may(claim, this_name, oldest).await;
+                }
+                any_name
+            },
+            Requirement::Pool(key) if key.namespace == *namespace => Some(true),
+            Requirement::Pool(key) => {
+                // A deleted pool is no denial, because nobody knows any more whom it was open to.
+                let Some(pool) = self.cluster.pool(key) else {
+                    return Some(true);
+                };
+                let is_open = self.is_open(&pool, namespace, oldest).await;
+                if is_open == Some(true) {
+                    return is_open;
+                }
+                let has_verb = self.may(claim, lease_from(key), oldest).await?;
+                if has_verb { Some(true) } else { is_open }
+            },
+        }
+    }
+
+    pub(super) fn forget_old_answers(&self) {
+        self.permissions.forget_old();
+        self.labels.forget_old();
+    }
+
+    /// Whether the pool's `allowedNamespaces` include a namespace. An invalid selector is no denial.
+    async fn is_open(
+        &self,
+        pool: &ProxyPool,
+        namespace: &Arc<str>,
+        oldest: Duration,
+    ) -> Option<bool> {
+        let read = async {
+            let labels = self.lookup.namespace_labels(namespace).await;
+            if let Err(error) = &labels {
+                warn_of_failure(&runtime_kit::chain(error).to_string());
+            }
+            labels.ok().map(Arc::new)
+        };
+        let labels = if has_selector(pool) {
+            self.labels.get(namespace, oldest, Box::pin(read)).await?
+        } else {
+            Arc::default()
+        };
+        Some(pool.allows_namespace(namespace, &labels).unwrap_or(true))
+    }
+
+    async fn may(&self, claim: &Claim, attributes: Attributes, oldest: Duration) -> Option<bool> {
+        let question = (Arc::clone(&claim.user), attributes);
+        let ask = async {
+            let (user, attributes) = &question;
+            let decision = self.authorizer.authorize_afresh(user, attributes).await;
+            if let Err(error) = &decision {
+                warn_of_failure(&error.to_string());
+            }
+            decision.ok().map(|decision| decision == Decision::Allow)
+        };
+        self.permissions.get(&question, oldest, ask).await
+    }
+}
+
+fn warn_of_failure(error: &str) {
+    tracing::warn!(
+        error,
+        "the permissions of a holder cannot be checked, so its leases stay"
+    );
+}
+
+/// Whether the labels of a namespace decide if the pool is open to it.
+pub(crate) fn has_selector(pool: &ProxyPool) -> bool {
+    let allowed = pool.spec.allowed_namespaces.as_ref();
+    allowed.is_some_and(|allowed| allowed.selector.is_some())
+}
+
+pub(crate) fn describe_closed_pool(pool: &PoolKey, namespace: &str, user: &str) -> String {
+    format!(
+        "pool {}/{} is not open to namespace {namespace:?}, and user {user:?} may not {VERB_LEASE:?} from it",
+        pool.namespace, pool.name
+    )
+}
+
+pub(crate) fn lease_from(pool: &PoolKey) -> Attributes {
+    Attributes::Resource {
+        verb: VERB_LEASE.to_owned(),
+        group: GROUP.to_owned(),
+        version: VERSION.to_owned(),
+        resource: "proxypools".to_owned(),
+        subresource: String::new(),
+        namespace: pool.namespace.to_string(),
+        name: pool.name.to_string(),
+    }
+}
+
+fn create_in(namespace: &str, name: &str) -> Attributes {
+    Attributes::Resource {
+        verb: "create".to_owned(),
+        group: LEASE_GROUP.to_owned(),
+        version: LEASE_VERSION.to_owned(),
+        resource: "proxyleases".to_owned(),
+        subresource: String::new(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    }
+}

@@ -1,0 +1,74 @@
+//! Ends the leases of holders who have lost their [access](crate::access), also if they send no more requests.
+
+use std::time::Duration;
+
+use aggregated_api::error::ApiError;
+
+use super::ControllerContext;
+use crate::access::{Access, MAX_AGE_OF_DENIALS};
+use crate::allocator::lease::LeaseKey;
+use crate::resources::proxyleases::status::{self, EndReason};
+
+/// The age up to which a permission is relied on. With one interval and the grace period, it stays below a minute.
+const MAX_AGE: Duration = Duration::from_secs(15);
+/// The longest time between two rounds.
+const INTERVAL: Duration = MAX_AGE_OF_DENIALS;
+/// The shortest time between two rounds, however many grace periods end.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+impl ControllerContext {
+    pub(super) async fn end_leases_without_access(self) {
+        loop {
+            let now = self.clock.elapsed();
+            let deadline = self.access.next_deadline(now);
+            let left = deadline.map_or(INTERVAL, |deadline| deadline.saturating_sub(now));
+            let next_round = self.clock.sleep(left.clamp(MIN_INTERVAL, INTERVAL));
+            self.review_holders().await;
+            next_round.await;
+        }
+    }
+
+    /// Does one round. It logs errors, and the next round tries again.
+    pub async fn review_holders(&self) {
+        let (live, others): (Vec<_>, Vec<_>) = self
+            .access
+            .leases()
+            .into_iter()
+            .partition(|key| self.allocator.lease(&key.uid).is_some());
+        self.for_each(live, |context, key| async move {
+            if let Access::Lost(why) = context.access.review(&key.uid, MAX_AGE).await
+                && let Err(error) = Box::pin(context.revoke_access(&key, &why)).await
+            {
+                tracing::warn!(%error, "a lease that has lost its access cannot be ended");
+            }
+        })
+        .await;
+        if let Err(error) = self.update_stored_holders(others).await {
+            tracing::warn!(%error, "the identities of holders cannot be written");
+        }
+    }
+
+    /// Ends a lease, unless it has ended already. `why` says which permission its holder lacks.
+    pub(crate) async fn revoke_access(&self, key: &LeaseKey, why: &str) -> Result<(), ApiError> {
+        while let Some(lease) = self.read_lease(key).await? {
+            let reason = EndReason::AccessLost(why);
+            if status::has_ended(&lease) || self.end_lease(&lease, reason).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `untracked` are leases that the allocator does not have. That is also so for a moment while one gives up its proxy.
+    async fn update_stored_holders(&self, untracked: Vec<LeaseKey>) -> Result<(), ApiError> {
+        let mut ended = Vec::new();
+        for key in untracked {
+            let lease = self.read_lease(&key).await?;
+            if lease.as_ref().is_none_or(status::has_ended) {
+                ended.push(key.uid);
+            }
+        }
+        self.access.remove(&*self.store, &ended).await?;
+        Ok(self.access.save(&*self.store).await?)
+    }
+}

@@ -1,0 +1,510 @@
+//! A lease is suspended when its holder loses a permission, and ends if that lasts.
+
+use std::time::Duration;
+
+use aggregated_api::auth::{Attributes, AuthError, Authorizer, Decision, User};
+use aggregated_api::store::Op;
+use async_trait::async_trait;
+use lease_apiserver::allocator::pool_info::PoolKey;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::fallback::{add_pool, closed, with_pools};
+use super::sites::{CRAWLER, SITE};
+use super::{Caller, LEASES, Server};
+use crate::lease;
+
+const MANAGER: Caller = Caller::named("manager");
+const HOLDERS: &str = "/internal/holders/";
+
+/// What the cluster's authorizer answers: whether a request is allowed, or `None` if it cannot tell.
+type Rule = Box<dyn Fn(&User, &Request<'_>) -> Option<bool> + Send>;
+
+struct Request<'a> {
+    verb: &'a str,
+    subresource: &'a str,
+    name: &'a str,
+}
+
+/// Permissions that a test can change. They decide only about existing leases, and allow everything at first.
+#[derive(Default)]
+pub(super) struct Permissions {
+    rule: Mutex<Option<Rule>>,
+    reviews: Mutex<Vec<User>>,
+}
+
+#[async_trait]
+impl Authorizer for Permissions {
+    async fn authorize(&self, user: &User, attrs: &Attributes) -> Result<Decision, AuthError> {
+        self.reviews.lock().push(user.clone());
+        let Attributes::Resource {
+            verb,
+            subresource,
+            name,
+            ..
+        } = attrs
+        else {
+            panic!("{attrs:?}");
+        };
+        let request = Request {
+            verb,
+            subresource,
+            name,
+        };
+        let rule = self.rule.lock();
+        match rule
+            .as_ref()
+            .map_or(Some(true), |rule| rule(user, &request))
+        {
+            Some(true) => Ok(Decision::Allow),
+            Some(false) => Ok(Decision::Deny(String::new())),
+            None => Err(AuthError::Unavailable {
+                review: "SubjectAccessReview",
+                cause: "the webhook is down".into(),
+            }),
+        }
+    }
+}
+
+impl Server {
+    fn permit(&self, rule: impl Fn(&User, &Request<'_>) -> Option<bool> + Send + 'static) {
+        *self.permissions.rule.lock() = Some(Box::new(rule));
+    }
+
+    fn deny(&self, verb: &'static str) {
+        self.permit(move |_, request| Some(request.verb != verb));
+    }
+
+    /// Lets time pass, with a round of the controller every five seconds.
+    async fn pass(&self, seconds: u64) {
+        for _ in 0..seconds / 5 {
+            self.clock.advance(Duration::from_secs(5));
+            self.context.review_holders().await;
+        }
+    }
+
+    async fn lease_status(&self, name: &str) -> Value {
+        self.get(name).await.unwrap()["status"].clone()
+    }
+
+    async fn take(&self, caller: &Caller, name: &str, more: &Value) -> Value {
+        let (code, made) = self.create(caller, &of_pool(name, more)).await;
+        assert_eq!(code, 201, "{made}");
+        made["status"].clone()
+    }
+
+    async fn assert_phase(&self, name: &str, phase: &str) {
+        let status = self.lease_status(name).await;
+        assert_eq!(status["phase"], phase, "{name}: {status}");
+    }
+
+    async fn assert_revoked(&self, name: &str, why: &str) {
+        self.assert_phase(name, "Revoked").await;
+        let status = self.lease_status(name).await;
+        let mut conditions = status["conditions"].as_array().unwrap().iter();
+        let bound = conditions.find(|it| it["type"] == "Bound").unwrap();
+        assert_eq!(bound["reason"], "AccessLost");
+        assert!(bound["message"].as_str().unwrap().contains(why), "{bound}");
+    }
+
+    async fn stored_holders(&self) -> Vec<String> {
+        let listed = self.context.store.list(HOLDERS, None, None, None).await;
+        let records = listed.unwrap().records;
+        records.iter().map(|it| it.key.to_string()).collect()
+    }
+}
+
+/// A lease from the pool `owner/eu`.
+fn of_pool(name: &str, more: &Value) -> Value {
+    let mut spec = json!({"poolRef": {"namespace": "owner", "name": "eu"}, "ttlSeconds": 3600});
+    for (field, value) in more.as_object().into_iter().flatten() {
+        spec[field] = value.clone();
+    }
+    lease(name, &spec)
+}
+
+/// A server with the pool `owner/eu`, which only the verb `lease` opens.
+async fn with_pool(exits: usize) -> Server {
+    let server = Server::start().await;
+    add_pool(&server, "eu", exits, json!({}));
+    server
+}
+
+#[track_caller]
+fn assert_suspended((code, answer): (u16, Value), expected: u16) {
+    assert_eq!(code, expected, "{answer}");
+    let message = answer["message"].as_str().unwrap();
+    assert!(
+        message.contains("suspended, because pool owner/eu"),
+        "{message}"
+    );
+}
+
+#[tokio::test]
+async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
+    let server = with_pool(3).await;
+    let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "a"}});
+    let before = server.take(&CRAWLER, "a", &spec).await;
+    server.deny("lease");
+
+    let replace = json!({"result": "OK", "then": "Replace"});
+    for caller in [CRAWLER, MANAGER] {
+        assert_suspended(server.renew(&caller, "a").await, 403);
+        assert_suspended(server.credentials(&caller, "a").await, 403);
+        assert_suspended(server.report(&caller, "a", &replace).await, 403);
+    }
+    assert_suspended(server.create(&CRAWLER, &of_pool("a", &spec)).await, 403);
+    let binding = json!({"proxyUID": before["proxy"]["uid"], "token": before["lastToken"]});
+    let sender = json!({"id": "me", "sequence": 1, "totals": {}});
+    let repeatable =
+        json!({"result": "OK", "then": "Replace", "binding": binding, "sender": sender});
+    assert_suspended(server.report(&CRAWLER, "a", &repeatable).await, 503);
+    let batch = json!({"items": [{"name": "a", "subresource": "renew"}]});
+    let path = format!("{LEASES}/_batch/report");
+    let (_, answers) = server
+        .call(&CRAWLER, "POST", &path, "application/json", Some(&batch))
+        .await;
+    assert_eq!(answers["items"][0]["code"], 403, "{answers}");
+
+    let offer = json!({"result": "OK", "rotation": {}});
+    assert_eq!(
+        server.report_status("a", &offer).await["rotation"]["outcome"],
+        "Kept"
+    );
+    let refusal =
+        json!({"result": "RateLimited", "retryAfterSeconds": 3600, "pace": {"mayMove": true}});
+    assert_eq!(server.report_status("a", &refusal).await["phase"], "Bound");
+
+    server.pass(25).await;
+    let after = server.lease_status("a").await;
+    for field in ["phase", "proxy", "lastToken", "expiresAt"] {
+        assert_eq!(after[field], before[field], "{field}");
+    }
+    server.clock.advance(Duration::from_secs(5));
+    let (code, answer) = server.renew(&CRAWLER, "a").await;
+    assert_eq!((code, &answer["reason"]), (409, &json!("LeaseRevoked")));
+    assert!(
+        answer["message"]
+            .as_str()
+            .unwrap()
+            .contains("pool owner/eu"),
+        "{answer}"
+    );
+    server
+        .assert_revoked("a", "pool owner/eu is not open")
+        .await;
+    assert_eq!(server.active(), 0);
+}
+
+#[tokio::test]
+async fn the_repeat_of_an_offer_shows_a_suspended_lease_no_password() {
+    let server = with_pool(2).await;
+    let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "a"}});
+    let first = server.take(&CRAWLER, "a", &spec).await;
+    let offer = json!({
+        "result": "OK", "rotation": {}, "sender": {"id": "me", "sequence": 1, "totals": {}},
+        "binding": {"proxyUID": first["proxy"]["uid"], "token": first["lastToken"]},
+    });
+    assert_eq!(
+        server.report_status("a", &offer).await["rotation"]["outcome"],
+        "Exchanged"
+    );
+    server.deny("lease");
+    server.pass(20).await;
+    assert_suspended(server.report(&CRAWLER, "a", &offer).await, 503);
+}
+
+#[tokio::test]
+async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_few_reviews() {
+    let server = with_pool(1).await;
+    for number in 0..20 {
+        server
+            .take(&CRAWLER, &format!("a-{number}"), &Value::Null)
+            .await;
+    }
+    server
+        .take(&Caller::named("other"), "b", &Value::Null)
+        .await;
+    server.pass(5).await;
+    assert_eq!(
+        server.permissions.reviews.lock().len(),
+        4,
+        "two for each holder"
+    );
+
+    server.permit(|user, request| Some(user.name == "other" || request.verb != "lease"));
+    server.pass(55).await;
+    for number in 0..20 {
+        server
+            .assert_revoked(&format!("a-{number}"), "pool owner/eu")
+            .await;
+    }
+    server.assert_phase("b", "Bound").await;
+    assert!(server.permissions.reviews.lock().len() < 30);
+    server.pass(5).await;
+    assert_eq!(server.stored_holders().await.len(), 1);
+
+    // This time only the clock drives the controller.
+    server.deny("lease");
+    let has_ended = async || {
+        server.clock.advance(Duration::from_secs(1));
+        (server.lease_status("b").await["phase"] != "Bound").then_some(())
+    };
+    server.until("the end of the lease", has_ended).await;
+    server.assert_revoked("b", "pool owner/eu").await;
+}
+
+#[tokio::test]
+async fn a_permission_that_returns_within_thirty_seconds_costs_no_lease() {
+    let server = with_pool(1).await;
+    server.take(&CRAWLER, "a", &Value::Null).await;
+    for _ in 0..3 {
+        server.deny("lease");
+        server.clock.advance(Duration::from_secs(20));
+        assert_suspended(server.renew(&CRAWLER, "a").await, 403);
+        server.clock.advance(Duration::from_secs(29));
+        assert_suspended(server.renew(&CRAWLER, "a").await, 403);
+        server.deny("nothing");
+        server.clock.advance(Duration::from_secs(1));
+        assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
+    }
+}
+
+#[tokio::test]
+async fn a_failed_check_neither_ends_a_lease_nor_lifts_its_suspension() {
+    let server = with_pool(1).await;
+    server.take(&CRAWLER, "a", &Value::Null).await;
+    server.permit(|_, _| None);
+    server.pass(120).await;
+    assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
+
+    server.deny("lease");
+    server.pass(20).await;
+    server.permit(|_, _| None);
+    server.pass(120).await;
+    assert_suspended(server.renew(&CRAWLER, "a").await, 403);
+    server.permit(|_, request| (request.verb == "lease").then_some(true));
+    server.pass(10).await;
+    assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
+}
+
+#[tokio::test]
+async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_do_not() {
+    let by_name = json!({"allowedNamespaces": {"names": ["crawlers"]}});
+    let by_label = json!({"allowedNamespaces": {"selector": {"matchLabels": {"team": "shop"}}}});
+    let expression = json!({"key": "team", "operator": "Near"});
+    let invalid = json!({"allowedNamespaces": {"selector": {"matchExpressions": [expression]}}});
+    let server = with_pool(1).await;
+    server.deny("lease");
+    let open_with = |spec: &Value| add_pool(&server, "eu", 0, spec.clone());
+
+    open_with(&by_name);
+    server.take(&CRAWLER, "named", &Value::Null).await;
+    server.pass(60).await;
+    open_with(&invalid);
+    server.pass(60).await;
+    server.context.cluster.remove_pool(&PoolKey {
+        namespace: "owner".into(),
+        name: "eu".into(),
+    });
+    server.pass(60).await;
+    assert_eq!(server.renew(&CRAWLER, "named").await.0, 201);
+    open_with(&json!({}));
+    server.pass(55).await;
+    server
+        .assert_revoked("named", "not open to namespace \"crawlers\"")
+        .await;
+
+    open_with(&by_label);
+    server
+        .lookup
+        .labels
+        .lock()
+        .insert("team".to_owned(), "shop".to_owned());
+    server.take(&CRAWLER, "labelled", &Value::Null).await;
+    server.pass(60).await;
+    assert_eq!(server.renew(&CRAWLER, "labelled").await.0, 201);
+    server.lookup.labels.lock().clear();
+    server.pass(55).await;
+    server
+        .assert_revoked("labelled", "not open to namespace \"crawlers\"")
+        .await;
+}
+
+#[tokio::test]
+async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
+    let server = with_pool(1).await;
+    server.pool("eu");
+    server.pool_member("member", 5);
+    let specs = [
+        ("any", json!({"ttlSeconds": 3600})),
+        (
+            "own",
+            json!({"ttlSeconds": 3600, "poolRef": {"name": "eu"}}),
+        ),
+        ("foreign", of_pool("", &Value::Null)["spec"].clone()),
+    ];
+    for (name, spec) in &specs {
+        assert_eq!(server.create(&CRAWLER, &lease(name, spec)).await.0, 201);
+    }
+    let path = format!("{LEASES}/applied?fieldManager=test");
+    let manifest = of_pool("applied", &Value::Null);
+    let (code, made) = server
+        .call(
+            &CRAWLER,
+            "PATCH",
+            &path,
+            "application/apply-patch+yaml",
+            Some(&manifest),
+        )
+        .await;
+    assert_eq!(code, 201, "{made}");
+
+    server.permit(|_, request| Some(request.subresource.is_empty()));
+    server.pass(60).await;
+    assert_eq!(server.active(), 4);
+    server.permit(|_, request| Some(request.verb == "lease" || request.name == "applied"));
+    server.pass(55).await;
+    for (name, _) in &specs {
+        server
+            .assert_revoked(name, "may not create proxyleases")
+            .await;
+    }
+    server.assert_phase("applied", "Bound").await;
+}
+
+#[tokio::test]
+async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen() {
+    let member = CRAWLER.in_group("shoppers");
+    let only_members = |user: &User, _: &Request<'_>| Some(user.in_group("shoppers"));
+    let server = with_pool(1).await;
+    server.pod("worker", "uid-worker");
+    let in_pod = Caller::named("system:serviceaccount:crawlers:worker")
+        .in_group("shoppers")
+        .in_pod("worker", "uid-worker");
+    server.take(&in_pod, "a", &Value::Null).await;
+    server.take(&member, "b", &Value::Null).await;
+    server.take(&member, "c", &Value::Null).await;
+
+    let server = server.restarted(Duration::from_secs(1)).await;
+    add_pool(&server, "eu", 1, json!({}));
+    server.permit(only_members);
+    assert_eq!(server.renew(&MANAGER, "a").await.0, 201);
+    assert_eq!(server.credentials(&CRAWLER, "b?dryRun=All").await.0, 201);
+    // The holder's next token lacks the group.
+    server.clock.advance(Duration::from_secs(20));
+    assert_eq!(server.renew(&CRAWLER, "c").await.0, 403);
+    server.pass(60).await;
+    server.assert_phase("a", "Bound").await;
+    server.assert_phase("b", "Bound").await;
+    server.assert_revoked("c", "may not create").await;
+    let reviews = server.permissions.reviews.lock().clone();
+    assert!(reviews.iter().all(|user| user.name != "manager"));
+    assert!(
+        reviews
+            .iter()
+            .any(|user| user.extra.len() == 2 && user.uid == "uid-of-user")
+    );
+    assert!(!json!(server.list().await).to_string().contains("shoppers"));
+}
+
+#[tokio::test]
+async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() {
+    let server = with_pool(1).await;
+    server.take(&CRAWLER, "a", &Value::Null).await;
+    let stored = server.stored_holders().await;
+    let deletes = stored.into_iter().map(|key| Op::Delete(key.into()));
+    server
+        .context
+        .store
+        .txn(Vec::new(), deletes.collect())
+        .await
+        .unwrap();
+
+    let server = server.restarted(Duration::from_secs(1)).await;
+    add_pool(&server, "eu", 1, json!({}));
+    server.deny("lease");
+    server.pass(120).await;
+    assert_eq!(server.renew(&MANAGER, "a").await.0, 201);
+    assert!(server.permissions.reviews.lock().is_empty());
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    assert_eq!(server.patch(&CRAWLER, "a", &label).await.0, 200);
+    server.pass(5).await;
+    assert_eq!(server.stored_holders().await.len(), 1);
+    server.pass(25).await;
+    server.assert_revoked("a", "pool owner/eu").await;
+}
+
+#[tokio::test]
+async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_place() {
+    let other = Caller::named("other");
+    let waits = json!({"target": SITE, "waitSeconds": 3600});
+    let server = with_pool(1).await;
+    server.take(&other, "first", &waits).await;
+    for (caller, name) in [
+        (CRAWLER, "a"),
+        (other, "second"),
+        (other, "third"),
+        (CRAWLER, "b"),
+    ] {
+        assert_eq!(server.take(&caller, name, &waits).await["phase"], "Pending");
+    }
+    let hand_over = async |from: &str, to: &str| {
+        assert_eq!(server.delete(&MANAGER, from).await.0, 200);
+        let is_bound = async || (server.lease_status(to).await["phase"] == "Bound").then_some(());
+        server.until(to, is_bound).await;
+    };
+    let only_other = |user: &User, _: &Request<'_>| Some(user.name == "other");
+    server.permit(only_other);
+    hand_over("first", "second").await;
+    server.assert_phase("a", "Pending").await;
+
+    server.deny("nothing");
+    server.pass(10).await;
+    hand_over("second", "a").await;
+    server.permit(only_other);
+    server.pass(55).await;
+    server.assert_revoked("b", "may not create").await;
+    assert_eq!(server.lease_status("b").await["proxy"], Value::Null);
+}
+
+#[tokio::test]
+async fn a_lease_in_a_fallback_pool_ends_when_its_holder_loses_that_pool() {
+    let server = closed().await;
+    server.deny("lease");
+    server.pass(55).await;
+    server.assert_revoked("a", "pool owner/dear").await;
+}
+
+#[tokio::test]
+async fn a_lease_does_not_move_into_a_fallback_pool_that_its_holder_has_lost() {
+    let server = with_pools(Server::start().await, 4);
+    let spec = json!({"poolRef": {"namespace": "owner", "name": "cheap"}, "target": SITE, "crawl": {"id": "a"}});
+    assert_eq!(
+        server.take(&CRAWLER, "a", &spec).await["fallbackPools"],
+        json!(["dear"])
+    );
+    server.deny("lease");
+    let falls_back = json!({"result": "OK", "fallbackWorked": true, "then": "Replace"});
+    for _ in 0..20 {
+        server.report_status("a", &falls_back).await;
+        let pool = async || {
+            server.lease_status("a").await["pool"]
+                .as_str()
+                .map(str::to_owned)
+        };
+        assert_eq!(server.until("a proxy", pool).await, "cheap");
+    }
+}
+
+#[tokio::test]
+async fn leases_can_be_selected_by_their_holder() {
+    let name = "system:serviceaccount:crawlers:crawler";
+    let server = with_pool(1).await;
+    server.take(&Caller::named(name), "a", &Value::Null).await;
+    server.take(&MANAGER, "b", &Value::Null).await;
+    let path = format!("{LEASES}?fieldSelector=status.holder.username%3D{name}");
+    let list = server.read(&path).await.unwrap();
+    assert_eq!(list["items"].as_array().unwrap().len(), 1);
+    assert_eq!(list["items"][0]["metadata"]["name"], "a");
+}
