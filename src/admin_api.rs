@@ -191,6 +191,7 @@ fn probe_view(verdict: HealthVerdict) -> ProbeView {
         probe_bytes: _,
         since,
         flapping: _,
+        is_open: _,
         correlated_failure: _,
         last_probe,
     } = verdict;

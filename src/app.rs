@@ -270,6 +270,7 @@ impl Startup {
         .with_max_list_proxies(args.max_list_proxies)
         .with_unreadable(proxies.unreadable());
         metrics::register_proxy_count(registry, proxies.store())?;
+        metrics::register_proxy_warnings(registry, proxies.store())?;
         metrics::register_pool_conditions(registry, pools.store())?;
         let replacements = &proxy_context.replacements;
         pool_context.replacements = replacements.clone();

@@ -264,8 +264,9 @@ const ALWAYS_NORMAL: [&str; 6] = [
 ];
 
 /// Reasons that are a warning although the condition is True.
-const WARNING_IF_TRUE: [&str; 7] = [
+const WARNING_IF_TRUE: [&str; 8] = [
     c::REASON_ADDRESS_REISSUED,
+    c::REASON_NO_PASSWORD_NEEDED,
     c::REASON_BOOTSTRAP_FAILING,
     c::REASON_DRAIN_TIMED_OUT,
     c::REASON_REMEDIATION_PAUSED,

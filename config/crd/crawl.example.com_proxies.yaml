@@ -88,8 +88,10 @@ spec:
                 properties:
                   allowedCIDRs:
                     description: >-
-                      Networks whose clients may use the proxy, in CIDR notation. The default depends
-                      on the provider.
+                      Networks whose clients may use the proxy, in CIDR notation. The default is the
+                      whole Internet. The cloud-init template enforces them. For an External proxy,
+                      name the networks that it admits without a password, so that it does not count as
+                      open.
                     items:
                       maxLength: 49
                       minLength: 3
@@ -567,8 +569,8 @@ spec:
                 type: integer
               conditions:
                 description: >-
-                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping, FailureCorrelated
-                  and PlaceholdersValid are present only while they apply.
+                  Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,
+                  FailureCorrelated and PlaceholdersValid are present only while they apply.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -419,8 +419,10 @@ spec:
                         properties:
                           allowedCIDRs:
                             description: >-
-                              Networks whose clients may use the proxy, in CIDR notation. The default depends
-                              on the provider.
+                              Networks whose clients may use the proxy, in CIDR notation. The default is the
+                              whole Internet. The cloud-init template enforces them. For an External proxy,
+                              name the networks that it admits without a password, so that it does not count as
+                              open.
                             items:
                               maxLength: 49
                               minLength: 3
@@ -908,9 +910,9 @@ spec:
               reason: FieldValueForbidden
               rule: "!has(self.external) || !has(self.template.spec.endpoint)"
             - fieldPath: .template.spec.auth
-              message: "template.spec.auth is forbidden with external.listFrom: each line of the list has the credentials of a member"
+              message: "template.spec.auth is forbidden with external.listFrom, except for its allowedCIDRs: each line of the list has the credentials of a member"
               reason: FieldValueForbidden
-              rule: "!has(self.external) || !has(self.template.spec.auth)"
+              rule: "!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)"
             - fieldPath: .replicas
               message: "a pool with external.listFrom has one member for each line of the list and cannot be scaled: leave replicas out, and add or remove lines"
               rule: "!has(self.external) || self.replicas == 1"

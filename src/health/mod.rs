@@ -12,6 +12,7 @@
 //! 4. `connection_limits` and `client_reports` decide whether traffic of clients outweighs the failure.
 //! 5. **`thresholds` turns the proxy unhealthy after enough failures**, and healthy again.
 //! 6. `monitored_proxies` stores the verdict and publishes it to the controller.
+//! 7. `open_proxy` repeats a successful request without the password: can everybody use the proxy?
 //!
 //! `probe_loop` runs these steps for one proxy, `engine` starts a loop for each proxy.
 
@@ -25,6 +26,7 @@ mod engine;
 mod geo;
 mod metrics;
 mod monitored_proxies;
+mod open_proxy;
 mod probe;
 mod probe_loop;
 mod probe_outcome;

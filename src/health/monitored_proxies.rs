@@ -19,6 +19,7 @@ use url::Url;
 use super::client_reports::ReportOverride;
 use super::connection_limits::Refusal;
 use super::metrics::{Metrics, ProxyMetrics};
+use super::open_proxy;
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::rare_probes::{PoolFailures, PoolKey};
 use super::schedule::next_due;
@@ -68,6 +69,8 @@ struct Entry {
     skips_until: Option<Duration>,
     /// The number of errors that crawlers had reported when it was last read.
     reported_errors: Option<i64>,
+    /// From when a successful probe is repeated without the password.
+    open_test_due: Duration,
     signals: ProbeLoopSignals,
     metrics: ProxyMetrics,
 }
@@ -118,6 +121,7 @@ impl Entry {
             probes_started: 0,
             skips_until: None,
             reported_errors: None,
+            open_test_due: Duration::ZERO,
             signals: ProbeLoopSignals::default(),
             metrics,
             proxy,
@@ -130,6 +134,7 @@ impl Entry {
             self.published = self.history.verdict().clone();
         } else if self.proxy.credentials != proxy.credentials
             || self.proxy.health_check != proxy.health_check
+            || self.proxy.must_need_password != proxy.must_need_password
         {
             self.history.reset_counters();
             if self.proxy.credentials != proxy.credentials {
@@ -151,6 +156,7 @@ impl Entry {
         self.revision += 1;
         self.probes_started = 0;
         self.skips_until = None;
+        self.open_test_due = Duration::ZERO;
         self.signals.changed.notify_one();
     }
 
@@ -383,6 +389,25 @@ impl MonitoredProxies {
             } = entry.history.verdict();
             let correlated = correlated_failure.as_ref().map(|failure| &failure.reason);
             tracing::info!(proxy = %entry.proxy.proxy, uid, ?healthy, reason, detail = message, correlated, "health changed");
+        }
+    }
+
+    pub(super) fn is_open_test_due(&self, uid: &str, now: Duration) -> bool {
+        let entries = self.entries.lock();
+        entries
+            .get(uid)
+            .is_some_and(|entry| entry.open_test_due <= now)
+    }
+
+    /// Records whether the proxy is open to everybody, unless it was removed or changed in the meantime.
+    pub(super) fn record_openness(&self, uid: &str, revision: u64, is_open: bool, now: Duration) {
+        let mut entries = self.entries.lock();
+        let Some(entry) = entries.get_mut(uid).filter(|e| e.revision == revision) else {
+            return;
+        };
+        entry.history.set_open(is_open);
+        if !is_open {
+            entry.open_test_due = now + open_proxy::RETEST_INTERVAL;
         }
     }
 

@@ -125,8 +125,16 @@ impl ProbeLoops {
             },
         };
         let outcome = probe.outcome.clone();
+        let working_url = probe.url.clone().filter(|_| outcome.failure().is_none());
         self.proxies.record(uid, revision, probe);
-        self.proxies.next_due(uid, &outcome, self.now())
+        let next = self.proxies.next_due(uid, &outcome, self.now());
+        if let Some(url) = working_url
+            && let Some(is_open) = Box::pin(self.is_open(&proxy, &url)).await
+        {
+            let now = self.clock.elapsed();
+            self.proxies.record_openness(uid, revision, is_open, now);
+        }
+        next
     }
 
     /// See [`super::Engine::accepts`].

@@ -445,6 +445,10 @@ impl ProbeHistory {
         changed
     }
 
+    pub(crate) fn set_open(&mut self, is_open: bool) {
+        self.verdict.is_open = is_open;
+    }
+
     /// Whether the next failure makes this healthy proxy unhealthy.
     pub(crate) fn turns_unhealthy_next(&self, thresholds: Thresholds, at: ProbeTime) -> bool {
         self.verdict.healthy == Some(true)

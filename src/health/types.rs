@@ -21,6 +21,8 @@ pub struct MonitoredProxy {
     /// if they are public or allowed by `--allow-proxy-cidrs`.
     pub managed: bool,
     pub credentials: Option<Credentials>,
+    /// Whether nothing but a password keeps strangers out. The engine then tests that the proxy needs one.
+    pub must_need_password: bool,
     /// Whether all clients have the same exit as probes.
     pub exit: Exit,
     /// Name of the Secret with the credentials, in the namespace of the Proxy.
@@ -79,6 +81,8 @@ pub struct HealthVerdict {
     pub since: Timestamp,
     /// Whether `healthy` changes too often. Changes are then published at most once a minute.
     pub flapping: bool,
+    /// Whether a probe succeeds without a password, although the proxy must need one.
+    pub is_open: bool,
     /// `None` while the proxy is healthy.
     pub correlated_failure: Option<CorrelatedFailure>,
     /// End of the probe that last changed this verdict.

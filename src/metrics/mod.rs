@@ -7,7 +7,7 @@ mod reconcile;
 mod replacements;
 pub(crate) mod series;
 
-pub(crate) use self::proxies::register_pool_conditions;
 pub use self::proxies::register_proxy_count;
+pub(crate) use self::proxies::{register_pool_conditions, register_proxy_warnings};
 pub use self::reconcile::ReconcileMetrics;
 pub(crate) use self::replacements::Replacements;

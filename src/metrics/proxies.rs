@@ -1,7 +1,8 @@
-//! The number of Proxies by pool and phase, and the conditions of pools. Each scrape reads them from the watch caches.
+//! The number of Proxies by pool and phase, and the conditions of proxies and pools. Each scrape reads them from the watch caches.
 
 use std::collections::BTreeMap;
 
+use crawl_api::conditions;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
 use kube::ResourceExt;
@@ -52,6 +53,30 @@ pub fn register_proxy_count(
             for (phase, count) in counts {
                 let labels = [namespace, pool, phase.as_str()];
                 gauge.with_label_values(&labels).set(*count);
+            }
+        }
+    });
+    registry.register(Box::new(Snapshot { gauge, fill }))
+}
+
+/// The conditions of proxies that have an alert.
+const WARNING_CONDITIONS: [&str; 1] = [conditions::OPEN];
+
+pub(crate) fn register_proxy_warnings(
+    registry: &Registry,
+    store: Store<Proxy>,
+) -> Result<(), prometheus::Error> {
+    let options = Opts::new(
+        "proxy_operator_pool_proxies_with_condition",
+        "Proxies of a pool that have the condition Open.",
+    );
+    let gauge = IntGaugeVec::new(options, &["namespace", "pool", "condition"])?;
+    let fill = Mutex::new(move |gauge: &IntGaugeVec| {
+        for proxy in store.state() {
+            let (namespace, pool) = pool_labels(&proxy);
+            for condition in WARNING_CONDITIONS {
+                let count = gauge.with_label_values(&[&namespace, &pool, condition]);
+                count.add(proxy.condition(condition).is_some().into());
             }
         }
     });

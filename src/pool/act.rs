@@ -6,7 +6,7 @@ use std::time::Duration;
 use crawl_api::conditions as c;
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyTemplate, TemplateMetadata};
-use crawl_api::proxy::{Auth, Proxy, SecretRef};
+use crawl_api::proxy::{Proxy, SecretRef};
 use crawl_api::replace_request;
 use futures::future::join_all;
 use jiff::Timestamp;
@@ -451,12 +451,10 @@ pub(super) fn build_listed_member(pool: &ProxyPool, name: &str, line: &ListedEnd
     let mut member = build_member(pool, None);
     member.metadata.name = Some(name.to_owned());
     member.spec.endpoint = Some(line.endpoint.clone());
-    member.spec.auth = line.credentials.as_ref().map(|_| Auth {
-        secret_ref: Some(SecretRef {
-            name: crawl_api::proxy::generated_secret_name(name),
-        }),
-        ..Auth::default()
-    });
+    if line.credentials.is_some() {
+        let name = crawl_api::proxy::generated_secret_name(name);
+        member.spec.auth.get_or_insert_default().secret_ref = Some(SecretRef { name });
+    }
     member
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crawl_api::conditions;
-use crawl_api::proxy::{Proxy, ProxyStatus};
+use crawl_api::proxy::{Auth, Proxy, ProxyStatus};
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 
@@ -45,6 +45,7 @@ pub(super) fn update_probes(
         endpoint,
         managed: proxy.is_managed(),
         credentials,
+        must_need_password: !proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks),
         exit: proxy.spec.exit.clone(),
         credentials_secret: secret,
         first_success_timeout: first_success_timeout(proxy),
@@ -102,6 +103,7 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
             asn: status.asn,
         },
         flapping: conditions::is_true(&status.conditions, conditions::FLAPPING),
+        is_open: conditions::is_true(&status.conditions, conditions::OPEN),
         correlated_failure: conditions::find(&status.conditions, conditions::CORRELATED).map(
             |correlated| CorrelatedFailure {
                 reason: correlated.reason.clone(),

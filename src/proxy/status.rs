@@ -58,7 +58,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     builder.set_drifted();
     builder.set_drained();
     builder.set_placeholders_valid();
-    builder.set_flapping_and_correlated();
+    builder.set_findings_of_probes();
     builder.set_healthy();
     builder.set_ready();
     builder.status.phase = builder.phase();
@@ -560,6 +560,7 @@ impl Builder<'_> {
             probe_bytes,
             since: _,
             flapping: _,
+            is_open: _,
             correlated_failure: _,
             last_probe,
         } = verdict;
@@ -608,8 +609,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Sets the conditions Flapping and FailureCorrelated. They exist only while they are true.
-    fn set_flapping_and_correlated(&mut self) {
+    /// Sets the conditions Flapping, Open and FailureCorrelated. They exist only while they are true.
+    fn set_findings_of_probes(&mut self) {
         let probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
         let verdict = self.pass.observed.verdict.as_ref();
         if probed && verdict.is_none() {
@@ -623,6 +624,13 @@ impl Builder<'_> {
             self.set(ConditionUpdate::new(c::FLAPPING, true, reason, message));
         } else {
             self.remove(c::FLAPPING);
+        }
+        if verdict.is_some_and(|verdict| verdict.is_open) {
+            let message = "a request without a password has passed, so everybody who can reach the proxy can use it";
+            let reason = c::REASON_NO_PASSWORD_NEEDED;
+            self.set(ConditionUpdate::new(c::OPEN, true, reason, message));
+        } else {
+            self.remove(c::OPEN);
         }
         if let Some(CorrelatedFailure { reason, message }) =
             verdict.and_then(|verdict| verdict.correlated_failure.as_ref())

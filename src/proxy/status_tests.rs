@@ -197,6 +197,27 @@ fn a_verdict_is_copied_and_decides_between_ready_and_unhealthy() {
 }
 
 #[test]
+fn an_open_proxy_has_a_condition_and_stays_ready() {
+    let mut open = seen(None);
+    open.verdict = Some(HealthVerdict {
+        is_open: true,
+        ..verdict(true)
+    });
+    let mut proxy = ready_proxy();
+    let status = after(&proxy, &open, Action::PublishEndpoint);
+    assert_eq!(
+        status_and_reason(&status, c::OPEN),
+        ("True", "NoPasswordNeeded")
+    );
+    assert!(c::is_true(&status.conditions, c::READY));
+
+    proxy.status = Some(status);
+    open.verdict = Some(verdict(true));
+    let status = after(&proxy, &open, Action::PublishEndpoint);
+    assert_eq!(c::find(&status.conditions, c::OPEN), None);
+}
+
+#[test]
 fn flapping_and_correlated_failures_have_conditions_while_they_last() {
     let mut odd = seen(None);
     odd.verdict = Some(HealthVerdict {

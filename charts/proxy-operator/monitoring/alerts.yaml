@@ -112,6 +112,13 @@ groups:
     annotations:
       summary: "{{ $value }} proxies in namespace {{ $labels.namespace }} refuse their password."
       runbook_url: docs/operate/runbook.md#proxycredentialsrefused
+  - alert: ProxyOpen
+    expr: max by (namespace, pool) (proxy_operator_pool_proxies_with_condition{condition="Open"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} proxies of {{ $labels.namespace }}/{{ $labels.pool }} can be used without a password."
+      runbook_url: docs/operate/runbook.md#proxyopen
   - alert: ProxyListNotFollowed
     expr: max by (namespace, pool) (proxy_operator_pool_condition{condition="ListValid", reason!="InvalidLines"}) == 0
     for: 1h

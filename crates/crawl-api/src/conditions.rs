@@ -22,6 +22,11 @@ pub const READY: &str = "Ready";
 pub const WITHHELD: &str = "Withheld";
 /// Present and True only while Healthy changes too often. It is then updated at most once a minute.
 pub const FLAPPING: &str = "Flapping";
+/// Present and True only while the proxy serves clients without a password, and `auth.allowedCIDRs` does not limit them. The
+/// proxy can still be leased.
+pub const OPEN: &str = "Open";
+/// The operator's request without a password has passed through the proxy.
+pub const REASON_NO_PASSWORD_NEEDED: &str = "NoPasswordNeeded";
 /// Present and True only while something other than the proxy probably causes its failure. The proxy is not
 /// leased, and not replaced either. The reason names the probable cause.
 pub const CORRELATED: &str = "FailureCorrelated";

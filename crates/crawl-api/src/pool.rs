@@ -132,8 +132,8 @@ pub enum PlacementPolicy {
         .message("template.spec.endpoint is forbidden with external.listFrom: each line of the list has the endpoint of a member")
         .reason(Reason::FieldValueForbidden)
         .field_path(".template.spec.endpoint"),
-    validation = Rule::new("!has(self.external) || !has(self.template.spec.auth)")
-        .message("template.spec.auth is forbidden with external.listFrom: each line of the list has the credentials of a member")
+    validation = Rule::new("!has(self.external) || !has(self.template.spec.auth) || !(has(self.template.spec.auth.secretRef) || self.template.spec.auth.generate)")
+        .message("template.spec.auth is forbidden with external.listFrom, except for its allowedCIDRs: each line of the list has the credentials of a member")
         .reason(Reason::FieldValueForbidden)
         .field_path(".template.spec.auth"),
     validation = Rule::new("!has(self.external) || self.replicas == 1")

@@ -119,6 +119,7 @@ fn healthy_verdict() -> HealthVerdict {
         exit_ip: Some("192.0.2.1".into()),
         location: ExitLocation::default(),
         flapping: false,
+        is_open: false,
         correlated_failure: None,
         latency: Some(Duration::from_millis(12)),
         probe_bytes: None,

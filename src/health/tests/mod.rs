@@ -10,6 +10,7 @@ mod failure_reasons;
 mod fake_proxies;
 mod gateways;
 mod latency;
+mod open_proxies;
 mod protocol_errors;
 mod vendor_refusals;
 
@@ -300,6 +301,7 @@ fn proxy(uid: &str, endpoint: Endpoint) -> MonitoredProxy {
         endpoint,
         managed: false,
         credentials: None,
+        must_need_password: false,
         exit: Exit::default(),
         credentials_secret: None,
         first_success_timeout: Duration::from_mins(10),

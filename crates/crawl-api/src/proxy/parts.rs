@@ -267,7 +267,8 @@ pub struct Auth {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 300, max = 31_536_000))]
     pub rotate_seconds: Option<u32>,
-    /// Networks whose clients may use the proxy, in CIDR notation. The default depends on the provider.
+    /// Networks whose clients may use the proxy, in CIDR notation. The default is the whole Internet. The cloud-init template
+    /// enforces them. For an External proxy, name the networks that it admits without a password, so that it does not count as open.
     #[serde(
         rename = "allowedCIDRs",
         default,
@@ -280,4 +281,12 @@ pub struct Auth {
     )]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub allowed_cidrs: Vec<String>,
+}
+
+impl Auth {
+    /// Whether `allowedCIDRs` keeps a part of the Internet out.
+    pub fn limits_networks(&self) -> bool {
+        let networks = &self.allowed_cidrs;
+        !networks.is_empty() && !networks.iter().any(|network| network.ends_with("/0"))
+    }
 }

@@ -229,7 +229,7 @@ pub struct ProxyStatus {
     /// and removed when another one is added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_failures: Vec<InstanceFailure>,
-    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, FailureCorrelated and PlaceholdersValid are present
+    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open, FailureCorrelated and PlaceholdersValid are present
     /// only while they apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

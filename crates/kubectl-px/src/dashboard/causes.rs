@@ -14,6 +14,8 @@ pub(super) enum Family {
     Budget,
     /// The settings for falling back are incomplete.
     Fallback,
+    /// Clients without a lease can use proxies.
+    Access,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +68,7 @@ impl Link {
             Topic::MissingMembers | Topic::Readiness => (Family::Proxies, Role::Summary),
             Topic::MissingFallback | Topic::UnlimitedFallback => (Family::Fallback, Role::Cause),
             Topic::BudgetSpent => (Family::Budget, Role::Cause),
+            Topic::Open => (Family::Access, Role::Cause),
             Topic::BanReplacement => (Family::Cooldowns, Role::Cause),
             Topic::Cooldown => (Family::Cooldowns, Role::Summary),
         };

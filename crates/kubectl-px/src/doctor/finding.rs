@@ -59,6 +59,8 @@ pub(crate) enum Topic {
     Cooldown,
     MissingMembers,
     Readiness,
+    /// Proxies need no password.
+    Open,
     /// A dry run was not possible, or has shown nothing.
     Unchecked,
     Other,

@@ -12,7 +12,7 @@ use runtime_kit::plural::count;
 use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, placements_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, open_remedy, placements_remedy,
     provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
@@ -21,6 +21,7 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     let mut findings = check_providers(proxies);
     findings.extend(check_proxies(proxies));
     findings.extend(check_placeholders(proxies));
+    findings.extend(check_access(proxies));
     findings.extend(check_pools(pools));
     findings.extend(check_fallback_budgets(pools, |_| true));
     findings.extend(check_withheld(proxies, pools));
@@ -226,6 +227,21 @@ pub(super) fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
         finding.remedy("correct exit.session in the Proxy, or in the template of its pool")
     };
     invalid.into_iter().map(finding).collect()
+}
+
+/// Finds the proxies that let in clients without a lease.
+pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
+    let open = group(proxies.iter().filter_map(|proxy| {
+        let condition = proxy.condition(c::OPEN)?;
+        Some((open_remedy(proxy), Scope::of_proxy(proxy), condition))
+    }));
+    let finding = |cases: Cases<'_>| {
+        let finding = cases.finding(Level::Warn, "proxies", "open, ", Topic::Open);
+        let mut all = proxies.iter();
+        let first = all.find(|proxy| Scope::of_proxy(proxy) == cases.first);
+        finding.remedy(first.map(open_remedy).unwrap_or_default())
+    };
+    open.into_iter().map(finding).collect()
 }
 
 /// Warns of the fallback pools that have no budget, among those with a wanted name.

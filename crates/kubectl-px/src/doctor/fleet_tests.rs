@@ -212,3 +212,25 @@ fn fallback_pools_have_to_exist_and_to_have_a_budget() {
     );
     assert_eq!(findings.len(), 2, "{findings:?}");
 }
+
+#[test]
+fn the_remedy_for_an_open_proxy_depends_on_who_runs_it_and_on_its_credentials() {
+    let open = &[(c::OPEN, true, c::REASON_NO_PASSWORD_NEEDED)];
+    let bare = proxy("bare", Phase::Ready, open);
+    let mut ignoring = proxy("ignoring", Phase::Ready, open);
+    ignoring.spec.auth.get_or_insert_default().generate = true;
+    let mut external = proxy("external", Phase::Ready, open);
+    external.spec.mode = crawl_api::proxy::Mode::External;
+    let closed = proxy("closed", Phase::Ready, &[]);
+    let findings = check_access(&[bare, ignoring, external, closed]);
+    assert_eq!(findings.len(), 3);
+    for (name, advice) in [
+        ("bare", "auth.generate"),
+        ("ignoring", "ignores"),
+        ("external", "auth.allowedCIDRs"),
+    ] {
+        let finding = find(&findings, &format!("NoPasswordNeeded: crawlers/{name}"));
+        assert_eq!(finding.level, Level::Warn);
+        assert!(finding.remedy.unwrap().advice.contains(advice), "{name}");
+    }
+}

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::dry_run::{self, Outcome};
 use super::finding::{self, Finding};
-use super::fleet::{check_fallback_budgets, check_placeholders, check_provisioning};
+use super::fleet::{check_access, check_fallback_budgets, check_placeholders, check_provisioning};
 use super::history::{read_events, render_history};
 use super::leasing;
 use super::next_step::{NextStep, next_pool_step};
@@ -54,6 +54,7 @@ pub(crate) async fn read(
         Err(error) => return Err(error),
     }
     leases.extend(check_placeholders(&members));
+    leases.extend(check_access(&members));
     leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
     let next = next_pool_step(&pool).or_remedy_of(&leases);
     let next = next.unless_stuck_on(&check_provisioning(&members));

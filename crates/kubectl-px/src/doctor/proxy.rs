@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
 use super::finding::{self, Finding};
+use super::fleet::check_access;
 use super::history::{read_events, render_history};
 use super::installation::how_to_connect;
 use super::next_step::{NextStep, next_proxy_step};
@@ -32,7 +33,7 @@ pub(crate) struct ProxyState {
     live: Option<Result<ProxyView, String>>,
     /// What to do to get `live`.
     how_to_connect: String,
-    /// Why a dry run fails, if lease-apiserver cannot use the credentials of the proxy.
+    /// What is wrong with its credentials: lease-apiserver cannot use them, or clients need none.
     findings: Vec<Finding>,
     next: NextStep,
 }
@@ -65,6 +66,7 @@ pub(crate) async fn read(
         findings = leasing::check(&outcomes, &[]);
         findings.retain(|finding| finding.remedy.is_some());
     }
+    findings.extend(check_access(std::slice::from_ref(&proxy)));
     let next = next_proxy_step(&proxy).or_remedy_of(&findings);
     Ok(ProxyState {
         live,

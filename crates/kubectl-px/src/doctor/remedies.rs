@@ -2,6 +2,7 @@
 
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
+use crawl_api::proxy::Proxy;
 
 use super::finding::Remedy;
 use super::scope::Scope;
@@ -17,6 +18,20 @@ pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
          then leave out --dry-run",
         format!("kubectl px replace --pool {pool} --dry-run"),
     )
+}
+
+/// The remedy for `Open=True`.
+pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
+    if !proxy.is_managed() {
+        "make the server require a password. If it admits only your own networks, name them in auth.allowedCIDRs of the \
+         Proxy, or of its pool's template"
+    } else if proxy.credentials_secret().is_some() {
+        "the machine ignores its credentials, so correct its cloudInit or image. config/cloud-init has templates that \
+         use them"
+    } else {
+        "set auth.generate in the Proxy, or in its pool's template, and use a cloudInit that checks the password. If a \
+         firewall admits only your own networks, name them in auth.allowedCIDRs instead"
+    }
 }
 
 /// The remedy for `FallbackPoolsFound=False`.

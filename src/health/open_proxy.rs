@@ -1,0 +1,48 @@
+//! Finds out whether a proxy serves clients that send no password, by repeating a successful probe without one.
+//!
+//! The spec cannot tell, because an image or a template may ignore the credentials that it is given.
+
+use std::time::Duration;
+
+use url::Url;
+
+use super::probe::Traffic;
+use super::probe_loop::ProbeLoops;
+use super::probe_outcome::ProbeFailure;
+use super::types::MonitoredProxy;
+
+/// How often a proxy is tested again after it has refused such a request. An open one is tested after each probe.
+pub(super) const RETEST_INTERVAL: Duration = Duration::from_hours(1);
+
+impl ProbeLoops {
+    /// Returns whether the proxy is open to everybody, or `None` if there is no news. A probe of `url` has just succeeded.
+    pub(super) async fn is_open(&self, proxy: &MonitoredProxy, url: &Url) -> Option<bool> {
+        if !proxy.must_need_password {
+            return Some(false);
+        }
+        if proxy.credentials.is_none() {
+            return Some(true);
+        }
+        let now = self.clock.elapsed();
+        if !self.proxies.is_open_test_due(&proxy.uid, now) {
+            return None;
+        }
+        // Leases must not wait for this test. If the verdict cannot be published now, the probe loop does it later.
+        let _is_published = self.proxies.publish(&proxy.uid, now);
+        let anonymous = MonitoredProxy {
+            credentials: None,
+            ..proxy.clone()
+        };
+        let _slot = self.slots.acquire(true).await;
+        match self.prober.probe(&anonymous, url, Traffic::default()).await {
+            Ok(_) => Some(true),
+            // The proxy has not seen the request, so the test is repeated after the next probe.
+            Err(
+                ProbeFailure::ConnectionRefused
+                | ProbeFailure::ConnectTimeout
+                | ProbeFailure::Connect(_),
+            ) => None,
+            Err(_) => Some(false),
+        }
+    }
+}

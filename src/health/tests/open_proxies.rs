@@ -1,0 +1,90 @@
+//! Tests how the engine notices a proxy that needs no password.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use tokio::io::AsyncWriteExt;
+
+use super::*;
+
+/// An HTTP proxy that answers in place of the target, and can be told to need a password.
+#[derive(Default)]
+struct Gate {
+    needs_password: AtomicBool,
+    anonymous_requests: AtomicUsize,
+}
+
+async fn proxy_behind(gate: &Arc<Gate>) -> MonitoredProxy {
+    let gate = Arc::clone(gate);
+    let (address, _) = fake_proxies::proxy(move |mut stream| {
+        let gate = Arc::clone(&gate);
+        async move {
+            let head = String::from_utf8(fake_proxies::read_head(&mut stream).await?).unwrap();
+            let is_anonymous = !head.contains("proxy-authorization");
+            let is_refused = is_anonymous && gate.needs_password.load(Ordering::SeqCst);
+            gate.anonymous_requests
+                .fetch_add(is_anonymous.into(), Ordering::SeqCst);
+            let status = if is_refused { 407 } else { 204 };
+            let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).await
+        }
+    })
+    .await;
+    MonitoredProxy {
+        credentials: Some(credentials("secret")),
+        must_need_password: true,
+        ..proxy_with_url("p", http_endpoint(address), "http://127.0.0.1:1/")
+    }
+}
+
+fn is_open(harness: &Harness) -> bool {
+    harness.engine.verdict("p").unwrap().is_open
+}
+
+#[tokio::test]
+async fn a_proxy_that_ignores_its_password_is_healthy_and_open_until_it_is_mended() {
+    let mut harness = Harness::new().await;
+    let gate = Arc::new(Gate::default());
+    let verdict = harness.first_verdict(proxy_behind(&gate).await).await;
+    assert_eq!(verdict.healthy, Some(true));
+    until(async || is_open(&harness)).await;
+
+    gate.needs_password.store(true, Ordering::SeqCst);
+    harness.probe_again().await;
+    until(async || !is_open(&harness)).await;
+    assert_eq!(harness.engine.verdict("p").unwrap().healthy, Some(true));
+}
+
+#[tokio::test]
+async fn a_proxy_that_needs_its_password_is_tested_once_an_hour() {
+    let mut harness = Harness::new().await;
+    let gate = Arc::new(Gate::default());
+    gate.needs_password.store(true, Ordering::SeqCst);
+    harness.first_verdict(proxy_behind(&gate).await).await;
+    until(async || gate.anonymous_requests.load(Ordering::SeqCst) == 1).await;
+    for _ in 0..3 {
+        harness.probe_again().await;
+    }
+    harness.wait_until_idle().await;
+    assert_eq!(gate.anonymous_requests.load(Ordering::SeqCst), 1);
+    assert!(!is_open(&harness));
+
+    gate.needs_password.store(false, Ordering::SeqCst);
+    harness.clock.advance(Duration::from_hours(1));
+    until(async || is_open(&harness)).await;
+}
+
+#[tokio::test]
+async fn a_proxy_without_a_password_is_open_unless_it_admits_only_some_networks() {
+    for must_need_password in [true, false] {
+        let mut harness = Harness::new().await;
+        let gate = Arc::new(Gate::default());
+        let proxy = MonitoredProxy {
+            credentials: None,
+            must_need_password,
+            ..proxy_behind(&gate).await
+        };
+        let verdict = harness.first_verdict(proxy).await;
+        assert_eq!(verdict.is_open, must_need_password);
+        assert_eq!(gate.anonymous_requests.load(Ordering::SeqCst), 1);
+    }
+}
