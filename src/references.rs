@@ -6,13 +6,20 @@ use crawl_api::proxy::ProxySpec;
 use kube::core::Selector;
 use runtime_kit::names;
 
-/// The most bytes of a text from a selector that a message repeats. The CRDs do not limit these texts.
+/// The most bytes of a key, or of a text from a selector, that a message repeats. The CRDs do not limit these texts.
 const MAX_TEXT_BYTES: usize = 100;
 
 /// Says why `field` can name no Secret. Such a name must not be looked up, because it could change the meaning of the URL.
 pub(crate) fn secret_name_problem(field: &str, name: &str) -> Option<String> {
     let why = names::subdomain_errors(name).into_iter().next()?;
     Some(describe(field, name, &why))
+}
+
+/// Says why no Secret can have the key in `field`.
+pub(crate) fn secret_key_problem(field: &str, key: &str) -> Option<String> {
+    let why = names::secret_key_errors(key).into_iter().next()?;
+    let key = runtime_kit::shortened(key, MAX_TEXT_BYTES);
+    Some(describe(field, &key, &why))
 }
 
 /// Describes the first part of `spec.allowedNamespaces` that can match no namespace.
@@ -25,9 +32,9 @@ pub(crate) fn allowed_namespaces_problem(allowed: &AllowedNamespaces) -> Option<
         }
     }
     let selector = allowed.selector.as_ref()?;
-    if let Some((path, text, why)) = names::selector_errors(selector).first() {
+    if let Some((path, text, why)) = names::selector_errors(selector).next() {
         let text = runtime_kit::shortened(text, MAX_TEXT_BYTES);
-        return Some(describe(&format!("{FIELD}.selector.{path}"), &text, why));
+        return Some(describe(&format!("{FIELD}.selector.{path}"), &text, &why));
     }
     let error = Selector::try_from(selector.clone()).err()?;
     Some(format!(

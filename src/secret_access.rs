@@ -1,7 +1,7 @@
 //! Describes why the operator cannot use a Secret, and what to do about it.
 
 use crawl_api::conditions;
-use runtime_kit::{Classify, ErrorClass};
+use runtime_kit::{Classify, ErrorClass, shell};
 
 /// Returns the reason and the message of a condition, after the API server refused access to a Secret or did
 /// not answer.
@@ -22,7 +22,8 @@ pub(crate) fn describe_error(
     let bind = |program: &str, account: &str| {
         format!(
             "kubectl create rolebinding {program}-secrets -n {namespace} --clusterrole={program}-secrets \
-             --serviceaccount={account}"
+             --serviceaccount={}",
+            shell::word(account)
         )
     };
     let message = format!(

@@ -8,6 +8,7 @@ use crawl_api::conditions::ConditionUpdate;
 use crawl_api::lease::denial::{EndedBy, Reason, SURPLUS};
 use crawl_api::lease_demand::{DELETING, LeaseDemandStatus, STARTING};
 use runtime_kit::plural::{count, count_with};
+use runtime_kit::shell;
 
 use super::metrics::Metric;
 
@@ -228,7 +229,7 @@ impl Demand {
                 self.can_grow() && i64::from(members) < i64::from(replicas)
             },
         };
-        let doctor = format!("kubectl px doctor --pool {}", self.pool);
+        let doctor = format!("kubectl px doctor --pool {}", shell::word(&self.pool));
         let mut unusable = reasons_ended_by(EndedBy::Repair);
         if starting > 0 {
             let cause = format!(

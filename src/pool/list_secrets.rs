@@ -19,13 +19,14 @@ use kube::api::{ObjectMeta, Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
 use proxy_dial::list::{self, ListedEndpoint, UnusedLine};
+use runtime_kit::shell;
 
 use super::context::Context;
 use super::kept_members::Download;
 use super::list_permission;
 use super::list_source::{self, Source};
 use super::member_secrets::CredentialsBySecret;
-use crate::{FIELD_MANAGER, secret_access};
+use crate::{FIELD_MANAGER, references, secret_access};
 use crawl_api::proxy_credentials::Credentials;
 
 /// The list of a pool, and the credentials that its members have now. Clones share the large parts.
@@ -122,6 +123,23 @@ pub(super) struct Unreadable {
     pub message: String,
 }
 
+impl Unreadable {
+    /// The Secret or its `key` does not exist, as `message` says. The key is checked only now, because a Secret with the URL of
+    /// a list works with any key.
+    pub(super) fn missing(key: &str, message: String) -> Self {
+        match references::secret_key_problem("spec.external.listFrom.secretRef.key", key) {
+            Some(message) => Self {
+                reason: c::REASON_INVALID_REFERENCE,
+                message,
+            },
+            None => Self {
+                reason: c::REASON_SECRET_NOT_FOUND,
+                message,
+            },
+        }
+    }
+}
+
 /// Reads the list, and the credentials of the members. `None` during the first download of the list.
 pub(super) async fn read(
     ctx: &Context,
@@ -134,17 +152,16 @@ pub(super) async fn read(
         let (reason, message) = secret_access::describe_error(&namespace, name, &error);
         Unreadable { reason, message }
     };
-    let not_found = |message| Unreadable {
-        reason: c::REASON_SECRET_NOT_FOUND,
-        message,
-    };
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
     let secret = secrets.get_opt(name).await.map_err(refused)?;
     let secret = secret.ok_or_else(|| {
-        not_found(format!(
-            "Secret {name} does not exist: create it with: kubectl create secret generic {name} -n \
-             {namespace} --from-file={key}=FILE"
-        ))
+        let message = format!(
+            "Secret {name} does not exist: create it with: kubectl create secret generic {} -n \
+             {namespace} --from-file={}=FILE",
+            shell::word(name),
+            shell::word(key)
+        );
+        Unreadable::missing(key, message)
     })?;
     let uid = pool.uid().unwrap_or_default();
     if let Err(refusal) = Box::pin(list_permission::check(&ctx.client, pool, &secret)).await {

@@ -52,11 +52,10 @@ pub(super) fn parse<'a>(
     let scheme = text(SCHEME).map_or(Ok(Scheme::Http), |text| list::parse_scheme(&text));
     let scheme = scheme.map_err(|_| invalid(SCHEME, "must be http, https or socks5"))?;
     let Some(url) = text(URL) else {
-        let file = data.get(key).ok_or_else(|| Unreadable {
-            reason: c::REASON_SECRET_NOT_FOUND,
-            message: format!(
-                "Secret {name} has no key {key}: add it, or {URL} to download the list"
-            ),
+        let file = data.get(key).ok_or_else(|| {
+            let message =
+                format!("Secret {name} has no key {key}: add it, or {URL} to download the list");
+            Unreadable::missing(key, message)
         })?;
         return Ok(Source::File(&file.0, scheme));
     };
@@ -127,5 +126,23 @@ mod tests {
             assert!(message.starts_with(&format!("key {key} of")), "{message}");
             assert!(!message.contains("hunter2"), "{message}");
         }
+    }
+
+    #[test]
+    fn a_key_that_no_secret_can_have_is_invalid_unless_the_list_is_downloaded() {
+        let reference = ListSecretRef {
+            name: "list".to_owned(),
+            key: "k;echo KEY$(id)".to_owned(),
+        };
+        let problem = super::parse(&reference, &BTreeMap::new()).err().unwrap();
+        assert_eq!(problem.reason, c::REASON_INVALID_REFERENCE);
+        assert!(
+            problem
+                .message
+                .starts_with("spec.external.listFrom.secretRef.key"),
+            "{problem:?}"
+        );
+        let url = ByteString(b"https://vendor.example/list".to_vec());
+        assert!(super::parse(&reference, &[(URL.to_owned(), url)].into()).is_ok());
     }
 }

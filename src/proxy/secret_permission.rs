@@ -9,6 +9,7 @@ use crawl_api::{names, proxy_credentials};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
+use runtime_kit::shell;
 
 /// Matches every host.
 const ANY: &str = "*";
@@ -18,8 +19,9 @@ const ANY: &str = "*";
 pub(super) enum NotPermitted {
     #[error(
         "Secret {secret} does not allow {host} to receive its credentials. To allow it: kubectl annotate \
-         secret {secret} -n {namespace} --overwrite {}='{hosts}'",
-        names::ANNOTATION_ALLOWED_HOSTS
+         secret {secret} -n {namespace} --overwrite {}={}",
+        names::ANNOTATION_ALLOWED_HOSTS,
+        shell::quoted(.hosts)
     )]
     Host {
         secret: String,
@@ -258,5 +260,19 @@ mod tests {
         let command = "kubectl label secret vendor -n crawlers --overwrite \
                        crawl.example.com/cloud-init=true";
         assert!(refused.to_string().ends_with(command), "{refused}");
+    }
+
+    #[test]
+    fn a_host_cannot_end_the_quotes_of_the_proposed_command() {
+        let refusal = NotPermitted::Host {
+            secret: "vendor".to_owned(),
+            namespace: "crawlers".to_owned(),
+            host: "a".to_owned(),
+            hosts: "b';id;',a".to_owned(),
+        };
+        assert!(
+            refusal.to_string().ends_with(r"='b'\'';id;'\'',a'"),
+            "{refusal}"
+        );
     }
 }

@@ -153,6 +153,10 @@ pub(super) async fn read_cloud_init(
     let template = match secret_ref {
         None => inline.clone(),
         Some(reference) => {
+            let key_field = "spec.cloudInit.secretRef.key";
+            if let Some(problem) = references::secret_key_problem(key_field, &reference.key) {
+                return Err(failure(conditions::REASON_INVALID_REFERENCE, problem));
+            }
             let name = &reference.name;
             let secret = read_secret(client, proxy, "spec.cloudInit.secretRef.name", name);
             let secret = secret.await?.ok_or_else(|| {

@@ -15,6 +15,7 @@ use aggregated_api::store::transform::ValueTransformer;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use runtime_kit::clock::Clock;
+use runtime_kit::shell;
 
 use self::file::Backup;
 use crate::args::{StoreArgs, StoreUrl};
@@ -198,7 +199,8 @@ async fn restore(
         StoreUrl::Etcd => {
             let prefix = &args.etcd_prefix;
             let remedy = format!(
-                "choose another --etcd-prefix, or stop all replicas and run `etcdctl del --prefix {prefix}/`"
+                "choose another --etcd-prefix, or stop all replicas and run `etcdctl del --prefix {}`",
+                shell::word(&format!("{prefix}/"))
             );
             ensure!(!replace, "--replace is for the embedded store: {remedy}");
             let etcd = connect_etcd(args).await?;

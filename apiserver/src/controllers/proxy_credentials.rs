@@ -13,6 +13,7 @@ use crawl_api::proxy_credentials::{Credentials, allows_endpoint, copy_name, orig
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use parking_lot::Mutex;
+use runtime_kit::shell;
 use tokio::sync::Notify;
 
 use super::ControllerContext;
@@ -249,7 +250,8 @@ fn describe_failure(namespace: &str, name: &str, error: &LookupError) -> String 
     format!(
         "lease-apiserver may not read Secret {name}. Allow it: kubectl create rolebinding \
          lease-apiserver-secrets -n {namespace} --clusterrole=lease-apiserver-secrets \
-         --serviceaccount={account}"
+         --serviceaccount={}",
+        shell::word(account)
     )
 }
 

@@ -42,6 +42,10 @@ use self::proxymetrics::MetricsStrategy;
 use crate::allocator::Allocator;
 use crate::cluster::cache::{ClusterCache, WatchState};
 
+/// The most values in a request. The largest valid lease has about 10,000. At this limit, the most wasteful request takes
+/// well under 100 MB of memory.
+const MAX_VALUES: usize = 12_000;
+
 /// Typed access to the stored objects.
 #[derive(Clone)]
 pub struct Collections {
@@ -119,6 +123,7 @@ pub fn serve(
     computed: ComputedResources,
 ) -> ApiServiceBuilder {
     server
+        .max_values(MAX_VALUES)
         .computed_resource(computed.demands)
         .computed_resource(computed.metrics)
         .computed_resource(computed.reviews)

@@ -1,13 +1,13 @@
 //! Checks the syntax of references to other objects, before they are looked up.
 
-use aggregated_api::error::FieldError;
+use aggregated_api::error::{FieldError, FieldErrors};
 use crawl_api::lease::ProxyLeaseSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use runtime_kit::names;
 
 /// Checks the pool and the selector of a lease.
 pub(super) fn validate_candidates(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
-    let mut errors = Vec::new();
+    let mut errors = FieldErrors::default();
     if let Some(pool) = &spec.pool_ref {
         for why in pool_name_errors(&pool.name) {
             errors.push(FieldError::invalid("spec.poolRef.name", &pool.name, &why));
@@ -29,7 +29,7 @@ pub(super) fn validate_candidates(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
             &why,
         ));
     }
-    errors
+    errors.into()
 }
 
 /// The plugins and clients write a pool as `NAMESPACE/NAME`, so people also try that in a manifest.

@@ -1,9 +1,16 @@
 //! Errors, which clients get as `metav1.Status`.
+//!
+//! An error is small whatever you put into it: long texts lose their middle, and causes beyond a limit are only counted.
 
 use std::fmt;
 
 use http::StatusCode;
 use serde::Serialize;
+
+use self::size::{MAX_CAUSE_BYTES, MAX_LIST_BYTES, MAX_MESSAGE_BYTES, abridged};
+pub(crate) use self::size::{MAX_REPORTED, excerpt, listed};
+
+mod size;
 
 /// Group and plural name of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -34,15 +41,32 @@ struct Cause {
     field: String,
 }
 
+impl Cause {
+    fn bytes(&self) -> usize {
+        self.message.len() + self.field.len()
+    }
+}
+
 /// An invalid field. Messages and reasons are those of `k8s.io/apimachinery/pkg/util/validation/field`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     field: String,
     reason: &'static str,
     message: String,
+    /// The number of errors that [`FieldErrors`] has left out after this one.
+    omitted: usize,
 }
 
 impl FieldError {
+    fn new(field: impl Into<String>, reason: &'static str, message: &str) -> Self {
+        Self {
+            field: excerpt(&field.into()),
+            reason,
+            message: abridged(message, MAX_CAUSE_BYTES),
+            omitted: 0,
+        }
+    }
+
     /// A required field is missing.
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
         let message = if detail.is_empty() {
@@ -50,21 +74,13 @@ impl FieldError {
         } else {
             format!("Required value: {detail}")
         };
-        Self {
-            field: field.into(),
-            reason: "FieldValueRequired",
-            message,
-        }
+        Self::new(field, "FieldValueRequired", &message)
     }
 
     /// The value is not allowed. The message contains it as JSON.
     pub fn invalid(field: impl Into<String>, value: &impl Serialize, detail: &str) -> Self {
-        let shown = serde_json::to_string(value).unwrap_or_else(|_| "?".to_owned());
-        Self {
-            field: field.into(),
-            reason: "FieldValueInvalid",
-            message: format!("Invalid value: {shown}: {detail}"),
-        }
+        let message = format!("Invalid value: {}: {detail}", shown(value));
+        Self::new(field, "FieldValueInvalid", &message)
     }
 
     /// The value has the wrong JSON type.
@@ -85,43 +101,70 @@ impl FieldError {
         value: &impl Serialize,
         supported: &[String],
     ) -> Self {
-        let shown = serde_json::to_string(value).unwrap_or_else(|_| "?".to_owned());
         let quoted: Vec<_> = supported.iter().map(|s| format!("{s:?}")).collect();
-        Self {
-            field: field.into(),
-            reason: "FieldValueNotSupported",
-            message: format!(
-                "Unsupported value: {shown}: supported values: {}",
-                quoted.join(", ")
-            ),
-        }
+        let message = format!(
+            "Unsupported value: {}: supported values: {}",
+            shown(value),
+            quoted.join(", ")
+        );
+        Self::new(field, "FieldValueNotSupported", &message)
     }
 
     /// The field must not be set or changed.
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
-        Self {
-            field: field.into(),
-            reason: "FieldValueForbidden",
-            message: format!("Forbidden: {detail}"),
-        }
+        Self::new(
+            field,
+            "FieldValueForbidden",
+            &format!("Forbidden: {detail}"),
+        )
     }
 
     /// The text is too long. The message always says bytes, as in apimachinery.
     pub fn too_long(field: impl Into<String>, max: u64) -> Self {
-        Self {
-            field: field.into(),
-            reason: "FieldValueTooLong",
-            message: format!("Too long: may not be more than {max} bytes"),
-        }
+        let message = format!("Too long: may not be more than {max} bytes");
+        Self::new(field, "FieldValueTooLong", &message)
     }
 
     /// The list has more items than allowed.
     pub fn too_many(field: impl Into<String>, given: u64, max: u64) -> Self {
-        Self {
-            field: field.into(),
-            reason: "FieldValueTooMany",
-            message: format!("Too many: {given}: must have at most {max} items"),
+        let message = format!("Too many: {given}: must have at most {max} items");
+        Self::new(field, "FieldValueTooMany", &message)
+    }
+}
+
+/// A value as JSON, in the length in which an error quotes it.
+fn shown(value: &impl Serialize) -> String {
+    serde_json::to_string(value).map_or_else(|_| "?".to_owned(), |json| excerpt(&json))
+}
+
+/// Collects the first errors of a request, and only counts the others. Use it where the client chooses how many errors there
+/// are, as for the items of a list. The count survives the conversion to a `Vec`, and [`ApiError::invalid`] reports it.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct FieldErrors(Vec<FieldError>);
+
+impl FieldErrors {
+    /// Adds an error, or counts it.
+    pub fn push(&mut self, error: FieldError) {
+        let is_full = self.0.len() >= MAX_REPORTED;
+        match self.0.last_mut() {
+            Some(last) if is_full => last.omitted += 1 + error.omitted,
+            Some(_) | None => self.0.push(error),
         }
+    }
+}
+
+impl Extend<FieldError> for FieldErrors {
+    fn extend<I: IntoIterator<Item = FieldError>>(&mut self, errors: I) {
+        for error in errors {
+            self.push(error);
+        }
+    }
+}
+
+impl From<FieldErrors> for Vec<FieldError> {
+    fn from(errors: FieldErrors) -> Self {
+        errors.0
     }
 }
 
@@ -146,6 +189,25 @@ struct Details {
     causes: Vec<Cause>,
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_seconds: Option<u32>,
+    /// The number of causes that did not fit.
+    #[serde(skip)]
+    omitted_causes: usize,
+}
+
+impl Details {
+    /// The details as the client gets them. kubectl prints only the causes of an invalid object, so the last of them counts
+    /// those that are left out.
+    fn for_client(&self) -> Self {
+        let mut details = self.clone();
+        if self.omitted_causes > 0 {
+            details.causes.push(Cause {
+                reason: "CausesOmitted".to_owned(),
+                message: format!("and {} more", self.omitted_causes),
+                field: "…".to_owned(),
+            });
+        }
+        details
+    }
 }
 
 /// An error response to a request. Its message goes to the client; the cause of [`Self::internal`] goes only to the
@@ -182,8 +244,8 @@ impl ApiError {
     pub fn new(code: StatusCode, reason: &str, message: impl Into<String>) -> Self {
         Self(Box::new(Inner {
             code,
-            reason: reason.to_owned(),
-            message: message.into(),
+            reason: excerpt(reason),
+            message: abridged(&message.into(), MAX_MESSAGE_BYTES),
             details: None,
             continue_token: None,
             internal: None,
@@ -197,7 +259,7 @@ impl ApiError {
         let details = self.0.details.get_or_insert_default();
         details.group.clone_from(&gr.group);
         details.kind.clone_from(&gr.resource);
-        name.clone_into(&mut details.name);
+        details.name = excerpt(name);
         self
     }
 
@@ -270,12 +332,11 @@ impl ApiError {
 
     /// 422: fields are invalid. The message names kind and group.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
+        let name = excerpt(name);
+        let omitted = errors.iter().map(|error| error.omitted).sum();
         let list = match errors {
-            [one] => one.to_string(),
-            many => {
-                let lines: Vec<_> = many.iter().map(ToString::to_string).collect();
-                format!("[{}]", lines.join(", "))
-            },
+            [one] if omitted == 0 => one.to_string(),
+            many => format!("[{}]", listed(many, ", ", omitted)),
         };
         let qualified = if group.is_empty() {
             kind.to_owned()
@@ -288,19 +349,15 @@ impl ApiError {
             format!("{qualified} {name:?} is invalid: {list}"),
         );
         error.0.details = Some(Details {
-            name: name.to_owned(),
+            name,
             group: group.to_owned(),
             kind: kind.to_owned(),
-            causes: errors
-                .iter()
-                .map(|e| Cause {
-                    reason: e.reason.to_owned(),
-                    message: e.message.clone(),
-                    field: e.field.clone(),
-                })
-                .collect(),
             ..Details::default()
         });
+        for one in errors {
+            error = error.cause(one.reason, &one.message, &one.field);
+        }
+        error.0.details.get_or_insert_default().omitted_causes += omitted;
         error
     }
 
@@ -366,6 +423,18 @@ impl ApiError {
         )
     }
 
+    /// 413: the body, or the object after a patch, has more than `limit` values.
+    pub(crate) fn too_many_values(limit: usize) -> Self {
+        Self::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "RequestEntityTooLarge",
+            format!(
+                "Request entity too large: the limit is {limit} values, and each field and each item of a list counts as one; \
+                 shorten the longest list or map"
+            ),
+        )
+    }
+
     /// 410: the history of this resourceVersion is compacted.
     pub(crate) fn expired(message: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "Expired", message)
@@ -413,14 +482,35 @@ impl ApiError {
         error
     }
 
-    /// Adds an entry to `details.causes`.
+    /// Adds an entry to `details.causes`. If they are full, it is only counted.
     #[must_use]
     pub fn cause(mut self, reason: &str, message: impl Into<String>, field: &str) -> Self {
-        self.0.details.get_or_insert_default().causes.push(Cause {
-            reason: reason.to_owned(),
-            message: message.into(),
-            field: field.to_owned(),
-        });
+        let cause = Cause {
+            reason: excerpt(reason),
+            message: abridged(&message.into(), MAX_CAUSE_BYTES),
+            field: excerpt(field),
+        };
+        let details = self.0.details.get_or_insert_default();
+        let bytes: usize = details.causes.iter().map(Cause::bytes).sum();
+        let fits = details.causes.len() < MAX_REPORTED && bytes + cause.bytes() <= MAX_LIST_BYTES;
+        if fits && details.omitted_causes == 0 {
+            details.causes.push(cause);
+        } else {
+            details.omitted_causes += 1;
+        }
+        self
+    }
+
+    /// Keeps only the first cause, and an excerpt of the message.
+    pub(crate) fn brief(mut self) -> Self {
+        self.0.message = excerpt(&self.0.message);
+        if let Some(details) = &mut self.0.details {
+            details.omitted_causes += details.causes.len().saturating_sub(1);
+            details.causes.truncate(1);
+            for cause in &mut details.causes {
+                cause.message = excerpt(&cause.message);
+            }
+        }
         self
     }
 
@@ -510,7 +600,7 @@ impl ApiError {
             #[serde(skip_serializing_if = "str::is_empty")]
             reason: &'a str,
             #[serde(skip_serializing_if = "Option::is_none")]
-            details: Option<&'a Details>,
+            details: Option<Details>,
             code: u16,
         }
         serde_json::to_vec(&Body {
@@ -522,7 +612,7 @@ impl ApiError {
             status: "Failure",
             message: &self.0.message,
             reason: &self.0.reason,
-            details: self.0.details.as_ref(),
+            details: self.0.details.as_ref().map(Details::for_client),
             code: self.0.code.as_u16(),
         })
         .unwrap_or_default()

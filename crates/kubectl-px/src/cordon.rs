@@ -8,6 +8,7 @@ use crawl_api::text::single_line;
 use crawl_api::{conditions, names};
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch};
+use runtime_kit::shell;
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -121,7 +122,10 @@ async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
         {
             continue;
         }
-        let flag = format!("--pool {}/{pool}", session.namespace);
+        let flag = format!(
+            "--pool {}",
+            shell::word(&format!("{}/{pool}", session.namespace))
+        );
         let replace = format!(" To give it new machines, run kubectl px replace {flag}.");
         print_to_stderr(&format!(
             "Warning: pool {pool} has no proxy left that can be leased, and a drain starts no other.{} To use the drained \

@@ -2,6 +2,7 @@
 
 use crawl_api::lease::PoolRef;
 use runtime_kit::names::{dns_label_errors, subdomain_errors};
+use runtime_kit::shell;
 
 use crate::error::Error;
 use crate::session::{KubeFlags, Session};
@@ -40,7 +41,8 @@ impl PoolFlags {
         if let Some(namespace) = &self.pool_namespace {
             let Some(PoolRef { name, .. }) = pools.first() else {
                 return Err(Error::Usage(format!(
-                    "--pool-namespace needs a pool: write --pool {namespace}/NAME"
+                    "--pool-namespace needs a pool: write --pool {}/NAME",
+                    shell::word(namespace)
                 )));
             };
             spellings.push(format!("--pool-namespace {namespace}"));

@@ -5,6 +5,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{HealthCheck, Proxy};
 use crawl_api::usage::Money;
 use kube::ResourceExt;
+use runtime_kit::shell;
 use serde_json::json;
 
 use crate::doctor::{Finding, Level, Remedy, Scope};
@@ -104,7 +105,10 @@ impl<'a> ProbeCost<'a> {
         (could_be_rarer && matters).then(|| {
             Remedy::run(
                 "probe healthy proxies only every two hours, and after errors",
-                format!("kubectl patch proxypool {name}{namespace} --type merge -p '{patch}'"),
+                format!(
+                    "kubectl patch proxypool {name}{namespace} --type merge -p {}",
+                    shell::word(&patch.to_string())
+                ),
             )
         })
     }

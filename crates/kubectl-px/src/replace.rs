@@ -100,7 +100,8 @@ impl Replace {
             if replacement.try_resume(&pool.spec.replace_requests, self.selection.is_group()) {
                 print_to_stderr(&format!(
                     "Pool {} continues with the unfinished request {}, so the machines that it has replaced stay.",
-                    replacement.pool, replacement.request.token
+                    replacement.pool,
+                    single_line(&replacement.request.token)
                 ));
             } else if self.dry_run != DryRun::Client {
                 Box::pin(submit(
@@ -147,7 +148,7 @@ impl Replace {
         for proxy in selected {
             match pool_to_replace(&proxy) {
                 Ok(pool) => pools.entry(pool).or_default().push(proxy),
-                Err(problem) => problems.push(problem),
+                Err(problem) => problems.push(single_line(&problem)),
             }
         }
         problems.sort();

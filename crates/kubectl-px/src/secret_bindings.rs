@@ -1,6 +1,7 @@
 //! The two RoleBindings of docs/fleet/credentials.md, which let the servers use the Secrets of a namespace.
 
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use runtime_kit::shell;
 use serde_json::{Value, json};
 
 use crate::session::Session;
@@ -27,7 +28,9 @@ pub(crate) fn manifest(server: &str, home: &str) -> Value {
 pub(crate) fn command(server: &str, home: &str, namespace: &str) -> String {
     let name = name(server);
     format!(
-        "kubectl create rolebinding {name} -n {namespace} --clusterrole={name} --serviceaccount={home}:{server}"
+        "kubectl create rolebinding {name} -n {} --clusterrole={name} --serviceaccount={}:{server}",
+        shell::word(namespace),
+        shell::word(home)
     )
 }
 

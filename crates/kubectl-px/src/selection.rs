@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crawl_api::lease::PoolRef;
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
+use crawl_api::text::single_line;
 use kube::ResourceExt;
 use kube::api::ListParams;
 
@@ -149,7 +150,7 @@ async fn require_place(
     if places.contains(wanted) {
         return Ok(());
     }
-    let places: Vec<_> = places.into_iter().map(str::to_owned).collect();
+    let places: Vec<_> = places.into_iter().map(single_line).collect();
     let others = if places.is_empty() {
         format!("No proxy there has a {kind}.")
     } else {

@@ -12,6 +12,7 @@ use crawl_api::proxy::Proxy;
 use crawl_api::text::single_line;
 use kube::Api;
 use kube::api::PostParams;
+use runtime_kit::shell;
 
 use crate::doctor::{Scope, denial_remedy};
 use crate::error::Error;
@@ -205,7 +206,7 @@ fn remedy_without_pool(reason: Reason, asked: &Question<'_>) -> String {
     match asked.selector {
         Some(selector) if reason == Reason::InCooldown => {
             let remedy = remedy_in_pool(reason, &scope, asked.site);
-            remedy.replacen(" --all ", &format!(" -l '{selector}' "), 1)
+            remedy.replacen(" --all ", &format!(" -l {} ", shell::quoted(selector)), 1)
         },
         _ if reason == Reason::BudgetSpent => format!("{}.", reason.remedy()),
         _ => remedy_in_pool(reason, &scope, asked.site),
@@ -282,7 +283,7 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
         let namespace = asked.namespace;
         text.extend([match (&asked.pool, asked.selector) {
             (Some(pool), _) => format!("To find out why the pool has no members: {}\n", pool.doctor_command()),
-            (None, Some(_)) => format!("No proxy matches the selector. To see their labels: kubectl get proxies --show-labels -n {namespace}\n"),
+            (None, Some(_)) => format!("No proxy matches the selector. To see their labels: kubectl get proxies --show-labels -n {}\n", shell::word(namespace)),
             (None, None) => format!("Namespace {namespace} has no proxies. For a pool of another namespace, write --pool NAMESPACE/NAME.\n"),
         }]);
     }
@@ -323,11 +324,11 @@ fn explain_bans_without_cooldown(
     let namespace = summary.pool_namespace.as_deref().unwrap_or(asked.namespace);
     let top = Scope::group_of(namespace, summary.pool.as_deref())
         .command("top")
-        .unwrap_or_else(|| format!("kubectl px top -n {namespace}"));
+        .unwrap_or_else(|| format!("kubectl px top -n {}", shell::word(namespace)));
     Some(format!(
         "A proxy counts as banned until it works again, and can be leased while it has no cooldown.\n  \
          To see which proxies the site refuses: {top} --site {} --by exit\n",
-        summary.site
+        shell::word(&summary.site)
     ))
 }
 

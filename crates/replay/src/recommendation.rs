@@ -2,6 +2,7 @@
 
 use crawl_api::autoscale::behavior::ScalingBehavior;
 use crawl_api::autoscale::policy::build_scaling_behavior;
+use runtime_kit::shell;
 use scaling::Policy;
 use scaling::simulation::{ForecastingEngine, Hpa};
 
@@ -29,7 +30,8 @@ pub(super) fn autoscaler(input: &Input, tuned: &ForecastingEngine) -> anyhow::Re
     }));
     if targets(tuned) != targets(&input.policy) {
         let capacities = input.metrics.iter().zip(&input.workload.capacities);
-        let flags = capacities.map(|(name, load)| format!(" --capacity {name}={load}"));
+        let flags =
+            capacities.map(|(name, load)| format!(" --capacity {}={load}", shell::word(name)));
         text.extend([
             "\nAlso raise the targets:\n\n",
             &describe_targets(input, "targetPerReplica", &targets(tuned)),

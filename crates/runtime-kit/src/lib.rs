@@ -25,6 +25,7 @@ pub mod metrics_server;
 pub mod names;
 pub mod plural;
 pub mod reloading_file;
+pub mod shell;
 pub mod tables;
 pub mod tasks;
 pub mod text_file;

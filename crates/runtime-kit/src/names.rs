@@ -52,25 +52,44 @@ fn is_dns_label(text: &str) -> bool {
 
 /// Checks the keys and values of a label selector. Returns each reason with the path of its field within the selector, and
 /// with the invalid text.
-pub fn selector_errors(selector: &LabelSelector) -> Vec<(String, &str, String)> {
-    type Check = fn(&str) -> Vec<String>;
-    let mut texts: Vec<(String, &str, Check)> = Vec::new();
-    for (key, value) in selector.match_labels.iter().flatten() {
-        texts.push(("matchLabels".to_owned(), key, label_key_errors));
-        texts.push(("matchLabels".to_owned(), value, label_value_errors));
+pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String, &str, String)> {
+    fn first(path: String, text: &str, why: Vec<String>) -> Option<(String, &str, String)> {
+        Some((path, text, why.into_iter().next()?))
     }
-    for (index, expression) in selector.match_expressions.iter().flatten().enumerate() {
-        let path = format!("matchExpressions[{index}]");
-        texts.push((format!("{path}.key"), &expression.key, label_key_errors));
-        for value in expression.values.iter().flatten() {
-            texts.push((format!("{path}.values"), value, label_value_errors));
-        }
-    }
-    let invalid = texts.into_iter().filter_map(|(path, text, check)| {
-        let why = check(text).into_iter().next()?;
-        Some((path, text, why))
+    let labels = selector.match_labels.iter().flatten();
+    let in_labels = labels.flat_map(|(key, value)| {
+        [
+            first("matchLabels".to_owned(), key, label_key_errors(key)),
+            first("matchLabels".to_owned(), value, label_value_errors(value)),
+        ]
     });
-    invalid.collect()
+    let expressions = selector.match_expressions.iter().flatten().enumerate();
+    let in_expressions = expressions.flat_map(|(index, expression)| {
+        let path = move |field: &str| format!("matchExpressions[{index}].{field}");
+        let key = &expression.key;
+        let values = expression.values.iter().flatten();
+        std::iter::once(first(path("key"), key, label_key_errors(key)))
+            .chain(values.map(move |value| first(path("values"), value, label_value_errors(value))))
+    });
+    in_labels.chain(in_expressions).flatten()
+}
+
+/// Checks a key of the data of a Secret, as `IsConfigMapKey`.
+pub fn secret_key_errors(key: &str) -> Vec<String> {
+    let mut errors = Vec::new();
+    if key.len() > 253 {
+        errors.push(too_long(253));
+    }
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if key.is_empty() || !key.chars().all(is_allowed) {
+        errors.push("a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')".to_owned());
+    }
+    if matches!(key, "." | "..") {
+        errors.push(format!("must not be '{key}'"));
+    } else if key.starts_with("..") {
+        errors.push("must not start with '..'".to_owned());
+    }
+    errors
 }
 
 /// Checks the key of a label or annotation: `[prefix/]name`.
@@ -141,6 +160,25 @@ mod tests {
         }
         for bad in ["", "A", "a_b", "-a", "a-", "a..b", ".", "a/b"] {
             assert_eq!(subdomain_errors(bad).len(), 1, "{bad}");
+        }
+    }
+
+    #[test]
+    fn keys_of_secrets_are_names_of_files() {
+        for good in ["proxies", "user-data", ".a_B.txt"] {
+            assert!(secret_key_errors(good).is_empty(), "{good}");
+        }
+        for bad in [
+            "",
+            ".",
+            "..",
+            "..a",
+            "a/b",
+            "a b",
+            "k;$(id)",
+            &"a".repeat(254),
+        ] {
+            assert_eq!(secret_key_errors(bad).len(), 1, "{bad}");
         }
     }
 

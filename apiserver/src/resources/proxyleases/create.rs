@@ -74,10 +74,13 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         Ok(())
     }
 
+    fn validate_size(&self, lease: &ProxyLease) -> Vec<FieldError> {
+        validate_size(lease, None)
+    }
+
     fn validate(&self, ctx: &RequestCtx, lease: &ProxyLease) -> Vec<FieldError> {
         let spec = &lease.spec;
         let mut errors = validate_owners(lease);
-        errors.extend(validate_size(lease, None));
         errors.extend(self.validate_ttl(ctx, lease));
         errors.extend(references::validate_candidates(spec));
         if spec.pool_ref.is_some() && spec.selector.is_some() {

@@ -46,7 +46,10 @@ impl ReviewStrategy<LeaseReview> for Review {
         let Self(strategy) = self;
         let mut lease = lease(&review.spec);
         strategy.prepare(ctx, &mut lease)?;
-        let errors = strategy.validate(ctx, &lease);
+        let mut errors = strategy.validate_size(&lease);
+        if errors.is_empty() {
+            errors = strategy.validate(ctx, &lease);
+        }
         if !errors.is_empty() {
             return Err(invalid(&lease, &errors));
         }

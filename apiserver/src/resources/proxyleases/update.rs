@@ -40,6 +40,10 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         Ok(())
     }
 
+    fn validate_size(&self, new: &ProxyLease, old: &ProxyLease) -> Vec<FieldError> {
+        validate_size(new, Some(old))
+    }
+
     fn validate(&self, ctx: &RequestCtx, new: &ProxyLease, old: &ProxyLease) -> Vec<FieldError> {
         let changed = fields::changed_fields(&ctx.namespace, &new.spec, &old.spec);
         let mut errors: Vec<_> = changed
@@ -49,7 +53,6 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         if new.metadata.owner_references != old.metadata.owner_references {
             errors.extend(validate_owners(new));
         }
-        errors.extend(validate_size(new, Some(old)));
         errors
     }
 

@@ -12,6 +12,7 @@ mod exit_order;
 mod fallback;
 mod foreign_bans;
 mod full_store;
+mod large_requests;
 mod lease_api;
 mod lease_credentials;
 mod owner_bans;

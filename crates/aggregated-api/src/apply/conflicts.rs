@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use super::field_set::FieldSet;
 use super::managers::Manager;
-use crate::error::ApiError;
+use crate::error::{ApiError, listed};
 
 /// The fields that each manager would lose.
 pub(super) type Conflicts = BTreeMap<Manager, FieldSet>;
@@ -26,8 +26,8 @@ pub(super) fn refuse(conflicts: &Conflicts) -> Result<(), ApiError> {
         [] => return Ok(()),
         [(with, path)] => format!("Apply failed with 1 conflict: {with}: {path}"),
         many => {
-            let (count, lines) = (many.len(), lines.join("\n"));
-            format!("Apply failed with {count} conflicts: {lines}")
+            let lines = listed(&lines, "\n", 0);
+            format!("Apply failed with {} conflicts: {lines}", many.len())
         },
     };
     let error = ApiError::new(StatusCode::CONFLICT, "Conflict", message);

@@ -6,13 +6,20 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess,
 use serde_json::{Map, Value};
 use serde_saphyr::DuplicateKeyPolicy;
 
-use crate::error::ApiError;
+use crate::error::{ApiError, MAX_REPORTED, excerpt};
 
 /// Maximum nesting of a body.
 const MAX_DEPTH: usize = 128;
 
-/// Most duplicate and most unknown fields that are reported.
-pub(crate) const MAX_REPORTED: usize = 100;
+/// Most bytes of all keys and strings of a body. Only YAML can have more than the body itself, because its aliases repeat them.
+const MAX_TEXT_BYTES: usize = 6 << 20;
+
+/// The YAML parser buffers the value of a merge key before we can count it, so it has a limit of its own, in which keys count too.
+/// That limit exceeds ours by this many nodes.
+const ROOM_FOR_YAML_KEYS: usize = 20_000;
+
+/// Most tokens of a YAML body that the parser remembers for aliases. It remembers a token once for each anchor around it.
+const MAX_ANCHORED_TOKENS: usize = 100_000;
 
 /// A decoded body.
 #[derive(Clone, Debug, Default)]
@@ -32,39 +39,68 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-/// Decodes a whole body.
+/// Decodes a whole body. A value takes up to two hundred times as much memory as its text, so their number has a limit.
 ///
 /// # Errors
-/// 400 with the position of the syntax error.
-pub(crate) fn decode(body: &[u8], format: Format) -> Result<Decoded, ApiError> {
-    let mut duplicates = Vec::new();
-    let visitor = FindDuplicates {
+/// 400 with the position of the syntax error, 413 for more than `max_values` values.
+pub(crate) fn decode(body: &[u8], format: Format, max_values: usize) -> Result<Decoded, ApiError> {
+    let mut progress = Progress {
+        max_values,
+        ..Progress::default()
+    };
+    let value = read(body, format, &mut progress);
+    if progress.has_too_many_values() {
+        return Err(ApiError::too_many_values(max_values));
+    }
+    Ok(Decoded {
+        value: value?,
+        duplicates: progress.duplicates,
+    })
+}
+
+fn read(body: &[u8], format: Format, progress: &mut Progress) -> Result<Value, ApiError> {
+    let max_nodes = progress.max_values.saturating_add(ROOM_FOR_YAML_KEYS);
+    let visitor = Reader {
         path: Path::Root,
-        duplicates: &mut duplicates,
+        progress,
         depth: 0,
     };
-    let value = match format {
+    match format {
         Format::Json => {
             let mut reader = serde_json::Deserializer::from_slice(body);
             let value = visitor
                 .deserialize(&mut reader)
                 .map_err(|e| malformed(&e))?;
             reader.end().map_err(|e| malformed(&e))?;
-            value
+            Ok(value)
         },
         Format::Yaml => {
             let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
             let options = serde_saphyr::options! {
                 duplicate_keys: DuplicateKeyPolicy::PassThrough,
+                budget: serde_saphyr::budget! {
+                    max_nodes: max_nodes.min(serde_saphyr::Budget::default().max_nodes),
+                    max_recorded_anchor_events: MAX_ANCHORED_TOKENS,
+                    max_recorded_anchor_bytes: MAX_TEXT_BYTES,
+                    max_total_scalar_bytes: 2 * MAX_TEXT_BYTES,
+                },
             };
             serde_saphyr::with_deserializer_from_str_with_options(text, options, |reader| {
                 visitor.deserialize(reader)
             })
-            .map_err(|e| malformed(&e))?
+            .map_err(|e| malformed(&e))
         },
-        Format::Protobuf => return Err(malformed(&"protobuf is not supported")),
-    };
-    Ok(Decoded { value, duplicates })
+        Format::Protobuf => Err(malformed(&"protobuf is not supported")),
+    }
+}
+
+/// The number of values in a document, as [`decode`] counts them.
+pub(crate) fn count_values(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(count_values).sum::<usize>(),
+        Value::Object(members) => 1 + members.values().map(count_values).sum::<usize>(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 1,
+    }
 }
 
 fn malformed(error: &dyn fmt::Display) -> ApiError {
@@ -83,29 +119,57 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root => Ok(()),
-            Self::Key(Self::Root, key) => f.write_str(key),
-            Self::Key(parent, key) => write!(f, "{parent}.{key}"),
+            Self::Key(Self::Root, key) => f.write_str(&excerpt(key)),
+            Self::Key(parent, key) => write!(f, "{parent}.{}", excerpt(key)),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }
 }
 
-/// Deserializes a [`Value`], and records duplicate keys.
-struct FindDuplicates<'a> {
+/// What has been read of a body so far.
+#[derive(Default)]
+struct Progress {
+    duplicates: Vec<String>,
+    values: usize,
+    max_values: usize,
+    text_bytes: usize,
+}
+
+impl Progress {
+    fn has_too_many_values(&self) -> bool {
+        self.values > self.max_values
+    }
+
+    fn count_text<E: serde::de::Error>(&mut self, text: &str) -> Result<(), E> {
+        self.text_bytes += text.len();
+        if self.text_bytes > MAX_TEXT_BYTES {
+            let why = format!("its aliases expand to more than {MAX_TEXT_BYTES} bytes");
+            return Err(E::custom(why));
+        }
+        Ok(())
+    }
+}
+
+/// Deserializes a [`Value`] within the limits, and records duplicate keys.
+struct Reader<'a> {
     path: Path<'a>,
-    duplicates: &'a mut Vec<String>,
+    progress: &'a mut Progress,
     depth: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for FindDuplicates<'_> {
+impl<'de> DeserializeSeed<'de> for Reader<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        self.progress.values += 1;
+        if self.progress.has_too_many_values() {
+            return Err(D::Error::custom("too many values"));
+        }
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for FindDuplicates<'_> {
+impl<'de> Visitor<'de> for Reader<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -128,11 +192,12 @@ impl<'de> Visitor<'de> for FindDuplicates<'_> {
         Ok(Value::from(v))
     }
 
-    fn visit_str<E>(self, v: &str) -> Result<Value, E> {
-        Ok(Value::String(v.to_owned()))
+    fn visit_str<E: serde::de::Error>(self, v: &str) -> Result<Value, E> {
+        self.visit_string(v.to_owned())
     }
 
-    fn visit_string<E>(self, v: String) -> Result<Value, E> {
+    fn visit_string<E: serde::de::Error>(self, v: String) -> Result<Value, E> {
+        self.progress.count_text(&v)?;
         Ok(Value::String(v))
     }
 
@@ -152,9 +217,9 @@ impl<'de> Visitor<'de> for FindDuplicates<'_> {
         }
         let mut items = Vec::new();
         loop {
-            let visitor = FindDuplicates {
+            let visitor = Reader {
                 path: Path::Index(&self.path, items.len()),
-                duplicates: &mut *self.duplicates,
+                progress: &mut *self.progress,
                 depth: self.depth + 1,
             };
             match seq.next_element_seed(visitor)? {
@@ -173,15 +238,17 @@ impl<'de> Visitor<'de> for FindDuplicates<'_> {
         let mut object = Map::new();
         while let Some(key) = map.next_key::<String>()? {
             let path = Path::Key(&self.path, &key);
-            if object.contains_key(&key) && self.duplicates.len() < MAX_REPORTED {
-                let path = path.to_string();
-                if !self.duplicates.contains(&path) {
-                    self.duplicates.push(path);
+            self.progress.count_text(&key)?;
+            let duplicates = &mut self.progress.duplicates;
+            if object.contains_key(&key) && duplicates.len() < MAX_REPORTED {
+                let path = excerpt(&path.to_string());
+                if !duplicates.contains(&path) {
+                    duplicates.push(path);
                 }
             }
-            let visitor = FindDuplicates {
+            let visitor = Reader {
                 path,
-                duplicates: &mut *self.duplicates,
+                progress: &mut *self.progress,
                 depth: self.depth + 1,
             };
             let value = map.next_value_seed(visitor)?;
@@ -194,6 +261,27 @@ impl<'de> Visitor<'de> for FindDuplicates<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn decode(body: &[u8], format: Format) -> Result<Decoded, ApiError> {
+        super::decode(body, format, usize::MAX)
+    }
+
+    #[test]
+    fn every_value_counts_towards_the_limit() {
+        let body = br#"{"a": [1, null, {"b": "c"}]}"#;
+        for format in [Format::Json, Format::Yaml] {
+            let decoded = super::decode(body, format, 6).unwrap();
+            assert_eq!(count_values(&decoded.value), 6);
+            assert_eq!(super::decode(body, format, 5).unwrap_err().code(), 413);
+        }
+    }
+
+    #[test]
+    fn aliases_cannot_repeat_a_long_text_without_limit() {
+        let body = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(70));
+        let refusal = decode(body.as_bytes(), Format::Yaml).unwrap_err();
+        assert!(refusal.to_string().contains("aliases expand"), "{refusal}");
+    }
 
     #[test]
     fn the_last_of_duplicate_keys_wins_and_its_path_is_reported() {

@@ -4,7 +4,7 @@ use http::{HeaderMap, StatusCode};
 use json_patch::PatchOperation;
 use serde_json::Value;
 
-use super::decode::{Decoded, Format, decode};
+use super::decode::{Decoded, Format, count_values, decode};
 use super::negotiate::content_type;
 use crate::error::ApiError;
 
@@ -49,15 +49,23 @@ impl PatchFormat {
 /// Decodes the body of a server-side apply, which is YAML or JSON.
 ///
 /// # Errors
-/// 400 when it is not an object.
-pub(crate) fn decode_manifest(body: &[u8]) -> Result<Decoded, ApiError> {
-    let manifest = decode(body, Format::Json).or_else(|_| decode(body, Format::Yaml));
+/// 400 when it is not an object, 413 when it has more than `max_values` values.
+pub(crate) fn decode_manifest(body: &[u8], max_values: usize) -> Result<Decoded, ApiError> {
+    let manifest = match decode(body, Format::Json, max_values) {
+        Err(error) if !is_too_large(&error) => decode(body, Format::Yaml, max_values),
+        as_json => as_json,
+    };
     let why = match manifest {
         Ok(manifest) if manifest.value.is_object() => return Ok(manifest),
         Ok(_) => "it is not an object".to_owned(),
+        Err(error) if is_too_large(&error) => return Err(error),
         Err(error) => error.to_string(),
     };
     Err(ApiError::bad_request(format!("error decoding YAML: {why}")))
+}
+
+fn is_too_large(error: &ApiError) -> bool {
+    error.code() == StatusCode::PAYLOAD_TOO_LARGE
 }
 
 /// A decoded patch.
@@ -73,19 +81,29 @@ impl Patch {
     /// Changes `document`.
     ///
     /// # Errors
-    /// 422 when an operation fails. Then `document` may be partly changed.
-    pub(crate) fn apply(&self, document: &mut Value) -> Result<(), ApiError> {
+    /// 422 when an operation fails, 413 when the patch copies more than `max_values` values. Then `document` may be partly
+    /// changed.
+    pub(crate) fn apply(&self, document: &mut Value, max_values: usize) -> Result<(), ApiError> {
         match self {
             Self::Merge(patch) => json_patch::merge(document, &patch.value),
-            Self::Json(patch) => apply(document, patch)?,
+            Self::Json(patch) => apply(document, patch, max_values)?,
         }
         Ok(())
     }
 }
 
 /// # Errors
-/// 400 when the body is not a JSON patch, 413 when it has too many operations.
-pub(crate) fn decode_json_patch(body: &[u8]) -> Result<json_patch::Patch, ApiError> {
+/// 400 when the body is not a JSON patch, 413 when it has too many operations or values.
+pub(crate) fn decode_json_patch(
+    body: &[u8],
+    max_values: usize,
+) -> Result<json_patch::Patch, ApiError> {
+    // This pass only counts the values. The next one describes a malformed patch better.
+    if let Err(error) = decode(body, Format::Json, max_values)
+        && is_too_large(&error)
+    {
+        return Err(error);
+    }
     let patch: json_patch::Patch = serde_json::from_slice(body)
         .map_err(|e| ApiError::bad_request(format!("invalid JSON patch: {e}")))?;
     if patch.0.len() > MAX_OPERATIONS {
@@ -105,14 +123,23 @@ pub(crate) fn decode_json_patch(body: &[u8]) -> Result<json_patch::Patch, ApiErr
 ///
 /// # Errors
 /// 422 for an operation that fails, copies too much or nests too deep. Then `document` is partly changed.
-fn apply(document: &mut Value, patch: &json_patch::Patch) -> Result<(), ApiError> {
+fn apply(
+    document: &mut Value,
+    patch: &json_patch::Patch,
+    max_values: usize,
+) -> Result<(), ApiError> {
     let mut copied = 0;
+    let mut copied_values = 0;
     // An upper bound. The exact depth is computed only when the bound exceeds the limit.
     let mut depth = depth_of(document);
     for (index, operation) in patch.0.iter().enumerate() {
         if let PatchOperation::Copy(copy) = operation
             && let Some(value) = document.pointer(copy.from.as_str())
         {
+            copied_values += count_values(value);
+            if copied_values > max_values {
+                return Err(ApiError::too_many_values(max_values));
+            }
             copied += value.to_string().len();
             if copied > MAX_COPIED {
                 return Err(refused(&format!(
@@ -178,7 +205,7 @@ mod tests {
 
     fn patched(document: Value, operations: &[Value]) -> Result<Value, String> {
         let mut document = document;
-        apply(&mut document, &read(operations))
+        apply(&mut document, &read(operations), usize::MAX)
             .map(|()| document)
             .map_err(|refusal| refusal.to_string())
     }

@@ -25,9 +25,10 @@ pub(super) fn validation(
     admission: &Arc<ValidatingAdmission>,
     request: &ResourceRequest,
     authorized: &AuthorizedRequest,
+    max_values: usize,
 ) -> Option<Box<Validation>> {
     validation_with(admission, request, |is_delete| {
-        options(authorized, is_delete)
+        options(authorized, is_delete, max_values)
     })
 }
 
@@ -64,7 +65,7 @@ pub(super) fn validation_with(
 }
 
 /// The handler refuses invalid options before admission.
-fn options(request: &AuthorizedRequest, is_delete: bool) -> Map<String, Value> {
+fn options(request: &AuthorizedRequest, is_delete: bool, max_values: usize) -> Map<String, Value> {
     let names: &[&str] = if is_delete {
         &DELETE_OPTIONS
     } else {
@@ -72,7 +73,7 @@ fn options(request: &AuthorizedRequest, is_delete: bool) -> Map<String, Value> {
     };
     let format = body_format(&request.parts.headers).ok();
     let format = format.filter(|_| is_delete && !request.body.is_empty());
-    let body = format.and_then(|format| decode(&request.body, format).ok());
+    let body = format.and_then(|format| decode(&request.body, format, max_values).ok());
     let query = &request.info.query;
     let given = |name: &str| query.get(name).filter(|value| !value.is_empty());
     let option = |name: &str| match (&body, name) {

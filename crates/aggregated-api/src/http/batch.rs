@@ -18,6 +18,7 @@ use serde_json::{Map, Value, json};
 use super::admission::validation_with;
 use super::body::check_subresource_body;
 use super::filters::audit_id::AUDIT_ID;
+use super::filters::warnings::limit;
 use super::request::ResourceRequest;
 use super::response::{HandlerResult, value};
 use super::router::{AuthorizedRequest, Kinds, RegisteredKind, Router};
@@ -31,6 +32,11 @@ use crate::registry::write::{WriteRequest, WriteResponse};
 use crate::schema::discovery::ServedSubresource;
 
 const MAX_ITEMS: usize = 256;
+/// A batch may have this many values for each possible item, in addition to those of a single request.
+const VALUES_PER_ITEM: usize = 128;
+/// The items of a batch share this many bytes for their refusals, and as many for their warnings. A refusal above its share
+/// keeps only its first cause.
+const SHARED_BYTES: usize = 128 * 1024;
 /// So many objects of a batch are written at the same time, so that the store can commit them together.
 const CONCURRENT_OBJECTS: usize = 32;
 /// Clients may add the last three to every body, and they have no effect.
@@ -84,6 +90,8 @@ struct Batch<'a> {
     request: &'a ResourceRequest,
     authorized: &'a AuthorizedRequest,
     options: WriteOptions,
+    /// The part of [`SHARED_BYTES`] that each item has.
+    share: usize,
 }
 
 impl Router {
@@ -94,14 +102,10 @@ impl Router {
         authorized: &AuthorizedRequest,
     ) -> HandlerResult {
         let representation = authorized.representation.clone()?;
-        let batch = &Batch {
-            router: self,
-            served,
-            request,
-            authorized,
-            options: WriteOptions::parse(&authorized.info.query, "CreateOptions", false)?,
-        };
-        let mut body = decode(&authorized.body, body_format(&authorized.parts.headers)?)?.value;
+        let options = WriteOptions::parse(&authorized.info.query, "CreateOptions", false)?;
+        let format = body_format(&authorized.parts.headers)?;
+        let max_values = self.max_values.saturating_add(MAX_ITEMS * VALUES_PER_ITEM);
+        let mut body = decode(&authorized.body, format, max_values)?.value;
         check_fields(&body)?;
         let items = match body.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) if items.len() <= MAX_ITEMS => items,
@@ -109,6 +113,14 @@ impl Router {
                 let why = format!("items: must be a list of at most {MAX_ITEMS} requests");
                 return Err(ApiError::bad_request(why));
             },
+        };
+        let batch = &Batch {
+            router: self,
+            served,
+            request,
+            authorized,
+            options,
+            share: SHARED_BYTES / items.len().max(1),
         };
         let mut answers = vec![Value::Null; items.len()];
         let mut by_name = BTreeMap::<String, Vec<(usize, Value)>>::new();
@@ -166,6 +178,8 @@ impl Batch<'_> {
         let (code, body) = match result {
             Ok(body) => (StatusCode::CREATED, body),
             Err(error) => {
+                let fits = error.to_json().len() <= self.share;
+                let error = if fits { error } else { error.brief() };
                 let status = serde_json::from_slice(&error.to_json());
                 (error.code(), status.unwrap_or_default())
             },
@@ -174,7 +188,7 @@ impl Batch<'_> {
         self.router.batch_items.0.with_label_values(&labels).inc();
         let mut answer = json!({"code": code.as_u16()});
         answer["body"] = body;
-        let warnings = warnings.take();
+        let warnings = limit(warnings.take(), self.share);
         if !warnings.is_empty() {
             answer["warnings"] = warnings.into();
         }
@@ -260,6 +274,7 @@ impl Batch<'_> {
             authorizer: Arc::clone(&router.authorizer),
             warnings,
             field_manager: field_manager(&authorized.info.query, &authorized.parts.headers),
+            max_values: router.max_values,
             kept: Mutex::default(),
         };
         let body = Decoded {

@@ -11,11 +11,12 @@ pub(super) fn delete_options(
     query: &Query,
     body: &[u8],
     headers: &http::HeaderMap,
+    max_values: usize,
 ) -> Result<DeleteOptions, ApiError> {
     let value = if body.is_empty() {
         None
     } else {
-        Some(decode(body, body_format(headers)?)?.value)
+        Some(decode(body, body_format(headers)?, max_values)?.value)
     };
     DeleteOptions::parse(query, value)
 }

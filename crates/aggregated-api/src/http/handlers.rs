@@ -55,8 +55,8 @@ impl Router {
             return self.watch(&stored, request, authorized).await;
         }
         let admission = self.admission.as_ref();
-        let validation =
-            admission.and_then(|admission| validation(admission, request, &authorized));
+        let validation = admission
+            .and_then(|admission| validation(admission, request, &authorized, self.max_values));
         let AuthorizedRequest {
             info,
             parts,
@@ -90,6 +90,7 @@ impl Router {
                 authorizer: Arc::clone(&self.authorizer),
                 warnings,
                 field_manager: String::new(),
+                max_values: self.max_values,
                 kept: Mutex::default(),
             },
         };
@@ -227,7 +228,7 @@ impl Call<'_> {
     async fn create(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let field_validation = self.write_options("CreateOptions")?;
-        let body = decode(&self.body, body_format(self.headers)?)?;
+        let body = self.decode_body()?;
         let request = WriteRequest::Create(body);
         let response = self.write(field_validation, request).await?;
         self.written(StatusCode::CREATED, response, representation)
@@ -249,7 +250,7 @@ impl Call<'_> {
                 duplicates: Vec::new(),
             }
         } else {
-            decode(&self.body, body_format(self.headers)?)?
+            self.decode_body()?
         };
         let api_version = &self.resource.info().api_version;
         check_subresource_body(&body.value, &subresource.kind, api_version, self.name)?;
@@ -261,7 +262,7 @@ impl Call<'_> {
     async fn update(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
         let field_validation = self.write_options("UpdateOptions")?;
-        let body = decode(&self.body, body_format(self.headers)?)?;
+        let body = self.decode_body()?;
         if self.part == Part::Scale {
             let (group, version) = scale::GROUP_VERSION;
             let api_version = format!("{group}/{version}");
@@ -277,11 +278,14 @@ impl Call<'_> {
         let representation = self.representation.clone()?;
         let field_validation = self.parse_options("PatchOptions", format == PatchFormat::Apply)?;
         let body = &self.body;
+        let max_values = self.ctx.max_values;
         let change = match format {
-            PatchFormat::Json => Change::Patch(Patch::Json(decode_json_patch(body)?)),
-            PatchFormat::Merge => Change::Patch(Patch::Merge(decode(body, Format::Json)?)),
+            PatchFormat::Json => Change::Patch(Patch::Json(decode_json_patch(body, max_values)?)),
+            PatchFormat::Merge => {
+                Change::Patch(Patch::Merge(decode(body, Format::Json, max_values)?))
+            },
             PatchFormat::Apply => Change::Apply(Manifest {
-                body: decode_manifest(body)?,
+                body: decode_manifest(body, max_values)?,
                 force: self.query.flag("force"),
             }),
         };
@@ -329,6 +333,10 @@ impl Call<'_> {
         list(&page, self.resource.info(), representation, self.ctx.now)
     }
 
+    fn decode_body(&self) -> Result<Decoded, ApiError> {
+        decode(&self.body, body_format(self.headers)?, self.ctx.max_values)
+    }
+
     fn write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
         self.parse_options(kind, false)
     }
@@ -341,7 +349,7 @@ impl Call<'_> {
     }
 
     fn delete_options(&mut self) -> Result<DeleteOptions, ApiError> {
-        let options = delete_options(self.query, &self.body, self.headers)?;
+        let options = delete_options(self.query, &self.body, self.headers, self.ctx.max_values)?;
         self.ctx.dry_run = options.dry_run;
         Ok(options)
     }

@@ -45,6 +45,8 @@ pub(super) struct Router {
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
     pub(super) admission: Option<Arc<ValidatingAdmission>>,
     pub(super) clock: Arc<dyn Clock>,
+    /// The most values in a body.
+    pub(super) max_values: usize,
 }
 
 /// All kinds in all versions.

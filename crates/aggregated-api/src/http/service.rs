@@ -51,6 +51,7 @@ pub struct ApiServiceBuilder {
     ready_checks: Vec<(String, ReadyCheck)>,
     role_checks: Vec<(String, ReadyCheck)>,
     forwarder: Option<Arc<Forwarder>>,
+    max_values: usize,
 }
 
 /// Handles API requests. Clones share their state.
@@ -76,6 +77,7 @@ impl ApiService {
             ready_checks: Vec::new(),
             role_checks: Vec::new(),
             forwarder: None,
+            max_values: usize::MAX,
         }
     }
 }
@@ -99,6 +101,15 @@ impl ApiServiceBuilder {
     #[must_use]
     pub fn validating_admission(mut self, admission: Arc<ValidatingAdmission>) -> Self {
         self.admission = Some(admission);
+        self
+    }
+
+    /// Limits the number of values in a body and in a patched object, where each field and each item of a list counts as one.
+    /// A request above the limit gets 413. By default, only the size of a body is limited, and 3 MiB of tiny values take
+    /// hundreds of megabytes to decode.
+    #[must_use]
+    pub fn max_values(mut self, limit: usize) -> Self {
+        self.max_values = limit;
         self
     }
 
@@ -150,6 +161,7 @@ impl ApiServiceBuilder {
             authorizer: Arc::clone(&self.authorizer),
             namespaces: self.namespaces,
             admission: self.admission,
+            max_values: self.max_values,
             clock: Arc::clone(&self.clock),
         });
         let leader_filter = LeaderFilter {

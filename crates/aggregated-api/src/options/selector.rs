@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use runtime_kit::names::{label_key_errors, label_value_errors};
 use serde_json::Value;
 
-use crate::error::ApiError;
+use crate::error::{ApiError, listed};
 
 const NAME: &str = "metadata.name";
 const NAMESPACE: &str = "metadata.namespace";
@@ -181,9 +181,8 @@ impl<'a> Parser<'a> {
         let text = self.value()?;
         let Ok(bound) = text.parse() else {
             let why = "for 'Gt', 'Lt' operators, the value must be an integer";
-            let mut errors = vec![format!("values[0]: Invalid value: {text:?}: {why}")];
-            errors.extend(checked(key, [text]).err());
-            return Err(aggregate(&errors));
+            let first = format!("values[0]: Invalid value: {text:?}: {why}");
+            return Err(aggregate(first, checked(key, [text]).err()));
         };
         checked(key, [text]).map(|_| bound)
     }
@@ -223,29 +222,28 @@ fn checked<'a>(
     values: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<String>, String> {
     let values: Vec<_> = values.into_iter().map(ToOwned::to_owned).collect();
-    let errors: Vec<_> = values
-        .iter()
-        .enumerate()
-        .filter_map(|(index, value)| {
-            let errors = label_value_errors(value);
-            (!errors.is_empty()).then(|| {
-                let why = errors.join("; ");
-                format!("values[{index}][{key}]: Invalid value: {value:?}: {why}")
-            })
+    let mut errors = values.iter().enumerate().filter_map(|(index, value)| {
+        let errors = label_value_errors(value);
+        (!errors.is_empty()).then(|| {
+            let why = errors.join("; ");
+            format!("values[{index}][{key}]: Invalid value: {value:?}: {why}")
         })
-        .collect();
-    if errors.is_empty() {
-        Ok(values)
-    } else {
-        Err(aggregate(&errors))
+    });
+    match errors.next() {
+        None => Ok(values),
+        Some(first) => Err(aggregate(first, errors)),
     }
 }
 
-fn aggregate(errors: &[String]) -> String {
-    match errors {
-        [one] => one.clone(),
-        many => format!("[{}]", many.join(", ")),
+fn aggregate(first: String, others: impl IntoIterator<Item = String>) -> String {
+    let mut others = others.into_iter().peekable();
+    if others.peek().is_none() {
+        return first;
     }
+    format!(
+        "[{}]",
+        listed(std::iter::once(first).chain(others), ", ", 0)
+    )
 }
 
 /// A parsed `fieldSelector` over `metadata.name`, `metadata.namespace` and the selectable fields of a kind.

@@ -35,6 +35,8 @@ pub struct RequestCtx {
     pub(crate) warnings: Warnings,
     /// Owns the fields that the request writes.
     pub(crate) field_manager: String,
+    /// The most values in the body, and in the object after a patch.
+    pub(crate) max_values: usize,
     pub(crate) kept: Mutex<Extensions>,
 }
 
@@ -52,6 +54,7 @@ impl RequestCtx {
             authorizer,
             warnings: Warnings::default(),
             field_manager: String::new(),
+            max_values: usize::MAX,
             kept: Mutex::default(),
         }
     }

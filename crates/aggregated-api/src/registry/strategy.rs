@@ -116,6 +116,13 @@ pub trait CreateStrategy<T: Object>: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Checks the limits of size that the schema cannot express. If it returns an error, neither the metadata is checked nor
+    /// `validate` is called. Pure.
+    fn validate_size(&self, object: &T) -> Vec<FieldError> {
+        let _ = object;
+        Vec::new()
+    }
+
     /// Checks what the schema cannot express. Pure.
     fn validate(&self, ctx: &RequestCtx, object: &T) -> Vec<FieldError> {
         let _ = (ctx, object);
@@ -170,6 +177,13 @@ pub trait UpdateStrategy<T: Object>: Send + Sync + 'static {
     fn prepare(&self, ctx: &RequestCtx, new: &mut T, old: &T) -> Result<(), ApiError> {
         let _ = (ctx, new, old);
         Ok(())
+    }
+
+    /// Checks the limits of size that the schema cannot express. If it returns an error, neither the metadata is checked nor
+    /// `validate` is called. Pure.
+    fn validate_size(&self, new: &T, old: &T) -> Vec<FieldError> {
+        let _ = (new, old);
+        Vec::new()
     }
 
     /// Checks what the schema cannot express. Pure.

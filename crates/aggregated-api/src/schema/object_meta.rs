@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use runtime_kit::names::{label_key_errors, label_value_errors, path_segment_errors};
 
-use crate::error::FieldError;
+use crate::error::{FieldError, FieldErrors};
 use crate::options::validate_manager;
 
 /// Most bytes of all annotations together.
@@ -33,7 +33,7 @@ pub(crate) fn validate_name(
 
 /// Checks the metadata of an object, except its name.
 pub(crate) fn validate(meta: &ObjectMeta, namespaced: bool) -> Vec<FieldError> {
-    let mut errors = Vec::new();
+    let mut errors = FieldErrors::default();
     if namespaced && meta.namespace.as_deref().unwrap_or_default().is_empty() {
         errors.push(FieldError::required("metadata.namespace", ""));
     }
@@ -45,19 +45,7 @@ pub(crate) fn validate(meta: &ObjectMeta, namespaced: bool) -> Vec<FieldError> {
             errors.push(FieldError::invalid("metadata.labels", value, &why));
         }
     }
-    let mut size = 0;
-    for (key, value) in meta.annotations.iter().flatten() {
-        size += u64::try_from(key.len() + value.len()).unwrap_or(u64::MAX);
-        for why in label_key_errors(&key.to_lowercase()) {
-            errors.push(FieldError::invalid("metadata.annotations", key, &why));
-        }
-    }
-    if size > MAX_ANNOTATIONS_BYTES {
-        errors.push(FieldError::too_long(
-            "metadata.annotations",
-            MAX_ANNOTATIONS_BYTES,
-        ));
-    }
+    validate_annotations(meta, &mut errors);
     validate_finalizers(meta, &mut errors);
     validate_owners(meta, &mut errors);
     for (index, entry) in meta.managed_fields.iter().flatten().enumerate() {
@@ -65,10 +53,27 @@ pub(crate) fn validate(meta: &ObjectMeta, namespaced: bool) -> Vec<FieldError> {
         let manager = entry.manager.as_deref().unwrap_or_default();
         errors.extend(validate_manager(&field, manager));
     }
-    errors
+    errors.into()
 }
 
-fn validate_finalizers(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
+fn validate_annotations(meta: &ObjectMeta, errors: &mut FieldErrors) {
+    const FIELD: &str = "metadata.annotations";
+    let annotations = || meta.annotations.iter().flatten();
+    let bytes: usize = annotations()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if u64::try_from(bytes).unwrap_or(u64::MAX) > MAX_ANNOTATIONS_BYTES {
+        errors.push(FieldError::too_long(FIELD, MAX_ANNOTATIONS_BYTES));
+        return;
+    }
+    for (key, _) in annotations() {
+        for why in label_key_errors(&key.to_lowercase()) {
+            errors.push(FieldError::invalid(FIELD, key, &why));
+        }
+    }
+}
+
+fn validate_finalizers(meta: &ObjectMeta, errors: &mut FieldErrors) {
     let finalizers = meta.finalizers.as_deref().unwrap_or_default();
     for finalizer in finalizers {
         for why in label_key_errors(finalizer) {
@@ -85,7 +90,7 @@ fn validate_finalizers(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn validate_owners(meta: &ObjectMeta, errors: &mut Vec<FieldError>) {
+fn validate_owners(meta: &ObjectMeta, errors: &mut FieldErrors) {
     let mut controllers = 0;
     for (index, owner) in meta.owner_references.iter().flatten().enumerate() {
         let at = |field: &str| format!("metadata.ownerReferences[{index}].{field}");

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use crate::codec::decode::MAX_REPORTED;
-use crate::error::FieldError;
+use crate::error::{FieldError, FieldErrors, MAX_REPORTED, excerpt};
 
 /// Why a schema cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +37,15 @@ impl Type {
             Self::Boolean => "boolean",
         }
     }
+}
+
+/// The fields that [`Schema::prune`] has removed.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownFields {
+    /// The paths of the first ones.
+    pub(crate) paths: Vec<String>,
+    /// The number of the others.
+    pub(crate) omitted: usize,
 }
 
 /// A node of a structural schema.
@@ -165,14 +173,14 @@ impl Schema {
         Ok(parsed)
     }
 
-    /// Removes unknown fields. Returns the paths of the first ones.
-    pub(crate) fn prune(&self, value: &mut Value) -> Vec<String> {
-        let mut unknown = Vec::new();
+    /// Removes unknown fields.
+    pub(crate) fn prune(&self, value: &mut Value) -> UnknownFields {
+        let mut unknown = UnknownFields::default();
         self.prune_at(value, "", &mut unknown);
         unknown
     }
 
-    fn prune_at(&self, value: &mut Value, path: &str, unknown: &mut Vec<String>) {
+    fn prune_at(&self, value: &mut Value, path: &str, unknown: &mut UnknownFields) {
         match value {
             Value::Object(object) => {
                 if !self.preserve_unknown && self.additional.is_none() {
@@ -183,8 +191,10 @@ impl Schema {
                         .collect();
                     for name in names {
                         object.remove(&name);
-                        if unknown.len() < MAX_REPORTED {
-                            unknown.push(join(path, &name));
+                        if unknown.paths.len() < MAX_REPORTED {
+                            unknown.paths.push(join(path, &name));
+                        } else {
+                            unknown.omitted += 1;
                         }
                     }
                 }
@@ -251,14 +261,14 @@ impl Schema {
         }
     }
 
-    /// Checks a value. Returns an error for each invalid field.
+    /// Checks a value. Returns the errors of the first invalid fields. The items of a list that is too long are not checked.
     pub(crate) fn validate(&self, value: &Value) -> Vec<FieldError> {
-        let mut errors = Vec::new();
+        let mut errors = FieldErrors::default();
         self.validate_at(value, "", &mut errors);
-        errors
+        errors.into()
     }
 
-    fn validate_at(&self, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    fn validate_at(&self, value: &Value, path: &str, errors: &mut FieldErrors) {
         if value.is_null() && self.nullable {
             return;
         }
@@ -295,6 +305,7 @@ impl Schema {
                 let count = count(items.len());
                 if let Some(max) = self.max_items.filter(|max| count > *max) {
                     errors.push(FieldError::too_many(path, count, max));
+                    return;
                 }
                 if let Some(min) = self.min_items.filter(|min| count < *min) {
                     let detail =
@@ -340,12 +351,7 @@ impl Schema {
         }
     }
 
-    fn validate_number(
-        &self,
-        number: &serde_json::Number,
-        path: &str,
-        errors: &mut Vec<FieldError>,
-    ) {
+    fn validate_number(&self, number: &serde_json::Number, path: &str, errors: &mut FieldErrors) {
         let Some(n) = number.as_f64() else { return };
         if let Some(min) = self.minimum.filter(|min| n < *min) {
             let detail = format!(
@@ -393,11 +399,13 @@ fn count(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
+/// The path of a field, for messages.
 fn join(path: &str, name: &str) -> String {
+    let name = excerpt(name);
     if path.is_empty() {
-        name.to_owned()
+        name
     } else {
-        [path, name].join(".")
+        [path, &name].join(".")
     }
 }
 
@@ -452,7 +460,7 @@ mod tests {
         let mut value = json!({"spec": {
             "host": "a", "nope": 1, "tags": {"k": "v"}, "free": {"y": {"z": 1}}, "list": [{"x": true, "q": 1}],
         }, "more": {}});
-        let mut unknown = schema().prune(&mut value);
+        let mut unknown = schema().prune(&mut value).paths;
         unknown.sort();
         assert_eq!(unknown, ["more", "spec.list[0].q", "spec.nope"]);
         assert_eq!(
@@ -507,7 +515,7 @@ mod tests {
                 r#"spec.mode: Unsupported value: "C": supported values: "A", "B""#,
             ),
             (
-                json!({"host": "a", "list": [{}, {}]}),
+                json!({"host": "a", "list": [{}, 1]}),
                 "spec.list: Too many: 2: must have at most 1 items",
             ),
             (

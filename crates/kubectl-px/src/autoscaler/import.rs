@@ -10,6 +10,7 @@ use kube::api::PostParams;
 use kube::client::Body;
 use kube::{Api, Client, Config};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use runtime_kit::shell;
 use runtime_kit::{Clock, SystemClock};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -84,7 +85,8 @@ impl Import {
                  example:\n\n  \
                  kubectl port-forward -n monitoring service/prometheus 9090 &\n  \
                  kubectl px autoscaler import hpa/{} -n {} --prometheus-url http://localhost:9090",
-                self.hpa, session.namespace
+                shell::word(&self.hpa),
+                shell::word(&session.namespace)
             ));
         }
         if self.create {

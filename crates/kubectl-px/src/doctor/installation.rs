@@ -11,6 +11,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kube::Api;
 use kube::api::ListParams;
 use runtime_kit::decode::RawObject;
+use runtime_kit::shell;
 use runtime_kit::{Clock, SystemClock, chain};
 
 use super::admin_api::{self, AdminApi};
@@ -184,7 +185,9 @@ pub(super) async fn how_to_connect(session: &Session, namespace: &str) -> String
         None => "deployment/proxy-operator".to_owned(),
     };
     format!(
-        "add --operator-url http://127.0.0.1:8081 while this runs: kubectl port-forward -n {namespace} {target} 8081"
+        "add --operator-url http://127.0.0.1:8081 while this runs: kubectl port-forward -n {} {} 8081",
+        shell::word(namespace),
+        shell::word(&target)
     )
 }
 
@@ -287,7 +290,7 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
         )
         .remedy(Remedy::run(
             "check that the operator runs, and look at its log",
-            format!("kubectl get pods -n {namespace}"),
+            format!("kubectl get pods -n {}", shell::word(namespace)),
         )),
         None => Finding::new(
             Level::Warn,

@@ -3,6 +3,7 @@
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
 use crawl_api::proxy::Proxy;
+use runtime_kit::shell;
 
 use super::finding::Remedy;
 use super::scope::Scope;
@@ -16,7 +17,10 @@ pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
     Remedy::run(
         "replace the members that should move. Select them by name, or add --zone or --provider to this command, and \
          then leave out --dry-run",
-        format!("kubectl px replace --pool {pool} --dry-run"),
+        format!(
+            "kubectl px replace --pool {} --dry-run",
+            shell::word(&pool.to_string())
+        ),
     )
 }
 

@@ -7,6 +7,7 @@ use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::ProxyEndpoint;
 use kube::ResourceExt;
+use runtime_kit::shell;
 
 /// One proxy, or a group of proxies. A group is a pool, or the proxies of a namespace that belong to no pool.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,23 +65,30 @@ impl Scope {
     /// A command of the plugin for the proxy or the pool. No flag selects the proxies outside pools.
     pub(crate) fn command(&self, verb: &str) -> Option<String> {
         match (&self.proxy, &self.pool) {
-            (Some(proxy), _) => Some(format!("kubectl px {verb} {proxy} -n {}", self.namespace)),
-            (None, Some(_)) => Some(format!("kubectl px {verb} --pool {self}")),
+            (Some(proxy), _) => Some(format!(
+                "kubectl px {verb} {} {}",
+                shell::word(proxy),
+                self.namespace_flag()
+            )),
+            (None, Some(_)) => Some(format!(
+                "kubectl px {verb} --pool {}",
+                shell::word(&self.to_string())
+            )),
             (None, None) => None,
         }
     }
 
     pub(crate) fn doctor_command(&self) -> String {
         self.command("doctor")
-            .unwrap_or_else(|| format!("kubectl px doctor -n {}", self.namespace))
+            .unwrap_or_else(|| format!("kubectl px doctor {}", self.namespace_flag()))
     }
 
     pub(crate) fn forgive_command(&self, site: Option<&str>) -> String {
         let command = self.command("forgive");
-        let command =
-            command.unwrap_or_else(|| format!("kubectl px forgive --all -n {}", self.namespace));
+        let command = command
+            .unwrap_or_else(|| format!("kubectl px forgive --all {}", self.namespace_flag()));
         match site {
-            Some(site) => format!("{command} --site {site}"),
+            Some(site) => format!("{command} --site {}", shell::word(site)),
             None => command,
         }
     }
@@ -88,10 +96,19 @@ impl Scope {
     /// The members of a pool are resumed with their pool.
     pub(crate) fn resume_command(&self) -> String {
         let what = match (&self.pool, &self.proxy) {
-            (Some(pool), _) => pool.clone(),
-            (None, proxy) => format!("--proxy {}", proxy.as_deref().unwrap_or_default()),
+            // The name comes from an ownerReference, which may have any text, and must not become a flag.
+            (Some(pool), _) if pool.starts_with('-') => format!("--pool={}", shell::word(pool)),
+            (Some(pool), _) => shell::word(pool),
+            (None, proxy) => format!(
+                "--proxy {}",
+                shell::word(proxy.as_deref().unwrap_or_default())
+            ),
         };
-        format!("kubectl px resume {what} -n {}", self.namespace)
+        format!("kubectl px resume {what} {}", self.namespace_flag())
+    }
+
+    pub(crate) fn namespace_flag(&self) -> String {
+        format!("-n {}", shell::word(&self.namespace))
     }
 }
 
@@ -102,5 +119,24 @@ impl fmt::Display for Scope {
             Some(name) => write!(f, "{}/{name}", self.namespace),
             None => f.write_str(&self.namespace),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_quote_every_text_that_a_shell_would_interpret() {
+        let pool = Scope::group_of("n", Some("a;id"));
+        assert_eq!(
+            pool.forgive_command(Some("$(id).example")),
+            "kubectl px forgive --pool 'n/a;id' --site '$(id).example'"
+        );
+        assert_eq!(pool.resume_command(), "kubectl px resume 'a;id' -n n");
+        let namespace = Scope::group_of("n;id", None);
+        assert_eq!(namespace.doctor_command(), "kubectl px doctor -n 'n;id'");
+        let flag = Scope::group_of("n", Some("-A"));
+        assert_eq!(flag.resume_command(), "kubectl px resume --pool=-A -n n");
     }
 }

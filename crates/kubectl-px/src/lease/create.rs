@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crawl_api::lease::mark_random_id;
 use kube::api::PostParams;
+use runtime_kit::shell;
 
 use super::flags::{LeaseFlags, LeaseName, to_object};
 use super::output::{DryRun, OutputFormat, render_lease, render_object};
@@ -152,7 +153,7 @@ impl CreateLease {
         let flag = self
             .kube
             .has_namespace()
-            .then(|| format!(" -n {namespace}"));
+            .then(|| format!(" -n {}", shell::word(namespace)));
         format!(
             "See it with \"kubectl get proxyleases{}\". \"kubectl get leases\" shows Kubernetes' own Leases instead.",
             flag.unwrap_or_default()

@@ -26,7 +26,7 @@ pub(crate) fn parse_selector(text: &str) -> Result<LabelSelector, String> {
         match_labels: (!labels.is_empty()).then_some(labels),
         match_expressions: (!expressions.is_empty()).then_some(expressions),
     };
-    if let Some((_, word, why)) = selector_errors(&selector).first() {
+    if let Some((_, word, why)) = selector_errors(&selector).next() {
         return Err(format!("{word:?} in {text:?} is invalid: {why}"));
     }
     Ok(selector)

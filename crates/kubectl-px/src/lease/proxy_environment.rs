@@ -6,6 +6,7 @@ use std::ffi::OsString;
 
 use crawl_api::target::METADATA_HOSTS;
 use lease_client::Lease;
+use runtime_kit::shell;
 
 /// Hosts that programs connect to without the proxy.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -100,24 +101,14 @@ pub(crate) fn build_variables(
     variables
 }
 
-/// Returns `export NAME=value` lines for a POSIX shell.
+/// Returns `export NAME=value` lines for a POSIX shell. The URL comes from the server, so a shell must not interpret it.
 pub(crate) fn render_exports(variables: &[(&'static str, String)]) -> String {
     let mut lines: Vec<_> = variables
         .iter()
-        .map(|(name, value)| format!("export {name}={}", quote(value)))
+        .map(|(name, value)| format!("export {name}={}", shell::word(value)))
         .collect();
     lines.push(String::new());
     lines.join("\n")
-}
-
-/// The URL comes from the server. Without quotes, a shell would run commands in it.
-fn quote(value: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/@,%+".contains(c);
-    if !value.is_empty() && value.chars().all(plain) {
-        value.to_owned()
-    } else {
-        format!("'{}'", value.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

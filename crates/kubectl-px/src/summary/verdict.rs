@@ -12,6 +12,7 @@ use crawl_api::site::{ClosedPool, HostStatus};
 use crawl_api::target;
 use crawl_api::text::single_line;
 use runtime_kit::plural::count;
+use runtime_kit::shell;
 use serde::Serialize;
 
 use super::facts::is_on_trial;
@@ -332,7 +333,8 @@ impl Evidence<'_> {
         );
         if matches!(state, State::BudgetSpent | State::OnFallback) {
             Some(format!(
-                "kubectl px top --since 1d --by site,pool -n {namespace}"
+                "kubectl px top --since 1d --by site,pool -n {}",
+                shell::word(namespace)
             ))
         } else if it.pool_namespace.is_empty() {
             None
@@ -346,7 +348,7 @@ impl Evidence<'_> {
                     State::MostlyBanned | State::ManyErrors | State::ManyRefusals
                 )
             });
-            top.map(|top| format!("{top} --site {site} --by exit"))
+            top.map(|top| format!("{top} --site {} --by exit", shell::word(site)))
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
+use runtime_kit::shell;
 use scaling::simulation::{Point, Trace};
 use scaling::{Measurement, MetricFailure};
 
@@ -174,7 +175,10 @@ impl Recording {
 fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>> {
     let name = &metric.name;
     let first = parts.first().with_context(|| {
-        format!("there are no values of the metric {name}: add --trace {name}=FILE")
+        format!(
+            "there are no values of the metric {name}: add --trace {}=FILE",
+            shell::word(name)
+        )
     })?;
     let mut joined = Joined {
         metric,

@@ -19,7 +19,7 @@ pub(in crate::http) async fn add_warnings(mut request: Request, next: Next) -> R
     let warnings = Warnings::default();
     request.extensions_mut().insert(warnings.clone());
     let mut response = next.run(request).await;
-    for text in limit(warnings.take()) {
+    for text in limit(warnings.take(), MAX_TOTAL) {
         let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(line) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
             response.headers_mut().append(WARNING, line);
@@ -28,9 +28,10 @@ pub(in crate::http) async fn add_warnings(mut request: Request, next: Next) -> R
     response
 }
 
-fn limit(mut texts: Vec<String>) -> Vec<String> {
+/// Keeps the first warnings, which have at most `max_total` characters together.
+pub(in crate::http) fn limit(mut texts: Vec<String>, max_total: usize) -> Vec<String> {
     let length = |text: &String| text.chars().count();
-    if texts.iter().map(length).sum::<usize>() > MAX_TOTAL {
+    if texts.iter().map(length).sum::<usize>() > max_total {
         for text in &mut texts {
             *text = text.chars().take(MAX_CUT).collect();
         }
@@ -40,7 +41,7 @@ fn limit(mut texts: Vec<String>) -> Vec<String> {
         .into_iter()
         .take_while(|text| {
             total += length(text);
-            total <= MAX_TOTAL
+            total <= max_total
         })
         .collect()
 }
@@ -52,8 +53,8 @@ mod tests {
     #[test]
     fn long_warnings_are_cut_only_if_all_together_are_too_long() {
         let long = "a".repeat(4000);
-        assert_eq!(limit(vec![long.clone()])[0].len(), 4000);
-        let cut = limit(vec![long; 100]);
+        assert_eq!(limit(vec![long.clone()], MAX_TOTAL)[0].len(), 4000);
+        let cut = limit(vec![long; 100], MAX_TOTAL);
         assert_eq!(cut, vec!["a".repeat(256); 16]);
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::super::context::RequestCtx;
 use super::super::metadata;
 use crate::codec::decode::Decoded;
-use crate::error::{ApiError, FieldError};
+use crate::error::{ApiError, FieldError, MAX_REPORTED, listed};
 use crate::options::FieldValidation;
 use crate::schema::resource_info::ResourceInfo;
 use crate::schema::structural::Schema;
@@ -82,19 +82,37 @@ impl BodyChecks<'_> {
             duplicates,
         } = body;
         let unknown = schema.prune(&mut value);
-        let unknown = unknown.iter().map(|path| format!("unknown field {path:?}"));
-        let duplicates = duplicates.iter();
-        let duplicates = duplicates.map(|path| format!("duplicate field {path:?}"));
-        let mistakes: Vec<_> = unknown.chain(duplicates).collect();
+        let mut mistakes = Vec::new();
+        mistakes.extend(
+            unknown
+                .paths
+                .iter()
+                .map(|path| format!("unknown field {path:?}")),
+        );
+        mistakes.extend(
+            duplicates
+                .iter()
+                .map(|path| format!("duplicate field {path:?}")),
+        );
+        if duplicates.len() == MAX_REPORTED {
+            mistakes.push("further duplicate fields are not reported".to_owned());
+        }
         match self.field_validation {
             FieldValidation::Strict if !mistakes.is_empty() => {
                 let version = &self.info.version;
                 return Err(ApiError::bad_request(format!(
                     "{kind} in version {version:?} cannot be handled as a {kind}: strict decoding error: {}",
-                    mistakes.join(", ")
+                    listed(&mistakes, ", ", unknown.omitted)
                 )));
             },
             FieldValidation::Warn => {
+                // This comes first, because a response has room only for the first warnings.
+                if unknown.omitted > 0 {
+                    let total = unknown.paths.len() + unknown.omitted;
+                    self.ctx.warn(format!(
+                        "{total} fields are unknown, and only the first are named"
+                    ));
+                }
                 for mistake in mistakes {
                     self.ctx.warn(mistake);
                 }

@@ -92,6 +92,10 @@ impl<T: Object> Operation<T> for Create<'_, T> {
     }
 
     fn validate(&self, write: &Write<'_, T>, new: &T, (): &()) -> Vec<FieldError> {
+        let too_large = self.strategy.validate_size(new);
+        if !too_large.is_empty() {
+            return too_large;
+        }
         let name = new.meta().name.as_deref().unwrap_or_default();
         let mut errors = object_meta::validate_name(name, |name| self.strategy.name_errors(name));
         errors.extend(object_meta::validate(

@@ -14,7 +14,7 @@ use super::{
     Change, Draft, Operation, Part, Plan, Transaction, Write, WriteResponse, encoded, stored_entry,
 };
 use crate::apply::{Managers, have_same_owners};
-use crate::codec::decode::Decoded;
+use crate::codec::decode::{Decoded, count_values};
 use crate::codec::patch::Patch;
 use crate::error::{ApiError, FieldError, GroupResource};
 use crate::schema::object_meta;
@@ -54,6 +54,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
             Part::Scale => write.version.info.scale_paths.as_ref(),
             Part::Main | Part::Status => None,
         };
+        let max_values = write.ctx.max_values;
         let body = match &self.change {
             Change::Replace(body) => body.clone(),
             Change::Patch(patch) => {
@@ -61,12 +62,15 @@ impl<T: Object> Operation<T> for Update<'_, T> {
                     Some(scale_paths) => scale_paths.scale_of(&old.json)?,
                     None => old.json.clone(),
                 };
-                patched(document, patch, old.entry.revision)?
+                let body = patched(document, patch, old.entry.revision, max_values)?;
+                check_growth(&body.value, &old.json, max_values)?;
+                body
             },
             Change::Apply(manifest) => {
                 let managers = managers_of(&old.object);
                 let (body, managers) =
                     manifest.apply(write, self.strategy, self.part, &old.json, managers)?;
+                check_growth(&body.value, &old.json, max_values)?;
                 self.applied = Some(managers);
                 return Ok(Draft::Body(body));
             },
@@ -120,6 +124,10 @@ impl<T: Object> Operation<T> for Update<'_, T> {
     }
 
     fn validate(&self, write: &Write<'_, T>, new: &T, old: &Old<T>) -> Vec<FieldError> {
+        let too_large = self.strategy.validate_size(new, &old.object);
+        if !too_large.is_empty() {
+            return too_large;
+        }
         let mut errors = object_meta::validate(new.meta(), write.version.info.namespaced);
         errors.extend(object_meta::validate_update(new.meta(), old.object.meta()));
         errors.extend(self.strategy.validate(write.ctx, new, &old.object));
@@ -254,9 +262,24 @@ fn check_identity<T: Object>(
     Ok(())
 }
 
+/// Refuses a patch that lets an object grow beyond `max_values`. Otherwise many small patches could build an object that
+/// no request can handle within its memory.
+fn check_growth(new: &Value, old: &Value, max_values: usize) -> Result<(), ApiError> {
+    let values = count_values(new);
+    if values > max_values && values > count_values(old) {
+        return Err(ApiError::too_many_values(max_values));
+    }
+    Ok(())
+}
+
 /// Patches `value`. The result has a resourceVersion only if the client has sent one as a precondition.
-fn patched(mut value: Value, patch: &Patch, revision: Revision) -> Result<Decoded, ApiError> {
-    patch.apply(&mut value)?;
+fn patched(
+    mut value: Value,
+    patch: &Patch,
+    revision: Revision,
+    max_values: usize,
+) -> Result<Decoded, ApiError> {
+    patch.apply(&mut value, max_values)?;
     let (given, duplicates) = match patch {
         Patch::Merge(patch) => (
             patch.value.pointer("/metadata/resourceVersion").cloned(),
