@@ -80,6 +80,7 @@ pub(crate) async fn create_list(env: &Environment, count: usize) -> Result<()> {
             metadata: Labels::new(),
             cloud_init: None,
             port: 3128,
+            lease_key: None,
         };
         env.cloud.create("vendor", &request).await.map(drop)
     };

@@ -100,6 +100,7 @@ impl Provider for Mock {
                     username: username.clone(),
                     password: password.clone(),
                 }),
+            lease_key: None,
         };
         match self.client.create(zone, &body).await {
             Ok(model::Created {

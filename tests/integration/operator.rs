@@ -116,6 +116,7 @@ async fn an_external_proxy_is_ready_after_one_probe_and_has_no_finalizer() {
         cloud_init: None,
         port: 3128,
         auth: None,
+        lease_key: None,
     };
     let id = env
         .cloud

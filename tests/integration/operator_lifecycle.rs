@@ -357,6 +357,7 @@ async fn only_orphaned_instances_are_deleted() {
             cloud_init: None,
             port: 3128,
             auth: None,
+            lease_key: None,
         };
         let created = env.cloud.client.create("z", &request).await.unwrap();
         created.instance.id

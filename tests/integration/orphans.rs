@@ -40,6 +40,7 @@ async fn create_orphan(env: &Environment, name: &str) {
         cloud_init: None,
         port: 3128,
         auth: None,
+        lease_key: None,
     };
     env.cloud.client.create("z", &request).await.unwrap();
 }

@@ -237,7 +237,7 @@ async fn moto_with_the_real_times() {
         let (name, delay) = (format!("p{delay}"), Duration::from_secs(delay));
         addresses.push(
             proxies
-                .start("z", &name, Labels::new(), delay)
+                .start("z", &name, Labels::new(), "", delay)
                 .await
                 .unwrap(),
         );

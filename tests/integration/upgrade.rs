@@ -107,6 +107,7 @@ async fn create_at_mock(
             username: text("username"),
             password: text("password"),
         }),
+        lease_key: None,
     };
     let zone = proxy.status.as_ref().unwrap().zone.as_ref().unwrap();
     let client = &env.cloud.client;

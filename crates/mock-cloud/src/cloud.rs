@@ -8,7 +8,7 @@ use std::{
     fmt,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener},
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -21,17 +21,20 @@ use crate::{
     addresses,
     disk::{self, Disk},
     faults::{Behaviour, Fault, FaultRule, Op},
+    logins::{Key, List},
     model::{
         Console, CreateInstance, Created, Deleting, ErrorBody, ErrorCode, Instance, InstanceList,
         InstanceState, Labels, ListInstances, Operation,
     },
-    proxy::{self, Proxy},
+    proxy::{self, Gate, Proxy},
     records::{Call, CreatedInstance},
     state::{Settings, State, contains, refusal},
 };
 
 /// How often to retry if the port of a proxy is in use.
 const RETRY_BIND: Duration = Duration::from_millis(500);
+/// The default of [`Config::close_tunnels_after`].
+const CLOSE_TUNNELS_AFTER: Duration = Duration::from_mins(15);
 
 #[derive(Clone, Debug, Default)]
 pub struct Config {
@@ -49,6 +52,8 @@ pub struct Config {
     pub shared_address: Option<Ipv4Addr>,
     /// Host names that the proxies do not resolve. They connect to the address instead, whatever port a client asks for.
     pub connect_to: Vec<(String, SocketAddr)>,
+    /// Time from the end of a binding until a proxy with a lease key closes its tunnels. `None` means 15 minutes.
+    pub close_tunnels_after: Option<Duration>,
     pub faults: Vec<FaultRule>,
 }
 
@@ -61,9 +66,12 @@ pub(crate) enum Outcome<T> {
 }
 
 pub struct Cloud {
+    /// For the proxies, which keep their lists of bindings in the state.
+    this: Weak<Self>,
     clock: Arc<dyn Clock>,
     shared_address: Option<Ipv4Addr>,
     connect_to: Arc<[(String, SocketAddr)]>,
+    close_tunnels_after: Duration,
     inner: Mutex<Inner>,
     /// Locked during a write.
     durable: Option<Arc<AsyncMutex<Durable>>>,
@@ -111,6 +119,7 @@ impl Cloud {
             first_address,
             shared_address,
             connect_to,
+            close_tunnels_after,
             faults,
         } = config;
         let disk = directory.as_deref().map(Disk::open).transpose()?;
@@ -135,10 +144,12 @@ impl Cloud {
             }
         }
         state.faults.extend(faults);
-        Ok(Arc::new(Self {
+        Ok(Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             clock,
             shared_address,
             connect_to: connect_to.into(),
+            close_tunnels_after: close_tunnels_after.unwrap_or(CLOSE_TUNNELS_AFTER),
             inner: Mutex::new(Inner { state, version: 1 }),
             durable: disk.map(|disk| Arc::new(AsyncMutex::new(Durable { disk, version: 0 }))),
             proxies: AsyncMutex::default(),
@@ -244,7 +255,7 @@ impl Cloud {
         .await
     }
 
-    /// Changes faults, settings or instances for a test.
+    /// Changes faults, settings or instances outside the calls of the API.
     pub(crate) async fn change<T>(
         &self,
         change: impl FnOnce(&mut State, jiff::Timestamp) -> Result<T, ErrorBody>,
@@ -260,6 +271,15 @@ impl Cloud {
         let value = result?;
         self.commit(version).await?;
         Ok(value)
+    }
+
+    /// Asks the list of bindings that an instance has. Returns false if it has none.
+    pub(crate) fn list_says(&self, instance: u64, question: impl FnOnce(&List) -> bool) -> bool {
+        let inner = self.inner.lock();
+        let record = inner.state.instances.get(instance);
+        record
+            .and_then(|record| record.list.as_deref())
+            .is_some_and(question)
     }
 
     /// Returns all creates and deletes, the oldest first.
@@ -424,7 +444,15 @@ impl Cloud {
         for (id, spec) in wanted {
             if let Some(spec) = spec.filter(|_| !running.contains_key(&id)) {
                 let address = spec.listen;
-                match Proxy::start(spec) {
+                let gate = spec.lease_key.as_ref().map(|key| Gate {
+                    key: Key::new(key),
+                    cloud: Weak::clone(&self.this),
+                    instance: id,
+                    clock: Arc::clone(&self.clock),
+                    close_tunnels_after: self.close_tunnels_after,
+                    list_changed: Notify::new(),
+                });
+                match Proxy::start(spec, gate.map(Arc::new)) {
                     Ok(proxy) => {
                         running.insert(id, proxy);
                     },

@@ -24,6 +24,7 @@ mod cloud;
 mod disk;
 pub mod faults;
 mod instances;
+mod logins;
 pub mod model;
 mod proxy;
 pub mod records;

@@ -52,6 +52,9 @@ enum Command {
         /// Makes the proxies connect to this address when a client asks for HOST, on any port. May be repeated.
         #[arg(long, value_name = "HOST=ADDRESS:PORT", value_parser = host_and_address)]
         connect_to: Vec<(String, SocketAddr)>,
+        /// Time from the end of a binding until a proxy with a lease key closes its tunnels [default: 900].
+        #[arg(long, value_name = "SECONDS")]
+        close_tunnels_after: Option<u64>,
         #[command(flatten)]
         log: LogArgs,
     },
@@ -108,6 +111,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
         first_address,
         shared_address,
         connect_to,
+        close_tunnels_after,
         log,
     } = command;
     logging::init(&log)?;
@@ -119,6 +123,7 @@ async fn run(command: Command) -> anyhow::Result<()> {
             first_address,
             shared_address,
             connect_to,
+            close_tunnels_after: close_tunnels_after.map(Duration::from_secs),
             faults: Vec::new(),
         },
         SystemClock::shared(),

@@ -23,9 +23,22 @@ pub struct CreateInstance {
     pub cloud_init: Option<String>,
     /// Port of the proxy; not 0.
     pub port: u16,
-    /// Credentials that the proxy requires. `None` lets everybody use it.
+    /// Credentials that the proxy requires. Without them and without a `lease_key`, everybody can use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<ProxyAuth>,
+    /// Makes the proxy check a login for each lease. It takes the place of `auth`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_key: Option<LeaseKey>,
+}
+
+/// The key that signs the logins of leases. It has at least 32 characters, and `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseKey(pub String);
+
+impl fmt::Debug for LeaseKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LeaseKey(..)")
+    }
 }
 
 /// `Debug` shows neither field.

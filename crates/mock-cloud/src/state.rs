@@ -16,6 +16,7 @@ use crate::{
     addresses::Addresses,
     faults::{Behaviour, Fault, FaultRule, Op},
     instances::Instances,
+    logins::List,
     model::{
         Console, CreateInstance, ErrorBody, ErrorCode, Instance, InstanceState, Labels,
         ListInstances, Operation, OperationKind,
@@ -67,6 +68,9 @@ pub(crate) struct Record {
     /// Text on its console.
     #[serde(default)]
     console: String,
+    /// The newest list of bindings that its proxy has received.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) list: Option<Box<List>>,
 }
 
 impl Record {
@@ -311,6 +315,7 @@ impl State {
             created_at: now,
             running_at,
             stop: None,
+            list: None,
             console: match fault {
                 Some(Fault::FailBootstrap { console }) => console.clone(),
                 _ => String::new(),
@@ -421,6 +426,22 @@ impl State {
         record.behaviour = behaviour;
         self.change(Change::Instance(record));
         Ok(())
+    }
+
+    /// Gives an instance a list of bindings, unless it has a newer one. Returns the serial that it has now.
+    pub(crate) fn receive_list(&mut self, id: u64, list: List) -> Result<u64, ErrorBody> {
+        let record = self.instances.get(id).ok_or_else(|| ErrorBody {
+            code: ErrorCode::NotFound,
+            message: format!("no instance {id}"),
+        })?;
+        let old = record.list.as_deref();
+        let serial = old.map_or(list.serial, |old| old.serial.max(list.serial));
+        if let Some(list) = list.replacing(old) {
+            let mut record = record.clone();
+            record.list = Some(Box::new(list));
+            self.change(Change::Instance(record));
+        }
+        Ok(serial)
     }
 
     pub(crate) fn get_operation(&self, now: Timestamp, id: &str) -> Result<Operation, ErrorBody> {

@@ -11,6 +11,7 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
         cloud_init: _,
         port,
         auth,
+        lease_key,
     } = request;
     if !is_name(zone) {
         return Err(invalid("zone", zone, NAME));
@@ -39,8 +40,23 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
             "not empty and without a colon",
         ));
     }
-    Ok(())
+    match lease_key {
+        Some(_) if auth.is_some() => Err(ErrorBody {
+            code: ErrorCode::Invalid,
+            message: "leaseKey takes the place of auth; remove one of them".to_owned(),
+        }),
+        Some(key) if key.0.trim().chars().count() < SHORTEST_KEY => Err(ErrorBody {
+            code: ErrorCode::Invalid,
+            message: format!(
+                "leaseKey is too short; it must have at least {SHORTEST_KEY} characters"
+            ),
+        }),
+        Some(_) | None => Ok(()),
+    }
 }
+
+/// The number of characters that a lease key must have.
+const SHORTEST_KEY: usize = 32;
 
 const NAME: &str = "lower-case letters, digits and dashes, starting with a letter, at most 63";
 

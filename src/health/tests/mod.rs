@@ -149,6 +149,7 @@ impl Harness {
             cloud_init: None,
             port: 3128,
             auth,
+            lease_key: None,
         };
         client.create(ZONE, &request).await.unwrap();
         client.set_behaviour(ZONE, name, &behaviour).await.unwrap();

@@ -3,10 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use mock_cloud::client::Client;
 use mock_cloud::faults::Behaviour;
-use mock_cloud::model::{CreateInstance, Labels};
+use mock_cloud::model::{CreateInstance, Labels, LeaseKey};
 use runtime_kit::{Clock, SystemClock};
+use serde_json::Value;
+
+/// The file in which `config/cloud-init/squid-per-lease.yaml` stores the lease key.
+const KEY_FILE: &str = "/etc/lease-logins/key";
 
 #[derive(Clone, Debug)]
 pub struct Proxies {
@@ -17,12 +23,14 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// Returns the address of a new instance, whose proxy listens after `delay`.
+    /// Returns the address of a new instance, whose proxy listens after `delay`. The proxy checks a login for each
+    /// lease if `user_data` has a lease key, and otherwise needs no password.
     pub async fn start(
         &self,
         zone: &str,
         name: &str,
         labels: Labels,
+        user_data: &str,
         delay: Duration,
     ) -> Result<String, String> {
         let request = CreateInstance {
@@ -32,6 +40,7 @@ impl Proxies {
             cloud_init: None,
             port: self.port,
             auth: None,
+            lease_key: lease_key(user_data),
         };
         let failed = |error: mock_cloud::client::Error| runtime_kit::chain(&error).to_string();
         self.cloud.create(zone, &request).await.map_err(failed)?;
@@ -55,4 +64,13 @@ impl Proxies {
             tracing::warn!(error, name, "cannot stop a proxy");
         }
     }
+}
+
+/// Returns the key that this cloud-init would write to [`KEY_FILE`].
+fn lease_key(user_data: &str) -> Option<LeaseKey> {
+    let config: Value = serde_saphyr::from_str(user_data).ok()?;
+    let files = config.get("write_files")?.as_array()?;
+    let file = files.iter().find(|file| file["path"] == KEY_FILE)?;
+    let key = STANDARD.decode(file["content"].as_str()?).ok()?;
+    String::from_utf8(key).ok().map(LeaseKey)
 }

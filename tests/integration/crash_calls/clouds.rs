@@ -130,6 +130,7 @@ impl Cloud for Mock {
                 cloud_init: None,
                 port: 3210,
                 auth: None,
+                lease_key: None,
             };
             self.client.create(zone, &request).await.unwrap();
         }

@@ -4,9 +4,12 @@
 //! [`crate::cloud`] starts and stops it.
 
 mod dial;
+mod gate;
 mod headers;
+mod lists;
 mod serve;
 mod socks5;
+mod upstream;
 
 use std::{
     io,
@@ -23,7 +26,12 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{faults::Behaviour, model::ProxyAuth, state::Record};
+pub(crate) use self::gate::Gate;
+use crate::{
+    faults::Behaviour,
+    model::{LeaseKey, ProxyAuth},
+    state::Record,
+};
 
 /// More connections wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 1024;
@@ -37,6 +45,7 @@ pub(crate) struct Spec {
     pub(crate) listen: SocketAddrV4,
     pub(crate) exit: Ipv4Addr,
     pub(crate) auth: Option<ProxyAuth>,
+    pub(crate) lease_key: Option<LeaseKey>,
     pub(crate) behaviour: Behaviour,
     /// See [`crate::Config::connect_to`].
     pub(crate) connect_to: Arc<[(String, SocketAddr)]>,
@@ -48,6 +57,7 @@ impl Spec {
             listen: record.socket(),
             exit: record.exit(),
             auth: record.request.auth.clone(),
+            lease_key: record.request.lease_key.clone(),
             behaviour: record.behaviour.clone(),
             connect_to: Arc::clone(connect_to),
         }
@@ -63,7 +73,7 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     /// Must be called within a tokio runtime.
-    pub(crate) fn start(spec: Spec) -> io::Result<Self> {
+    pub(crate) fn start(spec: Spec, gate: Option<Arc<Gate>>) -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
         socket.bind(SocketAddr::V4(spec.listen))?;
@@ -74,7 +84,7 @@ impl Proxy {
         let accepting = if swallows {
             tokio::spawn(black_hole(listener, spec.listen, shutdown.clone()))
         } else {
-            tokio::spawn(accept(listener, Arc::clone(&spec), shutdown.clone()))
+            tokio::spawn(accept(listener, Arc::clone(&spec), gate, shutdown.clone()))
         };
         Ok(Self {
             spec,
@@ -118,7 +128,12 @@ fn close(listener: &TcpListener) {
     }
 }
 
-async fn accept(listener: TcpListener, spec: Arc<Spec>, shutdown: CancellationToken) {
+async fn accept(
+    listener: TcpListener,
+    spec: Arc<Spec>,
+    gate: Option<Arc<Gate>>,
+    shutdown: CancellationToken,
+) {
     let tasks = TaskTracker::new();
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let accepting = async {
@@ -133,6 +148,7 @@ async fn accept(listener: TcpListener, spec: Arc<Spec>, shutdown: CancellationTo
             };
             let connection = serve::Connection {
                 spec: Arc::clone(&spec),
+                gate: gate.clone(),
                 shutdown: shutdown.clone(),
                 tasks: tasks.clone(),
                 permit: Arc::new(permit),

@@ -13,12 +13,13 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, sync::OwnedSemaphorePermit, time:
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    Spec,
-    dial::{self, dial},
-    headers::strip_hop_by_hop,
-    socks5,
+    Gate, Spec, dial, gate::Denial, headers::strip_hop_by_hop, lists, socks5, upstream::Upstream,
 };
-use crate::faults::Behaviour;
+use crate::{
+    faults::Behaviour,
+    logins::{Caller, normal_host},
+    model::ProxyAuth,
+};
 
 /// Time for a client to send the headers.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,15 +31,34 @@ const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) const PORTAL_PAGE: &str = "<!doctype html><html><head><title>Welcome</title></head>\
     <body><h1>Welcome to the guest network</h1><p>Please log in to go on.</p></body></html>\n";
 
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
 type Body = BoxBody<Bytes, hyper::Error>;
 
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) spec: Arc<Spec>,
+    /// `None` if the proxy has no lease key.
+    pub(crate) gate: Option<Arc<Gate>>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Held until the connection and its tunnel have ended.
     pub(crate) permit: Arc<OwnedSemaphorePermit>,
+}
+
+impl Connection {
+    /// Decides whether a login may reach a host. Only a proxy with a lease key knows who the caller is.
+    pub(super) fn admit(
+        &self,
+        login: Option<&ProxyAuth>,
+        host: &str,
+    ) -> Result<Option<Caller>, Denial> {
+        match (&self.gate, &self.spec.auth) {
+            (Some(gate), _) => gate.admit(login.ok_or(Denial::Login)?, host).map(Some),
+            (None, Some(auth)) if login != Some(auth) => Err(Denial::Login),
+            (None, _) => Ok(None),
+        }
+    }
 }
 
 pub(crate) async fn serve(stream: TcpStream, connection: Connection) {
@@ -48,7 +68,7 @@ pub(crate) async fn serve(stream: TcpStream, connection: Connection) {
     let mut first = [0];
     let begun = timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await;
     let ended = match begun {
-        Ok(Ok(1)) if first == [socks5::VERSION] => socks5::serve(stream, &connection.spec).await,
+        Ok(Ok(1)) if first == [socks5::VERSION] => socks5::serve(stream, &connection).await,
         Ok(Ok(_)) => serve_http(stream, connection)
             .await
             .map_err(std::io::Error::other),
@@ -92,13 +112,27 @@ async fn answer(request: Request<Incoming>, connection: Connection) -> Response<
         | Behaviour::BlackHole
         | Behaviour::WrongExit { .. } => {},
     }
-    if !is_authorised(&request, spec) {
-        return authentication_required();
+    let host = normal_host(request.uri().host().unwrap_or_default());
+    let caller = match connection.admit(basic_login(&request).as_ref(), &host) {
+        Ok(caller) => caller,
+        Err(Denial::Login) => return authentication_required(),
+        Err(Denial::Target) => {
+            let reason = format!("the owner of this proxy does not allow {host}\n");
+            return page(StatusCode::FORBIDDEN, PLAIN_TEXT, reason);
+        },
+    };
+    if let Some(gate) = &connection.gate
+        && host == lists::HOST
+    {
+        return match lists::receive(request, gate, caller).await {
+            Ok(receipt) => page(StatusCode::OK, PLAIN_TEXT, receipt),
+            Err(error) => page(error.status(), PLAIN_TEXT, format!("{error}\n")),
+        };
     }
     let answered = if request.method() == Method::CONNECT {
-        tunnel(request, connection).await
+        tunnel(request, connection, caller).await
     } else {
-        forward(request, &connection).await
+        forward(request, &connection, caller).await
     };
     answered.unwrap_or_else(|error| error.response())
 }
@@ -107,6 +141,7 @@ async fn answer(request: Request<Incoming>, connection: Connection) -> Response<
 fn portal_in_a_tunnel(request: Request<Incoming>, connection: Connection) -> Response<Body> {
     let Connection {
         spec: _,
+        gate: _,
         shutdown,
         tasks,
         permit,
@@ -151,22 +186,24 @@ impl Error {
             },
             Self::Dial(_) | Self::Upstream(_) => StatusCode::BAD_GATEWAY,
         };
-        page(status, "text/plain; charset=utf-8", format!("{self}\n"))
+        page(status, PLAIN_TEXT, format!("{self}\n"))
     }
 }
 
 async fn tunnel(
     request: Request<Incoming>,
     connection: Connection,
+    caller: Option<Caller>,
 ) -> Result<Response<Body>, Error> {
     let (host, port) = request
         .uri()
         .authority()
         .and_then(|authority| Some((authority.host().to_owned(), authority.port_u16()?)))
         .ok_or(Error::NotForProxy)?;
-    let mut upstream = dial(&host, port, &connection.spec).await?;
+    let upstream = Upstream::open(&host, port, &connection.spec, caller).await?;
     let Connection {
         spec: _,
+        gate,
         shutdown,
         tasks,
         permit,
@@ -176,7 +213,7 @@ async fn tunnel(
             let client = hyper::upgrade::on(request)
                 .await
                 .map_err(std::io::Error::other)?;
-            tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut upstream).await
+            upstream.tunnel(TokioIo::new(client), gate.as_deref()).await
         });
         if let Some(Err(error)) = copied.await {
             tracing::debug!(%error, "tunnel ended");
@@ -189,6 +226,7 @@ async fn tunnel(
 async fn forward(
     mut request: Request<Incoming>,
     connection: &Connection,
+    caller: Option<Caller>,
 ) -> Result<Response<Body>, Error> {
     let uri = request.uri().clone();
     let authority = match (uri.scheme_str(), uri.authority()) {
@@ -196,7 +234,7 @@ async fn forward(
         _ => return Err(Error::NotForProxy),
     };
     let port = authority.port_u16().unwrap_or(80);
-    let upstream = dial(authority.host(), port, &connection.spec).await?;
+    let upstream = Upstream::open(authority.host(), port, &connection.spec, caller).await?;
     let (mut sender, running) = hyper::client::conn::http1::Builder::new()
         .max_buf_size(MAX_HEAD)
         .handshake(TokioIo::new(upstream))
@@ -227,23 +265,21 @@ async fn forward(
     Ok(answer)
 }
 
-fn is_authorised(request: &Request<Incoming>, spec: &Spec) -> bool {
-    let Some(auth) = &spec.auth else { return true };
-    let wanted = format!("{}:{}", auth.username, auth.password);
-    request
-        .headers()
-        .get(header::PROXY_AUTHORIZATION)
-        .and_then(|value| value.to_str().ok())
-        .and_then(|value| value.split_once(' '))
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))
-        .and_then(|(_, encoded)| STANDARD.decode(encoded.trim()).ok())
-        .is_some_and(|given| given == wanted.as_bytes())
+fn basic_login(request: &Request<Incoming>) -> Option<ProxyAuth> {
+    let value = request.headers().get(header::PROXY_AUTHORIZATION)?;
+    let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
+    let decoded = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (username, password) = decoded.split_once(':')?;
+    scheme.eq_ignore_ascii_case("basic").then(|| ProxyAuth {
+        username: username.to_owned(),
+        password: password.to_owned(),
+    })
 }
 
 fn authentication_required() -> Response<Body> {
     let mut answer = page(
         StatusCode::PROXY_AUTHENTICATION_REQUIRED,
-        "text/plain; charset=utf-8",
+        PLAIN_TEXT,
         "this proxy needs a user name and a password\n",
     );
     answer.headers_mut().insert(

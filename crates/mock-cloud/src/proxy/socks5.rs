@@ -11,11 +11,10 @@ use tokio::{
 };
 
 use super::{
-    Spec,
-    dial::dial,
-    serve::{HEAD_TIMEOUT, PORTAL_PAGE},
+    serve::{Connection, HEAD_TIMEOUT, PORTAL_PAGE},
+    upstream::Upstream,
 };
-use crate::{faults::Behaviour, model::ProxyAuth};
+use crate::{faults::Behaviour, logins::Caller, model::ProxyAuth};
 
 pub(super) const VERSION: u8 = 5;
 
@@ -30,14 +29,30 @@ mod method {
 
 mod reply {
     pub(super) const SUCCEEDED: u8 = 0;
+    pub(super) const NOT_ALLOWED: u8 = 2;
     pub(super) const HOST_UNREACHABLE: u8 = 4;
     pub(super) const COMMAND_UNSUPPORTED: u8 = 7;
     pub(super) const ADDRESS_UNSUPPORTED: u8 = 8;
 }
 
-pub(super) async fn serve(mut client: TcpStream, spec: &Spec) -> io::Result<()> {
-    let asked = timeout(HEAD_TIMEOUT, negotiate(&mut client, spec)).await??;
-    let Some((host, port)) = asked else {
+/// A request that the proxy has admitted.
+struct Admitted {
+    host: String,
+    port: u16,
+    caller: Option<Caller>,
+}
+
+/// The result of the exchange of user name and password.
+enum Authentication {
+    NotNeeded,
+    Accepted(ProxyAuth),
+    Refused,
+}
+
+pub(super) async fn serve(mut client: TcpStream, connection: &Connection) -> io::Result<()> {
+    let spec = &connection.spec;
+    let asked = timeout(HEAD_TIMEOUT, negotiate(&mut client, connection)).await??;
+    let Some(Admitted { host, port, caller }) = asked else {
         return client.shutdown().await;
     };
     if spec.behaviour == Behaviour::CaptivePortal {
@@ -49,12 +64,10 @@ pub(super) async fn serve(mut client: TcpStream, spec: &Spec) -> io::Result<()> 
             .await
             .map(drop);
     }
-    match dial(&host, port, spec).await {
-        Ok(mut upstream) => {
+    match Upstream::open(&host, port, spec, caller).await {
+        Ok(upstream) => {
             answer(&mut client, reply::SUCCEEDED).await?;
-            tokio::io::copy_bidirectional(&mut client, &mut upstream)
-                .await
-                .map(drop)
+            upstream.tunnel(client, connection.gate.as_deref()).await
         },
         Err(error) => {
             tracing::debug!(%error, "the target is not reached");
@@ -64,14 +77,19 @@ pub(super) async fn serve(mut client: TcpStream, spec: &Spec) -> io::Result<()> 
     }
 }
 
-/// Returns the host and port to connect to, or `None` if the client was refused.
-async fn negotiate(client: &mut TcpStream, spec: &Spec) -> io::Result<Option<(String, u16)>> {
+/// Returns `None` if the client was refused.
+async fn negotiate(
+    client: &mut TcpStream,
+    connection: &Connection,
+) -> io::Result<Option<Admitted>> {
     let [_version, count] = read::<2>(client).await?;
     let mut offered = vec![0; usize::from(count)];
     client.read_exact(&mut offered).await?;
-    if !authenticate(client, spec, &offered).await? {
-        return Ok(None);
-    }
+    let login = match authenticate(client, connection, &offered).await? {
+        Authentication::NotNeeded => None,
+        Authentication::Accepted(login) => Some(login),
+        Authentication::Refused => return Ok(None),
+    };
     let [_version, command, _reserved, kind] = read::<4>(client).await?;
     let host = match kind {
         1 => Ipv4Addr::from(read::<4>(client).await?).to_string(),
@@ -83,16 +101,25 @@ async fn negotiate(client: &mut TcpStream, spec: &Spec) -> io::Result<Option<(St
         },
     };
     let port = client.read_u16().await?;
-    if command == 1 {
-        return Ok(Some((host, port)));
+    if command != 1 {
+        answer(client, reply::COMMAND_UNSUPPORTED).await?;
+        return Ok(None);
     }
-    answer(client, reply::COMMAND_UNSUPPORTED).await?;
-    Ok(None)
+    let Ok(caller) = connection.admit(login.as_ref(), &host) else {
+        answer(client, reply::NOT_ALLOWED).await?;
+        return Ok(None);
+    };
+    Ok(Some(Admitted { host, port, caller }))
 }
 
-/// Returns false if the client was refused.
-async fn authenticate(client: &mut TcpStream, spec: &Spec, offered: &[u8]) -> io::Result<bool> {
-    let needed = spec.auth.is_some() || spec.behaviour == Behaviour::RejectAuth;
+async fn authenticate(
+    client: &mut TcpStream,
+    connection: &Connection,
+    offered: &[u8],
+) -> io::Result<Authentication> {
+    let spec = &connection.spec;
+    let needed =
+        spec.auth.is_some() || connection.gate.is_some() || spec.behaviour == Behaviour::RejectAuth;
     let method = if needed {
         method::PASSWORD
     } else {
@@ -102,22 +129,30 @@ async fn authenticate(client: &mut TcpStream, spec: &Spec, offered: &[u8]) -> io
         client
             .write_all(&[VERSION, method::NONE_ACCEPTABLE])
             .await?;
-        return Ok(false);
+        return Ok(Authentication::Refused);
     }
     client.write_all(&[VERSION, method]).await?;
     if !needed {
-        return Ok(true);
+        return Ok(Authentication::NotNeeded);
     }
     let [_version] = read::<1>(client).await?;
     let given = ProxyAuth {
         username: text(client).await?,
         password: text(client).await?,
     };
-    let right = spec.behaviour != Behaviour::RejectAuth && spec.auth.as_ref() == Some(&given);
+    let right = match &connection.gate {
+        _ if spec.behaviour == Behaviour::RejectAuth => false,
+        Some(gate) => !gate.refuses_everywhere(&given),
+        None => spec.auth.as_ref() == Some(&given),
+    };
     client
         .write_all(&[PASSWORD_VERSION, u8::from(!right)])
         .await?;
-    Ok(right)
+    Ok(if right {
+        Authentication::Accepted(given)
+    } else {
+        Authentication::Refused
+    })
 }
 
 /// Reads a length byte and a text of that length.

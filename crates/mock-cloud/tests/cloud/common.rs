@@ -44,6 +44,7 @@ pub(crate) fn request(name: &str) -> CreateInstance {
         cloud_init: None,
         port: 3128,
         auth: None,
+        lease_key: None,
     }
 }
 

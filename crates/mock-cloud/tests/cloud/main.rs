@@ -8,5 +8,6 @@
 
 mod api;
 mod common;
+mod logins;
 mod proxy;
 mod restart;

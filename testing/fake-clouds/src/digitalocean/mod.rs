@@ -131,7 +131,9 @@ impl DigitalOcean {
         if let (Some(proxies), false) = (&self.proxies, fails) {
             let name = format!("droplet-{}", droplet.id);
             let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let started = proxies.start(droplet.region(), &name, droplet.labels(), delay);
+            let user_data = text(body, "user_data");
+            let started =
+                proxies.start(droplet.region(), &name, droplet.labels(), user_data, delay);
             let broken = |what| ApiError::new(500, "server_error", what);
             let address = started.await.map_err(broken)?;
             self.state.lock().set_address(droplet.id, address);

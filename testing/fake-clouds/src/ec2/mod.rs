@@ -274,7 +274,13 @@ impl Ec2 {
             labels.remove("Name");
             self.set_address(&instance.id, None);
             let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let address = proxies.start(&zone, &instance.id, labels, delay).await;
+            let decoded = STANDARD
+                .decode(text(&request["UserData"]))
+                .unwrap_or_default();
+            let user_data = String::from_utf8_lossy(&decoded);
+            let address = proxies
+                .start(&zone, &instance.id, labels, &user_data, delay)
+                .await;
             let address = address.map_err(|what| ApiError::new(500, "InternalError", what))?;
             self.set_address(&instance.id, Some(address));
         }

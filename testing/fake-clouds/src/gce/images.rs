@@ -36,14 +36,13 @@ pub(super) fn check_exists(instance: &Value) -> Result<(), ApiError> {
 
 /// Whether the instance has `user-data` that nothing on its image reads.
 pub(super) fn ignores_user_data(instance: &Value) -> bool {
-    let items = instance
-        .pointer("/metadata/items")
-        .and_then(Value::as_array);
-    boot_image(instance).contains(DEBIAN)
-        && items
-            .into_iter()
-            .flatten()
-            .any(|item| item["key"] == "user-data")
+    boot_image(instance).contains(DEBIAN) && user_data(instance).is_some()
+}
+
+pub(super) fn user_data(instance: &Value) -> Option<&str> {
+    let items = instance.pointer("/metadata/items")?.as_array()?;
+    let item = items.iter().find(|item| item["key"] == "user-data")?;
+    Some(item["value"].as_str().unwrap_or_default())
 }
 
 fn boot_image(instance: &Value) -> &str {

@@ -162,6 +162,7 @@ impl Gce {
         checks::check(zone, &body).map_err(ApiError::invalid)?;
         images::check_exists(&body)?;
         disks::check_fits_machine(&body)?;
+        let user_data = images::user_data(&body).unwrap_or_default().to_owned();
         let has_no_proxy = images::ignores_user_data(&body);
         let name = body.get("name").and_then(Value::as_str).unwrap_or_default();
         let name = name.to_owned();
@@ -189,7 +190,7 @@ impl Gce {
             let failed = |what| ApiError::new(503, "backendError", what);
             let delay = self.state.lock().setup.settings.take_time_to_listen();
             let address = proxies
-                .start(zone, &name, labels, delay)
+                .start(zone, &name, labels, &user_data, delay)
                 .await
                 .map_err(failed)?;
             self.state.lock().set_address(operation.target, address);

@@ -161,6 +161,7 @@ impl Hetzner {
         let keys = body.get("ssh_keys").and_then(Value::as_array);
         let has_keys = keys.is_some_and(|keys| !keys.is_empty());
         let labels = body.get("labels").cloned().unwrap_or_else(|| json!({}));
+        let user_data = body["user_data"].as_str().unwrap_or_default().to_owned();
         let failed = failure.is_some();
         let (mut server, actions) = {
             let mut state = self.state.lock();
@@ -176,7 +177,9 @@ impl Hetzner {
             let labels = serde_json::from_value(labels).unwrap_or_default();
             let broken = |what| ApiError::new(503, "unavailable", what);
             let delay = self.state.lock().setup.settings.take_time_to_listen();
-            let address = proxies.start(&location, &name, labels, delay).await;
+            let address = proxies
+                .start(&location, &name, labels, &user_data, delay)
+                .await;
             let address = address.map_err(broken)?;
             server.ipv4 = Some(address.clone());
             self.state.lock().set_address(server.id, address);

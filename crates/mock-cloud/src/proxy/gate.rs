@@ -1,0 +1,102 @@
+//! Applies [`crate::logins`] to the requests and tunnels of one proxy.
+
+use std::{
+    future::pending,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use runtime_kit::Clock;
+use tokio::sync::Notify;
+
+use crate::{
+    Cloud,
+    logins::{Binding, Caller, Key, List, names_a_probe},
+    model::{ErrorBody, ErrorCode, ProxyAuth},
+};
+
+/// The checks of a proxy that has a lease key. Its list is part of the cloud's state, so it outlives the proxy.
+#[derive(Debug)]
+pub(crate) struct Gate {
+    pub(crate) key: Key,
+    pub(crate) cloud: Weak<Cloud>,
+    pub(crate) instance: u64,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) close_tunnels_after: Duration,
+    pub(crate) list_changed: Notify,
+}
+
+/// Why a proxy does not serve a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    /// The login is missing or wrong, or its binding has ended.
+    Login,
+    /// The owner of the proxy does not allow this host.
+    Target,
+}
+
+impl Gate {
+    pub(crate) fn admit(&self, login: &ProxyAuth, host: &str) -> Result<Caller, Denial> {
+        let caller = self.key.identify(login, host).ok_or(Denial::Login)?;
+        match &caller {
+            Caller::Binding(binding) if self.has_ended(binding) => Err(Denial::Login),
+            Caller::Binding(_) if self.list_says(|list| list.forbids(host)) => Err(Denial::Target),
+            Caller::Binding(_) | Caller::Probe => Ok(caller),
+        }
+    }
+
+    /// Says whether a login is refused for every host. SOCKS5 asks this before the client names a host.
+    pub(crate) fn refuses_everywhere(&self, login: &ProxyAuth) -> bool {
+        !names_a_probe(login) && self.admit(login, "") == Err(Denial::Login)
+    }
+
+    /// Stores a list if it is newer. Returns the serial that the machine has now.
+    pub(crate) async fn receive(&self, list: List) -> Result<u64, ErrorBody> {
+        let stopped = || ErrorBody {
+            code: ErrorCode::BackendError,
+            message: "the cloud has stopped".to_owned(),
+        };
+        let cloud = self.cloud.upgrade().ok_or_else(stopped)?;
+        cloud
+            .change(|state, _| {
+                // The tunnels that wake up here wait for the lock on the state, so they see the new list.
+                self.list_changed.notify_waiters();
+                state.receive_list(self.instance, list)
+            })
+            .await
+    }
+
+    /// Completes when the login of a tunnel has been refused for so long that the tunnel has to close.
+    pub(crate) async fn tunnel_expired(&self, caller: &Caller) {
+        let Caller::Binding(binding) = caller else {
+            return pending().await;
+        };
+        loop {
+            self.wait_until(|| self.has_ended(binding)).await;
+            tokio::select! {
+                () = self.clock.sleep(self.close_tunnels_after) => return,
+                () = self.wait_until(|| !self.has_ended(binding)) => {},
+            }
+        }
+    }
+
+    async fn wait_until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let changed = self.list_changed.notified();
+            if condition() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn has_ended(&self, binding: &Binding) -> bool {
+        self.list_says(|list| list.has_ended(binding))
+    }
+
+    /// Returns false if the machine has never had a list.
+    fn list_says(&self, question: impl FnOnce(&List) -> bool) -> bool {
+        let cloud = self.cloud.upgrade();
+        cloud.is_some_and(|cloud| cloud.list_says(self.instance, question))
+    }
+}
