@@ -134,7 +134,7 @@ mod tests {
             name: "list".to_owned(),
             key: "k;echo KEY$(id)".to_owned(),
         };
-        let problem = super::parse(&reference, &BTreeMap::new()).err().unwrap();
+        let problem = parse(&reference, &BTreeMap::new()).err().unwrap();
         assert_eq!(problem.reason, c::REASON_INVALID_REFERENCE);
         assert!(
             problem
@@ -143,6 +143,6 @@ mod tests {
             "{problem:?}"
         );
         let url = ByteString(b"https://vendor.example/list".to_vec());
-        assert!(super::parse(&reference, &[(URL.to_owned(), url)].into()).is_ok());
+        assert!(parse(&reference, &[(URL.to_owned(), url)].into()).is_ok());
     }
 }

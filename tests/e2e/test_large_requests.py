@@ -110,7 +110,14 @@ def requests() -> Iterator[tuple[str, Request]]:
     yield "YAML, merge key in a batch", Request("POST", "proxyleases/_batch/report", YAML, f"<<: {merged}")
     merged = keyed("[[]]", 10_000).replace(":", ": ")
     yield "YAML, nested merge keys", create(f"{'{<<: ' * 50}{merged}{'}' * 50}", YAML)
-    yield "YAML, merged aliases", create(f"a: &a {keyed('[[]]', 3000).replace(':', ': ')}\n<<: {repeated('*a ', 90)}", YAML)
+    yield (
+        "YAML, merged aliases",
+        create(f"a: &a {keyed('[[]]', 3000).replace(':', ': ')}\n<<: {repeated('*a ', 90)}", YAML),
+    )
+    merged = keyed("[[]]", 290, "k" * 800).replace(":", ": ")
+    yield "YAML, nested merge keys within their limit", create(f"{'{<<: ' * 58}{merged}{'}' * 58}", YAML)
+    key = "[" * 60 + repeated("0", 64_000) + "]" * 60
+    yield "YAML, a deep key in a batch", Request("POST", "proxyleases/_batch/report", YAML, f"? {key}\n: 0")
     yield "YAML, comments", create("a:\n" + "#\n" * (ROOM // 2) + "  - ]", YAML)
     yield "YAML, aliases", patch(lease(f"{{a: &a {'x' * 1_000_000}, b: {repeated('*a ', 60)}}}"), APPLY)
     anchors = "".join(f"&a{n} [" for n in range(50))

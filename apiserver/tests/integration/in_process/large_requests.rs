@@ -2,7 +2,7 @@
 //! they include each new kind and field. Set `REFUSALS_SEED` to try other ones.
 
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
@@ -145,7 +145,18 @@ fn fill_in(body: &mut Value, base: &Value) {
 }
 
 #[tokio::test]
+async fn a_sample_of_the_fields_of_every_kind_gets_small_refusals() {
+    check_fields(12).await;
+}
+
+#[tokio::test]
+#[ignore = "group: slow"]
 async fn every_field_of_every_kind_gets_a_small_refusal() {
+    check_fields(usize::MAX).await;
+}
+
+/// Makes up to `per_route` fields of each kind and subresource large, one after the other.
+async fn check_fields(per_route: usize) {
     let seed =
         std::env::var_os("REFUSALS_SEED").map_or(1, |it| it.to_str().unwrap().parse().unwrap());
     let server = Server::start().await;
@@ -165,7 +176,9 @@ async fn every_field_of_every_kind_gets_a_small_refusal() {
         let (_, route) = template.split_once("{namespace}/").unwrap();
         let collection = format!("{BASE}/{}", route.replace("{name}", "a"));
         let mut refusals = 0;
-        for (index, mut body) in generator.variants(schema).into_iter().enumerate() {
+        let mut variants = generator.variants(schema);
+        variants.shuffle(&mut generator.random);
+        for (index, mut body) in variants.into_iter().take(per_route).enumerate() {
             let mut requests = Vec::new();
             if let Some(stored) = objects.get(route) {
                 let name = stored["metadata"]["name"].as_str().unwrap();

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
-use serde_saphyr::DuplicateKeyPolicy;
+use serde_saphyr::{Budget, DuplicateKeyPolicy, MergeKeyPolicy};
 
 use crate::error::{ApiError, MAX_REPORTED, excerpt};
 
@@ -14,9 +14,15 @@ const MAX_DEPTH: usize = 128;
 /// Most bytes of all keys and strings of a body. Only YAML can have more than the body itself, because its aliases repeat them.
 const MAX_TEXT_BYTES: usize = 6 << 20;
 
-/// The YAML parser buffers the value of a merge key before we can count it, so it has a limit of its own, in which keys count too.
+/// The YAML parser buffers a key that is a list or a map before we can count it, so it has a limit of its own, in which keys count too.
 /// That limit exceeds ours by this many nodes.
 const ROOM_FOR_YAML_KEYS: usize = 20_000;
+
+/// Most keys and values of a YAML body that has merge keys.
+const MAX_NODES_WITH_MERGE_KEYS: usize = 1000;
+
+/// Most bytes of the keys and values of a YAML body that has merge keys.
+const MAX_TEXT_BYTES_WITH_MERGE_KEYS: usize = 256 << 10;
 
 /// Most tokens of a YAML body that the parser remembers for aliases. It remembers a token once for each anchor around it.
 const MAX_ANCHORED_TOKENS: usize = 100_000;
@@ -44,11 +50,12 @@ pub(crate) enum Format {
 /// # Errors
 /// 400 with the position of the syntax error, 413 for more than `max_values` values.
 pub(crate) fn decode(body: &[u8], format: Format, max_values: usize) -> Result<Decoded, ApiError> {
-    let mut progress = Progress {
-        max_values,
-        ..Progress::default()
+    let mut progress = Progress::new(max_values);
+    let value = match format {
+        Format::Json => read_json(body, &mut progress),
+        Format::Yaml => read_yaml(body, &mut progress),
+        Format::Protobuf => Err(malformed(&"protobuf is not supported")),
     };
-    let value = read(body, format, &mut progress);
     if progress.has_too_many_values() {
         return Err(ApiError::too_many_values(max_values));
     }
@@ -58,40 +65,46 @@ pub(crate) fn decode(body: &[u8], format: Format, max_values: usize) -> Result<D
     })
 }
 
-fn read(body: &[u8], format: Format, progress: &mut Progress) -> Result<Value, ApiError> {
-    let max_nodes = progress.max_values.saturating_add(ROOM_FOR_YAML_KEYS);
-    let visitor = Reader {
-        path: Path::Root,
-        progress,
-        depth: 0,
+fn read_json(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
+    let mut json = serde_json::Deserializer::from_slice(body);
+    let value = Reader::new(progress)
+        .deserialize(&mut json)
+        .map_err(|e| malformed(&e))?;
+    json.end().map_err(|e| malformed(&e))?;
+    Ok(value)
+}
+
+/// The parser copies the value of a merge key (`<<`) once for each merge key around it. So a server with a limit of values
+/// accepts these keys only in small documents.
+fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
+    let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
+    let read = |progress: &mut Progress, merge_keys, budget| {
+        *progress = Progress::new(progress.max_values);
+        let options = serde_saphyr::options! {
+            duplicate_keys: DuplicateKeyPolicy::PassThrough,
+            merge_keys: merge_keys,
+            budget: budget,
+        };
+        serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| {
+            Reader::new(progress).deserialize(yaml)
+        })
+        .map_err(|e| malformed(&e))
     };
-    match format {
-        Format::Json => {
-            let mut reader = serde_json::Deserializer::from_slice(body);
-            let value = visitor
-                .deserialize(&mut reader)
-                .map_err(|e| malformed(&e))?;
-            reader.end().map_err(|e| malformed(&e))?;
-            Ok(value)
-        },
-        Format::Yaml => {
-            let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
-            let options = serde_saphyr::options! {
-                duplicate_keys: DuplicateKeyPolicy::PassThrough,
-                budget: serde_saphyr::budget! {
-                    max_nodes: max_nodes.min(serde_saphyr::Budget::default().max_nodes),
-                    max_recorded_anchor_events: MAX_ANCHORED_TOKENS,
-                    max_recorded_anchor_bytes: MAX_TEXT_BYTES,
-                    max_total_scalar_bytes: 2 * MAX_TEXT_BYTES,
-                },
-            };
-            serde_saphyr::with_deserializer_from_str_with_options(text, options, |reader| {
-                visitor.deserialize(reader)
-            })
-            .map_err(|e| malformed(&e))
-        },
-        Format::Protobuf => Err(malformed(&"protobuf is not supported")),
+    if progress.max_values == usize::MAX {
+        return read(progress, MergeKeyPolicy::Merge, Some(Budget::default()));
     }
+    let small = serde_saphyr::budget! {
+        max_nodes: MAX_NODES_WITH_MERGE_KEYS,
+        max_total_scalar_bytes: MAX_TEXT_BYTES_WITH_MERGE_KEYS,
+    };
+    let large = serde_saphyr::budget! {
+        max_nodes: progress.max_values.saturating_add(ROOM_FOR_YAML_KEYS),
+        max_recorded_anchor_events: MAX_ANCHORED_TOKENS,
+        max_recorded_anchor_bytes: MAX_TEXT_BYTES,
+        max_total_scalar_bytes: 2 * MAX_TEXT_BYTES,
+    };
+    read(progress, MergeKeyPolicy::Merge, small)
+        .or_else(|_| read(progress, MergeKeyPolicy::Error, large))
 }
 
 /// The number of values in a document, as [`decode`] counts them.
@@ -136,6 +149,13 @@ struct Progress {
 }
 
 impl Progress {
+    fn new(max_values: usize) -> Self {
+        Self {
+            max_values,
+            ..Self::default()
+        }
+    }
+
     fn has_too_many_values(&self) -> bool {
         self.values > self.max_values
     }
@@ -155,6 +175,16 @@ struct Reader<'a> {
     path: Path<'a>,
     progress: &'a mut Progress,
     depth: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn new(progress: &'a mut Progress) -> Self {
+        Self {
+            path: Path::Root,
+            progress,
+            depth: 0,
+        }
+    }
 }
 
 impl<'de> DeserializeSeed<'de> for Reader<'_> {
@@ -274,6 +304,16 @@ mod tests {
             assert_eq!(count_values(&decoded.value), 6);
             assert_eq!(super::decode(body, format, 5).unwrap_err().code(), 413);
         }
+    }
+
+    #[test]
+    fn with_a_limit_only_small_documents_may_have_merge_keys() {
+        let body = |items: usize| format!("<<: {{a: [{}]}}", "0,".repeat(items));
+        let small = super::decode(body(1).as_bytes(), Format::Yaml, 5000).unwrap();
+        assert_eq!(small.value, serde_json::json!({"a": [0]}));
+        let large = body(MAX_NODES_WITH_MERGE_KEYS);
+        assert!(super::decode(large.as_bytes(), Format::Yaml, 5000).is_err());
+        assert!(decode(large.as_bytes(), Format::Yaml).is_ok());
     }
 
     #[test]
