@@ -112,11 +112,12 @@ conformance: ## Compare the aggregated API with the Go API server (CASE=part of 
 	@$(STEP) "Conformance cases" cargo test $(CARGO_FLAGS) --quiet --workspace --test conformance -- $(CASE)
 
 .PHONY: manifests
-manifests: ## Generate the CRDs and the copies of the tables of reasons and of blocks, and render the chart into manifests
+manifests: ## Generate the CRDs, the copies of the tables of reasons and of blocks and the template squid-per-lease, and render the chart into manifests
 	@$(STEP) "Build the generators" cargo build $(CARGO_FLAGS) --quiet --workspace --bin crdgen --bin devcluster
 	@$(STEP) "Generate CRDs" $(or $(CARGO_TARGET_DIR),target)/debug/crdgen config/crd
 	@$(STEP) "Copy the table of reasons" $(or $(CARGO_TARGET_DIR),target)/debug/crdgen --reasons
 	@$(STEP) "Copy the table of known blocks" ./hack/generate/known-blocks.py
+	@$(STEP) "Pack the template squid-per-lease" ./hack/generate/squid-per-lease.py
 	@$(STEP) "Render the chart" ./hack/generate/render-manifests.sh
 
 .PHONY: reference

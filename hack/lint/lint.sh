@@ -38,6 +38,9 @@ optional ruff "Python scripts" ruff check hack
 optional ruff "Format of the Python scripts" ruff format --check hack
 mapfile -t scripts < <(ruff check --show-files hack tests/e2e/scripts 2>/dev/null | grep '\.py$')
 optional mypy "Types of the Python scripts" env MYPYPATH=clients/python/src mypy --strict "${scripts[@]}"
+optional ruff "Program of the machines" ruff check --target-version py39 config/cloud-init
+optional ruff "Format of the machines' program" ruff format --check --target-version py39 config/cloud-init
+optional mypy "Types of the machines' program" mypy --strict config/cloud-init/lease-logins.py
 optional npm "Format, lints and types of the npm package" ./hack/lib/npm-in-package.sh run --silent lint
 optional actionlint "Workflows" actionlint
 if command -v cargo-deny >/dev/null; then

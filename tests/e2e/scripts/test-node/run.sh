@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../../../.."
 . hack/release/shipped.sh
 . hack/setup/tools.sh
 
-parts=(chart squid squid-allowlist tinyproxy dante dante-ipv6)
+parts=(chart squid squid-per-lease squid-allowlist tinyproxy dante dante-ipv6)
 [ "$#" -gt 0 ] || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " = *" $part "* ]] || fail "PARTS: there is no part $part; choose from ${parts[*]}"

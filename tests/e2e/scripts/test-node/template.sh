@@ -5,10 +5,13 @@ set -euo pipefail
 readonly template=${1%-ipv6} dir=target/test-node/$1
 . tests/e2e/scripts/test-node/host.sh
 
-password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
+# The machine checks this key, so it has characters that a shell or YAML would misread.
+readonly lease_key="a key with \"quotes\", a \$ign and 'more' than 32 characters"
+user=crawler password="p a\"s\$s:w'ord" scheme=http auth='{secretRef: {name: login}}'
 case $template in
     tinyproxy) password=Pass._-word ;;
     squid-allowlist) auth='{allowedCIDRs: [198.18.0.1/32]}' ;;
+    squid-per-lease) auth='{secretRef: {name: login}, perLease: true}' ;;
     dante) scheme=socks5h ;;
 esac
 address=198.18.0.2 host=198.18.0.2 prefix=24 private=(private.example.com 10.0.0.1 '[::ffff:10.0.0.1]')
@@ -21,7 +24,11 @@ kubectl create -f config/crd
 kubectl wait --for=condition=Established crds --all
 kubectl create secret generic template --from-file=cloud-init="config/cloud-init/$template.yaml"
 kubectl label secret template crawl.example.com/cloud-init=true
-kubectl create secret generic login --from-literal=username=crawler --from-literal=password="$password"
+if [ "$template" = squid-per-lease ]; then
+    kubectl create secret generic login --from-literal=leaseKey="$lease_key"
+else
+    kubectl create secret generic login --from-literal=username=$user --from-literal=password="$password"
+fi
 kubectl annotate secret login 'crawl.example.com/allowed-hosts=*'
 kubectl create -f - <<END
 apiVersion: crawl.example.com/v1alpha1
@@ -29,6 +36,7 @@ kind: Proxy
 metadata: {name: guest}
 spec: {provider: local, port: 8128, auth: $auth, cloudInit: {secretRef: {name: template}}}
 END
+uid=$(kubectl get proxy guest -o 'jsonpath={.metadata.uid}')
 PATH=target/image/root/usr/local/bin:$PATH
 start mock-cloud mock-cloud serve --listen 127.0.0.1:7070 --state "$dir/cloud"
 start proxy-operator proxy-operator --providers-config config/providers/mock.yaml --leader-elect-namespace default
@@ -52,7 +60,7 @@ fetch() {
 }
 
 use_proxy() {
-    local login=(--proxy-user "crawler:$password") tunnel target
+    local login=(--proxy-user "$user:$password") tunnel target
     wait_until 120 "the start of the proxy" bash -c ": </dev/tcp/$address/8128"
     for tunnel in --no-proxytunnel --proxytunnel; do
         expect "$tunnel: the site sees the guest" "$address" "$(fetch shop.example.com "${login[@]}" $tunnel | jq -r .client)"
@@ -60,7 +68,7 @@ use_proxy() {
             expect "$tunnel: another network" refused "$(fetch shop.example.com --interface 10.0.0.1 $tunnel)"
         else
             expect "$tunnel: no password" refused "$(fetch shop.example.com $tunnel)"
-            expect "$tunnel: a wrong password" refused "$(fetch shop.example.com --proxy-user crawler:wrong $tunnel)"
+            expect "$tunnel: a wrong password" refused "$(fetch shop.example.com --proxy-user "$user:wrong" $tunnel)"
         fi
         expect "$tunnel: the mail port" refused "$(fetch shop.example.com:25 "${login[@]}" $tunnel)"
         for target in "${private[@]}"; do
@@ -72,6 +80,10 @@ use_proxy() {
     expect "the client's Cache-Control is unchanged" 'no-store, x="a b"' \
         "$(fetch shop.example.com "${login[@]}" -H 'Cache-Control: no-store, x="a b"' | jq -r '.headers["Cache-Control"]')"
 }
+
+if [ "$template" = squid-per-lease ]; then
+    . tests/e2e/scripts/test-node/logins.sh
+fi
 
 # has_booted TIMES
 has_booted() { [ "$(grep -aoE 'Cloud-init v.* finished at .* seconds' "$dir/logs/guest.log" | sort -u | wc -l)" -ge "$1" ]; }
@@ -89,10 +101,17 @@ expect "cloud-init has no complaint" "" "$(grep -aE 'Invalid cloud-config|Failed
 expect "squid did not have to stop" "" "$(grep -a 'Stopping squid' "$dir/logs/guest.log")"
 use_proxy
 
-# The variants start their service in the same way.
-[[ $1 != *-* ]] || exit 0
+case $1 in
+    squid-per-lease) end_a_binding ;;
+    # The other variants start their service in the same way.
+    *-*) exit 0 ;;
+esac
 step "Reboot"
 exec 3<>/dev/tcp/127.0.0.1/4444
 echo 'sendkey ctrl-alt-delete' >&3
 wait_until 600 "the second boot" has_booted 2
 use_proxy
+if [ "$template" = squid-per-lease ]; then
+    expect_ended_binding
+    send_list 2
+fi

@@ -1,0 +1,714 @@
+"""What a machine does with logins and lists, by docs/reference/logins.md, for squid and for the mock cloud."""
+
+import functools
+import itertools
+import json
+import os
+import pwd
+import re
+import socket
+import subprocess
+import sys
+import threading
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPResponse
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+from crawling import REPOSITORY
+from crawling.logins import (
+    LIST_HOST,
+    Login,
+    Squid,
+    binding_login,
+    install,
+    is_listening,
+    login_list,
+    probe_login,
+    put_list,
+    sign,
+    signed_list,
+)
+from crawling.system import TIMEOUT, reserve_port, wait_for
+
+KEY = "the key of this machine, with ü and $'\" in it"
+OTHER_KEY = "0123456789abcdef0123456789abcdef"
+UID = "0b9c6a52-3f0e-4c4b-9d53-7d1f0c6e2a11"
+OTHER_UID = "77777777-3f0e-4c4b-9d53-7d1f0c6e2a11"
+SHOP = "shop.example.com"
+NEWS = "news.example.org"
+#: The names under which the machines find the site.
+HOSTS = [SHOP, f"www.{SHOP}", f"my{SHOP}", "example.com", NEWS, f"a.b.{NEWS}", f"good{NEWS}"]
+MAX_LIST_BYTES = 256 * 1024
+CLOSE_TUNNELS_AFTER = 3
+SQUID_MARKS = [pytest.mark.group("proxy-servers"), pytest.mark.needs("squid")]
+
+
+def lease(token: int, uid: str = UID) -> Login:
+    return binding_login(KEY, uid, token)
+
+
+def needs_squid(test: Callable) -> Callable:
+    return functools.reduce(lambda marked, mark: mark(marked), SQUID_MARKS, test)
+
+
+class Page(BaseHTTPRequestHandler):
+    """Shows the headers of the request. The page /endless comes byte by byte, and never ends."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        body = json.dumps(dict(self.headers)).encode()
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(10**9 if self.path == "/endless" else len(body)))
+        self.end_headers()
+        with suppress(OSError):
+            self.wfile.write(body)
+            while self.path == "/endless" and not self.server.has_stopped.wait(0.05):
+                self.wfile.write(b".")
+
+
+@contextmanager
+def running_site(host: str = "127.0.0.1", port: int = 0) -> Iterator[int]:
+    class Server(ThreadingHTTPServer):
+        address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        request_queue_size = 128
+        has_stopped = threading.Event()
+
+    with Server((host, port), Page) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            server.has_stopped.set()
+            server.shutdown()
+
+
+class MockInstance:
+    """An instance in a mock cloud of its own."""
+
+    def __init__(self, folder: Path, site_port: int) -> None:
+        self._api = ("127.0.0.1", reserve_port())
+        self._command = ["mock-cloud", "serve", f"--listen=127.0.0.1:{self._api[1]}", f"--state={folder}"]
+        self._command += ["--provision-delay=1ms", f"--close-tunnels-after={CLOSE_TUNNELS_AFTER}"]
+        self._command += [f"--connect-to={host}=127.0.0.1:{site_port}" for host in HOSTS]
+
+    def __enter__(self) -> "MockInstance":
+        self._process = subprocess.Popen(self._command)
+        try:
+            wait_for("the start of the mock cloud", lambda: is_listening(self._api))
+            port = reserve_port()
+            self._call("POST", "", json.dumps({"name": "machine", "port": port, "leaseKey": KEY}))
+            self.address = (wait_for("an address", lambda: self._call("GET", "/machine").get("ip")), port)
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def restart(self) -> None:
+        self.__exit__()
+        self._process = subprocess.Popen(self._command)
+        wait_for("the restart of the instance", lambda: is_listening(self.address))
+
+    def _call(self, method: str, path: str, body: str | None = None) -> Any:
+        with closing(HTTPConnection(*self._api, timeout=TIMEOUT)) as api:
+            api.request(method, f"/v1/zones/zone-a/instances{path}", body, {"Content-Type": "application/json"})
+            response = api.getresponse()
+            assert response.status < 300, response.read()
+            return json.load(response)
+
+
+class Machine:
+    """Talks to a proxy server as the operator and the crawlers do."""
+
+    def __init__(self, server: Any, site_port: int) -> None:
+        self.server = server
+        self.site_port = site_port
+        self._serials = itertools.count(1_798_800_000_000_000)
+
+    def connect(self, source: str = "127.0.0.1") -> socket.socket:
+        return socket.create_connection(self.server.address, TIMEOUT, (source, 0))
+
+    def ask(self, connection: socket.socket, line: str, headers: dict[str, str]) -> HTTPResponse:
+        method, target = line.split()
+        headers = {"Host": target.split("/")[2] if "//" in target else target, **headers}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        connection.sendall(f"{line} HTTP/1.1\r\n{lines}\r\n".encode())
+        response = HTTPResponse(connection, method=method)
+        response.begin()
+        return response
+
+    def answer(self, line: str, headers: dict[str, str], source: str = "127.0.0.1") -> int:
+        with self.connect(source) as connection, self.ask(connection, line, headers) as response:
+            if response.status == 407:
+                assert response.headers["Proxy-Authenticate"].startswith("Basic")
+            return response.status
+
+    def statuses(self, login: Login | dict[str, str], host: str = SHOP, port: int | None = None) -> set[int]:
+        """Returns the answers to a plain request and to a CONNECT, which should be the same."""
+        headers = login.headers() if isinstance(login, Login) else login
+        target = f"{host}:{port or self.site_port}"
+        return {self.answer(line, headers) for line in (f"GET http://{target}/", f"CONNECT {target}")}
+
+    def wait_for(self, status: int, login: Login, host: str = SHOP) -> None:
+        """squid remembers a verdict for two seconds."""
+        wait_for(f"{status} for {login.user} at {host}", lambda: self.statuses(login, host) == {status})
+
+    def put(self, body: Any) -> tuple[int, str]:
+        return put_list(self.server.address, probe_login(KEY, UID, LIST_HOST), body)
+
+    def send_list(self, last: int | None, live: tuple[int, ...] = (), uid: str = UID, **fields: Any) -> None:
+        serial = next(self._serials)
+        assert self.put(signed_list(KEY, login_list(uid, serial, last, live, **fields))) == receipt(serial)
+
+    def tunnel(self, login: Login) -> socket.socket:
+        connection = self.connect()
+        with self.ask(connection, f"CONNECT {SHOP}:{self.site_port}", login.headers()) as response:
+            assert response.status == 200
+        return connection
+
+    def download(self, login: Login) -> socket.socket:
+        connection = self.connect()
+        with self.ask(connection, f"GET http://{SHOP}:{self.site_port}/endless", login.headers()) as response:
+            assert response.status == 200
+        return connection
+
+    def page_through(self, tunnel: socket.socket) -> bytes:
+        with self.ask(tunnel, "GET /", {"Host": SHOP}) as response:
+            return response.read()
+
+
+def receipt(serial: int) -> tuple[int, str]:
+    return 200, f"{serial} {sign(KEY, 'serial', serial)}"
+
+
+def is_closed(connection: socket.socket) -> bool:
+    """Reads all that has arrived."""
+    connection.setblocking(False)
+    try:
+        while connection.recv(65536):
+            pass
+    except BlockingIOError:
+        return False
+    except ConnectionError:
+        pass
+    finally:
+        connection.settimeout(TIMEOUT)
+    return True
+
+
+@contextmanager
+def running_squid(*options: str, settings: tuple[str, ...] = (), **arguments: Any) -> Iterator[Machine]:
+    options = ("--close-tunnels-after", str(CLOSE_TUNNELS_AFTER), *options)
+    squid = Squid(KEY, options=options, settings=["hosts_file hosts", *settings], **arguments)
+    (squid.root / "hosts").write_text(f"127.0.0.1 {' '.join(HOSTS)}\n10.0.0.1 private.example.com\n")
+    (squid.root / "hosts").chmod(0o644)
+    with running_site() as port, squid:
+        yield Machine(squid, port)
+
+
+@contextmanager
+def running_machine(kind: str, folder: Path) -> Iterator[Machine]:
+    if kind == "squid":
+        with running_squid() as machine:
+            yield machine
+    else:
+        with running_site() as port, MockInstance(folder, port) as instance:
+            yield Machine(instance, port)
+
+
+@pytest.fixture(params=[pytest.param("squid", marks=SQUID_MARKS), "mock-cloud"])
+def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine]:
+    with running_machine(request.param, tmp_path) as machine:
+        yield machine
+
+
+@pytest.fixture
+def squid() -> Iterator[Machine]:
+    with running_squid() as machine:
+        yield machine
+
+
+def passes_in_own_network(request: pytest.FixtureRequest) -> bool:
+    """Runs this test again in a new network namespace, and returns True if it passed. In there, it returns False."""
+    if "TEST_HAS_OWN_NETWORK" in os.environ:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        return False
+    user = ["--map-current-user", "--keep-caps"] if os.geteuid() else []
+    test = [sys.executable, "-m", "pytest", "--noconftest", f"{__file__}::{request.node.name}"]
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    subprocess.run(["unshare", *user, "--net", *test], env={**environment, "TEST_HAS_OWN_NETWORK": "1"}, check=True)
+    return True
+
+
+# Logins
+
+
+def test_a_login_that_is_missing_or_not_signed_gets_407(machine: Machine) -> None:
+    good = lease(7)
+    digits = good.user.rpartition(".")[2]
+    users = [
+        f"8.{UID}.{digits}",
+        f"07.{UID}.{digits}",
+        f"+7.{UID}.{digits}",
+        f"٧.{UID}.{digits}",
+        f"7.{OTHER_UID}.{digits}",
+        f"7.{UID}.{'0' * 12}",
+        f"7.{UID}.",
+        f"probe.{UID}.{digits}",
+        f"{'9' * 5000}.{UID}.{digits}",
+        good.user.upper(),
+        f"%37{good.user[1:]}",
+        f"{good.user} ",
+        f"{good.user}\n",
+        f"{good.user} {good.password} {SHOP}",
+        *["", "7", "..", "-", "ü", "a b", "%", "\0", "x" * 20_000],
+    ]
+    passwords = ["", "ü", "0" * 32, good.password[:-1], f"{good.password}0", good.password.upper(), "%" * 5000]
+    logins = [Login(user, good.password) for user in users] + [Login(good.user, each) for each in passwords]
+    logins += [binding_login(OTHER_KEY, UID, 7), probe_login(OTHER_KEY, UID, SHOP)]
+    headers = ["Basic", "Basic !", "Basic /w==", f"Basic {b64encode(good.user.encode()).decode()}", "Bearer 7"]
+    for login in [{}, *logins, *({"Proxy-Authorization": header} for header in headers)]:
+        assert machine.statuses(login) == {407}, str(login)[:200]
+        assert machine.statuses(good) == {200}
+
+
+def test_simultaneous_requests_with_one_user_name_get_their_own_verdicts(machine: Machine) -> None:
+    machine.send_list(7, (7,), deniedTargets=[NEWS])
+    cases = [(lease(7), SHOP, 200), (Login(lease(7).user, "0" * 32), SHOP, 407), (lease(7), NEWS, 403)] * 100
+    with ThreadPoolExecutor(8) as threads:
+        answers = list(threads.map(lambda case: machine.statuses(*case[:2]), cases))
+    assert answers == [{status} for _, _, status in cases]
+
+
+def test_a_probe_reaches_only_its_host_whatever_the_list_says(machine: Machine) -> None:
+    probe = probe_login(KEY, UID, SHOP)
+    assert machine.statuses(probe) == {200}
+    machine.send_list(9, uid=OTHER_UID, deniedTargets=[NEWS], allowedTargets=[SHOP])
+    assert machine.statuses(probe_login(KEY, UID, NEWS), NEWS) == {200}
+    for spelling in (SHOP.upper(), f"{SHOP}."):
+        assert machine.statuses(probe, spelling) == {200}
+    for other in (NEWS, f"www.{SHOP}", "example.com", "127.0.0.1"):
+        assert machine.statuses(probe, other) == {407}
+
+
+def test_every_binding_works_before_the_first_list(machine: Machine) -> None:
+    for login in (lease(1), lease(1798801000000007), lease(1, OTHER_UID)):
+        assert machine.statuses(login) == {200}
+
+
+def test_a_binding_works_if_it_is_live_or_newer_than_the_list(machine: Machine) -> None:
+    floor = 1798801000000000
+    machine.send_list(floor + 7, (floor + 3, floor + 6))
+    for token, status in {3: 200, 4: 407, 6: 200, 7: 407, 8: 200, 1 - floor: 407}.items():
+        assert machine.statuses(lease(floor + token)) == {status}, token
+    for token in (3, 8):
+        assert machine.statuses(lease(floor + token, OTHER_UID)) == {407}
+
+
+def test_each_request_of_a_connection_that_is_kept_alive_is_checked(machine: Machine) -> None:
+    machine.send_list(2, (1, 2), deniedTargets=[NEWS])
+
+    def status(connection: socket.socket, headers: dict[str, str], host: str = SHOP) -> int:
+        with machine.ask(connection, f"GET http://{host}:{machine.site_port}/", headers) as response:
+            response.read()
+            return response.status
+
+    for headers, host, refusal in [({}, SHOP, 407), (lease(1).headers(), NEWS, 403)]:
+        with machine.connect() as connection:
+            assert status(connection, lease(1).headers()) == 200
+            assert status(connection, headers, host) == refusal
+    with machine.connect() as connection:
+        assert status(connection, lease(1).headers()) == 200
+        machine.send_list(2, (2,))
+        wait_for("the refusal", lambda: status(connection, lease(1).headers()) == 407)
+    assert machine.statuses(lease(2)) == {200}
+
+
+def test_a_denied_target_gets_403_with_its_subdomains_and_in_every_spelling(machine: Machine) -> None:
+    machine.send_list(2, (2,), deniedTargets=[NEWS, "127.0.0.1", "::1"])
+    for host in (NEWS, f"a.b.{NEWS}", NEWS.upper(), f"{NEWS}.", "127.0.0.1", "[::1]", "[0:0:0:0:0:0:0:01]"):
+        assert machine.statuses(lease(2), host) == {403}, host
+    for host in (SHOP, f"good{NEWS}"):
+        assert machine.statuses(lease(2), host) == {200}, host
+    assert machine.statuses(lease(1), NEWS) == {407}
+    disguised = {**lease(2).headers(), "Host": SHOP}
+    assert machine.answer(f"GET http://{NEWS}:{machine.site_port}/", disguised) == 403
+
+
+def test_only_allowed_targets_work_unless_they_are_denied(machine: Machine) -> None:
+    machine.send_list(1, (1,), allowedTargets=[SHOP, NEWS], deniedTargets=[f"b.{NEWS}"])
+    for host in (SHOP, f"www.{SHOP}", f"{SHOP.upper()}.", NEWS):
+        assert machine.statuses(lease(1), host) == {200}, host
+    for host in (f"my{SHOP}", "example.com", f"a.b.{NEWS}", "127.0.0.1"):
+        assert machine.statuses(lease(1), host) == {403}, host
+    assert machine.statuses(lease(2), "example.com") == {403}
+
+
+def test_the_next_list_corrects_a_mistake(machine: Machine) -> None:
+    machine.send_list(2, (2,), deniedTargets=[NEWS])
+    assert machine.statuses(lease(1)) == {407}
+    assert machine.statuses(lease(2), NEWS) == {403}
+    assert machine.statuses(lease(2), SHOP) == {200}
+    machine.send_list(2, (1, 2), deniedTargets=[SHOP])
+    machine.wait_for(200, lease(1), NEWS)
+    machine.wait_for(200, lease(2), NEWS)
+    machine.wait_for(403, lease(2), SHOP)
+
+
+@pytest.mark.parametrize(
+    "kind", [pytest.param("squid", marks=[*SQUID_MARKS, pytest.mark.needs("namespaces")]), "mock-cloud"]
+)
+def test_only_tunnels_and_downloads_of_ended_bindings_are_closed(
+    kind: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    if kind == "squid" and passes_in_own_network(request):
+        return
+    # On all addresses, as on a real machine, squid's sockets for IPv4 clients belong to IPv6.
+    running = running_squid(host=None) if kind == "squid" else running_machine(kind, tmp_path)
+    with running as machine, ExitStack() as stack:
+        keep = stack.enter_context
+        ended = [keep(machine.tunnel(lease(1))), keep(machine.download(lease(1)))]
+        ended.append(keep(machine.tunnel(lease(2, OTHER_UID))))
+        spared = [keep(machine.tunnel(login)) for login in (lease(2), lease(3), lease(4), probe_login(KEY, UID, SHOP))]
+        download = keep(machine.download(lease(2)))
+        # The first list ends binding 3 by mistake.
+        machine.send_list(3, (2,))
+        machine.send_list(3, (2, 3))
+        assert machine.page_through(ended[0])
+        wait_for("the end of the connections", lambda: all(map(is_closed, ended)))
+        assert all(map(machine.page_through, spared))
+        assert not is_closed(download)
+
+
+# Lists
+
+
+def test_a_list_that_is_not_newer_changes_nothing(machine: Machine) -> None:
+    old = signed_list(KEY, login_list(UID, 10, 1, [1]))
+    assert machine.put(old) == receipt(10)
+    assert machine.put(signed_list(KEY, login_list(UID, 20, 2, [2]))) == receipt(20)
+    assert machine.put(old) == receipt(20)
+    assert machine.put(signed_list(KEY, login_list(UID, 20, 2, [1]))) == receipt(20)
+    assert machine.put(signed_list(KEY, login_list(OTHER_UID, 19, 0))) == receipt(20)
+    assert machine.statuses(lease(1)) == {407}
+    assert machine.statuses(lease(2)) == {200}
+
+
+def test_a_newer_list_of_another_proxy_replaces_the_list(machine: Machine) -> None:
+    machine.send_list(5, (5,))
+    machine.send_list(2, (1,), uid=OTHER_UID, future={"field": [1]})
+    assert machine.statuses(lease(5)) == {407}
+    assert machine.statuses(lease(1, OTHER_UID)) == {200}
+    assert machine.statuses(lease(2, OTHER_UID)) == {407}
+
+
+def test_a_list_without_bindings_keeps_only_those_of_the_same_proxy(machine: Machine) -> None:
+    machine.send_list(None)
+    assert machine.statuses(lease(1)) == {200}
+    machine.send_list(3, (3,))
+    machine.send_list(None, deniedTargets=[NEWS])
+    assert machine.statuses(lease(2)) == {407}
+    assert machine.statuses(lease(3)) == {200}
+    assert machine.statuses(lease(3), NEWS) == {403}
+    machine.send_list(None, uid=OTHER_UID)
+    assert machine.statuses(lease(2, OTHER_UID)) == {200}
+    assert machine.statuses(lease(4)) == {407}
+
+
+def test_the_list_survives_a_restart(machine: Machine) -> None:
+    old = signed_list(KEY, login_list(UID, 1, 2, [1, 2]))
+    assert machine.put(old) == receipt(1)
+    assert machine.put(signed_list(KEY, login_list(UID, 2, 2, [2]))) == receipt(2)
+    assert machine.put(signed_list(KEY, login_list(UID, 3, None, deniedTargets=[NEWS]))) == receipt(3)
+    machine.server.restart()
+    assert machine.put(old) == receipt(3)
+    assert machine.statuses(lease(1)) == {407}
+    assert machine.statuses(lease(2)) == {200}
+    assert machine.statuses(lease(2), NEWS) == {403}
+
+
+def test_a_bad_list_is_refused_with_a_reason_and_changes_nothing(machine: Machine) -> None:
+    assert machine.put(signed_list(KEY, login_list(UID, 1, 2, [2]))) == receipt(1)
+    text = login_list(UID, 2, 2, [1])
+    changes = [
+        {"serial": "2"},
+        {"serial": 2.5},
+        {"serial": True},
+        {"serial": None},
+        {"proxyUID": 7},
+        {"deniedTargets": NEWS},
+        {"allowedTargets": [7]},
+        {"bindings": []},
+        {"bindings": {"liveTokens": [1]}},
+        {"bindings": {"lastToken": 2, "liveTokens": ["1"]}},
+    ]
+    invalid = ["", "{", "[]", "{}", "[" * 100_000, *(json.dumps(json.loads(text) | change) for change in changes)]
+    cases = [
+        (403, signed_list(OTHER_KEY, text)),
+        (403, signed_list(KEY, text).replace(b"[1]", b"[0]")),
+        (403, signed_list(KEY, text) + b"\n"),
+        (403, f"{sign(KEY, 'serial', text)}\n{text}".encode()),
+        (403, f"\n{text}".encode()),
+        (413, signed_list(KEY, text.ljust(MAX_LIST_BYTES - 64))),
+        *((400, signed_list(KEY, each)) for each in invalid),
+    ]
+    for expected, body in cases:
+        status, reason = machine.put(body)
+        assert status == expected, body[:300]
+        assert reason
+    assert machine.put(signed_list(KEY, login_list(UID, 1, 0))) == receipt(1)
+    assert machine.statuses(lease(1)) == {407}
+    assert machine.statuses(lease(2)) == {200}
+
+
+def test_the_largest_list_is_accepted_whole_or_in_chunks(machine: Machine) -> None:
+    def largest(serial: int) -> bytes:
+        return signed_list(KEY, login_list(UID, serial, 30_000, range(2, 30_000)).ljust(MAX_LIST_BYTES - 65))
+
+    assert len(largest(1)) == MAX_LIST_BYTES
+    assert machine.put(largest(1)) == receipt(1)
+    assert machine.put(iter([largest(2)[:1000], largest(2)[1000:]])) == receipt(2)
+    assert machine.statuses(lease(29_999)) == {200}
+    assert machine.statuses(lease(30_000)) == {407}
+
+
+def test_only_the_probe_for_that_host_can_send_a_list(machine: Machine) -> None:
+    body = signed_list(KEY, login_list(UID, 9, 9))
+    for login in (probe_login(KEY, UID, SHOP), probe_login(OTHER_KEY, UID, LIST_HOST)):
+        assert put_list(machine.server.address, login, body)[0] == 407
+    assert put_list(machine.server.address, lease(1), body)[0] == 403
+    assert machine.put(signed_list(KEY, login_list(UID, 1, 0))) == receipt(1)
+
+
+# What only squid does
+
+
+@needs_squid
+@pytest.mark.needs("namespaces", "ipv6")
+def test_squid_refuses_private_networks_mail_and_its_own_service(request: pytest.FixtureRequest) -> None:
+    if passes_in_own_network(request):
+        return
+    public = ["198.18.0.1", "[2001:db8::1]"]
+    private = ["10.0.0.1", "100.64.0.1", "169.254.7.7", "172.16.0.1", "192.168.0.1", "[fd00::1]"]
+    for host in public + private:
+        subprocess.run(["ip", "address", "add", host.strip("[]"), "dev", "lo"], check=True)
+    private += ["127.0.0.1", "0.0.0.0", "[::1]", "[::]", "[fe80::1]", "[::ffff:10.0.0.1]", "private.example.com"]
+    with running_site("::", 80), running_site("::", 25), running_squid(host=None, allow_loopback=False) as squid:
+        for host in public:
+            assert squid.statuses(lease(1), host, 80) == {200}, host
+            assert squid.statuses(lease(1), host, 25) == {403}, host
+        for host in private:
+            assert squid.statuses(lease(1), host, 80) == {403}, host
+        assert squid.statuses(probe_login(KEY, UID, "10.0.0.1"), "10.0.0.1", 80) == {403}
+        assert squid.statuses(probe_login(KEY, UID, "2001:db8::1"), "[2001:DB8:0::0001]", 80) == {200}
+        assert squid.statuses(lease(1), *squid.server.service_address) == {403}
+        squid.send_list(1, (1,), deniedTargets=["198.18.0.1"])
+        for spelling in ("3323068417", "0xc6.18.0.1", "198.18.1", "[::ffff:198.18.0.1]", "198.18.0.1."):
+            assert squid.statuses(lease(2), spelling, 80) == {403}, spelling
+
+
+@needs_squid
+@pytest.mark.needs("namespaces")
+def test_a_verdict_that_expires_while_squid_waits_for_dns_still_counts(request: pytest.FixtureRequest) -> None:
+    if passes_in_own_network(request):
+        return
+    with socket.socket(type=socket.SOCK_DGRAM) as dns:
+        dns.bind(("127.0.0.1", 53))
+        dns.settimeout(TIMEOUT)
+        with running_squid(settings=("dns_nameservers 127.0.0.1",)) as squid, ThreadPoolExecutor() as threads:
+            line = f"GET http://slow.example.com:{squid.site_port}/"
+            status = threads.submit(squid.answer, line, lease(1).headers())
+            # squid repeats a question after five seconds, and only the repetition gets an answer.
+            seen = set()
+            answered = set()
+            while not answered or answered != seen:
+                query, sender = dns.recvfrom(512)
+                question = query[12 : query.index(0, 12) + 5]
+                if question in seen:
+                    wants_ipv4 = question.endswith(b"\0\1\0\1")
+                    record = bytes.fromhex("c00c 0001 0001 0000003c 0004 7f000001") if wants_ipv4 else b""
+                    counts = bytes.fromhex(f"8180 0001 {wants_ipv4:04} 0000 0000")
+                    dns.sendto(query[:2] + counts + question + record, sender)
+                    answered.add(question)
+                seen.add(question)
+            assert status.result() == 200
+
+
+@needs_squid
+def test_no_lease_reaches_the_cache_manager(squid: Machine) -> None:
+    port = squid.server.address[1]
+    for host in ("squid.invalid", "127.0.0.1", LIST_HOST):
+        for url in (f"http://{host}:{port}/squid-internal-mgr/active_requests", f"cache_object://{host}/menu"):
+            assert squid.answer(f"GET {url}", lease(1).headers()) == 403, url
+    assert squid.statuses(lease(1), LIST_HOST, 80) == {403}
+    line = f"GET http://squid.invalid:{port}/squid-internal-mgr/active_requests"
+    probe = probe_login(KEY, UID, "squid.invalid").headers()
+    assert squid.answer(line, {}) == 407
+    assert squid.answer(line, probe, source="127.0.0.2") == 403
+    assert squid.answer(line, probe) == 200
+
+
+@needs_squid
+def test_squid_serves_only_the_allowed_networks() -> None:
+    with running_squid("--allow", "127.0.0.2/32", "127.0.0.2/31", "--allow", "::/0") as squid:
+        line = f"CONNECT {SHOP}:{squid.site_port}"
+        assert squid.answer(line, lease(1).headers(), source="127.0.0.3") == 200
+        assert squid.answer(line, lease(1).headers(), source="127.0.0.1") == 403
+        assert squid.answer(line, lease(1).headers(), source="127.0.0.4") == 403
+
+
+@needs_squid
+def test_squid_adds_no_header(squid: Machine) -> None:
+    for sent in ({}, {"Cache-Control": 'no-store, x="a b"'}):
+        line = f"GET http://{SHOP}:{squid.site_port}/"
+        with squid.connect() as connection, squid.ask(connection, line, sent | lease(1).headers()) as response:
+            assert json.load(response) == {"Host": f"{SHOP}:{squid.site_port}", "Connection": "keep-alive", **sent}
+
+
+@needs_squid
+def test_logins_are_checked_while_the_service_is_down(squid: Machine) -> None:
+    squid.send_list(2, (2,))
+    squid.server.stop_service()
+    for _ in range(15):
+        assert squid.put(signed_list(KEY, login_list(UID, 2**60, 0)))[0] >= 500
+    squid.server.start_service()
+    squid.send_list(2, (2,))
+    squid.server.stop_service()
+    squid.server.restart_squid()
+    assert squid.statuses(lease(1)) == {407}
+    assert squid.statuses(lease(2)) == {200}
+    assert squid.statuses(probe_login(KEY, UID, SHOP)) == {200}
+    squid.server.start_service()
+    wait_for("a list that arrives", lambda: squid.put(signed_list(KEY, login_list(UID, 2**60, 2))) == receipt(2**60))
+    squid.wait_for(407, lease(2))
+
+
+@needs_squid
+def test_a_damaged_list_admits_only_probes_until_the_next_one(squid: Machine) -> None:
+    squid.send_list(2, (2,))
+    squid.server.list_file.write_text("{")
+    assert squid.statuses(lease(1)) == {407}
+    assert squid.statuses(probe_login(KEY, UID, SHOP)) == {200}
+    squid.send_list(2, (2,))
+    assert squid.statuses(lease(2)) == {200}
+
+
+@needs_squid
+def test_the_log_has_binding_host_and_bytes_but_no_secret(squid: Machine) -> None:
+    squid.send_list(3, (2, 3))
+    assert squid.statuses(Login(lease(2).user, "wrong")) == {407}
+    assert squid.answer(f"GET http://{NEWS}:{squid.site_port}/", lease(1).headers()) == 407
+    assert squid.answer(f"GET http://{NEWS}:{squid.site_port}/hidden?hidden", lease(2).headers()) == 200
+    with squid.tunnel(lease(3)) as tunnel, squid.ask(tunnel, "GET /", {"Filler": "x" * 9000}) as response:
+        response.read()
+    wait_for("the tunnel's line", lambda: any(line[4] == "3" for line in squid.server.log()))
+    lines = sorted(squid.server.log(), key=lambda line: line[4])
+    assert [line[2:7] for line in lines] == [
+        ["127.0.0.1", UID, "1", NEWS, "407"],
+        ["127.0.0.1", UID, "2", NEWS, "200"],
+        ["127.0.0.1", UID, "3", SHOP, "200"],
+        ["127.0.0.1", UID, "probe", LIST_HOST, "200"],
+    ]
+    assert all(re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ", line[0]) for line in lines)
+    sent, received = map(int, lines[2][7:])
+    assert 9000 < sent < 10_000
+    assert 9000 < received < 10_000
+    everything = squid.server.log_file.read_text() + squid.server.output()
+    for secret in (KEY, "hidden", lease(2).password, lease(2).user[-12:]):
+        assert secret not in everything
+
+
+@needs_squid
+def test_the_log_keeps_the_newest_lines_within_its_space() -> None:
+    with running_squid("--log-bytes", "8000") as squid:
+        for token in range(1, 201):
+            assert squid.answer(f"GET http://{SHOP}:{squid.site_port}/", lease(token).headers()) == 200
+        wait_for("the last line", lambda: any(line[4] == "200" for line in squid.server.log()))
+        text = "".join(file.read_text() for file in squid.server.log_file.parent.iterdir())
+    assert 6000 < len(text) <= 8000
+    tokens = sorted(int(line.split()[4]) for line in text.splitlines())
+    assert tokens == list(range(tokens[0], 201))
+
+
+# The installation and the template
+
+
+@needs_squid
+def test_install_can_be_repeated_with_a_new_key(squid: Machine) -> None:
+    squid.send_list(2, (2,))
+    squid.server.install(f" {OTHER_KEY}\n")
+    assert squid.statuses(lease(2)) == {407}
+    assert squid.statuses(binding_login(OTHER_KEY, UID, 1)) == {407}
+    assert squid.statuses(binding_login(OTHER_KEY, UID, 2)) == {200}
+    files = [path for path in squid.server.root.rglob("*") if path.is_file()]
+    [key_file] = [path for path in files if OTHER_KEY.encode() in path.read_bytes()]
+    assert key_file.stat().st_mode & 0o777 == 0o400
+    assert key_file.stat().st_uid == (os.geteuid() or pwd.getpwnam("proxy").pw_uid)
+
+
+@needs_squid
+def test_install_keeps_each_configuration_that_it_replaces(tmp_path: Path) -> None:
+    folder = tmp_path / "etc/squid"
+    folder.mkdir(parents=True)
+    (folder / "squid.conf").write_text("http_port 1\n")
+    for port in ("2", "2", "3"):
+        assert install(tmp_path, KEY, "--port", port).returncode == 0
+    ports = {path.name: re.findall("http_port (.*)", path.read_text()) for path in folder.iterdir()}
+    assert ports == {"squid.conf.old-1": ["1"], "squid.conf.old-2": ["2"], "squid.conf": ["3"]}
+
+
+@needs_squid
+def test_install_keeps_configuration_and_key_if_squid_refuses_the_new_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert install(tmp_path, OTHER_KEY, "--port", "2").returncode == 0
+    (tmp_path / "squid").write_text("#!/bin/sh\necho 'FATAL: Bungled' >&2\nexit 1\n")
+    (tmp_path / "squid").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    done = install(tmp_path, KEY, "--port", "3")
+    assert done.returncode == 1
+    assert "FATAL: Bungled" in done.stderr
+    assert "http_port 2\n" in (tmp_path / "etc/squid/squid.conf").read_text()
+    assert (tmp_path / "etc/lease-logins/key").read_text() == OTHER_KEY
+
+
+@pytest.mark.parametrize(
+    ("key", "options", "message"),
+    [
+        pytest.param(f" {OTHER_KEY[1:]}\n", [], "has 31 characters, but needs at least 32", id="key"),
+        pytest.param(KEY, ["--port", "65536"], "--port: invalid", id="port"),
+        pytest.param(KEY, ["--allow", "10.0.0.0/33"], "--allow: invalid", id="network"),
+        pytest.param(KEY, ["--service-port", "3128"], "choose another one", id="service-port"),
+    ],
+)
+def test_install_refuses_bad_input_before_it_writes(tmp_path: Path, key: str, options: list[str], message: str) -> None:
+    done = install(tmp_path, key, "--port", "3128", *options)
+    assert done.returncode != 0
+    assert message in done.stderr
+    assert key.strip() not in done.stderr
+    assert not list(tmp_path.iterdir())
+
+
+def test_the_template_has_the_current_program() -> None:
+    subprocess.run([REPOSITORY / "hack/generate/squid-per-lease.py", "--check"], check=True)
+
+
+def test_the_template_fits_ec2_with_64_networks() -> None:
+    values = {
+        "leaseKeyBase64": b64encode(b"k" * 128).decode(),
+        "port": "65535",
+        "allowedCIDRs": " ".join(["2001:0db8:ffff:ffff:ffff:ffff:ffff:ffff/128"] * 64),
+    }
+    template = (REPOSITORY / "config/cloud-init/squid-per-lease.yaml").read_text()
+    rendered = re.sub(r"\{\{proxy\.(\w+)\}\}", lambda placeholder: values[placeholder[1]], template)
+    assert len(rendered.encode()) <= 16 * 1024
