@@ -96,7 +96,7 @@ class MockInstance:
         self._api = ("127.0.0.1", reserve_port())
         self._command = ["mock-cloud", "serve", f"--listen=127.0.0.1:{self._api[1]}", f"--state={folder}"]
         self._command += ["--provision-delay=1ms", f"--close-tunnels-after={CLOSE_TUNNELS_AFTER}"]
-        self._command += [f"--connect-to={host}=127.0.0.1:{site_port}" for host in HOSTS]
+        self._command += [f"--connect-to={host}=127.0.0.1:{site_port}" for host in [*HOSTS, f"{SHOP}."]]
 
     def __enter__(self) -> "MockInstance":
         self._process = subprocess.Popen(self._command)
@@ -368,7 +368,7 @@ def test_the_next_list_corrects_a_mistake(machine: Machine) -> None:
 @pytest.mark.parametrize(
     "kind", [pytest.param("squid", marks=[*SQUID_MARKS, pytest.mark.needs("namespaces")]), "mock-cloud"]
 )
-def test_only_tunnels_and_downloads_of_ended_bindings_are_closed(
+def test_only_the_tunnels_of_ended_bindings_are_closed(
     kind: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     if kind == "squid" and passes_in_own_network(request):
@@ -377,8 +377,10 @@ def test_only_tunnels_and_downloads_of_ended_bindings_are_closed(
     running = running_squid(host=None) if kind == "squid" else running_machine(kind, tmp_path)
     with running as machine, ExitStack() as stack:
         keep = stack.enter_context
-        ended = [keep(machine.tunnel(lease(1))), keep(machine.download(lease(1)))]
-        ended.append(keep(machine.tunnel(lease(2, OTHER_UID))))
+        ended = [keep(machine.tunnel(login)) for login in (lease(1), lease(2, OTHER_UID))]
+        # The protocol asks only for the end of tunnels. squid also ends a download that uses none.
+        if kind == "squid":
+            ended.append(keep(machine.download(lease(1))))
         spared = [keep(machine.tunnel(login)) for login in (lease(2), lease(3), lease(4), probe_login(KEY, UID, SHOP))]
         download = keep(machine.download(lease(2)))
         # The first list ends binding 3 by mistake.
@@ -654,6 +656,12 @@ def test_install_can_be_repeated_with_a_new_key(squid: Machine) -> None:
     [key_file] = [path for path in files if OTHER_KEY.encode() in path.read_bytes()]
     assert key_file.stat().st_mode & 0o777 == 0o400
     assert key_file.stat().st_uid == (os.geteuid() or pwd.getpwnam("proxy").pw_uid)
+
+
+@needs_squid
+def test_tunnels_get_15_minutes_by_default(tmp_path: Path) -> None:
+    assert install(tmp_path, KEY, "--port", "3128").returncode == 0
+    assert "--close-tunnels-after 900\n" in (tmp_path / "etc/systemd/system/lease-logins.service").read_text()
 
 
 @needs_squid
