@@ -20,6 +20,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import syslog
 import threading
 import time
 from collections.abc import Iterator
@@ -59,7 +60,8 @@ class UsageError(Exception):
 
 
 def warn(message: str) -> None:
-    print(message, file=sys.stderr, flush=True)
+    """Writes to the journal, because squid discards the errors of its programs."""
+    syslog.syslog(syslog.LOG_WARNING, message)
 
 
 def write_file(path: Path, text: str, mode: int = 0o644, owner: str | None = None) -> None:
@@ -649,9 +651,12 @@ def parse_options() -> argparse.Namespace:
 
 def main() -> None:
     options = parse_options()
+    syslog.openlog("lease-logins", 0 if "JOURNAL_STREAM" in os.environ else syslog.LOG_PERROR)
     try:
         options.job(options)
     except (UsageError, OSError) as error:
+        if options.job is check:
+            warn(f"Logins cannot be checked: {error}")
         sys.exit(f"error: {error}")
 
 
