@@ -192,6 +192,7 @@ fn probe_view(verdict: HealthVerdict) -> ProbeView {
         since,
         flapping: _,
         is_open: _,
+        outdated_logins: _,
         correlated_failure: _,
         last_probe,
     } = verdict;

@@ -313,7 +313,9 @@ fn build_transitions(
     let is_normal = |condition: &Condition| {
         let reason = condition.reason.as_str();
         ALWAYS_NORMAL.contains(&reason)
-            || condition.status == "True" && !WARNING_IF_TRUE.contains(&reason)
+            || condition.status == "True"
+                && !WARNING_IF_TRUE.contains(&reason)
+                && condition.type_ != c::LOGINS_OUTDATED
     };
     let changed = after
         .iter()

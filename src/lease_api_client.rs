@@ -1,5 +1,5 @@
 //! A client of the lease API. It reads how many leases a proxy has, when its clients last
-//! reported a success, and how many errors they have reported.
+//! reported a success, how many errors they have reported, and which of its logins are live.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use runtime_kit::{Classify, ErrorClass};
 use tokio::time::timeout;
 
-use crate::health::ClientReports;
+use crate::health::{BindingsByProxy, ClientReports};
 
 /// The time limit of each read, so that a lease API that hangs does not block deletions.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -220,6 +220,17 @@ impl ClientReports for LeaseApi {
             },
         };
         status.last_success_report_time.map(|time| time.0)
+    }
+
+    async fn bindings(&self, namespace: &str) -> Result<BindingsByProxy, String> {
+        let endpoints: Api<ProxyEndpoint> = Api::namespaced(self.client.clone(), namespace);
+        let with_bindings = ListParams::default().fields("status.bindings.lastToken!=");
+        let list = timeout(READ_TIMEOUT, endpoints.list(&with_bindings))
+            .await
+            .map_err(|_| timed_out())?
+            .map_err(|error| runtime_kit::chain(&error).to_string())?;
+        let bindings = |it: ProxyEndpoint| Some((it.spec.proxy_uid, it.status?.bindings?));
+        Ok(list.into_iter().filter_map(bindings).collect())
     }
 
     async fn errors(&self, namespace: &str) -> HashMap<String, i64> {

@@ -6,6 +6,7 @@
 //! `spec.scheme` is not hashed, because `cloudInit` decides what an instance speaks. It has no default either, which
 //! could contradict `endpoint.scheme` of an External proxy.
 
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -35,7 +36,17 @@ pub(crate) fn compare(stored: Option<&str>, wanted: &str) -> Drift {
 
 /// The hash of the fields of a pool's template that need another instance when they change.
 pub(crate) fn of_template(spec: &ProxySpec) -> String {
-    versioned("v2", &spec.instance_fields())
+    versioned("v2", &instance_fields(spec))
+}
+
+/// The fields that need another instance when they change, in the shape of a spec.
+pub(crate) fn instance_fields(spec: &ProxySpec) -> serde_json::Value {
+    let mut fields = serde_json::json!(spec.instance_fields());
+    // It is left out unless it is set, so that the hashes of earlier releases stay the same.
+    if spec.is_managed() && spec.login_kind() == LoginKind::PerLease {
+        fields["auth"]["perLease"] = true.into();
+    }
+    fields
 }
 
 /// The hash of a create request, including the cloud-init with its values.
@@ -52,6 +63,8 @@ pub(crate) fn of_request(request: &InstanceRequest) -> String {
         port: u16,
         /// Whether there are credentials. Their values are hashed as part of the cloud-init.
         auth: bool,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        per_lease: bool,
     }
     let InstanceRequest {
         name: _,
@@ -79,6 +92,7 @@ pub(crate) fn of_request(request: &InstanceRequest) -> String {
         cloud_init: cloud_init.as_deref(),
         port: *port,
         auth: auth.is_some(),
+        per_lease: request.lease_key().is_some(),
     };
     versioned("v1", &hashed)
 }

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use crawl_api::logins::Bindings;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_endpoint::REPORT_STEP;
 use jiff::{SignedDuration, Timestamp};
@@ -17,7 +18,10 @@ use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 
-/// Where the health engine reads client reports.
+/// The bindings of proxies, by the UID of each.
+pub type BindingsByProxy = HashMap<String, Bindings>;
+
+/// Where the health engine reads client reports, and which logins are live.
 #[async_trait]
 pub trait ClientReports: Send + Sync {
     /// When a client last reported successful traffic through the proxy with this UID. `None` if there
@@ -28,6 +32,12 @@ pub trait ClientReports: Send + Sync {
     /// cannot be read. Returns within seconds.
     async fn errors(&self, _namespace: &str) -> HashMap<String, i64> {
         HashMap::new()
+    }
+
+    /// The bindings of those proxies of a namespace that have a login for each lease. An error says why they cannot be read.
+    /// Returns within seconds.
+    async fn bindings(&self, _namespace: &str) -> Result<BindingsByProxy, String> {
+        Err("there is no lease API".into())
     }
 }
 

@@ -19,6 +19,7 @@ use super::connection_limits::ConnectionLimits;
 use super::direct_probe::DirectProber;
 use super::download::Downloader;
 use super::geo::GeoIp;
+use super::login_lists::SharedBindings;
 use super::metrics::Metrics;
 use super::monitored_proxies::{MonitoredProxies, VerdictChanges};
 use super::probe::Prober;
@@ -86,6 +87,7 @@ impl Engine {
             client_reports,
             connection_limits: ConnectionLimits::default(),
             reported_errors: ReportedErrors::default(),
+            bindings: SharedBindings::default(),
             clock,
         };
         let engine = Self {
@@ -148,6 +150,9 @@ impl Engine {
         loop {
             for (uid, signals) in probe_loops.proxies.take_without_probe_loop() {
                 tasks.spawn(Arc::clone(&probe_loops).run(uid, signals));
+            }
+            for (proxy, ended) in probe_loops.proxies.take_without_list_task() {
+                tasks.spawn(Arc::clone(&probe_loops).send_lists(proxy, ended));
             }
             tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),

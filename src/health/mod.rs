@@ -15,6 +15,8 @@
 //! 7. `open_proxy` repeats a successful request without the password: can everybody use the proxy?
 //!
 //! `probe_loop` runs these steps for one proxy, `engine` starts a loop for each proxy.
+//!
+//! Beside its probes, a machine with `auth.perLease` gets the lists of its live logins from `login_lists`.
 
 mod allowed_addresses;
 mod args;
@@ -24,6 +26,7 @@ mod direct_probe;
 mod download;
 mod engine;
 mod geo;
+mod login_lists;
 mod metrics;
 mod monitored_proxies;
 mod open_proxy;
@@ -40,9 +43,11 @@ mod thresholds;
 mod types;
 
 pub use self::args::{Args, Error};
-pub use self::client_reports::ClientReports;
+pub use self::client_reports::{BindingsByProxy, ClientReports};
 pub(crate) use self::download::{DownloadError, Downloader, File};
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
 pub use self::monitored_proxies::VerdictChanges;
-pub use self::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
+pub use self::types::{
+    CorrelatedFailure, HealthVerdict, LoginSettings, MonitoredProxy, OutdatedLogins,
+};

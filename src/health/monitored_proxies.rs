@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use kube::runtime::reflector::ObjectRef;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use url::Url;
 
 use super::client_reports::ReportOverride;
@@ -25,7 +25,7 @@ use super::rare_probes::{PoolFailures, PoolKey};
 use super::schedule::next_due;
 use super::secret_users::SecretUsers;
 use super::thresholds::{LatencyUpdates, ProbeHistory, ProbeTime, Thresholds};
-use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
+use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy, OutdatedLogins};
 
 /// A flapping verdict is published at most this often.
 const FLAPPING_PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
@@ -48,6 +48,8 @@ pub(super) struct MonitoredProxies {
     /// Lock `entries` before you lock this.
     pool_failures: Mutex<PoolFailures>,
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
+    /// The machines that need a task for their lists of logins, each with the signal that ends that task.
+    without_list_task: Mutex<Vec<(MonitoredProxy, CancellationToken)>>,
     changes: mpsc::Sender<ObjectRef<Proxy>>,
     pub(super) metrics: Metrics,
     /// Wakes the engine when a proxy was added.
@@ -73,6 +75,8 @@ struct Entry {
     open_test_due: Duration,
     signals: ProbeLoopSignals,
     metrics: ProxyMetrics,
+    /// Dropping it ends the task that sends lists of logins to the present machine.
+    list_task: Option<DropGuard>,
 }
 
 /// Wakes and stops the probe loop of one proxy.
@@ -123,25 +127,31 @@ impl Entry {
             reported_errors: None,
             open_test_due: Duration::ZERO,
             signals: ProbeLoopSignals::default(),
+            list_task: None,
             metrics,
             proxy,
         }
     }
 
     fn update(&mut self, proxy: MonitoredProxy, now: Timestamp) {
+        if self.proxy.endpoint != proxy.endpoint || proxy.logins.is_none() {
+            self.list_task = None;
+            self.history.set_outdated_logins(None);
+        }
         if self.proxy.endpoint != proxy.endpoint || self.proxy.exit != proxy.exit {
             self.history = ProbeHistory::new(now);
             self.published = self.history.verdict().clone();
-        } else if self.proxy.credentials != proxy.credentials
+        } else if !self.proxy.has_same_login(&proxy)
             || self.proxy.health_check != proxy.health_check
             || self.proxy.must_need_password != proxy.must_need_password
         {
             self.history.reset_counters();
-            if self.proxy.credentials != proxy.credentials {
+            if !self.proxy.has_same_login(&proxy) {
                 self.history.note_new_login();
             }
         } else {
             // These have no influence on a running probe.
+            self.proxy.logins = proxy.logins;
             self.proxy.credentials_secret = proxy.credentials_secret;
             self.proxy.first_success_timeout = proxy.first_success_timeout;
             self.proxy.start_period = proxy.start_period;
@@ -193,6 +203,7 @@ impl MonitoredProxies {
             latency_updates: Mutex::default(),
             pool_failures: Mutex::default(),
             without_probe_loop: Mutex::default(),
+            without_list_task: Mutex::default(),
             changes,
             metrics,
             added: Notify::new(),
@@ -208,17 +219,49 @@ impl MonitoredProxies {
             entry.metrics.set_pool(pool);
             entry.pool = pool.map(Into::into);
             entry.update(proxy, now);
+            self.request_list_task(entry);
             users.add(&entry.proxy, entry.is_unhealthy());
             return;
         }
         let uid = proxy.uid.clone();
         let metrics = self.metrics.add(&proxy.proxy, pool);
-        let entry = Box::new(Entry::new(proxy, pool, metrics, now));
+        let mut entry = Box::new(Entry::new(proxy, pool, metrics, now));
+        self.request_list_task(&mut entry);
         users.add(&entry.proxy, entry.is_unhealthy());
         let signals = entry.signals.clone();
         entries.insert(uid.clone(), entry);
         self.without_probe_loop.lock().push((uid, signals));
         self.added.notify_one();
+    }
+
+    fn request_list_task(&self, entry: &mut Entry) {
+        if entry.proxy.logins.is_none() || entry.list_task.is_some() {
+            return;
+        }
+        let ended = CancellationToken::new();
+        entry.list_task = Some(ended.clone().drop_guard());
+        let task = (entry.proxy.clone(), ended);
+        self.without_list_task.lock().push(task);
+        self.added.notify_one();
+    }
+
+    /// The machines that need a task for their lists. Each is returned once.
+    pub(super) fn take_without_list_task(&self) -> Vec<(MonitoredProxy, CancellationToken)> {
+        std::mem::take(&mut *self.without_list_task.lock())
+    }
+
+    /// The present settings of a proxy, unless it was removed or has another endpoint.
+    pub(super) fn with_same_machine(&self, earlier: &MonitoredProxy) -> Option<MonitoredProxy> {
+        let entries = self.entries.lock();
+        let present = &entries.get(&earlier.uid)?.proxy;
+        (present.endpoint == earlier.endpoint).then(|| present.clone())
+    }
+
+    pub(super) fn record_outdated_logins(&self, uid: &str, outdated: Option<OutdatedLogins>) {
+        let mut entries = self.entries.lock();
+        if let Some(entry) = entries.get_mut(uid).filter(|it| it.list_task.is_some()) {
+            entry.history.set_outdated_logins(outdated);
+        }
     }
 
     pub(super) fn remove(&self, uid: &str) {

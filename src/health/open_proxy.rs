@@ -20,7 +20,7 @@ impl ProbeLoops {
         if !proxy.must_need_password {
             return Some(false);
         }
-        if proxy.credentials.is_none() {
+        if proxy.credentials.is_none() && proxy.logins.is_none() {
             return Some(true);
         }
         let now = self.clock.elapsed();
@@ -31,6 +31,7 @@ impl ProbeLoops {
         let _is_published = self.proxies.publish(&proxy.uid, now);
         let anonymous = MonitoredProxy {
             credentials: None,
+            logins: None,
             ..proxy.clone()
         };
         let _slot = self.slots.acquire(true).await;

@@ -16,6 +16,7 @@ use super::client_reports::{self, ClientReports};
 use super::connection_limits::ConnectionLimits;
 use super::direct_probe::{DirectProber, FailureOrigin};
 use super::geo::ExitLocation;
+use super::login_lists::SharedBindings;
 use super::monitored_proxies::{FinishedProbe, MonitoredProxies, NextProbe, ProbeLoopSignals};
 use super::probe::{Prober, Traffic};
 use super::probe_outcome::{ProbeFailure, ProbeOutcome, ProbeSuccess};
@@ -42,6 +43,7 @@ pub(super) struct ProbeLoops {
     pub(super) client_reports: Arc<dyn ClientReports>,
     pub(super) connection_limits: ConnectionLimits,
     pub(super) reported_errors: ReportedErrors,
+    pub(super) bindings: SharedBindings,
     pub(super) clock: Arc<dyn Clock>,
 }
 

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome, ProbeSuccess};
-use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy};
+use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy, OutdatedLogins};
 
 /// After a change between healthy and unhealthy, the next one takes at least this long, however small
 /// the thresholds are.
@@ -447,6 +447,14 @@ impl ProbeHistory {
 
     pub(crate) fn set_open(&mut self, is_open: bool) {
         self.verdict.is_open = is_open;
+    }
+
+    /// Keeps the first message of a reason, because the texts of errors may differ each time.
+    pub(crate) fn set_outdated_logins(&mut self, outdated: Option<OutdatedLogins>) {
+        let shown = &mut self.verdict.outdated_logins;
+        if shown.as_ref().map(|it| &it.reason) != outdated.as_ref().map(|it| &it.reason) {
+            *shown = outdated;
+        }
     }
 
     /// Whether the next failure makes this healthy proxy unhealthy.

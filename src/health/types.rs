@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use crawl_api::endpoint::Endpoint;
+use crawl_api::logins::SigningKey;
 use crawl_api::proxy::{Exit, HealthCheck, Proxy};
+use crawl_api::target;
 use jiff::Timestamp;
 use kube::runtime::reflector::ObjectRef;
+use url::Url;
 
 use super::geo::ExitLocation;
 use crawl_api::proxy_credentials::Credentials;
@@ -20,7 +23,10 @@ pub struct MonitoredProxy {
     /// Whether a provider reported the endpoint's address. Addresses that users wrote are probed only
     /// if they are public or allowed by `--allow-proxy-cidrs`.
     pub managed: bool,
+    /// The login of all clients, if they share one.
     pub credentials: Option<Credentials>,
+    /// Present if each lease has its own login.
+    pub logins: Option<LoginSettings>,
     /// Whether nothing but a password keeps strangers out. The engine then tests that the proxy needs one.
     pub must_need_password: bool,
     /// Whether all clients have the same exit as probes.
@@ -40,10 +46,43 @@ pub struct MonitoredProxy {
     pub initial_verdict: Option<HealthVerdict>,
 }
 
+/// What the engine needs for a proxy with `auth.perLease`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoginSettings {
+    pub key: SigningKey,
+    /// The hosts of the spec's target lists.
+    pub allowed_targets: Vec<String>,
+    pub denied_targets: Vec<String>,
+    /// Whether the machine keeps running when the Proxy is deleted. It is then told that all logins have ended.
+    pub outlives_proxy: bool,
+}
+
+/// Why a machine has no current list of the live logins. Shown as the condition LoginsOutdated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutdatedLogins {
+    /// One of the reasons in `crawl_api::conditions`.
+    pub reason: String,
+    pub message: String,
+}
+
 impl MonitoredProxy {
-    /// The credentials for one probe. At a gateway with sessions, each probe has a new session: it tests the
+    pub(super) fn key(&self) -> Option<&SigningKey> {
+        self.logins.as_ref().map(|logins| &logins.key)
+    }
+
+    /// Whether probes of the other proxy log in as those of this one do.
+    pub(super) fn has_same_login(&self, other: &Self) -> bool {
+        self.credentials == other.credentials && self.key() == other.key()
+    }
+
+    /// The credentials for one request for `url`. At a gateway with sessions, each probe has a new session: it tests the
     /// gateway, not one of its exits, and never uses the session of a lease.
-    pub(super) fn probe_credentials(&self) -> Option<Credentials> {
+    pub(super) fn probe_credentials(&self, url: &Url) -> Option<Credentials> {
+        if let Some(key) = self.key() {
+            let host = url.host_str()?;
+            let host = target::host(host).unwrap_or_else(|_| host.to_owned());
+            return Some(key.probe_login(&self.uid, &host));
+        }
         let credentials = self.credentials.clone()?;
         let Some(session) = &self.exit.session else {
             return Some(credentials);
@@ -83,6 +122,8 @@ pub struct HealthVerdict {
     pub flapping: bool,
     /// Whether a probe succeeds without a password, although the proxy must need one.
     pub is_open: bool,
+    /// `None` while the machine knows which logins are live, or has no such logins.
+    pub outdated_logins: Option<OutdatedLogins>,
     /// `None` while the proxy is healthy.
     pub correlated_failure: Option<CorrelatedFailure>,
     /// End of the probe that last changed this verdict.

@@ -60,7 +60,7 @@ pub fn register_proxy_count(
 }
 
 /// The conditions of proxies that have an alert.
-const WARNING_CONDITIONS: [&str; 1] = [conditions::OPEN];
+const WARNING_CONDITIONS: [&str; 2] = [conditions::OPEN, conditions::LOGINS_OUTDATED];
 
 pub(crate) fn register_proxy_warnings(
     registry: &Registry,
@@ -68,7 +68,7 @@ pub(crate) fn register_proxy_warnings(
 ) -> Result<(), prometheus::Error> {
     let options = Opts::new(
         "proxy_operator_pool_proxies_with_condition",
-        "Proxies of a pool that have the condition Open.",
+        "Proxies of a pool that have the condition Open or LoginsOutdated.",
     );
     let gauge = IntGaugeVec::new(options, &["namespace", "pool", "condition"])?;
     let fill = Mutex::new(move |gauge: &IntGaugeVec| {

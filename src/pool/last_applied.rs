@@ -51,7 +51,7 @@ fn without(map: &BTreeMap<String, String>, keys: &[&str]) -> BTreeMap<String, St
 
 fn mutable_spec(spec: &ProxySpec) -> Value {
     let mut fields = to_json(spec);
-    remove(&mut fields, &to_json(&spec.instance_fields()));
+    remove(&mut fields, &crate::spec_hash::instance_fields(spec));
     fields
 }
 

@@ -332,6 +332,10 @@ impl Provider for Middleware {
         self.inner.consistency_delay()
     }
 
+    fn runs_proxy_itself(&self) -> bool {
+        self.inner.runs_proxy_itself()
+    }
+
     fn warning(&self, request: &InstanceRequest) -> Option<String> {
         self.inner.warning(request)
     }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use mock_cloud::client::{self, Client};
-use mock_cloud::model::{self, CreateInstance, ErrorBody, ErrorCode, ListInstances, ProxyAuth};
+use mock_cloud::model::{
+    self, CreateInstance, ErrorBody, ErrorCode, LeaseKey, ListInstances, ProxyAuth,
+};
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
 use url::Url;
@@ -68,6 +70,10 @@ struct Mock {
 
 #[async_trait]
 impl Provider for Mock {
+    fn runs_proxy_itself(&self) -> bool {
+        true
+    }
+
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         let InstanceRequest {
             name,
@@ -85,6 +91,7 @@ impl Provider for Mock {
             ("subnetwork", placement.subnetwork.clone()),
             ("spot", placement.spot.then(|| "true".to_owned())),
         ];
+        let lease_key = request.lease_key().map(|key| LeaseKey(key.into()));
         let body = CreateInstance {
             name: name.clone(),
             labels: tags.clone(),
@@ -94,13 +101,13 @@ impl Provider for Mock {
                 .collect(),
             cloud_init: cloud_init.clone(),
             port: *port,
-            auth: auth
-                .as_ref()
-                .map(|Credentials { username, password }| ProxyAuth {
+            auth: auth.as_ref().filter(|_| lease_key.is_none()).map(
+                |Credentials { username, password }| ProxyAuth {
                     username: username.clone(),
                     password: password.clone(),
-                }),
-            lease_key: None,
+                },
+            ),
+            lease_key,
         };
         match self.client.create(zone, &body).await {
             Ok(model::Created {

@@ -14,7 +14,9 @@ use jiff::Timestamp;
 use runtime_kit::{Clock, ErrorClass};
 
 use super::{Error, Limits, Lookup, RateLimiter};
+use crawl_api::logins::SigningKey;
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 
 /// The configuration of a provider: the block in the providers file that has the name of its type.
 /// The struct derives `Deserialize` with `deny_unknown_fields`.
@@ -81,6 +83,11 @@ pub trait Provider: Send + Sync {
     /// if its instance has not appeared within the [`Self::consistency_delay`].
     fn has_unique_names(&self) -> bool {
         true
+    }
+
+    /// Whether each instance is a proxy with the credentials of its request, even without a cloud-init.
+    fn runs_proxy_itself(&self) -> bool {
+        false
     }
 
     /// Why the instance of this request will probably not work, although the cloud accepts it. Makes no call.
@@ -206,12 +213,32 @@ pub struct InstanceRequest {
     pub cloud_init: Option<String>,
     /// The TCP port on which the proxy listens.
     pub port: u16,
-    /// The credentials that clients of the proxy need.
+    /// The credentials that clients of the proxy need, or else its [signing key](Self::lease_key). Both are secret, and the
+    /// cloud-init already has them.
     pub auth: Option<Credentials>,
     pub tags: Tags,
 }
 
+/// The user name that marks a password as a signing key. No real one has a colon. The key has no field of its own, because
+/// providers that were written for earlier releases name all fields of a request.
+const USERNAME_OF_KEYS: &str = ":leaseKey";
+
 impl InstanceRequest {
+    /// The value of [`Self::auth`] for the content of a proxy's Secret.
+    pub(crate) fn auth_for(secret: &ProxySecret) -> Credentials {
+        let of_key = || Credentials {
+            username: USERNAME_OF_KEYS.into(),
+            password: secret.key().map_or("", SigningKey::reveal).into(),
+        };
+        secret.password().cloned().unwrap_or_else(of_key)
+    }
+
+    /// The key with which the instance checks logins, if its Proxy has `auth.perLease`.
+    pub fn lease_key(&self) -> Option<&str> {
+        let auth = self.auth.as_ref()?;
+        (auth.username == USERNAME_OF_KEYS).then_some(&auth.password)
+    }
+
     /// The number of this create among those of its Proxy, from 1, for an idempotency token. It
     /// stays the same while a create without a response is repeated. It is one of the tags, and 0
     /// at providers with [unique names](Provider::has_unique_names).

@@ -5,6 +5,7 @@
 //!
 //! Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in the configuration of a proxy.
 
+use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy_credentials::Credentials;
 
 /// The values of the placeholders.
@@ -14,6 +15,8 @@ pub struct Values<'a> {
     pub port: u16,
     /// The credentials that clients of the proxy need.
     pub credentials: Option<&'a Credentials>,
+    /// The key with which the proxy checks the logins of leases.
+    pub lease_key: Option<&'a SigningKey>,
     /// The networks from which clients may connect; empty: all.
     pub allowed_cidrs: &'a [String],
 }
@@ -37,6 +40,16 @@ pub enum TemplateError {
          auth.secretRef, or everybody could use the proxy"
     )]
     NoCredentials(&'static str),
+    #[error(
+        "auth.perLease needs a cloudInit that checks the logins of leases, with {KEY_PLACEHOLDER} and without a user \
+         name or password: use config/cloud-init/squid-per-lease.yaml, or remove auth.perLease"
+    )]
+    CannotCheckLogins,
+    #[error(
+        "cloudInit checks a login for each lease ({KEY_PLACEHOLDER}), and auth.perLease is not set: set it, or use \
+         a template with one password"
+    )]
+    NoKey,
     /// Clients need no password, and `allowedCIDRs` allows every address.
     #[error(
         "cloudInit identifies clients only by their network, and auth.allowedCIDRs is {0}, so everybody \
@@ -56,12 +69,31 @@ pub enum TemplateError {
 }
 
 /// For the message of [`TemplateError::Unknown`].
-const PLACEHOLDERS: &str =
-    "port, allowedCIDRs, usernameBase64, passwordBase64, usernamePlain, passwordPlain";
+const PLACEHOLDERS: &str = "port, allowedCIDRs, usernameBase64, passwordBase64, usernamePlain, passwordPlain, leaseKeyBase64";
 
 const OPEN: &str = "{{proxy.";
 const CLOSE: &str = "}}";
 const PASSWORD_PLACEHOLDER: &str = "{{proxy.password";
+const USERNAME_PLACEHOLDER: &str = "{{proxy.username";
+const KEY_PLACEHOLDER: &str = "{{proxy.leaseKeyBase64}}";
+
+/// Checks that the server of a template can check this kind of login.
+///
+/// # Errors
+/// The template is for the other kind.
+pub fn check_logins(template: &str, kind: LoginKind) -> Result<(), TemplateError> {
+    let has_key = template.contains(KEY_PLACEHOLDER);
+    let has_password =
+        template.contains(PASSWORD_PLACEHOLDER) || template.contains(USERNAME_PLACEHOLDER);
+    let is_per_lease = kind == LoginKind::PerLease;
+    if is_per_lease && (!has_key || has_password) {
+        Err(TemplateError::CannotCheckLogins)
+    } else if has_key && !is_per_lease {
+        Err(TemplateError::NoKey)
+    } else {
+        Ok(())
+    }
+}
 
 /// Replaces every placeholder. Values are not searched for placeholders again.
 ///
@@ -74,13 +106,14 @@ pub fn render(template: &str, values: &Values<'_>) -> Result<String, TemplateErr
     if template.trim().is_empty() {
         return Err(TemplateError::Empty);
     }
+    let needs_login = template.contains(PASSWORD_PLACEHOLDER) || template.contains(KEY_PLACEHOLDER);
     let mut out = String::with_capacity(template.len());
     let mut rest = template;
     while let Some((before, from)) = rest.split_once(OPEN) {
         out.push_str(before);
         let line = from.split('\n').next().unwrap_or_default();
         let (name, _) = line.split_once(CLOSE).ok_or(TemplateError::Unclosed)?;
-        if name == "allowedCIDRs" && !template.contains(PASSWORD_PLACEHOLDER) {
+        if name == "allowedCIDRs" && !needs_login {
             check_networks(values.allowed_cidrs)?;
         }
         out.push_str(&value(name, values)?);
@@ -106,6 +139,10 @@ fn value(name: &str, values: &Values<'_>) -> Result<String, TemplateError> {
         "passwordBase64" => Ok(base64(&credentials("passwordBase64")?.password)),
         "usernamePlain" => plain("username", &credentials("usernamePlain")?.username),
         "passwordPlain" => plain("password", &credentials("passwordPlain")?.password),
+        "leaseKeyBase64" => {
+            let key = values.lease_key.ok_or(TemplateError::NoKey)?;
+            Ok(base64(key.reveal()))
+        },
         _ => Err(TemplateError::Unknown(name.to_owned())),
     }
 }

@@ -18,6 +18,7 @@ fn credentials(username: &str, password: &str) -> Credentials {
 fn rendered(template: &str, credentials: &Credentials) -> Result<String, TemplateError> {
     let values = Values {
         port: 8128,
+        lease_key: None,
         credentials: Some(credentials),
         allowed_cidrs: &[],
     };
@@ -60,6 +61,8 @@ fn an_empty_cloud_init_is_refused() {
 const TEMPLATES: [&str; 4] = ["squid", "tinyproxy", "dante", "gost"];
 /// The template that identifies clients by their networks.
 const ALLOWLIST: &str = "squid-allowlist";
+/// The template that checks a login for each lease.
+const PER_LEASE: &str = "squid-per-lease";
 
 #[test]
 fn every_template_has_known_placeholders_and_requires_credentials() {
@@ -70,6 +73,7 @@ fn every_template_has_known_placeholders_and_requires_credentials() {
         assert!(script(&done).contains("8128"), "{name}");
         let nobody = Values {
             port: 1,
+            lease_key: None,
             credentials: None,
             allowed_cidrs: &[],
         };
@@ -81,7 +85,40 @@ fn every_template_has_known_placeholders_and_requires_credentials() {
         );
     }
     let shipped = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/config/cloud-init"));
-    assert_eq!(shipped.unwrap().count(), TEMPLATES.len() + 1);
+    let paths = shipped.unwrap().map(|file| file.unwrap().path());
+    let templates = paths.filter(|path| path.extension().is_some_and(|it| it == "yaml"));
+    assert_eq!(
+        templates.count(),
+        TEMPLATES.len() + [ALLOWLIST, PER_LEASE].len()
+    );
+}
+
+#[test]
+fn only_the_template_that_checks_logins_fits_a_login_for_each_lease() {
+    for name in TEMPLATES.into_iter().chain([ALLOWLIST]) {
+        let text = template(name);
+        assert_eq!(check_logins(&text, LoginKind::Shared), Ok(()));
+        let refused = check_logins(&text, LoginKind::PerLease).unwrap_err();
+        assert!(refused.to_string().contains("squid-per-lease.yaml"));
+    }
+    let text = template(PER_LEASE);
+    assert_eq!(check_logins(&text, LoginKind::PerLease), Ok(()));
+    let refused = check_logins(&text, LoginKind::Shared).unwrap_err();
+    assert!(refused.to_string().contains("auth.perLease is not set"));
+
+    let key = SigningKey::new(&"k".repeat(33)).unwrap();
+    let values = Values {
+        port: 8128,
+        credentials: None,
+        lease_key: Some(&key),
+        allowed_cidrs: &[],
+    };
+    let done = render(&text, &values).unwrap();
+    assert_eq!(
+        script(&done),
+        "a2tr".repeat(11),
+        "the first file is the key"
+    );
 }
 
 /// Otherwise everybody could use the proxy.
@@ -93,6 +130,7 @@ fn a_template_without_a_password_requires_allowed_networks() {
         let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
         let values = Values {
             port: 8128,
+            lease_key: None,
             credentials,
             allowed_cidrs: &networks,
         };
@@ -177,6 +215,7 @@ fn networks_are_separated_by_spaces() {
     let any = credentials("u", "p");
     let values = |allowed_cidrs| Values {
         port: 1,
+        lease_key: None,
         credentials: Some(&any),
         allowed_cidrs,
     };

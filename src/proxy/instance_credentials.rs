@@ -4,10 +4,11 @@
 //! after a restart. `status.credentialsSecret` still names the original, so lease-apiserver needs the copy only after a
 //! change, and a proxy works without one.
 
+use crawl_api::logins::LoginKind;
 use crawl_api::names;
 use crawl_api::proxy::{Proxy, SecretVersion};
-use crawl_api::proxy_credentials::{self, Credentials};
-use k8s_openapi::ByteString;
+use crawl_api::proxy_credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, Patch};
 use kube::{Resource, ResourceExt};
@@ -21,7 +22,7 @@ use crate::{patch_params, post_params, spec_hash};
 /// The credentials that an instance was created with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct InstanceCredentials {
-    pub credentials: Credentials,
+    pub credentials: ProxySecret,
     /// The last version of their Secret that is known to have them.
     pub secret: SecretVersion,
     /// The hash of the instance's create request. It tells them from the credentials of another instance of the Proxy.
@@ -44,21 +45,14 @@ impl InstanceCredentials {
     }
 
     fn from_copy(proxy: &Proxy, copy: &Secret) -> Option<Self> {
-        let text = |key| String::from_utf8(copy.data.as_ref()?.get(key)?.0.clone()).ok();
         Some(Self {
             secret: proxy_credentials::original_of(copy, &proxy.uid()?)?,
             request_hash: copy.annotations().get(names::ANNOTATION_SPEC_HASH)?.clone(),
-            credentials: Credentials {
-                username: text("username")?,
-                password: text("password")?,
-            },
+            credentials: ProxySecret::read_any(copy)?,
         })
     }
 
     fn build_copy(&self, proxy: &Proxy) -> Secret {
-        let Credentials { username, password } = self.credentials.clone();
-        let data = [("username", username), ("password", password)];
-        let data = data.map(|(key, value)| (key.to_owned(), ByteString(value.into_bytes())));
         let original = proxy_credentials::copy_annotation(&self.secret);
         let annotations = [
             (names::ANNOTATION_COPY_OF.into(), original),
@@ -74,7 +68,7 @@ impl InstanceCredentials {
                 owner_references: proxy.controller_owner_ref(&()).map(|owner| vec![owner]),
                 ..ObjectMeta::default()
             },
-            data: Some(data.into()),
+            data: Some(self.credentials.to_data()),
             ..Secret::default()
         }
     }
@@ -86,7 +80,10 @@ pub(super) async fn read(
     proxy: &Proxy,
     observed: &Observed,
 ) -> Option<InstanceCredentials> {
-    if object::provider_id(proxy).is_none() || object::is_deleting(proxy) {
+    // The logins of leases must also end while a deleted Proxy drains.
+    let is_needed =
+        !object::is_deleting(proxy) || proxy.present_login_kind() == LoginKind::PerLease;
+    if object::provider_id(proxy).is_none() || !is_needed {
         return None;
     }
     if instance::has_hash_of_request(proxy, observed) {
@@ -185,7 +182,9 @@ async fn write_copy(
         return Err(CopyError::NameTaken);
     }
     copy.metadata.resource_version = existing.resource_version();
-    api.patch(&name, &patch_params(), &Patch::Merge(copy))
+    let data = secrets::data_patch(&credentials.credentials);
+    let patch = serde_json::json!({"metadata": copy.metadata, "data": data});
+    api.patch(&name, &patch_params(), &Patch::Merge(patch))
         .await?;
     Ok(())
 }
@@ -200,6 +199,7 @@ fn may_overwrite(proxy: &Proxy, existing: &Secret) -> bool {
 #[cfg(test)]
 mod tests {
     use crawl_api::proxy::ProxySpec;
+    use crawl_api::proxy_credentials::Credentials;
 
     use super::*;
 
@@ -211,10 +211,10 @@ mod tests {
 
     fn login(password: &str, version: &str) -> InstanceCredentials {
         InstanceCredentials {
-            credentials: Credentials {
+            credentials: ProxySecret::Password(Credentials {
                 username: "me".into(),
                 password: password.into(),
-            },
+            }),
             secret: SecretVersion {
                 name: "shared".into(),
                 resource_version: version.into(),

@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
-use crawl_api::conditions;
-use crawl_api::proxy::{Auth, Proxy, ProxyStatus};
+use crawl_api::logins::SigningKey;
+use crawl_api::proxy::{Auth, DeletionPolicy, Proxy, ProxyStatus};
+use crawl_api::proxy_secret::ProxySecret;
+use crawl_api::{conditions, target};
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 
 use super::context::Context;
 use super::observed::Observed;
 use super::{cloud_init_errors, object};
-use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict, MonitoredProxy};
+use crate::health::{
+    CorrelatedFailure, ExitLocation, HealthVerdict, LoginSettings, MonitoredProxy, OutdatedLogins,
+};
 
 /// Starts, updates or stops the probes of a proxy. Call it with the new status, because a
 /// new health engine starts from the verdict in it.
@@ -33,19 +37,25 @@ pub(super) fn update_probes(
         },
         None => None,
     };
-    // Without the credentials, the engine keeps those that it has. They are not read during a
+    // Without the credentials, the engine keeps those that it has. A password is not read during a
     // deletion.
     let needs_credentials = secret.is_some() || status.credentials_secret.is_some();
-    if object::is_deleting(proxy) || needs_credentials && credentials.is_none() {
+    if credentials.is_none() && (needs_credentials || object::is_deleting(proxy)) {
         return;
     }
+    let key = credentials.as_ref().and_then(ProxySecret::key);
+    let limits_networks = proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks);
     let monitored = MonitoredProxy {
         uid,
         proxy: ObjectRef::from_obj(proxy),
         endpoint,
         managed: proxy.is_managed(),
-        credentials,
-        must_need_password: !proxy.spec.auth.as_ref().is_some_and(Auth::limits_networks),
+        credentials: credentials
+            .as_ref()
+            .and_then(ProxySecret::password)
+            .cloned(),
+        logins: key.map(|key| login_settings(proxy, key)),
+        must_need_password: key.is_some() || !limits_networks,
         exit: proxy.spec.exit.clone(),
         credentials_secret: secret,
         first_success_timeout: first_success_timeout(proxy),
@@ -56,6 +66,16 @@ pub(super) fn update_probes(
     };
     let pool = proxy.pool().map(|pool| pool.name.as_str());
     ctx.health.upsert_in_pool(monitored, pool);
+}
+
+fn login_settings(proxy: &Proxy, key: &SigningKey) -> LoginSettings {
+    let is_abandoned = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+    LoginSettings {
+        key: key.clone(),
+        allowed_targets: target::hosts(&proxy.spec.allowed_targets),
+        denied_targets: target::hosts(&proxy.spec.denied_targets),
+        outlives_proxy: is_abandoned || !proxy.is_managed(),
+    }
 }
 
 /// After this time without a success, the reason is ProbeNeverSucceeded. It points to a problem
@@ -104,6 +124,12 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
         },
         flapping: conditions::is_true(&status.conditions, conditions::FLAPPING),
         is_open: conditions::is_true(&status.conditions, conditions::OPEN),
+        outdated_logins: conditions::find(&status.conditions, conditions::LOGINS_OUTDATED).map(
+            |outdated| OutdatedLogins {
+                reason: outdated.reason.clone(),
+                message: outdated.message.clone(),
+            },
+        ),
         correlated_failure: conditions::find(&status.conditions, conditions::CORRELATED).map(
             |correlated| CorrelatedFailure {
                 reason: correlated.reason.clone(),

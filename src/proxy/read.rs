@@ -141,9 +141,13 @@ async fn read_cloud_init(
     proxy: &Proxy,
     auth: &ProxyAuth,
 ) -> Result<Option<String>, ProvisioningFailure> {
-    if object::is_deleting(proxy) || ctx.provider_of(proxy).is_none() || proxy.spec.paused {
+    let Some(provider) = ctx.provider_of(proxy) else {
+        return Ok(None);
+    };
+    if object::is_deleting(proxy) || proxy.spec.paused {
         return Ok(None);
     }
+    secrets::check_key_delivery(proxy, provider)?;
     secrets::read_cloud_init(&ctx.client, proxy, auth).await
 }
 
@@ -169,7 +173,7 @@ fn build_request(
         placement,
         cloud_init,
         port,
-        auth: auth.credentials().cloned(),
+        auth: auth.credentials().map(InstanceRequest::auth_for),
         tags,
     };
     let hash = spec_hash::to_tag(&spec_hash::of_request(&request));
@@ -291,7 +295,8 @@ async fn read_cloud_init_error(
         let kept = observed.instance_credentials.as_ref();
         let kept = kept.map(|kept| &kept.credentials);
         let credentials = kept.or_else(|| observed.auth.credentials());
-        let result = read_console(provider, id, credentials).await?;
+        let credentials = credentials.map(InstanceRequest::auth_for);
+        let result = read_console(provider, id, credentials.as_ref()).await?;
         ctx.in_memory.record_console(proxy, id, result.clone());
         result
     };

@@ -1,11 +1,11 @@
 //! Reads the Secrets that a Proxy refers to, and writes the one with generated credentials.
 
-use std::collections::BTreeMap;
-
+use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::{CloudInit, Proxy, SecretVersion};
+use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::{self, ProxySecret};
 use crawl_api::{conditions, names};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{ObjectMeta, Patch};
 use kube::{Api, Client, ResourceExt};
@@ -13,12 +13,12 @@ use rand::RngExt;
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::json;
 
-use super::cloud_init::{self, Values};
+use super::cloud_init::{self, TemplateError, Values};
 use super::failure::{ProvisioningFailure, Source};
 use super::generated_secret::{self, Origin};
 use super::secret_permission::{self, is_controlled_by};
+use crate::providers::Provider;
 use crate::{patch_params, post_params, references, secret_access};
-use crawl_api::proxy_credentials::Credentials;
 
 /// The credentials that clients of the proxy need.
 #[derive(Clone, Debug)]
@@ -30,21 +30,22 @@ pub(super) enum ProxyAuth {
     RotationDue(SecretCredentials),
     /// `auth.generate` is set, and the Secret does not exist.
     NotGenerated,
-    /// `auth.generate` is set, and the Secret is that of an earlier Proxy. With the metadata that takes it over.
-    OfPredecessor(Box<ObjectMeta>),
+    /// `auth.generate` is set, and the Secret is that of an earlier Proxy, or was generated before `auth.perLease` changed.
+    /// With the metadata that takes it over.
+    Unusable(Box<ObjectMeta>),
 }
 
 /// The credentials in a version of a Secret.
 #[derive(Clone, Debug)]
 pub(super) struct SecretCredentials {
-    pub(super) credentials: Credentials,
+    pub(super) credentials: ProxySecret,
     pub(super) secret: SecretVersion,
     /// The metadata that a Secret of the operator lacks.
     missing_marks: Option<Box<ObjectMeta>>,
 }
 
 impl ProxyAuth {
-    pub(super) fn credentials(&self) -> Option<&Credentials> {
+    pub(super) fn credentials(&self) -> Option<&ProxySecret> {
         self.read().map(|read| &read.credentials)
     }
 
@@ -56,7 +57,7 @@ impl ProxyAuth {
     fn read(&self) -> Option<&SecretCredentials> {
         match self {
             Self::Credentials(read) | Self::RotationDue(read) => Some(read),
-            Self::NoCredentials | Self::NotGenerated | Self::OfPredecessor(_) => None,
+            Self::NoCredentials | Self::NotGenerated | Self::Unusable(_) => None,
         }
     }
 
@@ -64,7 +65,7 @@ impl ProxyAuth {
     pub(super) fn must_be_generated(&self) -> bool {
         matches!(
             self,
-            Self::NotGenerated | Self::OfPredecessor(_) | Self::RotationDue(_)
+            Self::NotGenerated | Self::Unusable(_) | Self::RotationDue(_)
         )
     }
 }
@@ -79,6 +80,7 @@ pub(super) async fn read_auth(
         return Ok(ProxyAuth::NoCredentials);
     };
     let generate = proxy.spec.auth.as_ref().is_some_and(|auth| auth.generate);
+    let kind = proxy.spec.login_kind();
     let field_of_name = if generate {
         "metadata.name"
     } else {
@@ -87,25 +89,22 @@ pub(super) async fn read_auth(
     match read_secret(client, proxy, field_of_name, &name).await? {
         Some(secret) => {
             let marks = || Box::new(generated_secret::marks(proxy, &secret));
+            let read = ProxySecret::read(&secret, kind, proxy.spec.exit.session.as_ref());
+            let has_other_kind = read.is_err() && ProxySecret::read_any(&secret).is_some();
             let missing_marks = match generated_secret::origin(proxy, &secret) {
+                Origin::Own | Origin::OwnUnmarked if has_other_kind => {
+                    return Ok(ProxyAuth::Unusable(marks()));
+                },
                 Origin::Own => None,
                 Origin::OwnUnmarked => Some(marks()),
-                Origin::Predecessor => return Ok(ProxyAuth::OfPredecessor(marks())),
+                Origin::Predecessor => return Ok(ProxyAuth::Unusable(marks())),
                 Origin::Foreign => {
                     secret_permission::check_credentials(proxy, &secret)?;
                     secret_permission::missing_endpoint(proxy, &secret).map(Box::new)
                 },
             };
-            let username = match &proxy.spec.exit.session {
-                Some(session) if !session.needs_username() => String::new(),
-                Some(_) | None => field(&secret, &name, "username")?,
-            };
-            let credentials = Credentials {
-                username,
-                password: field(&secret, &name, "password")?,
-            };
             let read = SecretCredentials {
-                credentials,
+                credentials: read?,
                 secret: SecretVersion {
                     resource_version: secret.resource_version().unwrap_or_default(),
                     name,
@@ -120,7 +119,8 @@ pub(super) async fn read_auth(
         },
         None if generate && proxy.is_managed() => Ok(ProxyAuth::NotGenerated),
         None => Err(not_found(format!(
-            "Secret {name} does not exist: create it with the keys username and password"
+            "Secret {name} does not exist: create it with {}",
+            kind.describe_keys()
         ))),
     }
 }
@@ -165,23 +165,44 @@ pub(super) async fn read_cloud_init(
                 ))
             })?;
             secret_permission::check_cloud_init(proxy, &secret)?;
-            Some(field(&secret, name, &reference.key)?)
+            Some(proxy_secret::text(&secret, &reference.key)?)
         },
     };
+    let invalid =
+        |error: TemplateError| failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string());
+    // Before credentials are generated, because an instance whose credentials are of another kind is replaced.
+    if let Some(template) = &template {
+        cloud_init::check_logins(template, proxy.spec.login_kind()).map_err(invalid)?;
+    }
     // A later pass fills in the placeholders, after the credentials were generated.
-    if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::OfPredecessor(_)) {
+    if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::Unusable(_)) {
         return Ok(template);
     }
     let allowed_cidrs = proxy.spec.auth.as_ref().map(|auth| &auth.allowed_cidrs);
     let values = Values {
         port: proxy.spec.port,
-        credentials: auth.credentials(),
+        credentials: auth.credentials().and_then(ProxySecret::password),
+        lease_key: auth.credentials().and_then(ProxySecret::key),
         allowed_cidrs: allowed_cidrs.map_or(&[], Vec::as_slice),
     };
     template
         .map(|template| cloud_init::render(&template, &values))
         .transpose()
-        .map_err(|error| failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string()))
+        .map_err(invalid)
+}
+
+/// Fails if the operator is to generate a key, but has no way to give it to the instance.
+pub(super) fn check_key_delivery(
+    proxy: &Proxy,
+    provider: &dyn Provider,
+) -> Result<(), ProvisioningFailure> {
+    let auth = proxy.spec.auth.as_ref();
+    let generates_key = auth.is_some_and(|auth| auth.per_lease && auth.generate);
+    if generates_key && proxy.spec.cloud_init.is_none() && !provider.runs_proxy_itself() {
+        let message = TemplateError::CannotCheckLogins.to_string();
+        return Err(failure(conditions::REASON_CLOUD_INIT_INVALID, message));
+    }
+    Ok(())
 }
 
 /// `field` is the field of the Proxy from which the name comes.
@@ -202,18 +223,8 @@ pub(super) fn api(client: &Client, proxy: &Proxy) -> Api<Secret> {
     Api::namespaced(client.clone(), &proxy.namespace().unwrap_or_default())
 }
 
-fn field(secret: &Secret, name: &str, key: &str) -> Result<String, ProvisioningFailure> {
-    let value = secret
-        .data
-        .as_ref()
-        .and_then(|data| data.get(key))
-        .ok_or_else(|| not_found(format!("Secret {name} has no key {key}: add it")))?;
-    String::from_utf8(value.0.clone())
-        .map_err(|_| not_found(format!("key {key} of Secret {name} is not UTF-8 text")))
-}
-
 /// Generates credentials and writes them into a new Secret, or over those that are due for rotation or
-/// belong to an earlier Proxy.
+/// cannot be used.
 ///
 /// # Errors
 /// The API server refused the write.
@@ -225,15 +236,15 @@ pub(super) async fn write_generated(
     now: Timestamp,
 ) -> Result<(), kube::Error> {
     let secrets = api(client, proxy);
-    let data = generate_credentials();
+    let credentials = generate_credentials(proxy.spec.login_kind());
     let existing = match auth {
         ProxyAuth::RotationDue(_) => Some(json!({})),
-        ProxyAuth::OfPredecessor(marks) => Some(json!(marks)),
+        ProxyAuth::Unusable(marks) => Some(json!(marks)),
         ProxyAuth::NoCredentials | ProxyAuth::Credentials(_) | ProxyAuth::NotGenerated => None,
     };
     let written = if let Some(mut metadata) = existing {
         metadata["annotations"][names::ANNOTATION_ROTATED_AT] = json!(conditions::api_time(now));
-        let rotated = json!({"metadata": metadata, "data": data});
+        let rotated = json!({"metadata": metadata, "data": data_patch(&credentials)});
         secrets
             .patch(name, &patch_params(), &Patch::Merge(rotated))
             .await
@@ -243,7 +254,7 @@ pub(super) async fn write_generated(
                 name: Some(name.to_owned()),
                 ..generated_secret::marks(proxy, &Secret::default())
             },
-            data: Some(data),
+            data: Some(credentials.to_data()),
             ..Secret::default()
         };
         secrets.create(&post_params(), &secret).await
@@ -280,19 +291,31 @@ pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &P
     }
 }
 
-fn generate_credentials() -> BTreeMap<String, ByteString> {
-    let text = |alphabet: &[u8], length| {
+fn generate_credentials(kind: LoginKind) -> ProxySecret {
+    let text = |alphabet: &[u8], length| -> String {
         let mut rng = rand::rng();
         let characters = (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())]);
-        ByteString(characters.collect())
+        characters.map(char::from).collect()
     };
     // Only letters: some proxy servers create a system user of this name.
     let letters = b"abcdefghijkmnpqrstuvwxyz";
     let all = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
-    BTreeMap::from([
-        ("username".into(), text(letters, 12)),
-        ("password".into(), text(all, 32)),
-    ])
+    if kind == LoginKind::PerLease {
+        #[expect(clippy::expect_used, reason = "the text is longer than a key must be")]
+        let key = SigningKey::new(&text(all, 48)).expect("a long key");
+        return ProxySecret::Key(key);
+    }
+    ProxySecret::Password(Credentials {
+        username: text(letters, 12),
+        password: text(all, 32),
+    })
+}
+
+/// The data of a merge patch that writes these credentials into a Secret, and removes those of the other kind.
+pub(super) fn data_patch(credentials: &ProxySecret) -> serde_json::Value {
+    let data = credentials.to_data();
+    let entries = ProxySecret::KEYS.map(|key| (key, json!(data.get(key))));
+    entries.into_iter().collect()
 }
 
 /// The API server refused access to a Secret, or did not answer.
@@ -321,6 +344,12 @@ fn failure(reason: &'static str, message: String) -> ProvisioningFailure {
     }
 }
 
+impl From<proxy_secret::Error> for ProvisioningFailure {
+    fn from(error: proxy_secret::Error) -> Self {
+        not_found(error.to_string())
+    }
+}
+
 impl From<secret_permission::NotPermitted> for ProvisioningFailure {
     fn from(error: secret_permission::NotPermitted) -> Self {
         Self {
@@ -337,10 +366,10 @@ impl From<secret_permission::NotPermitted> for ProvisioningFailure {
 #[cfg(test)]
 pub(super) fn secret_credentials(resource_version: &str) -> SecretCredentials {
     SecretCredentials {
-        credentials: Credentials {
+        credentials: ProxySecret::Password(Credentials {
             username: "u".into(),
             password: "p".into(),
-        },
+        }),
         secret: SecretVersion {
             name: "s".into(),
             resource_version: resource_version.into(),

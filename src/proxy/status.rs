@@ -8,6 +8,7 @@ use crawl_api::endpoint::Endpoint;
 use crawl_api::proxy::{
     CreateAttempt, InstanceFailure, Phase, Proxy, ProxyStatus, Termination, TerminationCause,
 };
+use crawl_api::proxy_secret::ProxySecret;
 use jiff::Timestamp;
 use runtime_kit::ErrorClass;
 
@@ -20,7 +21,7 @@ use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
 use super::{attempt, cloud_init_errors, instance, object};
-use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
+use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict, OutdatedLogins};
 use crate::providers::{GoneCause, Instance};
 use crate::references;
 
@@ -277,6 +278,7 @@ impl Builder<'_> {
         } = *self.pass;
         if let Some(kept) = &observed.instance_credentials {
             self.status.credentials_secret = Some(kept.secret.clone());
+            self.status.login = Some(kept.credentials.kind());
             return;
         }
         let read = observed.auth.secret();
@@ -286,6 +288,7 @@ impl Builder<'_> {
             return;
         }
         self.status.credentials_secret = read.cloned();
+        self.status.login = observed.auth.credentials().map(ProxySecret::kind);
     }
 
     /// There is no instance yet, or it does not run yet.
@@ -561,6 +564,7 @@ impl Builder<'_> {
             since: _,
             flapping: _,
             is_open: _,
+            outdated_logins: _,
             correlated_failure: _,
             last_probe,
         } = verdict;
@@ -609,7 +613,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Sets the conditions Flapping, Open and FailureCorrelated. They exist only while they are true.
+    /// Sets the conditions Flapping, Open, LoginsOutdated and FailureCorrelated. They exist only while they are true.
     fn set_findings_of_probes(&mut self) {
         let probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
         let verdict = self.pass.observed.verdict.as_ref();
@@ -631,6 +635,18 @@ impl Builder<'_> {
             self.set(ConditionUpdate::new(c::OPEN, true, reason, message));
         } else {
             self.remove(c::OPEN);
+        }
+        match verdict.and_then(|verdict| verdict.outdated_logins.as_ref()) {
+            Some(OutdatedLogins { reason, message }) => {
+                let message = message.as_str();
+                self.set(ConditionUpdate::new(
+                    c::LOGINS_OUTDATED,
+                    true,
+                    reason,
+                    message,
+                ));
+            },
+            None => self.remove(c::LOGINS_OUTDATED),
         }
         if let Some(CorrelatedFailure { reason, message }) =
             verdict.and_then(|verdict| verdict.correlated_failure.as_ref())

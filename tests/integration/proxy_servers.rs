@@ -100,6 +100,7 @@ impl Harness {
                 username: USER.into(),
                 password: password.into(),
             }),
+            logins: None,
             must_need_password: false,
             exit: Exit::default(),
             credentials_secret: Some("vendor".into()),

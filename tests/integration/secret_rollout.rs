@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
+use crawl_api::logins::LoginKind;
 use crawl_api::pool::ProxyPool;
-use crawl_api::proxy::Proxy;
+use crawl_api::proxy::{Proxy, ProxySpec};
 use crawl_api::{conditions as c, names};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -221,6 +222,62 @@ async fn an_edited_member_replaces_its_own_instance_and_later_rolls_with_the_oth
     change_secret(&env, "login", "password", "second").await;
     crawl_until_replaced(&env, &old).await;
     assert_eq!(*fewest.lock(), REPLICAS);
+}
+
+const CLOUD_INIT_WITH_KEY: &str = "#cloud-config\n# {{proxy.leaseKeyBase64}}\n";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn turning_on_a_login_for_each_lease_is_a_rolling_update_that_needs_a_fitting_template() {
+    let env = shared_env("secret-per-lease").await;
+    let _operator = env.operator();
+    let old = create_pool(&env, json!({"generate": true})).await;
+    let fewest = record_fewest_serving(env.proxies()).await;
+
+    let per_lease = json!({"spec": {"template": {"spec": {"auth": {"perLease": true}}}}});
+    patch(&env.pools(), "eu", per_lease).await;
+    env.wait_for_event(c::REASON_CLOUD_INIT_INVALID, "squid-per-lease.yaml")
+        .await;
+    let instances = env.cloud.client.created_instances(&Labels::new()).await;
+    assert_eq!(instances.unwrap().len(), REPLICAS);
+
+    change_secret(&env, "squid", "cloud-init", CLOUD_INIT_WITH_KEY).await;
+    crawl_until_replaced(&env, &old).await;
+    let new = wait_for("the new members", async || settled_members(&env).await).await;
+    for member in new {
+        assert_eq!(member.present_login_kind(), LoginKind::PerLease);
+    }
+    use_leases(&env, REPLICAS).await;
+    assert_eq!(*fewest.lock(), REPLICAS);
+    check_instances(&env).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "group: slow"]
+async fn a_single_proxy_gets_other_credentials_when_its_kind_of_login_changes() {
+    let env = shared_env("secret-kinds").await;
+    let _operator = env.operator();
+    let mut spec = ProxySpec::managed("local");
+    spec.auth.get_or_insert_default().generate = true;
+    let mut proxy = env.create_ready_proxy("p", spec).await;
+    for (per_lease, kind, keys) in [
+        (true, LoginKind::PerLease, ["leaseKey"].as_slice()),
+        (
+            false,
+            LoginKind::Shared,
+            ["password", "username"].as_slice(),
+        ),
+    ] {
+        let change = json!({"spec": {"auth": {"perLease": per_lease}}});
+        env.patch("p", change).await;
+        proxy = wait_until(&env.proxies(), "p", "another instance", replaced(&proxy)).await;
+        assert_eq!(proxy.present_login_kind(), kind);
+        use_leases(&env, 1).await;
+        for name in ["p-proxy-auth", "p-instance-auth"] {
+            let data = secrets(&env).get(name).await.unwrap().data.unwrap();
+            assert_eq!(data.keys().collect::<Vec<_>>(), keys, "{name}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Proxy;
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use http::request;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -49,10 +50,10 @@ pub(crate) fn observe_pool(context: &ControllerContext, pool: ProxyPool) -> anyh
 pub(crate) fn observe_proxy(context: &ControllerContext, proxy: &Proxy) -> anyhow::Result<()> {
     let info = ProxyInfo::of(proxy, None, context.clock.now())
         .context("a proxy needs a name, a namespace, a uid and a resourceVersion")?;
-    let login = Arc::new(Credentials {
+    let login = Arc::new(ProxySecret::Password(Credentials {
         username: "me".to_owned(),
         password: "simulated".to_owned(),
-    });
+    }));
     context.observe_proxy(info.with_credentials(Ok(login)));
     Ok(())
 }

@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::proxy_credentials::{Credentials, allows_endpoint, copy_name, original_of};
+use crawl_api::proxy_credentials::{allows_endpoint, copy_name, original_of};
+use crawl_api::proxy_secret::ProxySecret;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -114,8 +115,9 @@ impl ControllerContext {
         let known = self.allocator.proxy(&proxy.uid);
         let known = known.filter(|known| known.endpoint == proxy.endpoint);
         let known = known.and_then(|known| known.auth);
-        let known =
-            known.filter(|known| (&known.secret, &known.session) == (&auth.secret, &auth.session));
+        let known = known.filter(|known| {
+            known.secret == auth.secret && known.kind == auth.kind && known.session == auth.session
+        });
         let credentials = known.map_or_else(|| auth.credentials.clone(), |known| known.credentials);
         let must_read = credentials.is_err();
         let usable = proxy.clone().with_credentials(credentials);
@@ -178,7 +180,7 @@ impl ControllerContext {
         &self,
         proxy: &ProxyInfo,
         auth: &ProxyAuth,
-    ) -> Result<Credentials, String> {
+    ) -> Result<ProxySecret, String> {
         let (namespace, name) = (&proxy.namespace, &auth.secret.name);
         let original = self.lookup.secret(namespace, name).await;
         let original = original.map_err(|error| describe_failure(namespace, name, &error))?;
@@ -198,19 +200,11 @@ impl ControllerContext {
             None
         };
         let secret = copy.or(original).ok_or_else(|| {
-            format!(
-                "Secret {name} does not exist in namespace {namespace}: create it with the keys username \
-                 and password"
-            )
+            let keys = auth.kind.describe_keys();
+            format!("Secret {name} does not exist in namespace {namespace}: create it with {keys}")
         })?;
-        let username = match &auth.session {
-            Some(session) if !session.needs_username() => String::new(),
-            Some(_) | None => field(&secret, name, "username")?,
-        };
-        Ok(Credentials {
-            username,
-            password: field(&secret, name, "password")?,
-        })
+        ProxySecret::read(&secret, auth.kind, auth.session.as_ref())
+            .map_err(|error| error.to_string())
     }
 
     /// Reads the copy of the version that the instance accepts. `None` means that the original has to do: there is no copy
@@ -253,11 +247,4 @@ fn describe_failure(namespace: &str, name: &str, error: &LookupError) -> String 
          --serviceaccount={}",
         shell::word(account)
     )
-}
-
-fn field(secret: &Secret, name: &str, key: &str) -> Result<String, String> {
-    let value = secret.data.as_ref().and_then(|data| data.get(key));
-    let value = value.ok_or_else(|| format!("Secret {name} has no key {key}: add it"))?;
-    String::from_utf8(value.0.clone())
-        .map_err(|_| format!("key {key} of Secret {name} is not UTF-8 text"))
 }

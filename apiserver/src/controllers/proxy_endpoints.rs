@@ -214,6 +214,7 @@ fn endpoint_status(
         observed_proxy_resource_version: info.resource_version.to_string(),
         exit_ip: info.exit_ip.as_ref().map(ToString::to_string),
         last_success_report_time: last_success(proxy, old),
+        bindings: proxy.bindings.clone(),
     }
 }
 

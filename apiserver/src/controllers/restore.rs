@@ -12,6 +12,7 @@ use crate::allocator::grants_record::KEY_PREFIX;
 use crate::allocator::host_records::HostNews;
 use crate::allocator::lease::StoredState;
 use crate::allocator::sessions::{self, SessionRecord};
+use crate::allocator::token_floors::TokenFloors;
 use crate::ended_leases::will_be_kept;
 use crate::resources::proxyleases::status;
 use crate::resources::{proxycooldowns, proxysites};
@@ -23,11 +24,7 @@ impl ControllerContext {
         self.allocator.start_restore();
         self.restore_bans().await?;
         self.usage.restore().await?;
-        // Such a store may have lost grants. Each took a revision, so their tokens are below the present one.
-        if self.store.revision() >= REVISION_SKIP {
-            let floor = self.store.revision().cast_signed();
-            self.allocator.set_token_floor(floor);
-        }
+        self.allocator.set_token_floors(self.token_floors());
         // An unreadable endpoint could never be updated, and the drain of its proxy would not end.
         for endpoint in self.collections.endpoints.try_iter() {
             endpoint?;
@@ -107,5 +104,21 @@ impl ControllerContext {
         let cooldowns = cooldowns.len();
         tracing::info!(active, ended, cooldowns, "leases and cooldowns restored");
         Ok(())
+    }
+
+    fn token_floors(&self) -> TokenFloors {
+        let revision = self.store.revision();
+        // Such a store may have lost grants. Each took a revision, so their tokens are below the present one.
+        let has_skipped = revision >= REVISION_SKIP;
+        TokenFloors {
+            of_all_proxies: if has_skipped {
+                revision.cast_signed()
+            } else {
+                0
+            },
+            // A new store cannot tell that it replaces a lost one, so this floor comes from the time. A restored store skips
+            // to the same point, and no proxy gets a million leases a second.
+            of_logins: self.clock.now().as_microsecond() + REVISION_SKIP.cast_signed(),
+        }
     }
 }

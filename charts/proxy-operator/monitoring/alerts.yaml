@@ -119,6 +119,13 @@ groups:
     annotations:
       summary: "{{ $value }} proxies of {{ $labels.namespace }}/{{ $labels.pool }} can be used without a password."
       runbook_url: docs/operate/runbook.md#proxyopen
+  - alert: ProxyLoginsOutdated
+    expr: max by (namespace, pool) (proxy_operator_pool_proxies_with_condition{condition="LoginsOutdated"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} proxies of {{ $labels.namespace }}/{{ $labels.pool }} may accept the logins of ended leases."
+      runbook_url: docs/operate/runbook.md#proxyloginsoutdated
   - alert: ProxyListNotFollowed
     expr: max by (namespace, pool) (proxy_operator_pool_condition{condition="ListValid", reason!="InvalidLines"}) == 0
     for: 1h

@@ -27,6 +27,11 @@ pub const FLAPPING: &str = "Flapping";
 pub const OPEN: &str = "Open";
 /// The operator's request without a password has passed through the proxy.
 pub const REASON_NO_PASSWORD_NEEDED: &str = "NoPasswordNeeded";
+/// Of a healthy proxy with `auth.perLease`. Present and True only while its machine has no current list of the live logins, so
+/// that it may accept those of ended leases. The proxy can still be leased.
+pub const LOGINS_OUTDATED: &str = "LoginsOutdated";
+/// The machine does not confirm the list that the operator sends.
+pub const REASON_LIST_NOT_ACCEPTED: &str = "ListNotAccepted";
 /// Present and True only while something other than the proxy probably causes its failure. The proxy is not
 /// leased, and not replaced either. The reason names the probable cause.
 pub const CORRELATED: &str = "FailureCorrelated";
@@ -189,7 +194,7 @@ pub const REASON_VENDOR_FAILING: &str = "VendorFailing";
 
 /// The proxy gets no new leases, and its existing leases have not ended.
 pub const REASON_DRAINING: &str = "Draining";
-/// The lease API does not answer. The drain ends after drainTimeoutSeconds.
+/// The lease API does not answer. A drain then ends after drainTimeoutSeconds.
 pub const REASON_LEASE_API_UNAVAILABLE: &str = "LeaseAPIUnavailable";
 /// A member of the pool has a value that the operator cannot read, so the pool changes no members.
 pub const REASON_MEMBER_UNREADABLE: &str = "MemberUnreadable";

@@ -76,15 +76,17 @@ fn adds_alternative(old: &Value, rule: &Value) -> bool {
     rest.is_some_and(|rest| !rest.contains('?'))
 }
 
-/// Whether a rule of an object is `!has(self.FIELD) || …` or `… || !has(self.FIELD)`, where the field is new.
+/// Whether a rule of an object is `!has(self.FIELD) || …` or `… || !has(self.FIELD)`, where the field is new. Other such
+/// terms may come before the first.
 fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = rule["rule"].as_str().unwrap();
-    let rest = text.strip_prefix("!has(self.");
-    let first = rest.and_then(|rest| Some(rest.split_once(") || ")?.0));
+    let first = text
+        .split(" || ")
+        .map_while(|term| term.strip_prefix("!has(self.")?.strip_suffix(')'));
     let rest = text.rsplit_once(" || !has(self.");
     let last = rest.and_then(|(_, rest)| rest.strip_suffix(')'));
     let last = last.filter(|_| !text.contains('?'));
-    first.into_iter().chain(last).any(|path| {
+    first.chain(last).any(|path| {
         let find = |schema: Map<String, Value>, name: &str| {
             members(&schema, "properties").get(name).map(object)
         };
@@ -232,6 +234,8 @@ fn a_rule_may_get_an_alternative_or_restrict_a_new_field() {
         ("self.old > 1 || true ? false : true", true),
         ("self.old > 5 || !has(self.old)", true),
         ("!has(self.old.new) || false", false),
+        ("!has(self.old) || !has(self.old.new) || false", false),
+        ("!has(self.old) || !has(self.old.old) || false", true),
         ("!has(self.old.old) || false", true),
     ] {
         let breaks = find_breaks("spec", &schema("self.old > 1"), &schema(rule));

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::LeasedEndpoint;
+use crate::logins::Bindings;
 
 /// Shortest time between two changes of `lastSuccessReportTime`.
 pub const REPORT_STEP: Duration = Duration::from_secs(15);
@@ -33,6 +34,7 @@ pub const REPORT_STEP: Duration = Duration::from_secs(15);
     derive = "PartialEq",
     selectable = ".status.healthy",
     selectable = ".status.accepting",
+    selectable = ".status.bindings.lastToken",
     printcolumn(
         name = "Endpoint",
         json_path = ".status.url",
@@ -129,4 +131,7 @@ pub struct ProxyEndpointStatus {
     /// When a lease holder last reported a success, accurate to 15 seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success_report_time: Option<Time>,
+    /// Of a proxy with `auth.perLease`: the bindings whose logins its machine must accept. The operator sends them there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bindings: Option<Bindings>,
 }

@@ -80,6 +80,12 @@ pub fn is_allowed(host: Option<&str>, allowed: &[String], denied: &[String]) -> 
     (allowed.is_empty() || allowed.iter().any(matches)) && !denied.iter().any(matches)
 }
 
+/// The [`host`] of each entry of a target list. Invalid entries stay, because an empty `allowedTargets` would allow everything.
+pub fn hosts(entries: &[String]) -> Vec<String> {
+    let host_of = |entry: &String| host(entry).unwrap_or_else(|_| entry.clone());
+    entries.iter().map(host_of).collect()
+}
+
 /// The host of a URL with or without a scheme, in lower case and ASCII. `*.example.com` and `.example.com` mean
 /// `example.com`.
 pub fn host(text: &str) -> Result<String, Error> {

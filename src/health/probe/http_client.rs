@@ -1,11 +1,11 @@
-//! Sends one HTTP/1.1 GET request on an open connection.
+//! Sends one HTTP/1.1 request on an open connection.
 
 use std::io;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use http::{Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty};
+use http::{Method, Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::ext::ReasonPhrase;
@@ -94,6 +94,35 @@ pub(super) async fn get(
     form: RequestForm,
     credentials: Option<&Credentials>,
 ) -> Result<TargetResponse, ProbeFailure> {
+    send(stream, target, form, credentials, Method::GET, Bytes::new()).await
+}
+
+/// Sends a PUT to an HTTP proxy, with the credentials of that proxy.
+pub(super) async fn put(
+    stream: BoxedStream,
+    target: &Target,
+    credentials: Option<&Credentials>,
+    body: String,
+) -> Result<TargetResponse, ProbeFailure> {
+    send(
+        stream,
+        target,
+        RequestForm::Absolute,
+        credentials,
+        Method::PUT,
+        body.into(),
+    )
+    .await
+}
+
+async fn send(
+    stream: BoxedStream,
+    target: &Target,
+    form: RequestForm,
+    credentials: Option<&Credentials>,
+    method: Method,
+    body: Bytes,
+) -> Result<TargetResponse, ProbeFailure> {
     let host = target.url.port().map_or_else(
         || target.host.to_string(),
         |port| format!("{}:{port}", target.host),
@@ -107,13 +136,14 @@ pub(super) async fn get(
             .map_or_else(Uri::default, Uri::from),
     };
     let mut request = Request::builder()
+        .method(method)
         .uri(uri)
         .header(header::HOST, host)
         .header(header::USER_AGENT, USER_AGENT)
         .header(header::ACCEPT, "*/*")
         .header(header::CACHE_CONTROL, "no-cache")
         .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
+        .body(Full::new(body))
         .map_err(|error| ProbeFailure::InvalidCheck(error.to_string()))?;
     if let (RequestForm::Absolute, Some(credentials)) = (form, credentials) {
         let value = proxy_dial::basic_auth(credentials)

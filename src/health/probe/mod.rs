@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::endpoint::Scheme;
+use crawl_api::logins::LIST_URL;
 use crawl_api::proxy::{Expectations, HealthCheck};
 use crawl_api::proxy_credentials::Credentials;
 use data_encoding::HEXLOWER;
+use http::StatusCode;
 use proxy_dial::Connection;
 use runtime_kit::Clock;
 use rustls::ClientConfig;
@@ -135,6 +137,47 @@ impl Prober {
         self.assertions.verify(nonce, check, url, &response)
     }
 
+    /// Sends a list of logins to the machine, within the timeout of the health check. Returns the body of the answer, or why
+    /// there is none.
+    pub(super) async fn put_list(
+        &self,
+        proxy: &MonitoredProxy,
+        body: String,
+    ) -> Result<String, String> {
+        let response = tokio::select! {
+            response = Box::pin(self.request_with_list(proxy, body)) => response,
+            () = self.clock.sleep(proxy.health_check.timeout()) => return Err("it does not answer in time".into()),
+        };
+        let response = response.map_err(|failure| failure.to_string())?;
+        if response.head.status != StatusCode::OK {
+            return Err(format!("it answers with {}", response.head.quotation));
+        }
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    async fn request_with_list(
+        &self,
+        proxy: &MonitoredProxy,
+        body: String,
+    ) -> Result<TargetResponse, ProbeFailure> {
+        let url =
+            Url::parse(LIST_URL).map_err(|error| ProbeFailure::InvalidCheck(error.to_string()))?;
+        let endpoint = &proxy.endpoint;
+        let allowed = (!proxy.managed).then_some(&self.allowed_addresses);
+        let stream =
+            connection::connect(&endpoint.host, endpoint.port, allowed, Traffic::default()).await?;
+        let started = Connection::start(stream, endpoint, &self.tls_to_proxies).await;
+        let stream = started.map_err(|error| connection::dial_failure(error, &endpoint.host))?;
+        let credentials = proxy.probe_credentials(&url);
+        http_client::put(
+            Box::new(stream),
+            &Target::new(url)?,
+            credentials.as_ref(),
+            body,
+        )
+        .await
+    }
+
     /// Requests `url` without a proxy.
     pub(super) async fn probe_directly(&self, url: &Url, timeout: Duration) -> DirectResponse {
         let nonce = self.create_nonce(url);
@@ -195,7 +238,7 @@ impl Prober {
         nonce: Option<&str>,
     ) -> Result<TargetResponse, ProbeFailure> {
         let target = build_target(url, nonce)?;
-        let credentials = proxy.probe_credentials();
+        let credentials = proxy.probe_credentials(url);
         let credentials = credentials.as_ref();
         let endpoint = &proxy.endpoint;
         let failure = |error| connection::dial_failure(error, &endpoint.host);

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use runtime_kit::Clock;
 
 use super::{Harness, ZONE, auth, credentials, expecting, proxy, proxy_with_url, until};
-use crate::health::{ClientReports, HealthVerdict, MonitoredProxy};
+use crate::health::{BindingsByProxy, ClientReports, HealthVerdict, MonitoredProxy};
 
 #[derive(Default)]
 pub(super) struct FakeReports {
@@ -21,6 +21,8 @@ pub(super) struct FakeReports {
     pub(super) by_uid: Mutex<HashMap<String, Timestamp>>,
     pub(super) errors: Mutex<HashMap<String, i64>>,
     reads: Mutex<usize>,
+    /// `None` while the lease API is down.
+    pub(super) bindings: Mutex<Option<BindingsByProxy>>,
 }
 
 #[async_trait]
@@ -34,6 +36,10 @@ impl ClientReports for FakeReports {
 
     async fn errors(&self, _: &str) -> HashMap<String, i64> {
         self.errors.lock().clone()
+    }
+
+    async fn bindings(&self, _: &str) -> Result<BindingsByProxy, String> {
+        self.bindings.lock().clone().ok_or_else(|| "down".into())
     }
 }
 

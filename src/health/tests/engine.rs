@@ -120,6 +120,7 @@ fn healthy_verdict() -> HealthVerdict {
         location: ExitLocation::default(),
         flapping: false,
         is_open: false,
+        outdated_logins: None,
         correlated_failure: None,
         latency: Some(Duration::from_millis(12)),
         probe_bytes: None,

@@ -85,6 +85,7 @@ fn probes_use_the_password_template() {
         exit: serde_json::from_value(exit).unwrap(),
         ..proxy("one", http_endpoint("127.0.0.1:1".parse().unwrap()))
     };
-    let sent = gateway.probe_credentials().unwrap();
+    let url = "https://example.com/".parse().unwrap();
+    let sent = gateway.probe_credentials(&url).unwrap();
     assert_eq!((&*sent.username, &*sent.password), ("me", "secret_s-7777"));
 }

@@ -10,6 +10,7 @@ mod failure_reasons;
 mod fake_proxies;
 mod gateways;
 mod latency;
+mod logins;
 mod open_proxies;
 mod protocol_errors;
 mod vendor_refusals;
@@ -302,6 +303,7 @@ fn proxy(uid: &str, endpoint: Endpoint) -> MonitoredProxy {
         endpoint,
         managed: false,
         credentials: None,
+        logins: None,
         must_need_password: false,
         exit: Exit::default(),
         credentials_secret: None,

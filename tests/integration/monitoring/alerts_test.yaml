@@ -221,19 +221,21 @@ tests:
         summary: 3 proxies in namespace a refuse their password.
         runbook_url: docs/operate/runbook.md#proxycredentialsrefused
 
-- name: proxies are open; one that is mended at once does not count
+- name: proxies are open or have outdated logins; one that is mended at once does not count
   interval: 1m
   input_series:
   - *operator
   - *lease-api
   - {series: 'proxy_operator_pool_proxies_with_condition{namespace="a", pool="eu", condition="Open"}', values: 0 2x19}
   - {series: 'proxy_operator_pool_proxies_with_condition{namespace="a", pool="us", condition="Open"}', values: 0 1 1 0x17}
+  - {series: 'proxy_operator_pool_proxies_with_condition{namespace="a", pool="us", condition="LoginsOutdated"}', values: 0 1x19}
   promql_expr_test:
   - {expr: *firing, eval_time: 4m, exp_samples: []}
   - expr: *firing
     eval_time: 10m
     exp_samples:
     - {labels: '{alertname="ProxyOpen", namespace="a", pool="eu"}', value: 1}
+    - {labels: '{alertname="ProxyLoginsOutdated", namespace="a", pool="us"}', value: 1}
 
 - name: a list is refused for changing reasons; skipped lines and one failed download do not count
   interval: 1m

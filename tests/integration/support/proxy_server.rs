@@ -359,6 +359,7 @@ fn render_script(template: &Template, setup: &Setup<'_>, port: u16) -> String {
         .collect();
     let values = Values {
         port,
+        lease_key: None,
         credentials: credentials.as_ref(),
         allowed_cidrs: &allowed_cidrs,
     };

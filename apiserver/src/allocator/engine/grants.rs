@@ -129,12 +129,13 @@ impl State {
     fn take_slot(
         &mut self,
         id: ProxyId,
-        lease: TrackedLease,
+        mut lease: TrackedLease,
         effect: Effect,
     ) -> Option<(Slot, RecordWrite)> {
         let proxy = self.proxies.get_mut(id)?;
         let info = proxy.info()?.clone();
-        let token = proxy.next_token(self.token_floor);
+        let token = proxy.next_token(self.token_floors);
+        lease.token = Some(token);
         self.proxies
             .add_lease(id, lease.target.as_ref(), &lease.key.namespace);
         self.count_visit(id, lease.target.as_ref(), &lease.key.namespace);

@@ -31,6 +31,7 @@ impl State {
             }
             let (target, namespace) = (lease.target.as_ref(), &lease.key.namespace);
             self.proxies.finish_release(id, target, namespace);
+            self.mark_endpoint_outdated(id, false);
         }
     }
 

@@ -45,6 +45,7 @@ use crate::allocator::limits::sites::Sites;
 use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyId;
+use crate::allocator::model::token_floors::TokenFloors;
 
 /// After this many proxies, long work pauses.
 const PROXIES_PER_LOCK: usize = 64;
@@ -87,7 +88,7 @@ pub(crate) struct State {
     /// After a start, until all proxies and pools were observed.
     is_restoring: bool,
     /// All new fencing tokens are higher.
-    token_floor: i64,
+    token_floors: TokenFloors,
     work: ControllerWork,
 }
 

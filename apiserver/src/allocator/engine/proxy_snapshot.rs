@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crawl_api::logins::Bindings;
 use jiff::Timestamp;
 
 use super::State;
@@ -18,6 +19,8 @@ pub struct ProxySnapshot {
     pub active_leases: usize,
     /// When a holder last reported a successful request to this process.
     pub last_success: Option<Timestamp>,
+    /// `None` unless each lease has its own login.
+    pub bindings: Option<Bindings>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +44,7 @@ impl State {
             return SnapshotResult::RecordOutdated;
         }
         let (namespace, name) = proxy.namespace_and_name();
+        let has_logins = proxy.info().is_some_and(ProxyInfo::has_login_per_lease);
         SnapshotResult::Current(Box::new(ProxySnapshot {
             uid: Arc::clone(proxy.uid()),
             namespace: Arc::clone(namespace),
@@ -48,6 +52,20 @@ impl State {
             info: proxy.info().cloned(),
             active_leases: proxy.usage().active_leases(),
             last_success: proxy.last_success(),
+            bindings: has_logins.then(|| self.bindings(uid)).flatten(),
         }))
+    }
+
+    /// The bindings that may be live. A binding whose write is pending counts as live, whether it begins or ends, because a
+    /// machine must never refuse a lease that the store has.
+    pub(crate) fn bindings(&self, uid: &str) -> Option<Bindings> {
+        let id = self.proxies.id(uid)?;
+        let proxy = self.proxies.get(id)?;
+        let mut live: Vec<i64> = self.leases.tokens_on(id).collect();
+        live.extend(proxy.record().arriving_tokens());
+        // Tokens below the floor are those of a lost store.
+        let floor = self.token_floors.of(proxy.info());
+        let last_token = proxy.record().latest().last_token.max(floor);
+        Some(Bindings::new(last_token, live))
     }
 }

@@ -12,6 +12,7 @@ use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
+use crate::allocator::model::token_floors::TokenFloors;
 
 /// Proxies and leases that must be read from the store again.
 #[derive(Debug)]
@@ -26,8 +27,8 @@ impl State {
         self.is_restoring = true;
     }
 
-    pub(crate) fn set_token_floor(&mut self, floor: i64) {
-        self.token_floor = floor;
+    pub(crate) fn set_token_floors(&mut self, floors: TokenFloors) {
+        self.token_floors = floors;
     }
 
     pub(crate) fn finish_restore(&mut self) {
@@ -166,6 +167,7 @@ impl State {
         let StoredLease {
             key,
             state,
+            token,
             target,
             host,
             ttl,
@@ -182,6 +184,7 @@ impl State {
         let lease = TrackedLease {
             key,
             proxy: None,
+            token,
             committed: true,
             releasing: false,
             target,
@@ -223,6 +226,8 @@ impl State {
                 };
                 if let Some(known) = known.filter(|known| known.proxy == Some(proxy)) {
                     lease.releasing = known.releasing;
+                    // The lease may have left the proxy and come back since it was read.
+                    lease.token = lease.token.max(known.token);
                     lease.drain_deadline = known.drain_deadline;
                     if known.renewed_at == lease.renewed_at {
                         lease.expires_at = known.expires_at;

@@ -221,7 +221,7 @@ impl State {
         let (info, old) = info
             .zip(self.leases.get(uid).cloned())
             .ok_or(WritePending)?;
-        let lease = TrackedLease {
+        let mut lease = TrackedLease {
             proxy: Some(next),
             expires_at: self.now + old.ttl,
             drain_deadline: None,
@@ -240,9 +240,11 @@ impl State {
         let (pace, share_of_ceiling) = (self.pace(uid), self.share_of_ceiling(uid));
         let host_has_worked = self.host_has_worked(&lease);
         let proxy = self.proxies.get_mut(next).ok_or(WritePending)?;
+        let token = proxy.next_token(self.token_floors);
+        lease.token = Some(token);
         let slot = Slot {
             proxy: info,
-            token: proxy.next_token(self.token_floor),
+            token,
             session: SessionGrant::default(),
             pace,
             share_of_ceiling,
@@ -257,6 +259,9 @@ impl State {
     /// The store has the lease with its new proxy.
     pub(super) fn finish_exchange(&mut self, id: ProxyId, Arrival { lease, request }: Arrival) {
         self.proxies.unreserve_slot(id, &request);
+        if let Some(proxy) = self.proxies.get_mut(id) {
+            proxy.finish_arrival(lease.token);
+        }
         let (target, key) = (request.target.as_ref(), lease.key.clone());
         let Some(old) = self.leases.get(&key.uid).and_then(|it| it.proxy) else {
             return;

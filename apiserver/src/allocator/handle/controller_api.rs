@@ -18,6 +18,7 @@ use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
 use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::ProxyInfo;
+use crate::allocator::model::token_floors::TokenFloors;
 
 /// Numbers for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,9 +119,9 @@ impl Allocator {
         self.0.update(State::finish_restore);
     }
 
-    /// Makes all later fencing tokens higher than `floor`, also of proxies whose grants record is lost.
-    pub fn set_token_floor(&self, floor: i64) {
-        self.0.update(|state| state.set_token_floor(floor));
+    /// Makes all later fencing tokens higher than their floor, also of proxies whose grants record is lost.
+    pub fn set_token_floors(&self, floors: TokenFloors) {
+        self.0.update(|state| state.set_token_floors(floors));
     }
 
     /// Adds a grants record that was read at start.
@@ -269,6 +270,11 @@ impl Allocator {
 
     pub fn snapshot(&self, proxy_uid: &str) -> SnapshotResult {
         self.0.read().snapshot(proxy_uid)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn bindings(&self, proxy_uid: &str) -> Option<crawl_api::logins::Bindings> {
+        self.0.read().bindings(proxy_uid)
     }
 
     /// The transaction that writes the limits of a `Proxy` into its grants record; `None` if they are there already.

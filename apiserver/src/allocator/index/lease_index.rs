@@ -18,6 +18,8 @@ pub(crate) struct LeaseIndex {
     ends: BTreeSet<(Duration, Arc<str>)>,
     /// The leases that hold a slot.
     slot_ends: BTreeSet<SlotEnd>,
+    /// The fencing tokens of the leases that have a proxy, including those whose release is not stored yet.
+    tokens: BTreeSet<(ProxyId, i64)>,
     /// The leases that have a proxy, by target.
     target_ends: HashMap<Arc<str>, BTreeSet<SlotEnd>>,
     /// Uids of leases by the uid of their pod.
@@ -71,6 +73,11 @@ impl LeaseIndex {
         self.leases.values().map(Box::as_ref)
     }
 
+    pub(crate) fn tokens_on(&self, proxy: ProxyId) -> impl Iterator<Item = i64> {
+        let range = (proxy, i64::MIN)..=(proxy, i64::MAX);
+        self.tokens.range(range).map(|(_, token)| *token)
+    }
+
     /// Adds a lease, or replaces the one with the same uid.
     pub(crate) fn insert(&mut self, mut lease: TrackedLease) {
         let uid = Arc::clone(&lease.key.uid);
@@ -78,6 +85,7 @@ impl LeaseIndex {
         if lease.committed {
             self.ends.insert((lease.ends_at(), Arc::clone(&uid)));
         }
+        self.tokens.extend(lease.proxy.zip(lease.token));
         if let Some(pod) = &lease.pod_uid {
             self.pods
                 .entry(Arc::clone(pod))
@@ -117,6 +125,9 @@ impl LeaseIndex {
         shrink_if_sparse(&mut self.requests);
         self.ends
             .remove(&(lease.ends_at(), Arc::clone(&lease.key.uid)));
+        if let Some(token) = lease.proxy.zip(lease.token) {
+            self.tokens.remove(&token);
+        }
         if let Some(end) = slot_end(&lease) {
             if self.slot_ends.remove(&end)
                 && let Some(crawl) = &lease.crawl

@@ -20,6 +20,8 @@ pub(crate) struct RecordState {
     /// Leases whose failed write may still be committed, because etcd can execute a call long after its timeout. That
     /// is impossible once the record has the given version.
     may_still_commit: Vec<(LeaseKey, u64)>,
+    /// The tokens of the leases that come from other proxies. Until their writes have finished, they count for those.
+    arriving_tokens: Vec<i64>,
 }
 
 /// What must be corrected after the record was read again.
@@ -86,8 +88,19 @@ impl RecordState {
         self.record.last_token
     }
 
+    pub(crate) fn arriving_tokens(&self) -> &[i64] {
+        &self.arriving_tokens
+    }
+
+    pub(super) fn finish_arrival(&mut self, token: Option<i64>) {
+        self.arriving_tokens.retain(|it| Some(*it) != token);
+    }
+
     /// Returns the version that the write must find.
-    pub(super) fn start_write(&mut self) -> u64 {
+    pub(super) fn start_write(&mut self, effect: &Effect) -> u64 {
+        if let Effect::Arrive(arrival) = effect {
+            self.arriving_tokens.extend(arrival.lease.token);
+        }
         self.pending_writes += 1;
         self.version += 1;
         self.version - 1
@@ -101,6 +114,7 @@ impl RecordState {
     /// Replaces the record with the stored one.
     pub(super) fn set_stored(&mut self, record: GrantsRecord, version: u64) -> FailedWrites {
         let effects = std::mem::take(&mut self.failed_writes);
+        self.arriving_tokens.clear();
         let earlier = self
             .may_still_commit
             .iter()

@@ -17,6 +17,7 @@ use crate::allocator::model::grants_record;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo, exit_id};
 use crate::allocator::model::record_op::RecordOp;
+use crate::allocator::model::token_floors::TokenFloors;
 
 /// Number of targets for which a proxy keeps the last release.
 const MAX_REMEMBERED_RELEASES: usize = 64;
@@ -260,17 +261,22 @@ impl TrackedProxy {
         self.record.update(self.info.as_ref())
     }
 
-    pub(crate) fn next_token(&mut self, floor: i64) -> i64 {
-        self.record.next_token(floor)
+    pub(crate) fn next_token(&mut self, floors: TokenFloors) -> i64 {
+        self.record.next_token(floors.of(self.info.as_ref()))
+    }
+
+    pub(crate) fn finish_arrival(&mut self, token: Option<i64>) {
+        self.record.finish_arrival(token);
     }
 
     pub(crate) fn start_write(&mut self, id: ProxyId, effect: Effect) -> RecordWrite {
         self.update_record();
         let key = grants_record::key(&self.uid);
+        let version = self.record.start_write(&effect);
         RecordWrite {
             proxy: id,
             effect,
-            compare: (Arc::clone(&key), self.record.start_write()),
+            compare: (Arc::clone(&key), version),
             op: RecordOp::Put(key, self.record.latest().encode()),
             session: None,
         }

@@ -47,6 +47,8 @@ pub struct NewLease {
 pub struct StoredLease {
     pub key: LeaseKey,
     pub state: StoredState,
+    /// The fencing token of its last binding.
+    pub token: Option<i64>,
     /// Registrable domain, and the host in it that the lease names.
     pub target: Option<Arc<str>>,
     pub host: Option<Arc<str>>,
@@ -78,6 +80,8 @@ pub struct TrackedLease {
     pub key: LeaseKey,
     /// The proxy whose slot it holds; `None` while it waits for one.
     pub proxy: Option<ProxyId>,
+    /// The fencing token of its last binding.
+    pub token: Option<i64>,
     /// Whether the store has the lease. Otherwise it does not expire.
     pub committed: bool,
     /// Whether the write that ends the lease is pending or may have failed.
@@ -109,6 +113,7 @@ impl NewLease {
         TrackedLease {
             key: self.key.clone(),
             proxy: None,
+            token: None,
             committed: false,
             releasing: false,
             target: request.target.clone(),

@@ -11,3 +11,4 @@ pub mod proxy_auth;
 pub mod proxy_info;
 pub(super) mod record_op;
 pub(super) mod request;
+pub mod token_floors;

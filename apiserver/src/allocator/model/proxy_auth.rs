@@ -1,21 +1,24 @@
-//! The user name and password that a proxy needs from its clients.
+//! The user names and passwords that a proxy needs from its clients.
 
 use std::sync::Arc;
 
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{ExitSession, Proxy, SecretVersion};
 use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use sha2::{Digest, Sha512};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyAuth {
     pub secret: SecretVersion,
+    pub kind: LoginKind,
     pub is_managed: bool,
     /// Whether the instance is known to be older than the content of its Secrets.
     pub is_drifted: bool,
     /// Of a gateway at which a part of the user name chooses the exit.
     pub session: Option<ExitSession>,
     /// What the Secret has, or why it cannot be used and what to do.
-    pub credentials: Result<Arc<Credentials>, Arc<str>>,
+    pub credentials: Result<Arc<ProxySecret>, Arc<str>>,
 }
 
 impl ProxyAuth {
@@ -25,6 +28,7 @@ impl ProxyAuth {
         let problem = format!("Secret {} has not been read yet", secret.name);
         Some(Self {
             secret,
+            kind: proxy.present_login_kind(),
             is_managed: proxy.is_managed(),
             is_drifted: proxy.drifted_since().is_some(),
             session: proxy.spec.exit.session.clone(),
@@ -32,14 +36,22 @@ impl ProxyAuth {
         })
     }
 
-    /// What a client sends. At a gateway, clients with the same `seed` have the same exit.
-    pub fn credentials_of(&self, seed: &str) -> Result<Credentials, Arc<str>> {
-        let mut credentials = Credentials::clone(self.credentials.as_ref().map_err(Arc::clone)?);
-        if let Some(session) = &self.session {
-            let seed: [u8; 64] = Sha512::digest(seed).into();
-            credentials = session.credentials(&credentials, &seed);
+    /// What the holder of the binding with this token sends. At a gateway, clients with the same `seed` have the same exit.
+    pub fn credentials_of(
+        &self,
+        proxy_uid: &str,
+        token: i64,
+        seed: &str,
+    ) -> Result<Credentials, Arc<str>> {
+        let secret = self.credentials.as_ref().map_err(Arc::clone)?;
+        match (&**secret, &self.session) {
+            (ProxySecret::Key(key), _) => Ok(key.binding_login(proxy_uid, token)),
+            (ProxySecret::Password(stored), None) => Ok(stored.clone()),
+            (ProxySecret::Password(stored), Some(session)) => {
+                Ok(session.credentials(stored, &Sha512::digest(seed).into()))
+            },
+            _ => Err("lease-apiserver does not know this kind of login: upgrade it".into()),
         }
-        Ok(credentials)
     }
 
     pub fn problem(&self) -> Option<Arc<str>> {

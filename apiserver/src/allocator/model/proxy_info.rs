@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crawl_api::endpoint::{Endpoint, Scheme};
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{ExitMode, NotAccepting, Proxy};
-use crawl_api::proxy_credentials::Credentials;
+use crawl_api::proxy_secret::ProxySecret;
 use crawl_api::{conditions, names, target};
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -112,8 +113,8 @@ impl ProxyInfo {
             flapping: proxy
                 .condition(conditions::FLAPPING)
                 .is_some_and(|condition| condition.status == "True"),
-            allowed_targets: hosts(&proxy.spec.allowed_targets),
-            denied_targets: hosts(&proxy.spec.denied_targets),
+            allowed_targets: target::hosts(&proxy.spec.allowed_targets),
+            denied_targets: target::hosts(&proxy.spec.denied_targets),
             probe_target: (proxy.status.as_ref())
                 .and_then(|it| it.probe_target.as_deref().map(Into::into)),
             disposition: LeaseDisposition::of(proxy, current, now),
@@ -122,7 +123,7 @@ impl ProxyInfo {
     }
 
     /// This state with credentials. Without them the proxy gets no new leases.
-    pub fn with_credentials(mut self, credentials: Result<Arc<Credentials>, Arc<str>>) -> Self {
+    pub fn with_credentials(mut self, credentials: Result<Arc<ProxySecret>, Arc<str>>) -> Self {
         if credentials.is_err() {
             let unavailable = Err(NotAccepting::CredentialsUnavailable);
             self.accepting = self.accepting.and(unavailable);
@@ -131,6 +132,11 @@ impl ProxyInfo {
             auth.credentials = credentials;
         }
         self
+    }
+
+    pub fn has_login_per_lease(&self) -> bool {
+        let auth = self.auth.as_ref();
+        auth.is_some_and(|auth| auth.kind == LoginKind::PerLease)
     }
 
     /// Whether `allowedTargets` and `deniedTargets` permit a host.
@@ -229,12 +235,6 @@ fn labels_with_exit(proxy: &Proxy) -> BTreeMap<String, String> {
         labels.extend(known);
     }
     labels
-}
-
-/// Invalid entries stay, because an empty `allowedTargets` would allow everything.
-fn hosts(entries: &[String]) -> Vec<String> {
-    let host = |entry: &String| target::host(entry).unwrap_or_else(|_| entry.clone());
-    entries.iter().map(host).collect()
 }
 
 #[cfg(test)]

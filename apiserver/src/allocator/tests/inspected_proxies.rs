@@ -41,6 +41,7 @@ fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
 fn fill(simulation: &Simulation, proxy_uid: &Arc<str>) {
     simulation.allocator.restore_lease(StoredLease {
         host: None,
+        token: None,
         key: LeaseKey {
             namespace: "others".into(),
             name: Arc::clone(proxy_uid),

@@ -429,10 +429,21 @@ fn run(steps: Vec<Step>) {
                 check_memory(&simulation);
             },
         }
+        check_logins(&simulation);
         check_targets(&simulation, &proxies);
     }
     simulation.settle();
     check_memory(&simulation);
+    for proxy in &proxies {
+        let on_proxy = simulation
+            .leases
+            .values()
+            .filter(|row| row.proxy == proxy.uid);
+        let mut stored: Vec<_> = on_proxy.map(|row| row.token).collect();
+        stored.sort_unstable();
+        let bindings = simulation.allocator.bindings(&proxy.uid);
+        assert_eq!(bindings.unwrap_or_default().live_tokens, stored);
+    }
     check_retry_time(&mut simulation);
 }
 
@@ -468,5 +479,17 @@ proptest! {
     #[ignore = "group: slow"]
     fn no_sequence_exceeds_a_limit_or_loses_a_slot(steps in prop::collection::vec(step(), 1..60)) {
         run(steps);
+    }
+}
+
+/// Whatever writes are pending or have failed, no list of logins refuses a lease that the store has.
+fn check_logins(simulation: &Simulation) {
+    for row in simulation.leases.values() {
+        let bindings = simulation.allocator.bindings(&row.proxy).unwrap();
+        assert!(
+            bindings.admits(row.token),
+            "{bindings:?} lacks {}",
+            row.token
+        );
     }
 }

@@ -450,6 +450,7 @@ impl Simulation {
             host: None,
             key: row.key.clone(),
             state: StoredState::Bound(Arc::clone(&row.proxy)),
+            token: Some(row.token),
             target: row.target.clone(),
             ttl: TTL,
             renewed_at: Some(jiff::Timestamp::from_second(row.renewals).unwrap())

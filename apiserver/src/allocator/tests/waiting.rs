@@ -189,6 +189,7 @@ fn leases_of_a_namespace_wait_with_a_limited_number_of_selectors() {
 fn stored(key: &LeaseKey, state: StoredState) -> StoredLease {
     StoredLease {
         host: None,
+        token: None,
         key: key.clone(),
         state,
         target: None,

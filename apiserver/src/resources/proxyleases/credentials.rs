@@ -8,6 +8,7 @@ use aggregated_api::registry::{RequestCtx, SubresourceStrategy, SubresourceWrite
 use async_trait::async_trait;
 use crawl_api::lease::{LeasePhase, ProxyLease, denial};
 use crawl_api::lease_credentials::{LeaseCredentials, LeaseCredentialsStatus};
+use crawl_api::proxy_credentials;
 use http::StatusCode;
 use kube::ResourceExt;
 
@@ -53,11 +54,22 @@ impl SubresourceStrategy<ProxyLease> for Credentials {
 
 /// The response to a create: the stored object and the credentials of the proxy; `None` if it needs none.
 pub(super) fn create_response(lease: &ProxyLease, proxy: &ProxyInfo) -> Option<Box<ProxyLease>> {
-    let credentials = proxy.auth.as_ref()?.credentials_of(&session_seed(lease));
+    let credentials = credentials_of(lease, proxy)?;
     let mut response = Box::new(lease.clone());
     let status = response.status.get_or_insert_default();
     status.proxy_url = Some(credentials.ok()?.url(proxy.endpoint.as_ref()?));
     Some(response)
+}
+
+/// The login for the present binding of a lease, or why there is none. Returns `None` if the proxy needs no login.
+fn credentials_of(
+    lease: &ProxyLease,
+    proxy: &ProxyInfo,
+) -> Option<Result<proxy_credentials::Credentials, Arc<str>>> {
+    let auth = proxy.auth.as_ref()?;
+    let token = lease.status.as_ref().and_then(|status| status.last_token);
+    let token = token.unwrap_or_default();
+    Some(auth.credentials_of(&proxy.uid, token, &session_seed(lease)))
 }
 
 /// At a gateway, leases with the same seed have the same exit: all of a session, until a ban. A lease without a session
@@ -98,13 +110,9 @@ impl LeaseStrategy {
         let (Some(proxy), Some(endpoint)) = (&proxy, endpoint) else {
             return Err(self.credentials_unavailable(lease, "the proxy has no address"));
         };
-        let credentials = match &proxy.auth {
-            None => None,
-            Some(auth) => {
-                let credentials = auth.credentials_of(&session_seed(lease));
-                Some(credentials.map_err(|problem| self.credentials_unavailable(lease, &problem))?)
-            },
-        };
+        let credentials = credentials_of(lease, proxy)
+            .transpose()
+            .map_err(|problem| self.credentials_unavailable(lease, &problem))?;
         let lease_status = lease.status.as_ref();
         Ok(LeaseCredentialsStatus {
             proxy_url: credentials.as_ref().map_or_else(

@@ -172,6 +172,7 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
     StoredLease {
         key: fields::key(lease),
         state,
+        token: status.and_then(|status| status.last_token),
         target: target
             .or_else(|| target_domain::of(&lease.spec))
             .map(Into::into),

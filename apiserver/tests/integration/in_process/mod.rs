@@ -15,6 +15,7 @@ mod full_store;
 mod large_requests;
 mod lease_api;
 mod lease_credentials;
+mod logins;
 mod owner_bans;
 mod quotas;
 mod restored_cluster;
@@ -322,6 +323,7 @@ impl Server {
                 resource_version: resource_version.to_string(),
             },
             is_managed: false,
+            kind: crawl_api::logins::LoginKind::Shared,
             is_drifted: false,
             session,
             credentials: Err("not read yet".into()),

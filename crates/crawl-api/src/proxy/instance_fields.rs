@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::{Auth, CloudInit, Mode, Placement, ProxySpec, SecretRef};
+use crate::logins::LoginKind;
 
 /// The fields that cannot be changed in an existing instance. Controllers hash them to find out whether an instance
 /// must be replaced.
@@ -48,7 +49,7 @@ pub struct AuthFields {
 }
 
 impl ProxySpec {
-    /// The fields that need another instance when they change.
+    /// The fields that need another instance when they change, apart from [`Self::login_kind`].
     pub fn instance_fields(&self) -> InstanceFields {
         // Without `..`, so that a new field does not compile before somebody decides whether it belongs here.
         let Self {
@@ -77,6 +78,7 @@ impl ProxySpec {
             secret_ref,
             generate,
             rotate_seconds: _,
+            per_lease: _, // `AuthFields` was released without it, so the hashes add it themselves.
             allowed_cidrs,
         } = auth.clone().unwrap_or_default();
         let managed = ManagedFields {
@@ -93,6 +95,15 @@ impl ProxySpec {
             mode: *mode,
             provider: provider.clone(),
             managed: self.is_managed().then_some(managed),
+        }
+    }
+
+    /// How clients are to log in, if the proxy has credentials.
+    pub fn login_kind(&self) -> LoginKind {
+        if self.auth.as_ref().is_some_and(|auth| auth.per_lease) {
+            LoginKind::PerLease
+        } else {
+            LoginKind::Shared
         }
     }
 

@@ -9,6 +9,7 @@ use super::{Phase, Proxy};
 use crate::conditions;
 use crate::endpoint::Endpoint;
 use crate::lease::denial;
+use crate::logins::LoginKind;
 use crate::names::{ANNOTATION_SURPLUS_DEADLINE, ANNOTATION_SURPLUS_SINCE, ANNOTATION_UNLISTED};
 use crate::progress::NOT_OBSERVED;
 
@@ -149,6 +150,12 @@ impl Proxy {
     /// How long leases may use the proxy after a drain has begun.
     pub fn drain_timeout(&self) -> Duration {
         Duration::from_secs(u64::from(self.spec.drain_timeout_seconds))
+    }
+
+    /// How clients log in at the present machine. During a replacement, that may differ from the spec.
+    pub fn present_login_kind(&self) -> LoginKind {
+        let shown = self.status.as_ref().and_then(|status| status.login);
+        shown.unwrap_or_default()
     }
 
     /// The Secret in the proxy's namespace that holds its `username` and `password`, if it has

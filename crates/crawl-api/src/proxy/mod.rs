@@ -71,6 +71,7 @@ pub enum DeletionPolicy {
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason", description = "Why the proxy is ready or not", priority = 1),
     printcolumn(name = "Type", type_ = "string", json_path = ".spec.placement.machineType", description = "The machine type, unless it is the provider's default", priority = 1),
     printcolumn(name = "Spot", type_ = "boolean", json_path = ".spec.placement.spot", description = "Whether the provider may take the instance back at any time", priority = 1),
+    printcolumn(name = "Login", type_ = "string", json_path = ".status.login", description = "Whether each lease has its own login, or all holders share a password", priority = 1),
     selectable = ".spec.mode",
     selectable = ".spec.provider",
     selectable = ".status.phase",
@@ -121,7 +122,18 @@ pub enum DeletionPolicy {
     validation = Rule::new("self.exit.mode == 'Static' || !has(self.healthCheck.expect) || !has(self.healthCheck.expect.exitIP)")
         .message("healthCheck.expect.exitIP is forbidden when exit.mode is Session or Rotating: each probe has another exit. expect.country works")
         .reason(Reason::FieldValueForbidden)
-        .field_path(".healthCheck")
+        .field_path(".healthCheck"),
+    validation = Rule::new("!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'")
+        .message("auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".auth"),
+    validation = Rule::new("!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))")
+        .message("auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password")
+        .reason(Reason::FieldValueForbidden)
+        .field_path(".auth"),
+    validation = Rule::new("!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000")
+        .message("maxLeases must be at most 1000 with auth.perLease, so that the list of live logins stays small")
+        .field_path(".maxLeases")
 )]
 pub struct ProxySpec {
     /// Managed (the operator creates an instance at a provider) or External (the proxy exists already).
@@ -195,12 +207,14 @@ pub struct ProxySpec {
     /// What happens to the instance when the object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
-    /// Domains that the proxy may be leased for, with their subdomains. Default: all.
+    /// Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the
+    /// machine refuses all others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 253)))]
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub allowed_targets: Vec<String>,
-    /// Domains that the proxy is never leased for, with their subdomains.
+    /// Domains that the proxy is never leased for, with their subdomains. With auth.perLease, the machine refuses
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 253)))]
     #[x_kube(merge_strategy = ListMerge::Set)]

@@ -252,16 +252,24 @@ pub struct SecretRef {
         .field_path(".generate"),
     validation = Rule::new("!has(self.rotateSeconds) || self.generate")
         .message("rotateSeconds needs generate: the operator can change only credentials that it has generated")
-        .field_path(".rotateSeconds")
+        .field_path(".rotateSeconds"),
+    validation = Rule::new("!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)")
+        .message("perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef")
+        .field_path(".perLease")
 )]
 pub struct Auth {
-    /// A Secret in the same namespace with the keys `username` and `password`. Its annotation
+    /// A Secret in the same namespace with the keys `username` and `password`, or `leaseKey` for perLease. Its annotation
     /// `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*` for a managed proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretRef>,
     /// Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
     #[serde(default)]
     pub generate: bool,
+    /// Whether each lease gets its own login, which the machine refuses once the lease has ended or moved. Otherwise all
+    /// holders get the same password. The machine needs the template squid-per-lease.yaml, or its script. A change replaces
+    /// the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub per_lease: bool,
     /// Maximum age of generated credentials, in seconds. After that the operator replaces the instance and its
     /// credentials. A pool replaces the whole member, as its `strategy` says.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::conditions;
 use crate::endpoint::Endpoint;
+use crate::logins::LoginKind;
 
 /// Phase of a proxy, for people. Programs should read the conditions.
 #[derive(
@@ -185,9 +186,13 @@ pub struct ProxyStatus {
     /// The address of the proxy. Probes and leases use only this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Endpoint>,
-    /// The Secret with the user name and password that the proxy accepts now. Absent if it needs none.
+    /// The Secret with the password or the signing key that the proxy has now. Absent if it needs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret: Option<SecretVersion>,
+    /// How clients log in now: PerLease if each lease has its own login, or Shared if all holders get the same password.
+    /// Absent if the proxy has no credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<LoginKind>,
     /// The address of the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
@@ -229,7 +234,7 @@ pub struct ProxyStatus {
     /// and removed when another one is added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_failures: Vec<InstanceFailure>,
-    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open, FailureCorrelated and PlaceholdersValid are present
+    /// Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open, LoginsOutdated, FailureCorrelated and PlaceholdersValid are present
     /// only while they apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

@@ -171,6 +171,31 @@ fn errors_of_rules_say_what_to_do() {
             "secretRef and generate exclude each other",
         ),
         (
+            with(managed(), &json!({"auth": {"perLease": true}})),
+            "perLease needs a key",
+        ),
+        (
+            with(
+                managed(),
+                &json!({"auth": {"perLease": true, "generate": true}, "scheme": "socks5"}),
+            ),
+            "auth.perLease is forbidden with the scheme socks5",
+        ),
+        (
+            with(
+                managed(),
+                &json!({"auth": {"perLease": true, "generate": true}, "maxLeases": 1001}),
+            ),
+            "maxLeases must be at most 1000",
+        ),
+        (
+            with(
+                external(),
+                &json!({"auth": {"perLease": true, "secretRef": {"name": "s"}}, "exit": {"mode": "Rotating"}, "maxLeases": 5}),
+            ),
+            "a vendor's gateway cannot check such logins",
+        ),
+        (
             with(managed(), &json!({"auth": {"rotateSeconds": 3600}})),
             "rotateSeconds needs generate",
         ),

@@ -68,7 +68,7 @@ impl Link {
             Topic::MissingMembers | Topic::Readiness => (Family::Proxies, Role::Summary),
             Topic::MissingFallback | Topic::UnlimitedFallback => (Family::Fallback, Role::Cause),
             Topic::BudgetSpent => (Family::Budget, Role::Cause),
-            Topic::Open => (Family::Access, Role::Cause),
+            Topic::Open | Topic::OutdatedLogins => (Family::Access, Role::Cause),
             Topic::BanReplacement => (Family::Cooldowns, Role::Cause),
             Topic::Cooldown => (Family::Cooldowns, Role::Summary),
         };

@@ -255,6 +255,7 @@ fn headline(finding: &Finding) -> String {
         Topic::Withheld | Topic::Postponed => "The operator holds back new instances",
         Topic::Correlated => "Many proxies fail for the same reason",
         Topic::PausedPool => "A pool is paused",
+        Topic::OutdatedLogins => "Machines do not know which leases have ended",
         Topic::Open => "Proxies can be used without a password",
         Topic::Unchecked | Topic::Other => subject,
     };

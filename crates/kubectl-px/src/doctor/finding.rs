@@ -61,6 +61,8 @@ pub(crate) enum Topic {
     Readiness,
     /// Proxies need no password.
     Open,
+    /// Machines do not know which logins are live.
+    OutdatedLogins,
     /// A dry run was not possible, or has shown nothing.
     Unchecked,
     Other,

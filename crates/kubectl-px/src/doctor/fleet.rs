@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crawl_api::conditions as c;
+use crawl_api::logins::LoginKind;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -12,8 +13,8 @@ use runtime_kit::plural::count;
 use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, open_remedy, placements_remedy,
-    provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, logins_remedy, open_remedy,
+    placements_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -241,7 +242,41 @@ pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
         let first = all.find(|proxy| Scope::of_proxy(proxy) == cases.first);
         finding.remedy(first.map(open_remedy).unwrap_or_default())
     };
-    open.into_iter().map(finding).collect()
+    let mut findings: Vec<_> = open.into_iter().map(finding).collect();
+    let outdated = group(proxies.iter().filter_map(|proxy| {
+        let condition = proxy.condition(c::LOGINS_OUTDATED)?;
+        Some(((), Scope::of_proxy(proxy), condition))
+    }));
+    for cases in outdated {
+        let finding = cases.finding(Level::Warn, "logins", "", Topic::OutdatedLogins);
+        findings.push(finding.remedy(logins_remedy(cases.reason)));
+    }
+    findings.extend(check_machines_of_two_proxies(proxies));
+    findings
+}
+
+/// A machine accepts the logins of one Proxy at a time, so two for the same endpoint would keep locking each other's leases out.
+fn check_machines_of_two_proxies(proxies: &[Proxy]) -> Vec<Finding> {
+    let mut by_endpoint: BTreeMap<String, Vec<Scope>> = BTreeMap::new();
+    for proxy in proxies {
+        if proxy.present_login_kind() == LoginKind::PerLease
+            && let Some(endpoint) = &proxy.spec.endpoint
+        {
+            let scopes = by_endpoint.entry(endpoint.to_string()).or_default();
+            scopes.push(Scope::of_proxy(proxy));
+        }
+    }
+    let findings = by_endpoint.into_iter().filter_map(|(endpoint, scopes)| {
+        let [first, second, ..] = scopes.as_slice() else {
+            return None;
+        };
+        let message = format!(
+            "{first} and {second} both have the endpoint {endpoint}, which accepts the logins of only one Proxy at a time"
+        );
+        let finding = Finding::new(Level::Fail, "logins", message).remedy("delete all but one of them");
+        Some(finding.about(Topic::OutdatedLogins, scopes))
+    });
+    findings.collect()
 }
 
 /// Warns of the fallback pools that have no budget, among those with a wanted name.

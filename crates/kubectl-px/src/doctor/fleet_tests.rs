@@ -234,3 +234,20 @@ fn the_remedy_for_an_open_proxy_depends_on_who_runs_it_and_on_its_credentials() 
         assert!(finding.remedy.unwrap().advice.contains(advice), "{name}");
     }
 }
+
+#[test]
+fn outdated_logins_and_two_proxies_for_one_machine_are_found() {
+    let outdated = &[(c::LOGINS_OUTDATED, true, c::REASON_LIST_NOT_ACCEPTED)];
+    let vm = |name, conditions| {
+        let mut vm = proxy(name, Phase::Ready, conditions);
+        vm.spec.endpoint = serde_json::from_value(json!({"host": "vm", "port": 1})).unwrap();
+        vm.status.as_mut().unwrap().login = Some(LoginKind::PerLease);
+        vm
+    };
+    let findings = check_access(&[vm("a", outdated), vm("b", &[])]);
+    let remedy = find(&findings, "ListNotAccepted: crawlers/a").remedy;
+    assert!(remedy.unwrap().advice.contains("lease-logins"));
+    let twice = find(&findings, "crawlers/a and crawlers/b both have");
+    assert_eq!(twice.level, Level::Fail);
+    assert_eq!(check_access(&[vm("b", &[])]), []);
+}

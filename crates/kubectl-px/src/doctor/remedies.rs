@@ -38,6 +38,15 @@ pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
     }
 }
 
+/// The remedy for a reason of `LoginsOutdated=True`.
+pub(crate) fn logins_remedy(reason: &str) -> &'static str {
+    if reason == c::REASON_LEASE_API_UNAVAILABLE {
+        "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
+    } else {
+        "check that the machine was set up with squid-per-lease.yaml or its script, and that its service lease-logins runs"
+    }
+}
+
 /// The remedy for `FallbackPoolsFound=False`.
 pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";
 

@@ -278,6 +278,7 @@ impl Driver {
 pub(super) fn waiting(lease: &Lease, wait: Duration) -> StoredLease {
     StoredLease {
         host: None,
+        token: None,
         key: lease.key.clone(),
         state: StoredState::Pending(lease.constraints.clone(), wait),
         target: lease.constraints.target.clone(),

@@ -1,0 +1,143 @@
+//! Proxies with `auth.perLease`: the logins of their leases, and the bindings that their machines are told of.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aggregated_api::store::redb::{Options, RedbStore};
+use crawl_api::logins::{Bindings, LoginKind, SigningKey};
+use crawl_api::proxy::SecretVersion;
+use k8s_openapi::ByteString;
+use lease_apiserver::allocator::proxy_auth::ProxyAuth;
+use runtime_kit::clock::{Clock, SteppedClock};
+use serde_json::{Value, json};
+
+use super::Server;
+use super::sites::{CRAWLER, SITE};
+use crate::lease;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+impl Server {
+    async fn proxy_with_key(&self, name: &str, key: &str) {
+        let secret = json!({
+            "metadata": {"name": "key", "annotations": {"crawl.example.com/allowed-hosts": "*"}},
+            "data": {"leaseKey": ByteString(key.into())},
+        });
+        *self.lookup.secret.lock() = Some(serde_json::from_value(secret).unwrap());
+        let mut proxy = Self::proxy_info(name, 5);
+        proxy.auth = Some(ProxyAuth {
+            secret: SecretVersion {
+                name: "key".to_owned(),
+                resource_version: "1".to_owned(),
+            },
+            kind: LoginKind::PerLease,
+            is_managed: false,
+            is_drifted: false,
+            session: None,
+            credentials: Err("not read yet".into()),
+        });
+        self.context.observe_proxy(proxy);
+        self.credentials_read().await;
+    }
+
+    /// Lets time pass until the ProxyEndpoint has these live tokens.
+    async fn bindings_with(&self, proxy: &str, live: &[i64]) -> Bindings {
+        let read = async || {
+            self.clock.advance(Duration::from_millis(200));
+            let shown = self.endpoint(proxy).await?["status"]["bindings"].take();
+            let bindings: Bindings = serde_json::from_value(shown).ok()?;
+            (bindings.live_tokens == live).then_some(bindings)
+        };
+        self.until("the bindings", read).await
+    }
+}
+
+fn token(status: &Value) -> i64 {
+    status["lastToken"].as_i64().unwrap()
+}
+
+fn proxy_name(status: &Value) -> &str {
+    status["proxy"]["name"].as_str().unwrap()
+}
+
+/// The URL that the protocol gives the binding in the status of a lease.
+fn url_of(status: &Value) -> String {
+    let uid = status["proxy"]["uid"].as_str().unwrap();
+    let key = SigningKey::new(KEY).unwrap();
+    let login = key.binding_login(uid, token(status));
+    let host = proxy_name(status);
+    format!("http://{}:{}@{host}:3128", login.username, login.password)
+}
+
+#[tokio::test]
+async fn each_lease_has_its_own_login_which_a_renewal_keeps_and_a_delete_ends() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
+    let (_, first) = server.create(&CRAWLER, &lease("first", &json!({}))).await;
+    let (_, second) = server.create(&CRAWLER, &lease("second", &json!({}))).await;
+    let first = &first["status"];
+    let second = &second["status"];
+    assert_eq!(first["proxyURL"], url_of(first));
+    assert_ne!(first["proxyURL"], second["proxyURL"]);
+    server
+        .bindings_with("a", &[token(first), token(second)])
+        .await;
+
+    assert_eq!(server.renew(&CRAWLER, "first").await.0, 201);
+    let (_, credentials) = server.credentials(&CRAWLER, "first").await;
+    assert_eq!(credentials["status"]["proxyURL"], first["proxyURL"]);
+    assert!(!format!("{first} {credentials}").contains(KEY));
+
+    server.delete(&CRAWLER, "second").await;
+    let bindings = server.bindings_with("a", &[token(first)]).await;
+    assert_eq!(bindings.last_token, token(second));
+}
+
+#[tokio::test]
+async fn an_exchange_ends_the_binding_on_the_old_proxy() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
+    server.proxy_with_key("b", KEY).await;
+    let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "c"}});
+    let (_, created) = server.create(&CRAWLER, &lease("shop", &spec)).await;
+    let old = &created["status"];
+    let offer = json!({"result": "OK", "rotation": {"idleMilliseconds": 0}});
+    let report = server.report_status("shop", &offer).await;
+    assert_eq!(report["rotation"]["outcome"], "Exchanged");
+    let new = &report["rotation"]["lease"];
+    assert_eq!(new["proxyURL"], url_of(new));
+
+    server.bindings_with(proxy_name(new), &[token(new)]).await;
+    let left = server.bindings_with(proxy_name(old), &[]).await;
+    assert!(!left.admits(token(old)));
+}
+
+#[tokio::test]
+async fn a_restart_keeps_the_logins_and_a_lost_store_ends_them() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", KEY).await;
+    let (_, created) = server.create(&CRAWLER, &lease("shop", &json!({}))).await;
+    let old = &created["status"];
+
+    let restarted = server.restarted(Duration::from_secs(1)).await;
+    restarted.proxy_with_key("a", KEY).await;
+    restarted.bindings_with("a", &[token(old)]).await;
+    let (_, credentials) = restarted.credentials(&CRAWLER, "shop").await;
+    assert_eq!(credentials["status"]["proxyURL"], old["proxyURL"]);
+
+    let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
+    let empty = Server::start_on(store, SteppedClock::new(restarted.clock.now())).await;
+    empty.proxy_with_key("a", KEY).await;
+    assert!(!empty.bindings_with("a", &[]).await.admits(token(old)));
+    let (_, created) = empty.create(&CRAWLER, &lease("shop", &json!({}))).await;
+    assert!(token(&created["status"]) > token(old));
+}
+
+#[tokio::test]
+async fn a_proxy_with_a_short_key_is_not_leased() {
+    let server = Server::start().await;
+    server.proxy_with_key("a", "secret").await;
+    let (code, refusal) = server.create(&CRAWLER, &lease("shop", &json!({}))).await;
+    assert_eq!(code, 409);
+    assert!(refusal.to_string().contains("openssl rand"), "{refusal}");
+}

@@ -1,0 +1,224 @@
+//! Tells each machine with `auth.perLease` which logins are live, so that it refuses those of ended bindings.
+//!
+//! Each machine has a task that reads its bindings from the lease API, and sends them in a request of their own. The result of
+//! that request is shown in the condition LoginsOutdated. It never counts as a probe, because an unhealthy machine would be
+//! replaced and lose its address.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions::{REASON_LEASE_API_UNAVAILABLE, REASON_LIST_NOT_ACCEPTED};
+use crawl_api::logins::{Bindings, LoginList};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
+
+use super::client_reports::BindingsByProxy;
+use super::probe_loop::ProbeLoops;
+use super::types::{LoginSettings, MonitoredProxy, OutdatedLogins};
+
+/// The time between two reads of the bindings. What one round has read is sent in the next, so that requests which a crawler
+/// began just before its lease moved are not refused.
+const ROUND: Duration = Duration::from_secs(2);
+/// An unchanged list is sent again after this time, in case the machine has lost it.
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
+/// A healthy machine's list counts as outdated if it could not be brought up to date for this long.
+const OUTDATED_AFTER: Duration = Duration::from_secs(30);
+/// How often the last list is sent to a machine that outlives its Proxy, before the operator gives up.
+const ATTEMPTS_OF_LAST_LIST: u32 = 15;
+
+/// The answer of the lease API in the present round, for each namespace. All machines of a namespace wait for it together.
+#[derive(Default)]
+pub(super) struct SharedBindings(Mutex<HashMap<String, (Duration, SharedAnswer)>>);
+
+type SharedAnswer = Arc<OnceCell<Result<BindingsByProxy, String>>>;
+
+impl SharedBindings {
+    fn answer(&self, namespace: &str, now: Duration) -> SharedAnswer {
+        let mut namespaces = self.0.lock();
+        namespaces.retain(|_, (round_end, _)| now < *round_end);
+        let entry = namespaces.entry(namespace.to_owned());
+        let (_, answer) = entry.or_insert_with(|| (end_of_round(now), SharedAnswer::default()));
+        Arc::clone(answer)
+    }
+}
+
+/// All machines share their rounds, so that one read serves them all.
+fn end_of_round(now: Duration) -> Duration {
+    let rounds = now.as_nanos() / ROUND.as_nanos() + 1;
+    Duration::from_nanos_u128(rounds * ROUND.as_nanos())
+}
+
+/// One machine, and what has been sent to it.
+struct Machine {
+    proxy: MonitoredProxy,
+    settings: LoginSettings,
+    /// The highest serial that was sent to the machine, or that it has named.
+    serial: i64,
+    /// The last list that the machine has accepted, and the monotonic time of that.
+    accepted: Option<(LoginList, Duration)>,
+}
+
+impl Machine {
+    fn list(&self, bindings: Option<Bindings>) -> LoginList {
+        let mut list = LoginList::default();
+        list.proxy_uid.clone_from(&self.proxy.uid);
+        list.allowed_targets
+            .clone_from(&self.settings.allowed_targets);
+        list.denied_targets
+            .clone_from(&self.settings.denied_targets);
+        list.bindings = bindings;
+        list
+    }
+
+    fn has(&self, list: &LoginList, now: Duration) -> bool {
+        let accepted = self.accepted.as_ref();
+        accepted.is_some_and(|(accepted, at)| accepted == list && now < *at + REPEAT_AFTER)
+    }
+}
+
+impl ProbeLoops {
+    /// Keeps the list of one machine up to date, until `ended` says that the machine no longer belongs to the proxy.
+    pub(super) async fn send_lists(
+        self: Arc<Self>,
+        proxy: MonitoredProxy,
+        ended: CancellationToken,
+    ) {
+        let Some(settings) = proxy.logins.clone() else {
+            return;
+        };
+        let mut machine = Machine {
+            proxy,
+            settings,
+            serial: 0,
+            accepted: None,
+        };
+        let following = Box::pin(self.follow_bindings(&mut machine));
+        let _ended = ended.run_until_cancelled(following).await;
+        if machine.settings.outlives_proxy {
+            Box::pin(self.end_all_logins(&mut machine)).await;
+        }
+    }
+
+    async fn follow_bindings(&self, machine: &mut Machine) {
+        let uid = machine.proxy.uid.clone();
+        // The first list has no bindings. It is sent at once, because the machine may still follow an earlier Proxy.
+        let mut bindings = Err("it has not been asked yet".to_owned());
+        let mut up_to_date_at = self.clock.elapsed();
+        loop {
+            let result = self.bring_up_to_date(machine, bindings).await;
+            let now = self.clock.elapsed();
+            // A machine that boots or is down has a condition for that.
+            let problem = result.err().filter(|_| self.proxies.is_healthy(&uid));
+            if problem.is_none() {
+                up_to_date_at = now;
+            }
+            if problem.is_none() || now >= up_to_date_at + OUTDATED_AFTER {
+                self.proxies.record_outdated_logins(&uid, problem);
+                // If the verdict cannot be published now, the next round does it.
+                let _is_published = self.proxies.publish(&uid, now);
+            }
+            bindings = self.read_bindings(&machine.proxy).await;
+            self.wait_for_next_round().await;
+            if let Some(proxy) = self.proxies.with_same_machine(&machine.proxy)
+                && let Some(settings) = proxy.logins.clone()
+            {
+                machine.settings = settings;
+                machine.proxy = proxy;
+            }
+        }
+    }
+
+    /// Sends the list unless the machine has it. Without bindings the list still has the targets, but is not up to date.
+    async fn bring_up_to_date(
+        &self,
+        machine: &mut Machine,
+        bindings: Result<Bindings, String>,
+    ) -> Result<(), OutdatedLogins> {
+        let list = machine.list(bindings.as_ref().ok().cloned());
+        if !machine.has(&list, self.clock.elapsed()) {
+            machine.accepted = None;
+            let serial = self.next_serial(machine);
+            let sent = self.send(machine, &list, serial).await;
+            sent.map_err(|why| OutdatedLogins {
+                reason: REASON_LIST_NOT_ACCEPTED.into(),
+                message: format!("the machine does not get its list of live logins, so ended leases may still work: {why}"),
+            })?;
+            machine.accepted = Some((list, self.clock.elapsed()));
+        }
+        bindings.map(drop).map_err(|why| OutdatedLogins {
+            reason: REASON_LEASE_API_UNAVAILABLE.into(),
+            message: format!("the lease API does not say which logins are live, so ended leases may still work: {why}"),
+        })
+    }
+
+    /// All attempts have the same serial, so that they cannot replace the list of a new Proxy for this machine.
+    async fn end_all_logins(&self, machine: &mut Machine) {
+        let list = machine.list(Some(Bindings::all_ended()));
+        let serial = self.next_serial(machine);
+        let mut error = String::new();
+        for _ in 0..ATTEMPTS_OF_LAST_LIST {
+            match self.send(machine, &list, serial).await {
+                Err(why) if machine.serial == serial => error = why,
+                Ok(()) | Err(_) => return,
+            }
+            self.wait_for_next_round().await;
+        }
+        tracing::warn!(
+            proxy = %machine.proxy.proxy,
+            endpoint = %machine.proxy.endpoint,
+            error,
+            "the machine was not told that its Proxy is gone, so the logins of its last leases may still work: change its key"
+        );
+    }
+
+    /// The time makes serials grow across restarts and changes of the leader.
+    fn next_serial(&self, machine: &mut Machine) -> i64 {
+        let now = self.clock.now().as_microsecond();
+        machine.serial = now.max(machine.serial.saturating_add(1));
+        machine.serial
+    }
+
+    /// An error says why the machine does not have the list.
+    async fn send(
+        &self,
+        machine: &mut Machine,
+        list: &LoginList,
+        serial: i64,
+    ) -> Result<(), String> {
+        let key = &machine.settings.key;
+        let is_healthy = self.proxies.is_healthy(&machine.proxy.uid);
+        let _slot = self.slots.acquire(is_healthy).await;
+        let body = key.signed_list(list, serial);
+        let answer = self.prober.put_list(&machine.proxy, body).await?;
+        let Some(held) = key.confirmed_serial(&answer) else {
+            return Err("its answer is not signed with the key".into());
+        };
+        // The clock of an earlier leader may have been ahead.
+        machine.serial = machine.serial.max(held);
+        if held == serial {
+            Ok(())
+        } else {
+            Err("it has a newer list, perhaps of another Proxy with the same endpoint".into())
+        }
+    }
+
+    /// An error says why they are unknown.
+    async fn read_bindings(&self, proxy: &MonitoredProxy) -> Result<Bindings, String> {
+        let namespace = proxy.proxy.namespace.as_deref().unwrap_or_default();
+        let shared = self.bindings.answer(namespace, self.clock.elapsed());
+        let answer = shared
+            .get_or_init(|| self.client_reports.bindings(namespace))
+            .await;
+        let by_proxy = answer.as_ref().map_err(Clone::clone)?;
+        let bindings = by_proxy.get(&proxy.uid).cloned();
+        bindings.ok_or_else(|| "it has no bindings in the ProxyEndpoint of this proxy".into())
+    }
+
+    async fn wait_for_next_round(&self) {
+        let now = self.clock.elapsed();
+        let rest_of_round = end_of_round(now).saturating_sub(now);
+        self.clock.sleep(rest_of_round).await;
+    }
+}

@@ -1,0 +1,184 @@
+//! Tests how the engine keeps a machine's list of logins up to date. The machine is one of the mock cloud.
+
+use crawl_api::logins::{Bindings, SigningKey};
+use mock_cloud::model::LeaseKey;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+use super::*;
+use crate::health::LoginSettings;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+fn key() -> SigningKey {
+    SigningKey::new(KEY).unwrap()
+}
+
+fn with_logins(proxy: MonitoredProxy) -> MonitoredProxy {
+    let logins = LoginSettings {
+        key: key(),
+        allowed_targets: Vec::new(),
+        denied_targets: Vec::new(),
+        outlives_proxy: true,
+    };
+    let health_check = HealthCheck {
+        // The tests advance the clock while requests are under way.
+        timeout_seconds: 100_000,
+        ..proxy.health_check.clone()
+    };
+    MonitoredProxy {
+        logins: Some(logins),
+        health_check,
+        ..proxy
+    }
+}
+
+impl Harness {
+    async fn machine_with_key(&self) -> Endpoint {
+        let client = self.cloud.client();
+        let request = CreateInstance {
+            name: "vm".into(),
+            labels: Labels::new(),
+            metadata: Labels::new(),
+            cloud_init: None,
+            port: 3128,
+            auth: None,
+            lease_key: Some(LeaseKey(KEY.into())),
+        };
+        client.create(ZONE, &request).await.unwrap();
+        let instance = client.get(ZONE, "vm").await.unwrap();
+        http_endpoint(SocketAddr::from((instance.ip.unwrap(), instance.port)))
+    }
+
+    fn set_bindings(&self, uid: &str, last_token: i64, live: &[i64]) {
+        let bindings = Bindings::new(last_token, live.to_vec());
+        *self.reports.bindings.lock() = Some([(uid.to_owned(), bindings)].into());
+    }
+
+    /// The status with which the machine answers a CONNECT of a binding.
+    async fn status(&self, machine: &Endpoint, uid: &str, token: i64) -> u16 {
+        let login = proxy_dial::basic_auth(&key().binding_login(uid, token)).unwrap();
+        let login = login.to_str().unwrap();
+        let target = self.echo;
+        let request = format!("CONNECT {target} HTTP/1.1\r\nProxy-Authorization: {login}\r\n\r\n");
+        let address = (&*machine.host, machine.port);
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let head = fake_proxies::read_head(&mut stream).await.unwrap();
+        String::from_utf8_lossy(&head[9..12]).parse().unwrap()
+    }
+
+    /// Lets time pass until the condition holds.
+    async fn run_until(&self, mut holds: impl AsyncFnMut() -> bool) {
+        until(async || {
+            self.clock.advance(Duration::from_secs(1));
+            holds().await
+        })
+        .await;
+    }
+
+    async fn wait_for_status(&self, machine: &Endpoint, uid: &str, token: i64, wanted: u16) {
+        self.run_until(async || self.status(machine, uid, token).await == wanted)
+            .await;
+    }
+
+    async fn wait_for_outdated(&self, uid: &str, wanted: Option<&str>) {
+        self.run_until(async || {
+            let verdict = self.engine.verdict(uid).unwrap();
+            let reason = verdict.outdated_logins.as_ref().map(|it| &*it.reason);
+            verdict.healthy == Some(true) && reason == wanted
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_machine_refuses_ended_bindings_and_keeps_its_list_while_the_lease_api_is_down() {
+    let harness = Harness::new().await;
+    let machine = harness.machine_with_key().await;
+    harness.set_bindings("p", 8, &[7]);
+    let monitored = with_logins(proxy("p", machine.clone()));
+    harness.engine.upsert(monitored);
+    harness.wait_for_status(&machine, "p", 8, 407).await;
+
+    *harness.reports.bindings.lock() = None;
+    harness
+        .wait_for_outdated("p", Some("LeaseAPIUnavailable"))
+        .await;
+    for (token, status) in [(7, 200), (8, 407), (9, 200)] {
+        assert_eq!(harness.status(&machine, "p", token).await, status);
+    }
+
+    harness.set_bindings("p", 9, &[9]);
+    harness.wait_for_status(&machine, "p", 7, 407).await;
+    harness.wait_for_outdated("p", None).await;
+}
+
+#[tokio::test]
+async fn a_denied_target_is_refused_for_leases_but_not_for_probes() {
+    let harness = Harness::new().await;
+    let machine = harness.machine_with_key().await;
+    harness.set_bindings("p", 1, &[1]);
+    let mut monitored = with_logins(proxy("p", machine.clone()));
+    monitored.logins.as_mut().unwrap().denied_targets = vec!["127.0.0.1".into()];
+    harness.engine.upsert(monitored.clone());
+    harness.wait_for_status(&machine, "p", 1, 403).await;
+    let before = harness.ended_probes();
+    harness
+        .run_until(async || harness.ended_probes() > before + 1)
+        .await;
+    assert_eq!(harness.engine.verdict("p").unwrap().healthy, Some(true));
+
+    monitored.logins.as_mut().unwrap().denied_targets.clear();
+    harness.engine.upsert(monitored);
+    harness.wait_for_status(&machine, "p", 1, 200).await;
+}
+
+#[tokio::test]
+async fn a_machine_that_takes_no_list_stays_healthy() {
+    let harness = Harness::new().await;
+    let address = fake_proxies::responding("HTTP/1.1 204 No Content\r\n\r\n").await;
+    harness.set_bindings("p", 0, &[]);
+    let monitored = proxy_with_url("p", http_endpoint(address), "http://127.0.0.1:1/");
+    harness.engine.upsert(with_logins(monitored));
+    harness
+        .wait_for_outdated("p", Some("ListNotAccepted"))
+        .await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_clock_is_behind_continues_above_the_serial_of_the_machine() {
+    let earlier = Harness::new().await;
+    let machine = earlier.machine_with_key().await;
+    earlier.clock.advance(Duration::from_hours(24 * 365));
+    earlier.set_bindings("p", 2, &[2]);
+    let monitored = with_logins(proxy("p", machine.clone()));
+    earlier.engine.upsert(monitored.clone());
+    earlier.wait_for_status(&machine, "p", 1, 407).await;
+
+    // The earlier leader's clock stands still from here on.
+    let later = Harness::new().await;
+    later.set_bindings("p", 2, &[]);
+    later.engine.upsert(monitored);
+    later.wait_for_status(&machine, "p", 2, 407).await;
+}
+
+#[tokio::test]
+async fn the_logins_of_a_deleted_proxy_end_and_those_of_its_successor_work() {
+    let harness = Harness::new().await;
+    let machine = harness.machine_with_key().await;
+    harness.set_bindings("old", 5, &[5]);
+    let old = with_logins(proxy("old", machine.clone()));
+    harness.engine.upsert(old);
+    harness.wait_for_status(&machine, "old", 4, 407).await;
+
+    harness.engine.remove("old");
+    harness.wait_for_status(&machine, "old", 5, 407).await;
+    assert_eq!(harness.status(&machine, "old", 6).await, 407);
+
+    // The lease API does not know the new Proxy yet.
+    let new = with_logins(proxy("new", machine.clone()));
+    harness.engine.upsert(new);
+    harness.wait_for_status(&machine, "new", 5, 200).await;
+    assert_eq!(harness.status(&machine, "old", 5).await, 407);
+}
