@@ -161,7 +161,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: crawl-le
 subjects:
 - {kind: ServiceAccount, name: crawler}
 ---
-# Replace the template with one for your cloud. For the generated passwords, see docs/fleet/credentials.md.
+# Replace the template with one for your cloud. For the login that each lease gets, see docs/fleet/logins.md.
 apiVersion: crawl.example.com/v1alpha1
 kind: ProxyPool
 metadata:
@@ -174,7 +174,7 @@ spec:
     spec:
       provider: local
       maxLeases: 4
-      auth: {generate: true}
+      auth: {generate: true, perLease: true}
 ---
 apiVersion: autoscale.example.com/v1alpha1
 kind: AutoScaler

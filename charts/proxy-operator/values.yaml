@@ -179,6 +179,6 @@ startupProbe: {}
 livenessProbe: {}
 readinessProbe: {}
 
-# For test clusters: adds the provider `local`, a mock cloud. Its instances are real proxies without passwords.
+# For test clusters: adds the provider `local`, a mock cloud. Its instances are real proxies.
 demo:
   enabled: false

@@ -13,10 +13,12 @@ spec:
     machineType: e2-micro
     spot: true
   auth:
-    # The operator generates credentials and stores them in the Secret gcp-0-proxy-auth.
+    # The operator generates a key and stores it in the Secret gcp-0-proxy-auth.
     generate: true
-  # Installs a proxy server that requires these credentials. Create the Secret with:
-  #   kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid.yaml
+    # Each lease gets a login of its own, which ends with the lease. See docs/fleet/logins.md.
+    perLease: true
+  # Installs a proxy server that checks these logins. Create the Secret with:
+  #   kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid-per-lease.yaml
   #   kubectl label secret squid crawl.example.com/cloud-init=true
   cloudInit:
     secretRef:

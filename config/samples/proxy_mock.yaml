@@ -7,6 +7,7 @@ metadata:
     geo: local
 spec:
   provider: local
-  # The operator generates a password. Leases contain it. See docs/fleet/credentials.md.
+  # Each lease gets a login of its own, which ends with the lease. See docs/fleet/logins.md.
   auth:
     generate: true
+    perLease: true

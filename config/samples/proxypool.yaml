@@ -29,6 +29,7 @@ spec:
     spec:
       provider: local
       maxLeases: 2
-      # The operator generates a password for each proxy. Leases contain it. See docs/fleet/credentials.md.
+      # Each lease gets a login of its own, which ends with the lease. See docs/fleet/logins.md.
       auth:
         generate: true
+        perLease: true

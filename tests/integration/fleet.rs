@@ -217,11 +217,11 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     env.allow_secrets_for_leases();
     let mut operator = env.operator();
     std::fs::copy(
-        repository().join("config/cloud-init/squid.yaml"),
-        folder.join("squid.yaml"),
+        repository().join("config/cloud-init/squid-per-lease.yaml"),
+        folder.join("squid-per-lease.yaml"),
     )
     .unwrap();
-    let secret = "kubectl create secret generic squid --from-file=cloud-init=squid.yaml
+    let secret = "kubectl create secret generic squid --from-file=cloud-init=squid-per-lease.yaml
         kubectl label secret squid crawl.example.com/cloud-init=true";
     shell.run(secret).await;
 
@@ -231,7 +231,9 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     let fewest = record_fewest_serving(env.proxies()).await;
     let mut crawler = start_crawler(&env).await;
 
-    shell.run("echo '# A comment.' >>squid.yaml").await;
+    shell
+        .run("echo '# A comment.' >>squid-per-lease.yaml")
+        .await;
     let change = page.take("kubectl create secret");
     let (_, after) = roll(&env, &mut operator, shell.run(&change), REPLICAS).await;
     assert_eq!(count_by_zone(&after), even);

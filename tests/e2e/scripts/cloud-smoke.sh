@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tries a cloud with your account: creates one small instance, waits until probes through it succeed, leases it, sends a
-# request, and deletes it. The control plane and our servers run on this machine.
+# request, checks that it refuses the login of the deleted lease, and deletes it. The control plane and our servers run on this machine.
 #
 #   HCLOUD_TOKEN=TOKEN cloud-smoke.sh hetzner
 #   DIGITALOCEAN_TOKEN=TOKEN SSH_KEY=ID cloud-smoke.sh digitalocean
@@ -124,7 +124,7 @@ done
 ! check_result | grep -F 'cannot be used' || fail "the account cannot be used; the line above has the remedy"
 
 step "Create the instance"
-run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid.yaml
+run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid-per-lease.yaml
 run kubectl label secret squid crawl.example.com/cloud-init=true
 date +%s >"$created"
 kubectl apply -f - <<END
@@ -134,7 +134,7 @@ metadata: {name: smoke}
 spec:
   provider: smoke
   placement: {$image}
-  auth: {generate: true}
+  auth: {generate: true, perLease: true}
   cloudInit:
     secretRef: {name: squid, key: cloud-init}
 END
@@ -151,5 +151,17 @@ step "Lease it and send a request. The answer is the exit IP"
 run kubectl create lease smoke --wait 30s
 # Not printed, because it has the password.
 url=$(kubectl create lease smoke --wait 30s -o url)
-curl --silent --show-error --fail --max-time 30 --proxy "$url" "${TARGET:-https://api.ipify.org}"
+fetch() { curl --silent --show-error --fail --max-time 30 --proxy "$url" "${TARGET:-https://api.ipify.org}" "$@"; }
+fetch
 echo
+
+step "Delete the lease. The machine then refuses its login with 407"
+run kubectl delete proxylease smoke
+deadline=$((SECONDS + 60))
+# The proxy refuses the CONNECT of an https URL, and the GET of an http URL. curl prints 000 for the other one.
+print_statuses() { fetch --output /dev/null --write-out 'CONNECT: %{http_connect}, GET: %{http_code}' 2>/dev/null || true; }
+until statuses=$(print_statuses) && [[ $statuses = *407* ]]; do
+    [ "$SECONDS" -lt "$deadline" ] || fail "the machine does not refuse the login of a lease that ended a minute ago ($statuses)"
+    sleep 2
+done
+echo "$statuses"

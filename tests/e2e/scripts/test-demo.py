@@ -141,6 +141,8 @@ def check_shown_output(output: str) -> None:
             # The rows below the header of a table have generated names, and depend on timing.
             if line.isupper():
                 break
+    # The comparison above ignores numbers, so it would accept any status.
+    require("returned error: 407" in output, "the URL of the README's deleted lease was not refused with 407")
 
 
 def has_ended(pid: str) -> bool:
