@@ -1197,6 +1197,11 @@ spec:
       name: Spot
       priority: 1
       type: boolean
+    - description: Whether each lease has its own login, or all holders share a password
+      jsonPath: .status.login
+      name: Login
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -1206,7 +1211,7 @@ spec:
             description: The desired state.
             properties:
               allowedTargets:
-                description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                 items:
                   maxLength: 253
                   minLength: 1
@@ -1237,6 +1242,13 @@ spec:
                     default: false
                     description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                     type: boolean
+                  perLease:
+                    description: >-
+                      Whether each lease gets its own login, which the machine refuses once the lease
+                      has ended or moved. Otherwise all holders get the same password. The machine
+                      needs the template squid-per-lease.yaml, or its script. A change replaces the
+                      instance.
+                    type: boolean
                   rotateSeconds:
                     description: >-
                       Maximum age of generated credentials, in seconds. After that the operator
@@ -1248,9 +1260,9 @@ spec:
                     type: integer
                   secretRef:
                     description: >-
-                      A Secret in the same namespace with the keys `username` and `password`. Its
-                      annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                      for a managed proxy.
+                      A Secret in the same namespace with the keys `username` and `password`, or
+                      `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                      the endpoint's host, or `*` for a managed proxy.
                     properties:
                       name:
                         description: The name of the Secret.
@@ -1268,6 +1280,9 @@ spec:
                 - fieldPath: .rotateSeconds
                   message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                   rule: "!has(self.rotateSeconds) || self.generate"
+                - fieldPath: .perLease
+                  message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                  rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
               cloudInit:
                 description: First-boot configuration of a managed instance. A change replaces the instance.
                 properties:
@@ -1313,7 +1328,9 @@ spec:
                 - Abandon
                 type: string
               deniedTargets:
-                description: Domains that the proxy is never leased for, with their subdomains.
+                description: >-
+                  Domains that the proxy is never leased for, with their subdomains. With
+                  auth.perLease, the machine refuses them.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -1689,6 +1706,19 @@ spec:
               rule: >-
                 self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                 !has(self.healthCheck.expect.exitIP)
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+            - fieldPath: .maxLeases
+              message: >-
+                maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                logins stays small
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
           status:
             default:
               observedGeneration: -1
@@ -1701,7 +1731,7 @@ spec:
               conditions:
                 description: >-
                   Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,
-                  FailureCorrelated and PlaceholdersValid are present only while they apply.
+                  LoginsOutdated, FailureCorrelated and PlaceholdersValid are present only while they apply.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1781,7 +1811,7 @@ spec:
                 type: object
               credentialsSecret:
                 description: >-
-                  The Secret with the user name and password that the proxy accepts now. Absent
+                  The Secret with the password or the signing key that the proxy has now. Absent
                   if it needs none.
                 properties:
                   name:
@@ -1872,6 +1902,12 @@ spec:
                 description: How long a probe takes, in milliseconds. Updated only when it changes a lot.
                 format: int64
                 type: integer
+              login:
+                description: How the clients of a proxy log in.
+                enum:
+                - Shared
+                - PerLease
+                type: string
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator
@@ -2381,7 +2417,7 @@ spec:
                     description: The spec of the member.
                     properties:
                       allowedTargets:
-                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                         items:
                           maxLength: 253
                           minLength: 1
@@ -2412,6 +2448,13 @@ spec:
                             default: false
                             description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                             type: boolean
+                          perLease:
+                            description: >-
+                              Whether each lease gets its own login, which the machine refuses once the lease
+                              has ended or moved. Otherwise all holders get the same password. The machine
+                              needs the template squid-per-lease.yaml, or its script. A change replaces the
+                              instance.
+                            type: boolean
                           rotateSeconds:
                             description: >-
                               Maximum age of generated credentials, in seconds. After that the operator
@@ -2423,9 +2466,9 @@ spec:
                             type: integer
                           secretRef:
                             description: >-
-                              A Secret in the same namespace with the keys `username` and `password`. Its
-                              annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                              for a managed proxy.
+                              A Secret in the same namespace with the keys `username` and `password`, or
+                              `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                              the endpoint's host, or `*` for a managed proxy.
                             properties:
                               name:
                                 description: The name of the Secret.
@@ -2443,6 +2486,9 @@ spec:
                         - fieldPath: .rotateSeconds
                           message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                           rule: "!has(self.rotateSeconds) || self.generate"
+                        - fieldPath: .perLease
+                          message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                          rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
                       cloudInit:
                         description: First-boot configuration of a managed instance. A change replaces the instance.
                         properties:
@@ -2488,7 +2534,9 @@ spec:
                         - Abandon
                         type: string
                       deniedTargets:
-                        description: Domains that the proxy is never leased for, with their subdomains.
+                        description: >-
+                          Domains that the proxy is never leased for, with their subdomains. With
+                          auth.perLease, the machine refuses them.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -2864,6 +2912,19 @@ spec:
                       rule: >-
                         self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                         !has(self.healthCheck.expect.exitIP)
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+                    - fieldPath: .maxLeases
+                      message: >-
+                        maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                        logins stays small
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
                 required:
                 - spec
                 type: object

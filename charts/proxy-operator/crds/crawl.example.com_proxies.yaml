@@ -66,6 +66,11 @@ spec:
       name: Spot
       priority: 1
       type: boolean
+    - description: Whether each lease has its own login, or all holders share a password
+      jsonPath: .status.login
+      name: Login
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -75,7 +80,7 @@ spec:
             description: The desired state.
             properties:
               allowedTargets:
-                description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                 items:
                   maxLength: 253
                   minLength: 1
@@ -106,6 +111,13 @@ spec:
                     default: false
                     description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                     type: boolean
+                  perLease:
+                    description: >-
+                      Whether each lease gets its own login, which the machine refuses once the lease
+                      has ended or moved. Otherwise all holders get the same password. The machine
+                      needs the template squid-per-lease.yaml, or its script. A change replaces the
+                      instance.
+                    type: boolean
                   rotateSeconds:
                     description: >-
                       Maximum age of generated credentials, in seconds. After that the operator
@@ -117,9 +129,9 @@ spec:
                     type: integer
                   secretRef:
                     description: >-
-                      A Secret in the same namespace with the keys `username` and `password`. Its
-                      annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                      for a managed proxy.
+                      A Secret in the same namespace with the keys `username` and `password`, or
+                      `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                      the endpoint's host, or `*` for a managed proxy.
                     properties:
                       name:
                         description: The name of the Secret.
@@ -137,6 +149,9 @@ spec:
                 - fieldPath: .rotateSeconds
                   message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                   rule: "!has(self.rotateSeconds) || self.generate"
+                - fieldPath: .perLease
+                  message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                  rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
               cloudInit:
                 description: First-boot configuration of a managed instance. A change replaces the instance.
                 properties:
@@ -182,7 +197,9 @@ spec:
                 - Abandon
                 type: string
               deniedTargets:
-                description: Domains that the proxy is never leased for, with their subdomains.
+                description: >-
+                  Domains that the proxy is never leased for, with their subdomains. With
+                  auth.perLease, the machine refuses them.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -558,6 +575,19 @@ spec:
               rule: >-
                 self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                 !has(self.healthCheck.expect.exitIP)
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+            - fieldPath: .auth
+              message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+              reason: FieldValueForbidden
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+            - fieldPath: .maxLeases
+              message: >-
+                maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                logins stays small
+              rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
           status:
             default:
               observedGeneration: -1
@@ -570,7 +600,7 @@ spec:
               conditions:
                 description: >-
                   Provisioned, Healthy and Ready. Drained, Withheld, Flapping, Open,
-                  FailureCorrelated and PlaceholdersValid are present only while they apply.
+                  LoginsOutdated, FailureCorrelated and PlaceholdersValid are present only while they apply.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -650,7 +680,7 @@ spec:
                 type: object
               credentialsSecret:
                 description: >-
-                  The Secret with the user name and password that the proxy accepts now. Absent
+                  The Secret with the password or the signing key that the proxy has now. Absent
                   if it needs none.
                 properties:
                   name:
@@ -741,6 +771,12 @@ spec:
                 description: How long a probe takes, in milliseconds. Updated only when it changes a lot.
                 format: int64
                 type: integer
+              login:
+                description: How the clients of a proxy log in.
+                enum:
+                - Shared
+                - PerLease
+                type: string
               observedGeneration:
                 description: >-
                   The metadata.generation that this status describes. It is -1 until the operator

@@ -406,7 +406,7 @@ spec:
                     description: The spec of the member.
                     properties:
                       allowedTargets:
-                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all."
+                        description: "Domains that the proxy may be leased for, with their subdomains. Default: all. With auth.perLease, the machine refuses all others."
                         items:
                           maxLength: 253
                           minLength: 1
@@ -437,6 +437,13 @@ spec:
                             default: false
                             description: Whether the operator generates credentials, in the Secret `<name>-proxy-auth`.
                             type: boolean
+                          perLease:
+                            description: >-
+                              Whether each lease gets its own login, which the machine refuses once the lease
+                              has ended or moved. Otherwise all holders get the same password. The machine
+                              needs the template squid-per-lease.yaml, or its script. A change replaces the
+                              instance.
+                            type: boolean
                           rotateSeconds:
                             description: >-
                               Maximum age of generated credentials, in seconds. After that the operator
@@ -448,9 +455,9 @@ spec:
                             type: integer
                           secretRef:
                             description: >-
-                              A Secret in the same namespace with the keys `username` and `password`. Its
-                              annotation `crawl.example.com/allowed-hosts` must have the endpoint's host, or `*`
-                              for a managed proxy.
+                              A Secret in the same namespace with the keys `username` and `password`, or
+                              `leaseKey` for perLease. Its annotation `crawl.example.com/allowed-hosts` must have
+                              the endpoint's host, or `*` for a managed proxy.
                             properties:
                               name:
                                 description: The name of the Secret.
@@ -468,6 +475,9 @@ spec:
                         - fieldPath: .rotateSeconds
                           message: "rotateSeconds needs generate: the operator can change only credentials that it has generated"
                           rule: "!has(self.rotateSeconds) || self.generate"
+                        - fieldPath: .perLease
+                          message: "perLease needs a key: set generate, or name a Secret with the key leaseKey in secretRef"
+                          rule: "!has(self.perLease) || !self.perLease || self.generate || has(self.secretRef)"
                       cloudInit:
                         description: First-boot configuration of a managed instance. A change replaces the instance.
                         properties:
@@ -513,7 +523,9 @@ spec:
                         - Abandon
                         type: string
                       deniedTargets:
-                        description: Domains that the proxy is never leased for, with their subdomains.
+                        description: >-
+                          Domains that the proxy is never leased for, with their subdomains. With
+                          auth.perLease, the machine refuses them.
                         items:
                           maxLength: 253
                           minLength: 1
@@ -889,6 +901,19 @@ spec:
                       rule: >-
                         self.exit.mode == 'Static' || !has(self.healthCheck.expect) ||
                         !has(self.healthCheck.expect.exitIP)
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden when exit.mode is Session or Rotating: a vendor's gateway cannot check such logins"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || self.exit.mode == 'Static'"
+                    - fieldPath: .auth
+                      message: "auth.perLease is forbidden with the scheme socks5: use an HTTP proxy with squid-per-lease.yaml, or one password"
+                      reason: FieldValueForbidden
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !((has(self.scheme) && self.scheme == 'socks5') || (has(self.endpoint) && self.endpoint.scheme == 'socks5'))"
+                    - fieldPath: .maxLeases
+                      message: >-
+                        maxLeases must be at most 1000 with auth.perLease, so that the list of live
+                        logins stays small
+                      rule: "!has(self.auth) || !has(self.auth.perLease) || !self.auth.perLease || !has(self.maxLeases) || self.maxLeases <= 1000"
                 required:
                 - spec
                 type: object
