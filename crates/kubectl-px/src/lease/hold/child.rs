@@ -88,8 +88,9 @@ impl Child {
                 loss = &mut lost, if !is_lost => {
                     is_lost = true;
                     print_warning(&loss.to_string());
-                    if on_loss == OnLoss::Terminate {
-                        self.send(Signal::SIGTERM);
+                    match on_loss {
+                        OnLoss::Terminate => self.send(Signal::SIGTERM),
+                        OnLoss::Warn => print_warning(super::STALE_URL_ADVICE),
                     }
                 },
             }

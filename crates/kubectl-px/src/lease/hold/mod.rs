@@ -39,6 +39,10 @@ Examples:
   # Wait up to ten minutes for a proxy, and let the crawler go on if it loses the lease
   kubectl px lease hold --pool eu --site shop.example.com --wait 10m --on-loss=warn -- ./crawl";
 
+/// Ends the warnings that the command's URL no longer belongs to a lease.
+const STALE_URL_ADVICE: &str = "A proxy with a login for each lease now answers the command with 407. With --forward, \
+                                the command gets a URL that keeps working";
+
 /// Run a command with a leased proxy.
 ///
 /// Leases a proxy, renews the lease while the command runs, and releases the proxy at the end. The
@@ -204,7 +208,7 @@ fn print_notice(notice: &Notice) {
     if matches!(notice, Notice::OtherExit { .. }) {
         // Only a warning: the command may have rotated the lease itself, and then knows the new URL.
         print_warning(&format!(
-            "{notice}, but HTTP_PROXY and HTTPS_PROXY of the command have the old one"
+            "{notice}, but HTTP_PROXY and HTTPS_PROXY of the command have the old one. {STALE_URL_ADVICE}"
         ));
     } else {
         print_warning(&notice.to_string());
