@@ -99,8 +99,10 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
     meter, shop.page = Meter(web, web.sessions), (200, {}, "x" * 30_000)
     with created_pool("paid", meter.lines(3), "--price-per-gb=4", f"--probe-url={shop.http}") as output:
         wait_for_slots("paid", 60)
-        assert meter.connections == 3
-        real = meter.bytes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
+        # Each proxy gets one probe, and one request without a password, which belongs to no account.
+        wait_for("the tests for open proxies", lambda: len(meter.counts) == 6)
+        assert meter.connections == 6
+        real = sum(size for _, size in meter.counts.most_common(3)) * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
             assert estimated_bytes(text, "paid") == pytest.approx(real, rel=0.05)
             assert "which costs 0.004" in text and "kubectl patch" not in text

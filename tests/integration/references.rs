@@ -41,7 +41,7 @@ async fn an_invalid_reference_is_named_and_its_text_begins_no_line() {
         message.contains(r"a\nforged") && !message.contains('\n'),
         "{message}"
     );
-    env.wait_for_event(c::REASON_SECRET_NOT_FOUND, r"a\nforged")
+    env.wait_for_event(c::REASON_INVALID_REFERENCE, r"a\nforged")
         .await;
     let events: Api<Event> = Api::namespaced(env.client.clone(), env.namespace);
     for event in events.list(&ListParams::default()).await.unwrap() {
