@@ -6,13 +6,13 @@ cd "$(dirname "$0")/../.."
 
 step=./hack/lib/step.sh
 read -r -a flags <<<"${CARGO_FLAGS:---locked}"
-[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison known-blocks control-plane
+[ "$#" -gt 0 ] || set -- autoscale closed-loop crawl creates read store fleet forwarder ordinary hostile-site rate-limit replicas fallback failures simulation comparison logins known-blocks control-plane
 
 targets=() in_rust=() in_python=() of_image=() needs_image=false
 for bench; do
     case $bench in
         creates) needs_image=true ;;
-        ordinary | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | known-blocks | control-plane)
+        ordinary | hostile-site | rate-limit | replicas | fallback | failures | simulation | comparison | logins | known-blocks | control-plane)
             in_python+=("$bench")
             continue
             ;;
@@ -23,7 +23,7 @@ for bench; do
             ;;
         crawl | read | store) ;;
         *)
-            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, known-blocks and control-plane" >&2
+            echo "error: unknown benchmark $bench; the benchmarks are autoscale, closed-loop, crawl, creates, read, store, fleet, forwarder, soak, ordinary, hostile-site, rate-limit, replicas, fallback, failures, simulation, comparison, logins, known-blocks and control-plane" >&2
             exit 2
             ;;
     esac
@@ -64,6 +64,9 @@ for bench in "${in_python[@]}"; do
     elif [ "$bench" = replicas ]; then
         ./hack/proxy-servers.sh nginx
         module=(crawls.replicas)
+    elif [ "$bench" = logins ]; then
+        ./hack/proxy-servers.sh squid
+        module=(crawls.logins)
     elif [ "$bench" = fallback ] || [ "$bench" = comparison ]; then
         module=("crawls.$bench")
     elif [ "$bench" = known-blocks ]; then

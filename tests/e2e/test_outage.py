@@ -7,8 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from crawling.run import Run, pages
+from crawling.squid_crawls import compared_crawls
 from crawling.system import cooldowns, killed, wait_for
-from crawling.web import DIRECT
+from crawling.web import DIRECT, Web
 
 from crawl_leases.requests import LeaseSession
 
@@ -46,3 +47,14 @@ if SECONDS:
         assert run.parsed == set(urls + later)
         assert cooldowns(shop) == (set() if pace else set(shop.addresses()[:2]))
         assert DIRECT not in shop.addresses()
+
+    @pytest.mark.needs("squid", "npm")
+    @pytest.mark.usefixtures("shop")
+    @pytest.mark.parametrize("server", ["lease-apiserver", "kube-apiserver"])
+    def test_a_long_outage_costs_no_more_pages_with_logins_than_with_one_password(server: str, web: Web) -> None:
+        """The crawls rotate through real squids. Their leases expire meanwhile, and their logins with them."""
+        with compared_crawls(web) as comparison:
+            with killed(server):
+                time.sleep(SECONDS)
+            comparison.wait_for_pages(150)
+            comparison.check_losses()
