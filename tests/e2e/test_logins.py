@@ -19,6 +19,8 @@ from crawling.system import administer, killed, kubectl, namespace, wait_for
 from crawling.web import Site, Web
 from test_lost_access import Team
 
+from crawl_leases.requests import LeaseSession
+
 pytestmark = [pytest.mark.group("proxy-servers"), pytest.mark.needs("squid")]
 
 POOL = "squids"
@@ -178,6 +180,20 @@ def test_a_login_lasts_exactly_as_long_as_its_binding(shop: Site) -> None:
     assert len(set(holder.urls)) == len(holder.urls)
     subprocess.run(["kubectl", "px", "lease", "renew", "kept"], check=True)
     assert holder.lease("kept") == kept
+
+
+def test_an_adapter_closes_the_tunnels_of_ended_bindings(shop: Site, squids: list[Machine]) -> None:
+    """No later request could use them, so they would only take memory. squid logs a tunnel when it closes."""
+
+    def has_rotated() -> bool:
+        assert session.get(shop.https, verify=False).status_code == 200
+        return len(shop.addresses()) > 1
+
+    shop.delay = 0.2
+    with LeaseSession(POOL, rotate=True, max_leases=1) as session:
+        wait_for("a rotation", has_rotated)
+        first = next(each for each in squids if each.address == shop.addresses()[0])
+        wait_for("the end of the first tunnel", lambda: first.urls_used_for({shop.host}))
 
 
 @pytest.fixture

@@ -29,6 +29,13 @@ class Route(Generic[Response, Transport]):
     #: At a gateway: the proxy URL and the site whose next request may take this route, and whether its last one failed.
     free_for: tuple[str, Wanted] | None = field(default=None, repr=False)
     has_failed: bool = False
+    #: The ticket that opened the route, if its login is valid only while the lease keeps this exit.
+    bound_ticket: Ticket | None = field(default=None, repr=False)
+
+    @property
+    def has_lost_login(self) -> bool:
+        """Whether no request can take this route again. A lease that returns to the exit has another login."""
+        return self.bound_ticket is not None and self.bound_ticket.present_exit is None
 
     def note_tunnel(self) -> None:
         self.last_used = monotonic()
@@ -63,11 +70,11 @@ class Routes(Generic[Response, Transport]):
         """Also returns the transports that are no longer kept."""
         kept, unused = _routes_to_keep(ticket, hosts), []
         with self._lock:
-            route = self._routes[name] = self._routes.get(name) or Route(self._library.open(ticket))
+            route = self._routes[name] = self._routes.get(name) or self._open(ticket)
             self._routes.move_to_end(name)
             route.requests += 1
             for age, (key, old) in enumerate(reversed(list(self._routes.items()))):
-                if (age >= kept or old.has_failed) and self._is_idle(old):
+                if (age >= kept or old.has_failed or old.has_lost_login) and self._is_idle(old):
                     unused.append(self._routes.pop(key).transport)
         return route, unused
 
@@ -102,8 +109,17 @@ class Routes(Generic[Response, Transport]):
         with self._lock:
             self._routes.clear()
 
+    def _open(self, ticket: Ticket) -> Route[Response, Transport]:
+        return Route(self._library.open(ticket), bound_ticket=ticket if _has_own_login(ticket) else None)
+
     def _is_idle(self, route: Route[Response, Transport]) -> bool:
         return not route.requests and not self.is_streaming(route)
+
+
+def _has_own_login(ticket: Ticket) -> bool:
+    """With `auth.perLease`, the user name begins with the token of the binding and the uid of the Proxy."""
+    exit = ticket.exit
+    return f"//{exit.token}.{exit.proxy_uid}." in exit.url
 
 
 def _has_own_route(ticket: Ticket) -> bool:
