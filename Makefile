@@ -45,7 +45,8 @@ test-stress: ## Run `make test` several times on busy cores (TIMES=5)
 	@./hack/test/test-stress.sh $(TIMES)
 
 .PHONY: test-outage
-test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver
+test-outage: ## Crawl through five minutes without lease-apiserver, and five without kube-apiserver, also with a login for each lease
+	@./hack/proxy-servers.sh squid
 	@TEST_OUTAGE_SECONDS=300 ./hack/lib/with-local-system.sh -m pytest -v tests/e2e/test_outage.py -k long_outage
 
 .PHONY: test-crashes
