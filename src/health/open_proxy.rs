@@ -43,7 +43,22 @@ impl ProbeLoops {
                 | ProbeFailure::ConnectTimeout
                 | ProbeFailure::Connect(_),
             ) => None,
-            Err(_) => Some(false),
+            Err(failure) => {
+                // A passing fault of the target must not clear the condition for an hour.
+                let verdict = self.proxies.published_verdict(&proxy.uid);
+                let was_open = verdict.is_some_and(|verdict| verdict.is_open);
+                (!was_open || is_refusal(&failure)).then_some(false)
+            },
         }
     }
+}
+
+/// Whether the proxy has turned the request away. Some servers close the connection instead of answering.
+fn is_refusal(failure: &ProbeFailure) -> bool {
+    let status = failure.answer().map(|answer| answer.status.as_u16());
+    matches!(status, Some(401 | 403 | 407))
+        || matches!(
+            failure,
+            ProbeFailure::ProxyAuth(_) | ProbeFailure::ConnectAborted(_)
+        )
 }

@@ -71,7 +71,7 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     }
     let now = ctx.clock.now();
     let drain = read::read_drain(ctx, proxy, now).await;
-    let (observed, outcome) = match Box::pin(read::read(ctx, proxy, drain.clone(), now)).await {
+    let (mut observed, outcome) = match Box::pin(read::read(ctx, proxy, drain.clone(), now)).await {
         Ok(observed) => {
             let state = ProxyState::new(proxy, &observed, now);
             let action = plan::plan(state);
@@ -86,6 +86,10 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
             ActionResult::read_failed(proxy, failure),
         ),
     };
+    observed.is_monitored = ctx
+        .health
+        .verdict(&proxy.uid().unwrap_or_default())
+        .is_some();
     tracing::debug!(action = ?outcome.action, "decided");
 
     let next = schedule_next(ctx, proxy, &observed, &outcome, now);

@@ -51,6 +51,8 @@ pub(super) struct Observed {
     pub drain: Drain,
     /// The result of the probes. `None`: the health engine has none.
     pub verdict: Option<HealthVerdict>,
+    /// Whether the health engine knows the proxy. After a restart it does not, until the credentials could be read.
+    pub is_monitored: bool,
     /// Host and port that the probes connect to through the proxy.
     pub probe_target: Option<String>,
     /// For how long this process has reconciled the Proxy without a pause.
@@ -73,6 +75,7 @@ impl Observed {
             cloud_init_error: None,
             drain: Drain::NotRequested,
             verdict: None,
+            is_monitored: false,
             probe_target: None,
             unpaused_for: Duration::ZERO,
         }

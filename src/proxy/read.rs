@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{DeletionPolicy, ManagedFields, Proxy};
 use crawl_api::proxy_credentials::Credentials;
 use crawl_api::{conditions, names};
@@ -129,7 +130,9 @@ async fn read_auth(
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
-    if object::is_deleting(proxy) {
+    // An existing VM must learn that its logins end. The key of an instance is in its copy.
+    let needs_key = !proxy.is_managed() && proxy.present_login_kind() == LoginKind::PerLease;
+    if object::is_deleting(proxy) && !needs_key {
         return Ok(ProxyAuth::NoCredentials);
     }
     secrets::read_auth(&ctx.client, proxy, now).await

@@ -5,6 +5,7 @@
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{
     CreateAttempt, InstanceFailure, Phase, Proxy, ProxyStatus, Termination, TerminationCause,
 };
@@ -15,7 +16,7 @@ use runtime_kit::ErrorClass;
 use super::act::Effect;
 use super::budget::{self, Withheld};
 use super::drain::{self, Drain};
-use super::failure::ProvisioningFailure;
+use super::failure::{ProvisioningFailure, Source};
 use super::instance::InstanceDrift;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
@@ -60,6 +61,7 @@ pub(super) fn compute_status(pass: &Pass<'_>) -> ProxyStatus {
     builder.set_drained();
     builder.set_placeholders_valid();
     builder.set_findings_of_probes();
+    builder.set_missing_key();
     builder.set_healthy();
     builder.set_ready();
     builder.status.phase = builder.phase();
@@ -659,6 +661,30 @@ impl Builder<'_> {
             ));
         } else {
             self.remove(c::CORRELATED);
+        }
+    }
+
+    /// Sets the condition LoginsOutdated if no list of logins can be sent, because this process has never had the key.
+    fn set_missing_key(&mut self) {
+        let observed = self.pass.observed;
+        let needs_lists =
+            self.status.login == Some(LoginKind::PerLease) && self.status.endpoint.is_some();
+        let has_key = observed.is_monitored || observed.instance_credentials.is_some();
+        let failure = observed.secrets_failure.as_ref().or(self.pass.failure);
+        if needs_lists
+            && !has_key
+            && let Some(failure) = failure.filter(|it| it.source == Source::Secret)
+        {
+            let message = format!(
+                "the operator cannot sign the list of live logins, so ended leases may still work: {}",
+                failure.message
+            );
+            self.set(ConditionUpdate::new(
+                c::LOGINS_OUTDATED,
+                true,
+                failure.reason,
+                message,
+            ));
         }
     }
 

@@ -218,6 +218,31 @@ fn an_open_proxy_has_a_condition_and_stays_ready() {
 }
 
 #[test]
+fn logins_are_outdated_if_the_key_cannot_be_read_after_a_restart() {
+    let mut proxy = ready_proxy();
+    proxy.status.as_mut().unwrap().login = Some(LoginKind::PerLease);
+    proxy.spec.auth.get_or_insert_default().generate = true;
+    let failure = ProvisioningFailure {
+        source: Source::Secret,
+        ..failed(ErrorClass::Transient, c::REASON_SECRET_NOT_FOUND)
+    };
+    for is_monitored in [false, true] {
+        let mut observed = Observed::empty(ReconcileMode::BackingOff);
+        observed.is_monitored = is_monitored;
+        let status = with_effect(
+            &proxy,
+            &observed,
+            Action::Wait,
+            &Effect::Nothing,
+            Some(&failure),
+        );
+        let is_outdated = c::is_true(&status.conditions, c::LOGINS_OUTDATED);
+        assert_eq!(is_outdated, !is_monitored);
+        assert!(c::is_true(&status.conditions, c::HEALTHY));
+    }
+}
+
+#[test]
 fn flapping_and_correlated_failures_have_conditions_while_they_last() {
     let mut odd = seen(None);
     odd.verdict = Some(HealthVerdict {

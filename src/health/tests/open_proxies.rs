@@ -10,6 +10,8 @@ use super::*;
 #[derive(Default)]
 struct Gate {
     needs_password: AtomicBool,
+    /// Whether requests without a password get 502.
+    has_fault: AtomicBool,
     anonymous_requests: AtomicUsize,
 }
 
@@ -23,7 +25,12 @@ async fn proxy_behind(gate: &Arc<Gate>) -> MonitoredProxy {
             let is_refused = is_anonymous && gate.needs_password.load(Ordering::SeqCst);
             gate.anonymous_requests
                 .fetch_add(is_anonymous.into(), Ordering::SeqCst);
-            let status = if is_refused { 407 } else { 204 };
+            let has_fault = is_anonymous && gate.has_fault.load(Ordering::SeqCst);
+            let status = match (has_fault, is_refused) {
+                (true, _) => 502,
+                (false, true) => 407,
+                (false, false) => 204,
+            };
             let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
             stream.write_all(response.as_bytes()).await
         }
@@ -48,6 +55,13 @@ async fn a_proxy_that_ignores_its_password_is_healthy_and_open_until_it_is_mende
     assert_eq!(verdict.healthy, Some(true));
     until(async || is_open(&harness)).await;
 
+    gate.has_fault.store(true, Ordering::SeqCst);
+    harness.probe_again().await;
+    until(async || gate.anonymous_requests.load(Ordering::SeqCst) == 2).await;
+    harness.wait_until_idle().await;
+    assert!(is_open(&harness), "a fault is no refusal");
+
+    gate.has_fault.store(false, Ordering::SeqCst);
     gate.needs_password.store(true, Ordering::SeqCst);
     harness.probe_again().await;
     until(async || !is_open(&harness)).await;

@@ -42,8 +42,10 @@ pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
 pub(crate) fn logins_remedy(reason: &str) -> &'static str {
     if reason == c::REASON_LEASE_API_UNAVAILABLE {
         "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
-    } else {
+    } else if reason == c::REASON_LIST_NOT_ACCEPTED {
         "check that the machine was set up with squid-per-lease.yaml or its script, and that its service lease-logins runs"
+    } else {
+        "let the operator read the Secret with the proxy's key again, as the message says"
     }
 }
 
