@@ -102,7 +102,8 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
         # Each proxy gets one probe, and one request without a password, which belongs to no account.
         wait_for("the tests for open proxies", lambda: len(meter.counts) == 6)
         assert meter.connections == 6
-        real = sum(size for _, size in meter.counts.most_common(3)) * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
+        probes = sum(size for _, size in meter.counts.most_common(3))
+        real = probes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
             assert estimated_bytes(text, "paid") == pytest.approx(real, rel=0.05)
             assert "which costs 0.004" in text and "kubectl patch" not in text
