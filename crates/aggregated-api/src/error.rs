@@ -7,8 +7,10 @@ use std::fmt;
 use http::StatusCode;
 use serde::Serialize;
 
-use self::size::{MAX_CAUSE_BYTES, MAX_LIST_BYTES, MAX_MESSAGE_BYTES, abridged};
-pub(crate) use self::size::{MAX_REPORTED, excerpt, listed};
+use self::size::{MAX_CAUSE_BYTES, MAX_MESSAGE_BYTES};
+pub(crate) use self::size::{
+    MAX_LIST_BYTES, MAX_QUOTED_BYTES, MAX_REPORTED, abridged, excerpt, listed,
+};
 
 mod size;
 

@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 /// The most bytes of a value, a name or the path of a field that a refusal quotes. Every valid name and label key is shorter.
-const MAX_QUOTED_BYTES: usize = 400;
+pub(crate) const MAX_QUOTED_BYTES: usize = 400;
 /// The most bytes of the message of one cause.
 pub(super) const MAX_CAUSE_BYTES: usize = 2 * 1024;
 /// The most bytes of all causes together, and of a list in a message.
-pub(super) const MAX_LIST_BYTES: usize = 4 * 1024;
+pub(crate) const MAX_LIST_BYTES: usize = 4 * 1024;
 /// The most bytes of the message of a refusal. It has room for a full list.
 pub(super) const MAX_MESSAGE_BYTES: usize = 6 * 1024;
 /// The most causes of a refusal, and the most duplicate and most unknown fields that are reported.
@@ -15,7 +15,7 @@ pub(crate) const MAX_REPORTED: usize = 100;
 
 /// Replaces the middle of a text that is longer than `max_bytes` by `…`. The end stays, because it usually has the reason or
 /// the remedy.
-pub(super) fn abridged(text: &str, max_bytes: usize) -> String {
+pub(crate) fn abridged(text: &str, max_bytes: usize) -> String {
     const GAP: char = '…';
     if text.len() <= max_bytes {
         return text.to_owned();

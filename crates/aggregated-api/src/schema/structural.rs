@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use crate::error::{FieldError, FieldErrors, MAX_REPORTED, excerpt};
+use crate::error::{
+    FieldError, FieldErrors, MAX_LIST_BYTES, MAX_QUOTED_BYTES, MAX_REPORTED, abridged,
+};
 
 /// Why a schema cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -192,7 +194,8 @@ impl Schema {
                     for name in names {
                         object.remove(&name);
                         if unknown.paths.len() < MAX_REPORTED {
-                            unknown.paths.push(join(path, &name));
+                            // Like Go's server, a warning quotes a long name whole while there is room for it.
+                            unknown.paths.push(join_within(path, &name, MAX_LIST_BYTES));
                         } else {
                             unknown.omitted += 1;
                         }
@@ -401,7 +404,12 @@ fn count(n: usize) -> u64 {
 
 /// The path of a field, for messages.
 fn join(path: &str, name: &str) -> String {
-    let name = excerpt(name);
+    join_within(path, name, MAX_QUOTED_BYTES)
+}
+
+/// The same, with at most `max_bytes` of the name.
+fn join_within(path: &str, name: &str, max_bytes: usize) -> String {
+    let name = abridged(name, max_bytes);
     if path.is_empty() {
         name
     } else {
