@@ -1,7 +1,7 @@
 //! Requests to the lease API, with retries where they are safe.
 //!
 //! A create whose answer was lost is repeated: the object has a name or a request ID, so the server
-//! returns the same lease again. A refusal is never repeated.
+//! returns the same lease again. A refusal is repeated only if it may come from a kube-apiserver that is still starting.
 
 use std::fmt;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ pub(crate) const WATCH_PAUSE: BackoffPolicy = BackoffPolicy {
 };
 /// A batch or a shared watch that was refused is tried again after this time, because the server or the role may change.
 pub(crate) const RETRY_REFUSED_AFTER: Duration = Duration::from_mins(5);
-/// A kube-apiserver that has just started may not know its roles and aggregated APIs yet. So for this long after an outage, a
-/// 403 or a 404 says nothing about the role or the server.
+/// A kube-apiserver that has just started may not know its accounts, roles and aggregated APIs yet. So for this long after an
+/// outage, its 401, 403 or 404 says nothing about the token, the role or the server.
 const STARTUP_TIME: Duration = Duration::from_mins(2);
 /// How long after `waitSeconds` the server may still answer.
 const WAIT_TOLERANCE: Duration = Duration::from_secs(10);
@@ -359,6 +359,7 @@ impl LeaseClient {
                     }
                     unanswered = Some(error);
                 },
+                Err(error) if self.may_be_starting(&error) && is_in_time(&error) => {},
                 // The caller must learn that the server may have carried out an earlier attempt.
                 Err(error) if error.status().is_none() => return Err(unanswered.unwrap_or(error)),
                 result => return result,
@@ -410,7 +411,7 @@ impl LeaseClient {
     /// Whether this refusal may come from a kube-apiserver that is still starting.
     pub(crate) fn may_be_starting(&self, error: &Error) -> bool {
         let is_recent = |at: Duration| self.clock.elapsed() < at + STARTUP_TIME;
-        matches!(error.code(), Some(403 | 404)) && self.last_outage.lock().is_some_and(is_recent)
+        error.may_be_from_start() && self.last_outage.lock().is_some_and(is_recent)
     }
 }
 

@@ -99,6 +99,15 @@ impl Error {
         self.is_retryable() || self.status().is_none()
     }
 
+    /// Whether a starting kube-apiserver refuses requests in this way. Only the lease API knows quotas and missing leases.
+    pub(crate) fn may_be_from_start(&self) -> bool {
+        self.status().is_some_and(|status| match status.code {
+            401 | 403 => self.denial().is_none(),
+            404 => !is_object_missing(status),
+            _ => false,
+        })
+    }
+
     /// Whether a role, an admission policy or a webhook has refused the request.
     pub(crate) fn is_denied(&self) -> bool {
         matches!(self.code(), Some(400 | 403 | 422))

@@ -4,6 +4,7 @@ mod server;
 
 use std::time::Duration;
 
+use crawl_api::lease::ProxyLeaseSpec;
 use crawl_api::lease_report::LeaseReportSpec;
 use crawl_api::rotation::RotationOutcome;
 use futures::future::join_all;
@@ -348,6 +349,30 @@ async fn the_batch_and_the_watch_outlast_the_refusals_of_a_starting_api() {
         .await;
     let state = server.state();
     assert_eq!((state.renewals, state.count("get")), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_create_outlasts_the_refusals_of_a_starting_api() {
+    let server = Server::default();
+    let client = server.client();
+    let first = hold(&client).await;
+    server.state().lost_answers = 1;
+    client.renew(first.name(), None).await.unwrap_err();
+    server.state().forbidden = vec!["create"];
+    tokio::join!(hold(&client), async {
+        server.wait_until(|it| it.count("create") > 3).await;
+        server.state().forbidden.clear();
+    });
+    assert_eq!(server.state().tokens, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forbidden_create_is_not_repeated_without_an_outage() {
+    let server = Server::default();
+    server.state().forbidden = vec!["create"];
+    let refusal = server.client().hold(ProxyLeaseSpec::default()).await.err();
+    assert_eq!(refusal.and_then(|it| it.code()), Some(403));
+    assert_eq!(server.state().count("create"), 1);
 }
 
 #[tokio::test(start_paused = true)]
