@@ -222,12 +222,16 @@ fn the_remedy_for_an_open_proxy_depends_on_who_runs_it_and_on_its_credentials() 
     let mut external = proxy("external", Phase::Ready, open);
     external.spec.mode = crawl_api::proxy::Mode::External;
     let closed = proxy("closed", Phase::Ready, &[]);
-    let findings = check_access(&[bare, ignoring, external, closed]);
-    assert_eq!(findings.len(), 3);
+    let mut joined = proxy("joined", Phase::Ready, open);
+    joined.spec.mode = crawl_api::proxy::Mode::External;
+    joined.spec.auth.get_or_insert_default().per_lease = true;
+    let findings = check_access(&[bare, ignoring, external, joined, closed]);
+    assert_eq!(findings.len(), 4);
     for (name, advice) in [
         ("bare", "auth.generate"),
         ("ignoring", "ignores"),
         ("external", "auth.allowedCIDRs"),
+        ("joined", "lease-logins.py install"),
     ] {
         let finding = find(&findings, &format!("NoPasswordNeeded: crawlers/{name}"));
         assert_eq!(finding.level, Level::Warn);

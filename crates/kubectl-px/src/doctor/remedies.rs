@@ -2,6 +2,7 @@
 
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
+use crawl_api::logins::LoginKind;
 use crawl_api::proxy::Proxy;
 use runtime_kit::shell;
 
@@ -26,7 +27,9 @@ pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
 
 /// The remedy for `Open=True`.
 pub(crate) fn open_remedy(proxy: &Proxy) -> &'static str {
-    if !proxy.is_managed() {
+    if !proxy.is_managed() && proxy.spec.login_kind() == LoginKind::PerLease {
+        "the machine does not check logins, so run `lease-logins.py install` on it again"
+    } else if !proxy.is_managed() {
         "make the server require a password. If it admits only your own networks, name them in auth.allowedCIDRs of the \
          Proxy, or of its pool's template"
     } else if proxy.credentials_secret().is_some() {
