@@ -4,18 +4,16 @@
 //! that request is shown in the condition LoginsOutdated. It never counts as a probe, because an unhealthy machine would be
 //! replaced and lose its address.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions::{REASON_LEASE_API_UNAVAILABLE, REASON_LIST_NOT_ACCEPTED};
 use crawl_api::logins::{Bindings, LoginList};
-use parking_lot::Mutex;
-use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use super::client_reports::BindingsByProxy;
 use super::probe_loop::ProbeLoops;
+use super::shared_reads::SharedReads;
 use super::types::{LoginSettings, MonitoredProxy, OutdatedLogins};
 
 /// The time between two reads of the bindings. What one round has read is sent in the next, so that requests which a crawler
@@ -29,20 +27,7 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(30);
 const ATTEMPTS_OF_LAST_LIST: u32 = 15;
 
 /// The answer of the lease API in the present round, for each namespace. All machines of a namespace wait for it together.
-#[derive(Default)]
-pub(super) struct SharedBindings(Mutex<HashMap<String, (Duration, SharedAnswer)>>);
-
-type SharedAnswer = Arc<OnceCell<Result<BindingsByProxy, String>>>;
-
-impl SharedBindings {
-    fn answer(&self, namespace: &str, now: Duration) -> SharedAnswer {
-        let mut namespaces = self.0.lock();
-        namespaces.retain(|_, (round_end, _)| now < *round_end);
-        let entry = namespaces.entry(namespace.to_owned());
-        let (_, answer) = entry.or_insert_with(|| (end_of_round(now), SharedAnswer::default()));
-        Arc::clone(answer)
-    }
-}
+pub(super) type SharedBindings = SharedReads<Result<BindingsByProxy, String>>;
 
 /// All machines share their rounds, so that one read serves them all.
 fn end_of_round(now: Duration) -> Duration {
@@ -180,7 +165,7 @@ impl ProbeLoops {
         machine.serial
     }
 
-    /// An error says why the machine does not have the list.
+    /// Sends a list, and checks that the machine confirms its serial. An error says why the machine does not have the list.
     async fn send(
         &self,
         machine: &mut Machine,
@@ -204,10 +189,11 @@ impl ProbeLoops {
         }
     }
 
-    /// An error says why they are unknown.
+    /// Reads the live bindings of a proxy from the lease API. An error says why they are unknown.
     async fn read_bindings(&self, proxy: &MonitoredProxy) -> Result<Bindings, String> {
         let namespace = proxy.proxy.namespace.as_deref().unwrap_or_default();
-        let shared = self.bindings.answer(namespace, self.clock.elapsed());
+        let now = self.clock.elapsed();
+        let shared = self.bindings.cell(namespace, now, end_of_round(now));
         let answer = shared
             .get_or_init(|| self.client_reports.bindings(namespace))
             .await;

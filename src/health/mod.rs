@@ -37,6 +37,7 @@ mod probe_slots;
 mod rare_probes;
 mod schedule;
 mod secret_users;
+mod shared_reads;
 #[cfg(test)]
 mod tests;
 mod thresholds;

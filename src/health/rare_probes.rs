@@ -5,13 +5,10 @@
 //! `intervalSeconds` would also delay the recovery after an account is topped up.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::OnceCell;
-
 use super::client_reports::ClientReports;
+use super::shared_reads::SharedReads;
 
 /// The reported errors of a namespace are read at most this often.
 const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
@@ -20,11 +17,8 @@ const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
 const PROXIES_FOR_OUTAGE: u32 = 3;
 
 /// The numbers of [`ClientReports::errors`], which all probe loops of a namespace wait for together.
-type SharedErrors = Arc<OnceCell<HashMap<String, i64>>>;
-
-/// For each namespace, when its errors were read, and their numbers.
 #[derive(Default)]
-pub(super) struct ReportedErrors(Mutex<HashMap<String, (Duration, SharedErrors)>>);
+pub(super) struct ReportedErrors(SharedReads<HashMap<String, i64>>);
 
 impl ReportedErrors {
     /// The number of recent errors of one proxy, if it has any.
@@ -35,12 +29,7 @@ impl ReportedErrors {
         uid: &str,
         now: Duration,
     ) -> Option<i64> {
-        let shared = {
-            let mut namespaces = self.0.lock();
-            namespaces.retain(|_, (read_at, _)| now < *read_at + ERRORS_MAX_AGE);
-            let entry = namespaces.entry(namespace.to_owned());
-            Arc::clone(&entry.or_insert_with(|| (now, SharedErrors::default())).1)
-        };
+        let shared = self.0.cell(namespace, now, now + ERRORS_MAX_AGE);
         let errors = shared.get_or_init(|| reports.errors(namespace)).await;
         errors.get(uid).copied().filter(|errors| *errors > 0)
     }

@@ -6,6 +6,7 @@
 //! Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in the configuration of a proxy.
 
 use crawl_api::logins::{LoginKind, SigningKey};
+use crawl_api::proxy::Auth;
 use crawl_api::proxy_credentials::Credentials;
 
 /// The values of the placeholders.
@@ -149,12 +150,12 @@ fn value(name: &str, values: &Values<'_>) -> Result<String, TemplateError> {
 
 /// Checks the networks for a server that identifies its clients by their address alone.
 fn check_networks(networks: &[String]) -> Result<(), TemplateError> {
-    if networks.is_empty() {
-        Err(TemplateError::Open("empty"))
-    } else if networks.iter().any(|network| network.ends_with("/0")) {
-        Err(TemplateError::Open("the whole Internet"))
-    } else {
+    if Auth::are_limits(networks) {
         Ok(())
+    } else if networks.is_empty() {
+        Err(TemplateError::Open("empty"))
+    } else {
+        Err(TemplateError::Open("the whole Internet"))
     }
 }
 

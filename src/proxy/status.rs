@@ -3,9 +3,10 @@
 //! The reason `Preempted` stays until the instance is deleted, even while the provider refuses the delete, because
 //! lease-apiserver revokes leases by this reason.
 
+mod health;
+
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
-use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{
     CreateAttempt, InstanceFailure, Phase, Proxy, ProxyStatus, Termination, TerminationCause,
 };
@@ -16,13 +17,12 @@ use runtime_kit::ErrorClass;
 use super::act::Effect;
 use super::budget::{self, Withheld};
 use super::drain::{self, Drain};
-use super::failure::{ProvisioningFailure, Source};
+use super::failure::ProvisioningFailure;
 use super::instance::InstanceDrift;
 use super::observed::{Observed, ReconcileMode};
 use super::plan::Action;
 use super::progress::compute_progress;
 use super::{attempt, cloud_init_errors, instance, object};
-use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict, OutdatedLogins};
 use crate::providers::{GoneCause, Instance};
 use crate::references;
 
@@ -533,158 +533,10 @@ impl Builder<'_> {
         self.set(ConditionUpdate::new(c::DRAINED, drained, reason, message));
     }
 
-    /// Sets the condition Healthy and the results of the probes.
-    fn set_healthy(&mut self) {
-        let observed = self.pass.observed;
-        if self.status.endpoint.is_none() || !self.is_endpoint_unchanged() {
-            self.clear_probe_results();
-            let (reason, message) = if self.status.endpoint.is_none() {
-                (c::REASON_NO_ENDPOINT, "there is no address to probe")
-            } else {
-                (c::REASON_PROBE_PENDING, "waiting for probe results")
-            };
-            self.set(ConditionUpdate::new(c::HEALTHY, None, reason, message));
-            return;
-        }
-        let Some(verdict) = &observed.verdict else {
-            // After a restart, the health engine starts from the present condition.
-            if !self.has(c::HEALTHY) {
-                let message = "waiting for probe results";
-                let reason = c::REASON_PROBE_PENDING;
-                self.set(ConditionUpdate::new(c::HEALTHY, None, reason, message));
-            }
-            return;
-        };
-        let HealthVerdict {
-            healthy,
-            reason,
-            message,
-            exit_ip,
-            location: ExitLocation { country, asn },
-            latency,
-            probe_bytes,
-            since: _,
-            flapping: _,
-            is_open: _,
-            outdated_logins: _,
-            correlated_failure: _,
-            last_probe,
-        } = verdict;
-        let proxy = self.pass.proxy;
-        self.status.country = if proxy.spec.exit.is_static() {
-            country.clone()
-        } else {
-            // Each probe has another exit, and checks that it is there.
-            let expect = proxy.spec.health_check.expect.as_ref();
-            expect.and_then(|expect| expect.country.clone())
-        };
-        self.status.asn = *asn;
-        self.status.probe_target.clone_from(&observed.probe_target);
-        self.status.exit_ip.clone_from(exit_ip);
-        self.status.latency_milliseconds =
-            latency.map(|latency| i64::try_from(latency.as_millis()).unwrap_or(i64::MAX));
-        self.status.probe_bytes = probe_bytes.map(i64::from);
-        self.status.last_health_check_time = last_probe.map(c::api_time);
-        self.set(match &observed.cloud_init_error {
-            Some(line) => {
-                let message = cloud_init_errors::append(message, line);
-                ConditionUpdate::new(c::HEALTHY, *healthy, c::REASON_BOOTSTRAP_FAILED, message)
-            },
-            None => ConditionUpdate::new(c::HEALTHY, *healthy, reason, message.as_str()),
-        });
-    }
-
-    /// Whether the probe results are about this endpoint.
-    fn is_endpoint_unchanged(&self) -> bool {
-        self.status.endpoint.as_ref() == self.pass.proxy.endpoint()
-    }
-
-    fn clear_probe_results(&mut self) {
-        self.status.exit_ip = None;
-        self.status.country = None;
-        self.status.asn = None;
-        self.status.latency_milliseconds = None;
-        self.status.probe_bytes = None;
-        self.status.last_health_check_time = None;
-    }
-
     fn set_placeholders_valid(&mut self) {
         match references::unknown_placeholder(&self.pass.proxy.spec) {
             Some(invalid) => self.set(invalid),
             None => self.remove(c::PLACEHOLDERS_VALID),
-        }
-    }
-
-    /// Sets the conditions Flapping, Open, LoginsOutdated and FailureCorrelated. They exist only while they are true.
-    fn set_findings_of_probes(&mut self) {
-        let probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
-        let verdict = self.pass.observed.verdict.as_ref();
-        if probed && verdict.is_none() {
-            return;
-        }
-        let verdict = verdict.filter(|_| probed);
-        if verdict.is_some_and(|verdict| verdict.flapping) {
-            let message = "the proxy changed between healthy and unhealthy more than five times within \
-                           ten minutes; changes are shown at most once a minute";
-            let reason = c::REASON_FREQUENT_TRANSITIONS;
-            self.set(ConditionUpdate::new(c::FLAPPING, true, reason, message));
-        } else {
-            self.remove(c::FLAPPING);
-        }
-        if verdict.is_some_and(|verdict| verdict.is_open) {
-            let message = "a request without a password has passed, so everybody who can reach the proxy can use it";
-            let reason = c::REASON_NO_PASSWORD_NEEDED;
-            self.set(ConditionUpdate::new(c::OPEN, true, reason, message));
-        } else {
-            self.remove(c::OPEN);
-        }
-        match verdict.and_then(|verdict| verdict.outdated_logins.as_ref()) {
-            Some(OutdatedLogins { reason, message }) => {
-                let message = message.as_str();
-                self.set(ConditionUpdate::new(
-                    c::LOGINS_OUTDATED,
-                    true,
-                    reason,
-                    message,
-                ));
-            },
-            None => self.remove(c::LOGINS_OUTDATED),
-        }
-        if let Some(CorrelatedFailure { reason, message }) =
-            verdict.and_then(|verdict| verdict.correlated_failure.as_ref())
-        {
-            self.set(ConditionUpdate::new(
-                c::CORRELATED,
-                true,
-                reason,
-                message.as_str(),
-            ));
-        } else {
-            self.remove(c::CORRELATED);
-        }
-    }
-
-    /// Sets the condition LoginsOutdated if no list of logins can be sent, because this process has never had the key.
-    fn set_missing_key(&mut self) {
-        let observed = self.pass.observed;
-        let needs_lists =
-            self.status.login == Some(LoginKind::PerLease) && self.status.endpoint.is_some();
-        let has_key = observed.is_monitored || observed.instance_credentials.is_some();
-        let failure = observed.secrets_failure.as_ref().or(self.pass.failure);
-        if needs_lists
-            && !has_key
-            && let Some(failure) = failure.filter(|it| it.source == Source::Secret)
-        {
-            let message = format!(
-                "the operator cannot sign the list of live logins, so ended leases may still work: {}",
-                failure.message
-            );
-            self.set(ConditionUpdate::new(
-                c::LOGINS_OUTDATED,
-                true,
-                failure.reason,
-                message,
-            ));
         }
     }
 

@@ -1,12 +1,14 @@
 //! The status of a Proxy after each kind of pass.
 
 use crawl_api::endpoint::Scheme;
+use crawl_api::logins::LoginKind;
 use crawl_api::names;
 use crawl_api::proxy::ProxySpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::super::failure::Source;
 use super::*;
+use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
 use crate::providers::{InstanceRequest, InstanceState, Tags};
 use crate::spec_hash;
 

@@ -90,7 +90,7 @@ impl ProxySecret {
         read(LoginKind::PerLease).or_else(|| read(LoginKind::Shared))
     }
 
-    /// The data of a Secret that has it.
+    /// The keys and values with which this password or key is stored in a Secret.
     pub fn to_data(&self) -> BTreeMap<String, ByteString> {
         let entry = |key: &str, text: &str| (key.to_owned(), ByteString(text.into()));
         match self {

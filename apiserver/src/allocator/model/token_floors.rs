@@ -5,7 +5,7 @@ use super::proxy_info::ProxyInfo;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenFloors {
     pub of_all_proxies: i64,
-    /// For proxies with `auth.perLease`, where a token that is given again would revive an old login.
+    /// The floor of proxies with `auth.perLease`. It must be above every earlier token, or an old login would work again.
     pub of_logins: i64,
 }
 

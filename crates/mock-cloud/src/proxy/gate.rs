@@ -66,7 +66,7 @@ impl Gate {
             .await
     }
 
-    /// Completes when the login of a tunnel has been refused for so long that the tunnel has to close.
+    /// Waits until the tunnel of this caller has to close, which is `close_tunnels_after` after the end of its binding.
     pub(crate) async fn tunnel_expired(&self, caller: &Caller) {
         let Caller::Binding(binding) = caller else {
             return pending().await;

@@ -33,9 +33,10 @@ class Route(Generic[Response, Transport]):
     bound_ticket: Ticket | None = field(default=None, repr=False)
 
     @property
-    def has_lost_login(self) -> bool:
-        """Whether no request can take this route again. A lease that returns to the exit has another login."""
-        return self.bound_ticket is not None and self.bound_ticket.present_exit is None
+    def is_spent(self) -> bool:
+        """Whether no request can take this route again. A lease that returns to its exit has another login."""
+        has_lost_login = self.bound_ticket is not None and self.bound_ticket.present_exit is None
+        return self.has_failed or has_lost_login
 
     def note_tunnel(self) -> None:
         self.last_used = monotonic()
@@ -74,7 +75,7 @@ class Routes(Generic[Response, Transport]):
             self._routes.move_to_end(name)
             route.requests += 1
             for age, (key, old) in enumerate(reversed(list(self._routes.items()))):
-                if (age >= kept or old.has_failed or old.has_lost_login) and self._is_idle(old):
+                if (age >= kept or old.is_spent) and self._is_idle(old):
                     unused.append(self._routes.pop(key).transport)
         return route, unused
 
