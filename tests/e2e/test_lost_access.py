@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 from crawling import REPOSITORY
 from crawling.system import kubectl, namespace, wait_for
+from test_docs import code_blocks
 from test_released import write_kubeconfig
 
 pytestmark = pytest.mark.group("slow")
@@ -70,6 +71,12 @@ class Team:
     def remove(self):
         kubectl("delete", "rolebinding", self.name)
 
+    def wait_as_the_manual_says(self):
+        blocks = [text for _, _, text in code_blocks(REPOSITORY / "docs/leases/rbac.md")]
+        [script] = [text.replace("shop-team", self.name) for text in blocks if text.startswith("holder=")]
+        environment = os.environ | {"KUBECONFIG": os.environ["TEST_ADMIN_KUBECONFIG"]}
+        subprocess.run(["bash", "-euc", script], env=environment, check=True)
+
     def renewals(self):
         """When each bound lease was last renewed, by its uid."""
         leases = json.loads(self.kubectl("get", "proxyleases", "--field-selector=status.phase=Bound", "-ojson"))
@@ -96,12 +103,16 @@ def test_a_client_outlasts_a_short_denial_and_explains_a_lasting_one(client, sho
         assert suspended and pages == {"page 200"}, log.read_text()
 
         team.remove()
-        wait_for("the end of the leases", lambda: not team.renewals(), timeout=180)
+        team.wait_as_the_manual_says()
+        assert not team.renewals()
 
         def has_explained():
             return any(DENIAL in line and "suspended" not in line for line in log.read_text().splitlines())
 
         wait_for("the reason", has_explained)
+        # The owner may also come after the client has deleted its lease.
+        team.kubectl("delete", "proxyleases", "--all")
+        team.wait_as_the_manual_says()
     finally:
         with suppress(ProcessLookupError):
             os.killpg(crawler.pid, signal.SIGKILL)
