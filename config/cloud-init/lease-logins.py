@@ -90,7 +90,7 @@ class Key:
         try:
             self.text = path.read_bytes().decode().strip()
         except UnicodeDecodeError:
-            raise UsageError(f"the key in {path} is not text: make one with `openssl rand -hex 32`") from None
+            raise UsageError(f"the key in {path} is not UTF-8 text: save it as UTF-8, not as UTF-16") from None
         if len(self.text) < MIN_KEY_LENGTH:
             raise UsageError(
                 f"the key in {path} has {len(self.text)} characters, but needs at least {MIN_KEY_LENGTH}: "

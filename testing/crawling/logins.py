@@ -76,9 +76,9 @@ def is_listening(address: tuple[str, int]) -> bool:
     return True
 
 
-def install(root: Path, key: str, *options: str) -> subprocess.CompletedProcess[str]:
+def install(root: Path, key: str, *options: str, encoding: str = "utf-8") -> subprocess.CompletedProcess[str]:
     """Runs the program's `install` so that it writes only into `root`, and starts nothing."""
-    with tempfile.NamedTemporaryFile("w") as key_file:
+    with tempfile.NamedTemporaryFile("w", encoding=encoding) as key_file:
         key_file.write(key)
         key_file.flush()
         command = [PYTHON, str(PROGRAM), "--root", str(root), "install", "--key-file", key_file.name, *options]

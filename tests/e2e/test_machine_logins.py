@@ -707,6 +707,13 @@ def test_install_refuses_bad_input_before_it_writes(tmp_path: Path, key: str, op
     assert not list(tmp_path.iterdir())
 
 
+def test_install_names_the_encoding_of_a_key_that_powershell_has_written(tmp_path: Path) -> None:
+    done = install(tmp_path, f"{KEY}\r\n", "--port", "3128", encoding="utf-16")
+    assert done.returncode == 1
+    assert "save it as UTF-8, not as UTF-16" in done.stderr
+    assert not list(tmp_path.iterdir())
+
+
 def test_the_template_has_the_current_program() -> None:
     subprocess.run([REPOSITORY / "hack/generate/squid-per-lease.py", "--check"], check=True)
 
