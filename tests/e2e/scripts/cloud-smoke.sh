@@ -8,12 +8,13 @@
 #   ZONE=ZONE SUBNET=ID SECURITY_GROUP=ID cloud-smoke.sh ec2
 #
 # Asks first, because the instance costs money. Deletes it in any case, also after Ctrl-C.
-# docs/fleet/pools.md and the pages in docs/providers explain the other variables.
+# docs/fleet/pools.md and the pages in docs/providers explain the other variables. SMOKE_PROGRAMS names a folder with programs that
+# are built already. For a fake cloud, set ENDPOINT, TARGET and OPERATOR_FLAGS as tests/e2e/test_cloud_smoke.py does.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 readonly cloud=${1:-}
-readonly dir=target/smoke-$cloud
+readonly dir=target/smoke-$cloud programs_dir=${SMOKE_PROGRAMS:-}
 . hack/lib/local-system.sh
 
 endpoint=${ENDPOINT:+"endpoint: $ENDPOINT"}
@@ -67,7 +68,8 @@ finish() {
     # Another Ctrl-C must not stop the deletion.
     trap '' INT TERM HUP
     set +e
-    if [ "$status" -ne 0 ]; then
+    # The logs would bury the remedy for an account.
+    if [ "$status" -ne 0 ] && [ -z "${account_error:-}" ]; then
         show_logs
     fi
     if [ -e "$created" ]; then
@@ -121,7 +123,9 @@ for _ in $(seq 120); do
     check_result >/dev/null && break
     sleep 1
 done
-! check_result | grep -F 'cannot be used' || fail "the account cannot be used; the line above has the remedy"
+if account_error=$(check_result | grep -o 'the account cannot be used.*'); then
+    fail "$account_error"
+fi
 
 step "Create the instance"
 run kubectl create secret generic squid --from-file=cloud-init=config/cloud-init/squid-per-lease.yaml

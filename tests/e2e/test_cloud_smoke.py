@@ -1,0 +1,66 @@
+"""Runs scripts/cloud-smoke.sh on the fake clouds, so that an owner is not the first to run it."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+from urllib.parse import urljoin
+
+import pytest
+from crawling import REPOSITORY
+
+# Each run starts a control plane of its own, in a folder that is named after the cloud.
+pytestmark = [pytest.mark.group("slow"), pytest.mark.alone]
+
+AWS_CREDENTIALS = "[default]\naws_access_key_id = fake-key\naws_secret_access_key = any\n"
+ACCOUNTS = {
+    "hetzner": {"HCLOUD_TOKEN": "any"},
+    "digitalocean": {"DIGITALOCEAN_TOKEN": "any", "SSH_KEY": "512189"},
+    "ec2": {"ZONE": "eu-west-1a", "SUBNET": "subnet-0000000000000000a", "SECURITY_GROUP": "sg-00000000000000001"},
+}
+
+
+def smoke_test(cloud: str, folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    program = shutil.which("fake-hetzner")
+    assert program
+    fake_command = [program, "--proxy-port=3128", *([] if cloud == "hetzner" else ["--cloud", cloud])]
+    (folder / "aws").write_text(AWS_CREDENTIALS)
+    target, authority = os.environ["TEST_TARGET"], Path(os.environ["TEST_TARGET_CA"])
+    echo, key = urljoin(target, "/"), authority.with_name("echo.key")
+    with subprocess.Popen(fake_command, stdout=subprocess.PIPE, text=True) as fake:
+        try:
+            assert fake.stdout
+            settings = {
+                "YES": "1",
+                "TIMEOUT": "2m",
+                "SMOKE_PROGRAMS": str(Path(program).parent),
+                "ENDPOINT": fake.stdout.readline().split()[-1],
+                "TARGET": target,
+                "CURL_CA_BUNDLE": str(authority),
+                "OPERATOR_FLAGS": f"--echo-url={echo} --echo-key-file={key} --probe-ca-file={authority}",
+                "AWS_SHARED_CREDENTIALS_FILE": str(folder / "aws"),
+            }
+            return subprocess.run(
+                [REPOSITORY / "tests/e2e/scripts/cloud-smoke.sh", cloud],
+                env=os.environ | settings | ACCOUNTS[cloud] | variables,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+        finally:
+            fake.terminate()
+
+
+@pytest.mark.parametrize("cloud", ACCOUNTS)
+def test_the_smoke_test_passes(cloud: str, tmp_path: Path) -> None:
+    done = smoke_test(cloud, tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "CONNECT: 407" in done.stdout
+    assert "The instance existed for" in done.stdout
+
+
+def test_the_last_error_is_the_remedy_for_an_account(tmp_path: Path) -> None:
+    done = smoke_test("digitalocean", tmp_path, SSH_KEY="1")
+    assert done.returncode == 1
+    assert "the team has no SSH key 1" in done.stderr.splitlines()[-1], done.stderr
+    assert "Create the instance" not in done.stdout
