@@ -51,7 +51,7 @@ async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
     if needs_sites && sites.is_none() && fleet.table.lock().state.held_leases() > 0 {
         fleet.log.warn_once(
             "cannot see which sites have a ceiling or a block, so these bind only leases that were taken for the site: \
-             that needs the role crawl-leaser, and lease-apiserver 0.4.0",
+             that needs the role crawl-leaser, access to the pool, and lease-apiserver 0.4.0",
         );
     }
     fleet.update(|table, _| {

@@ -2,6 +2,7 @@
 
 use crawl_api::conditions::{self as c, find};
 use crawl_api::lease::denial::Reason;
+use crawl_api::logins::LoginKind;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, generated_secret_name};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -175,6 +176,15 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     }
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
+    }
+    if healthy.reason == c::REASON_PROXY_AUTH_FAILED
+        && proxy.present_login_kind() == LoginKind::PerLease
+    {
+        return next(
+            "the machine and the Secret of spec.auth have different keys, so give both the same file. On an existing VM, \
+             `lease-logins.py install` does that",
+            None,
+        );
     }
     if refuses_proven_login(proxy) {
         return next(
@@ -403,6 +413,8 @@ mod tests {
         assert!(advice(&refused).contains("correct the Secret"));
         refused.status.as_mut().unwrap().latency_milliseconds = Some(800);
         assert!(advice(&refused).starts_with("this login has worked before"));
+        refused.status.as_mut().unwrap().login = Some(LoginKind::PerLease);
+        assert!(advice(&refused).contains("different keys"));
     }
 
     #[test]
