@@ -7,12 +7,13 @@ import re
 import ssl
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import pytest
-from crawling.system import administer, killed, kubectl, namespace
+from crawling.system import administer, killed, kubectl, namespace, wait_for
 
 pytestmark = pytest.mark.group("slow")
 
@@ -141,6 +142,12 @@ def send(request: Request) -> tuple[int, bytes]:
         connection.close()
 
 
+def send_if_available(request: Request) -> tuple[int, bytes] | None:
+    """kube-apiserver may notice a restart of lease-apiserver only afterwards, and then refuses requests itself for a moment."""
+    answer = send(request)
+    return None if answer == (503, b"service unavailable\n") else answer
+
+
 def peak_megabytes() -> float:
     pid = Path(os.environ["TEST_PIDS"], "lease-apiserver").read_text().strip()
     return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) * 1024 / 1e6
@@ -157,7 +164,7 @@ def test_no_refused_request_takes_much_memory():
             with killed("lease-apiserver"):
                 pass
             before = peak_megabytes()
-            status, body = send(request)
+            status, body = wait_for("an answer of lease-apiserver", partial(send_if_available, request))
             growth = peak_megabytes() - before
             print(f"{name}: {status}, {len(body)} bytes, {growth:.0f} MB")
             codes = [item["code"] for item in json.loads(body)["items"]] if status == 201 else [status]

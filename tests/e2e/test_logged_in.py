@@ -146,7 +146,9 @@ def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     with Worker("requests", shop.https, "six") as worker:
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
-        assert worker.log.count("rotate=True") == 1
+        # On a slow machine, the line of each minute repeats the advice.
+        advice = [line for line in worker.log.splitlines() if "rotate=True" in line]
+        assert advice and sum(" pages/s" not in line for line in advice) <= 1
 
 
 @pytest.mark.group("more-crawls")

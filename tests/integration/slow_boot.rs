@@ -53,7 +53,8 @@ impl Boot {
         env.set_flag("--providers-config", file.to_str().unwrap());
         let spec = json!({
             "replicas": 3, "placements": [{"pricePerHour": "0.0042"}], "strategy": {"maxSurge": 3},
-            "template": {"spec": {"provider": "cloud", "healthCheck": check}},
+            // The fakes' proxies need no password, which would be an alarm without the networks.
+            "template": {"spec": {"provider": "cloud", "healthCheck": check, "auth": {"allowedCIDRs": ["127.0.0.0/8"]}}},
         });
         let pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
         create(&env.pools(), &pool).await;
