@@ -150,7 +150,7 @@ fn value(name: &str, values: &Values<'_>) -> Result<String, TemplateError> {
 
 /// Checks the networks for a server that identifies its clients by their address alone.
 fn check_networks(networks: &[String]) -> Result<(), TemplateError> {
-    if Auth::are_limits(networks) {
+    if Auth::restricts_clients(networks) {
         Ok(())
     } else if networks.is_empty() {
         Err(TemplateError::Open("empty"))

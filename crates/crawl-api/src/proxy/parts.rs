@@ -294,11 +294,11 @@ pub struct Auth {
 impl Auth {
     /// Whether `allowedCIDRs` keeps a part of the Internet out.
     pub fn limits_networks(&self) -> bool {
-        Self::are_limits(&self.allowed_cidrs)
+        Self::restricts_clients(&self.allowed_cidrs)
     }
 
     /// Whether a server that admits only these networks keeps a part of the Internet out.
-    pub fn are_limits(networks: &[String]) -> bool {
+    pub fn restricts_clients(networks: &[String]) -> bool {
         !networks.is_empty() && !networks.iter().any(|network| network.ends_with("/0"))
     }
 }
