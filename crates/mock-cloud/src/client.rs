@@ -1,7 +1,8 @@
 //! A client for the API, used by proxy-operator's provider `mock` and by tests.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use axum::{Router, body::Body};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -12,12 +13,14 @@ use hyper_util::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    cloud::Cloud,
     faults::{Behaviour, FailWith, Fault, FaultRule, Op},
     model::{
         Console, CreateInstance, Created, Deleting, ErrorAnswer, ErrorCode, Instance, InstanceList,
         Labels, ListInstances, Operation,
     },
     records::{Call, CreatedInstance},
+    server,
     state::Settings,
 };
 
@@ -77,7 +80,13 @@ impl Error {
 pub struct Client {
     base: String,
     timeout: Duration,
-    http: legacy::Client<HttpConnector, Full<Bytes>>,
+    transport: Transport,
+}
+
+#[derive(Clone, Debug)]
+enum Transport {
+    Http(Box<legacy::Client<HttpConnector, Full<Bytes>>>),
+    InProcess(Router),
 }
 
 impl Client {
@@ -88,10 +97,20 @@ impl Client {
     /// Takes a URL without a path, such as `http://127.0.0.1:7070`.
     pub fn with_base(base: impl Into<String>) -> Self {
         let base: String = base.into();
+        let http = legacy::Client::builder(TokioExecutor::new()).build_http();
         Self {
             base: base.trim_end_matches('/').to_owned(),
             timeout: DEFAULT_TIMEOUT,
-            http: legacy::Client::builder(TokioExecutor::new()).build_http(),
+            transport: Transport::Http(Box::new(http)),
+        }
+    }
+
+    /// Calls a cloud of this process without a socket.
+    pub fn in_process(cloud: Arc<Cloud>) -> Self {
+        Self {
+            base: "http://in-process".into(),
+            timeout: DEFAULT_TIMEOUT,
+            transport: Transport::InProcess(server::router(cloud).with_state(())),
         }
     }
 
@@ -238,14 +257,19 @@ impl Client {
                 source,
             })?;
         let exchange = async {
-            let answer = self
-                .http
-                .request(request)
-                .await
-                .map_err(|source| Error::Send {
-                    base: self.base.clone(),
-                    source,
-                })?;
+            let answer = match &self.transport {
+                Transport::Http(http) => {
+                    let answer = http.request(request).await.map_err(|source| Error::Send {
+                        base: self.base.clone(),
+                        source,
+                    })?;
+                    answer.map(Body::new)
+                },
+                Transport::InProcess(api) => {
+                    let answer = server::respond(api.clone(), request.map(Body::new)).await;
+                    answer.map_err(|lost| unreadable(lost.into()))?
+                },
+            };
             let (head, body) = answer.into_parts();
             let body = Limited::new(body, MAX_ANSWER)
                 .collect()

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     path::PathBuf,
     sync::{Arc, Weak},
     time::Duration,
@@ -69,6 +69,8 @@ pub struct Cloud {
     /// For the proxies, which keep their lists of bindings in the state.
     this: Weak<Self>,
     clock: Arc<dyn Clock>,
+    /// Without sockets, the instances have addresses but no proxies.
+    has_sockets: bool,
     shared_address: Option<Ipv4Addr>,
     connect_to: Arc<[(String, SocketAddr)]>,
     close_tunnels_after: Duration,
@@ -112,6 +114,22 @@ impl fmt::Debug for Cloud {
 impl Cloud {
     /// Reads the stored state. The proxies run during [`Cloud::run`].
     pub fn open(config: Config, clock: Arc<dyn Clock>) -> Result<Arc<Self>, disk::Error> {
+        Self::build(config, clock, true)
+    }
+
+    /// A cloud for simulations, whose instances run no proxies. Call it with [`crate::client::Client::in_process`].
+    pub fn without_sockets(
+        config: Config,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, disk::Error> {
+        Self::build(config, clock, false)
+    }
+
+    fn build(
+        config: Config,
+        clock: Arc<dyn Clock>,
+        has_sockets: bool,
+    ) -> Result<Arc<Self>, disk::Error> {
         let Config {
             directory,
             provision_delay,
@@ -147,6 +165,7 @@ impl Cloud {
         Ok(Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             clock,
+            has_sockets,
             shared_address,
             connect_to: connect_to.into(),
             close_tunnels_after: close_tunnels_after.unwrap_or(CLOSE_TUNNELS_AFTER),
@@ -190,6 +209,7 @@ impl Cloud {
     pub(crate) async fn create(&self, zone: &str, request: CreateInstance) -> Outcome<Created> {
         let target = request.name.clone();
         let shared = self.shared_address;
+        let is_free = |address| !self.has_sockets || TcpListener::bind(address).is_ok();
         self.call(
             Op::Create,
             Some(zone),
@@ -428,7 +448,8 @@ impl Cloud {
             outdated.extend(std::iter::from_fn(|| instances.take_proxy_change(now)));
             let spec = |id| {
                 let record = instances.get(id)?;
-                let listens = record.state(now) == Some(InstanceState::Running)
+                let listens = self.has_sockets
+                    && record.state(now) == Some(InstanceState::Running)
                     && record.behaviour != Behaviour::Dead;
                 listens.then(|| proxy::Spec::of(record, &self.connect_to))
             };
@@ -466,8 +487,4 @@ impl Cloud {
         }
         outdated.is_empty()
     }
-}
-
-fn is_free(address: SocketAddrV4) -> bool {
-    TcpListener::bind(address).is_ok()
 }

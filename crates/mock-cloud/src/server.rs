@@ -129,19 +129,21 @@ struct Unanswered;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the connection drops, as the test asked")]
-struct LostReply;
+pub(crate) struct LostReply;
+
+/// Answers one call of the API.
+pub(crate) async fn respond(api: Router, request: Request) -> Result<Response, LostReply> {
+    let answer = api.oneshot(request).await;
+    let answer = answer.unwrap_or_else(|never| match never {});
+    match answer.extensions().get::<Unanswered>() {
+        Some(Unanswered) => Err(LostReply),
+        None => Ok(answer),
+    }
+}
 
 async fn serve_connection(stream: TokioIo<tokio::net::TcpStream>, api: Router) {
     let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-        let api = api.clone();
-        async move {
-            let answer = api.oneshot(request.map(axum::body::Body::new)).await;
-            let answer = answer.unwrap_or_else(|never| match never {});
-            match answer.extensions().get::<Unanswered>() {
-                Some(Unanswered) => Err(LostReply),
-                None => Ok(answer),
-            }
-        }
+        respond(api.clone(), request.map(axum::body::Body::new))
     });
     // An idle connection stays open. If a timeout closed it, a client might send its next call just then, and lose it.
     let served = hyper::server::conn::http1::Builder::new()
@@ -156,7 +158,7 @@ async fn serve_connection(stream: TokioIo<tokio::net::TcpStream>, api: Router) {
     }
 }
 
-fn router(cloud: Arc<Cloud>) -> Router {
+pub(crate) fn router(cloud: Arc<Cloud>) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/v1/zones/{zone}/instances", post(create))

@@ -17,7 +17,7 @@ impl BackoffPolicy {
     pub fn delay(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         let ceiling = self.base.saturating_mul(1 << doublings).min(self.max);
-        ceiling.mul_f64(0.5 + 0.5 * rand::random::<f64>())
+        ceiling.mul_f64(0.5 + 0.5 * crate::random::random::<f64>())
     }
 }
 

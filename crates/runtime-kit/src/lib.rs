@@ -24,6 +24,7 @@ pub mod managed_fields;
 pub mod metrics_server;
 pub mod names;
 pub mod plural;
+pub mod random;
 pub mod reloading_file;
 pub mod shell;
 pub mod tables;
