@@ -53,6 +53,10 @@ test-outage: ## Crawl through five minutes without lease-apiserver, and five wit
 test-crashes: control-plane ## Kill the operator at more moments than `make test-all` does, on the fakes of EC2 and DigitalOcean
 	@cargo test $(CARGO_FLAGS) --workspace --test integration -- --ignored a_crash_around_any_write_to_ec2 other_moments_of_the_kills
 
+.PHONY: test-fleet
+test-fleet: ## Run random histories of a pool in virtual time, and check its promises (SEEDS=0-999)
+	@FLEET_SEEDS=$(or $(SEEDS),0-999) cargo test $(CARGO_FLAGS) --quiet --workspace --lib -- --nocapture random_histories_break_no_promise
+
 .PHONY: test-autoscaler
 test-autoscaler: control-plane ## Scale with the documented settings on Prometheus and VictoriaMetrics, beside an HPA (50 minutes)
 	@$(STEP) "Packages for the tests" ./hack/proxy-servers.sh prometheus victoria-metrics redis-server prometheus-redis-exporter

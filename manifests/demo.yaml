@@ -2338,6 +2338,7 @@ spec:
                   required:
                   - token
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                   x-kubernetes-validations:
                   - message: "a request cannot be changed: give it a new token"
                     rule: self == oldSelf
@@ -3086,7 +3087,8 @@ spec:
                 description: >-
                   Ready, Progressing, and Withheld while something prevents new members or
                   replacements. Shrinking while there are surplus members, PlacementsMet while members
-                  are misplaced, and ListValid with `external.listFrom`.
+                  are misplaced, RequestsValid while a request has no effect, PasswordsRotated while
+                  a password is overdue, and ListValid with `external.listFrom`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -3167,6 +3169,39 @@ spec:
                 description: Members that can be leased.
                 format: int32
                 type: integer
+              replaceRequests:
+                description: The progress of each entry of `spec.replaceRequests`.
+                items:
+                  description: How far a pool has come with a request.
+                  properties:
+                    remaining:
+                      default: 0
+                      description: >-
+                        How many of these members still exist, including those that are paused or being
+                        deleted.
+                      format: int32
+                      type: integer
+                    selected:
+                      default: 0
+                      description: How many members the request has selected.
+                      format: int32
+                      type: integer
+                    since:
+                      description: >-
+                        When the operator first saw the request. It is missing if the request was
+                        finished before version 0.7.0.
+                      format: date-time
+                      type: string
+                    token:
+                      description: The token of the request.
+                      type: string
+                  required:
+                  - token
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - token
+                x-kubernetes-list-type: map
               replicas:
                 default: 0
                 description: Members that exist, and are neither surplus nor being deleted.

@@ -419,7 +419,7 @@ async fn build_providers(
     Ok(Providers::build(&accounts, &requests, clock).await?)
 }
 
-fn settings(args: &OperatorArgs, cluster_id: String) -> Settings {
+pub(crate) fn settings(args: &OperatorArgs, cluster_id: String) -> Settings {
     Settings {
         cluster_id,
         name_prefix: args.instance_name_prefix.clone(),

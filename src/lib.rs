@@ -21,6 +21,8 @@ pub mod proxy;
 mod references;
 mod secret_access;
 pub mod secret_watch;
+#[cfg(test)]
+mod simulation;
 mod spec_hash;
 mod unreadable;
 pub mod watch;

@@ -97,6 +97,11 @@ impl Engine {
         Ok((engine, receiver))
     }
 
+    #[cfg(test)]
+    pub(crate) fn imitate_probes(&self, machines: super::imitation::Machines) {
+        self.probe_loops.prober.imitation.start(machines);
+    }
+
     /// Downloads with the address rules and the CAs of probes.
     pub(crate) fn downloader(&self) -> Downloader {
         self.probe_loops.prober.downloader()
@@ -155,6 +160,7 @@ impl Engine {
                 tasks.spawn(Arc::clone(&probe_loops).send_lists(proxy, ended));
             }
             tokio::select! {
+                biased;
                 () = shutdown.cancelled() => return Ok(()),
                 () = probe_loops.proxies.added.notified() => {},
                 Some(ended) = tasks.join_next(), if !tasks.is_empty() => {

@@ -49,6 +49,8 @@ pub(crate) use self::download::{DownloadError, Downloader, File};
 pub use self::engine::Engine;
 pub use self::geo::{ExitLocation, GeoIpError};
 pub use self::monitored_proxies::VerdictChanges;
+#[cfg(test)]
+pub(crate) use self::probe::imitation;
 pub use self::types::{
     CorrelatedFailure, HealthVerdict, LoginSettings, MonitoredProxy, OutdatedLogins,
 };

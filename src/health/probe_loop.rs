@@ -62,6 +62,7 @@ impl ProbeLoops {
                     until_due.min(PUBLISH_RETRY_INTERVAL)
                 };
                 tokio::select! {
+                    biased;
                     () = changed.notified() => due = self.due_within(MAX_DELAY_AFTER_CHANGE, &uid),
                     () = self.clock.sleep(wait) => {
                         if self.clock.elapsed() >= due {

@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::error::Error;
-use super::member::{self, Member, Readiness};
+use super::member::{self, Member};
 use super::plan::{Action, DeletionReason};
-use super::template::Template;
+use super::template::{Template, owner_reference};
 use super::writes::{create_all, write_all};
 use super::{list_secrets, placement};
 use crate::{patch_params, post_params};
@@ -147,7 +147,7 @@ async fn adopt(
     if current.uid() != pool.uid() || current.metadata.deletion_timestamp.is_some() {
         return Ok(());
     }
-    let owners = [pool.controller_owner_ref(&())];
+    let owners = [owner_reference(pool)];
     let writes = write_all(ctx, pool, members, |(member, version)| {
         let change = json!({"metadata": {"resourceVersion": version, "ownerReferences": owners}});
         merge(api, member, change)
@@ -227,28 +227,20 @@ async fn delete_all(
     reason: DeletionReason,
     members: &[Member],
 ) -> Result<(), Error> {
-    // A member that goes only to save money must still be as the plan saw it. Otherwise it may have got a lease.
-    let (must_be_unchanged, reason) = match reason {
-        DeletionReason::TooMany => (true, "there are more members than replicas"),
-        DeletionReason::Idle => (true, "they are surplus and have no leases"),
-        DeletionReason::Overdue => (true, "they have been surplus for surplusTimeoutSeconds"),
-        DeletionReason::NoCapacity => (
-            false,
-            "their placement has no capacity, or was removed or paused",
-        ),
-        DeletionReason::Outdated => (false, "updated members replace them"),
-        DeletionReason::Unlisted => (false, "their lines were removed from the list"),
+    let reason = match reason {
+        DeletionReason::TooMany => "there are more members than replicas",
+        DeletionReason::Idle => "they are surplus and have no leases",
+        DeletionReason::Overdue => "they have been surplus for surplusTimeoutSeconds",
+        DeletionReason::NoCapacity => {
+            "their placement gives them no machine, or was removed or paused"
+        },
+        DeletionReason::Outdated => "updated members replace them",
+        DeletionReason::Unlisted => "their lines were removed from the list",
     };
-    let writes = write_all(ctx, pool, members, |member| {
-        // Without a precondition, kube-apiserver can miss a finalizer that is added during the delete, and the instance leaks.
-        let is_new = member.readiness == Readiness::NeverProvisioned;
-        let version = member
-            .version
-            .clone()
-            .filter(|_| must_be_unchanged || is_new);
-        delete(ctx, pool, api, member, version)
-    })
-    .await;
+    // The write that gives a member its finalizer back starts the next pass.
+    let mut members = members.to_vec();
+    members.retain(|member| !member.has_lost_finalizer);
+    let writes = write_all(ctx, pool, &members, |member| delete(ctx, pool, api, member)).await;
     if let Some(names) = writes.names() {
         let note = format!("deleted {names}: {reason}");
         ctx.events
@@ -282,7 +274,7 @@ fn choose_names(ctx: &Context, pool: &ProxyPool, count: usize) -> Vec<String> {
 }
 
 fn random_name(pool: &ProxyPool) -> String {
-    member::build_name(pool, &rand::random::<[u8; 5]>())
+    member::build_name(pool, &runtime_kit::random::random::<[u8; 5]>())
 }
 
 async fn create_named(
@@ -412,19 +404,20 @@ async fn merge(api: &Api<Proxy>, member: &Member, mut patch: Value) -> Result<()
     Ok(())
 }
 
+/// Deletes a member only if it is still as the plan saw it. Meanwhile it may have been paused or leased, and kube-apiserver can
+/// miss a finalizer that is added during the delete.
 async fn delete(
     ctx: &Context,
     pool: &ProxyPool,
     api: &Api<Proxy>,
     member: &Member,
-    resource_version: Option<String>,
 ) -> Result<(), Error> {
     let Member { name, uid, .. } = member;
     ctx.expectations
         .expect_delete(pool, uid, ctx.clock.elapsed());
     let same_object = Preconditions {
         uid: Some(uid.clone()),
-        resource_version,
+        resource_version: member.version.clone(),
     };
     let params = DeleteParams {
         preconditions: Some(same_object),
@@ -477,7 +470,13 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
     let labels: BTreeMap<_, _> = labels.into_iter().chain([pool_label]).collect();
     let template = Template::of(pool).annotations();
     let tokens = replace_request::tokens_annotation(&pool.spec.replace_requests);
-    let annotations = annotations.into_iter().chain(template).chain(tokens);
+    let price = placement.and_then(|it| it.price_per_hour.clone());
+    let price = price.map(|price| (names::ANNOTATION_PRICE_PER_HOUR.to_owned(), price));
+    let annotations = annotations
+        .into_iter()
+        .chain(template)
+        .chain(tokens)
+        .chain(price);
     let annotations: BTreeMap<_, _> = annotations.collect();
     Proxy {
         metadata: ObjectMeta {
@@ -485,7 +484,7 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
             namespace: pool.namespace(),
             labels: Some(labels),
             annotations: Some(annotations),
-            owner_references: pool.controller_owner_ref(&()).map(|owner| vec![owner]),
+            owner_references: owner_reference(pool).map(|owner| vec![owner]),
             ..ObjectMeta::default()
         },
         spec,

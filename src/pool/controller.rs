@@ -18,7 +18,7 @@ use super::error::Error;
 use super::lease_counts::{self, LeaseCounts};
 use super::list_secrets::ListData;
 use super::plan::{self, Action};
-use super::state::PoolState;
+use super::state::{self, PoolState};
 use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
 use crate::post_params;
 
@@ -79,6 +79,16 @@ pub fn error_policy(pool: Arc<ProxyPool>, error: &Error, ctx: Arc<Context>) -> N
 async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Result<Next, Error> {
     // Kubernetes' garbage collector deletes the members of a deleted pool.
     if pool.metadata.deletion_timestamp.is_some() {
+        let members = read::members_among(pool, read::read_neighbours(pool, &ctx.proxies));
+        let paused = state::paused_terminating(&members);
+        if !paused.is_empty() {
+            write_status(
+                ctx,
+                pool,
+                status::of_deleted_pool(pool, &paused, ctx.clock.now()),
+            )
+            .await?;
+        }
         return Ok(Next::await_change());
     }
     if ctx.states.is_outdated(pool) {

@@ -1,9 +1,35 @@
-//! Chooses the members to delete. Pure.
+//! The one order in which members leave a pool, whether it shrinks or replaces them. Pure.
 
 use std::cmp::Reverse;
 
-use super::member::{Member, Readiness};
+use jiff::SignedDuration;
+
+use super::member::{Member, Outdated, Readiness};
+use super::placement;
 use super::state::PoolState;
+
+/// Members notice a changed Secret one after the other. So those that fall due within this time of the first count as equally
+/// urgent, and their leases decide.
+const SAME_TIME: SignedDuration = SignedDuration::from_mins(1);
+
+/// Why members have to leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Shrink,
+    Replace,
+}
+
+impl Purpose {
+    /// Whether this member may be chosen. A paused one never is.
+    pub(super) fn admits(self, member: &Member) -> bool {
+        match self {
+            Self::Shrink => !member.is_paused,
+            Self::Replace => {
+                member.is_leaving() && member.outdated != Some(Outdated::BannedButKept)
+            },
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<'a> {
@@ -12,48 +38,61 @@ pub(super) struct Choice<'a> {
     pub depends_on_leases: bool,
 }
 
-/// Chooses the least useful members: never provisioned, failed, not ready, then those with the
-/// fewest leases. Among equals outdated members go first, then the oldest.
+/// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
 ///
-/// In a spread, the fullest placement decides among the idle members, and among those that have leases. But outdated
-/// members of a placement at its quota go before both, because their successors would otherwise start elsewhere.
-pub(super) fn choose<'a>(
-    candidates: impl Iterator<Item = &'a Member>,
-    count: usize,
-    state: &PoolState,
-) -> Choice<'a> {
-    let lease_counts = &state.lease_counts;
-    let mut members: Vec<_> = candidates.collect();
-    members.sort_by_cached_key(|member| {
-        let Member {
-            readiness,
-            outdated,
-            created,
-            name,
-            ..
-        } = *member;
+/// 1. Drained members go first, and then those that are not ready.
+/// 2. In an update, a member that has been due for longer goes first.
+/// 3. In a spread, a member goes first if it frees the quota or the money that a successor needs in its placement.
+/// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
+/// 5. Outdated members go first, and then older ones.
+pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choice<'_> {
+    let leases = &state.lease_counts;
+    let mut members: Vec<_> = state
+        .members
+        .iter()
+        .filter(|it| purpose.admits(it))
+        .collect();
+    let ready = members.iter().filter(|it| it.readiness == Readiness::Ready);
+    let first_due = ready.filter_map(|it| it.due_since).min();
+    let end_of_first_wave = first_due.and_then(|at| at.checked_add(SAME_TIME).ok());
+    let is_spread = state.spread.is_some();
+    let lacks_money =
+        state.headroom.placements.len() < placement::candidates(&state.placements).len();
+    let urgency = |it: &Member| {
+        let is_replaced = purpose == Purpose::Replace;
+        let due = it
+            .due_since
+            .filter(|_| is_replaced)
+            .map(|at| Some(at).max(end_of_first_wave));
+        let placement = it.placement.map(|index| &state.placements[index]);
+        let frees_quota =
+            is_spread && it.outdated.is_some() && placement.is_some_and(|it| it.has_reached_quota);
+        let freed_money = if is_spread && is_replaced && lacks_money {
+            it.price
+        } else {
+            0
+        };
         (
-            *readiness,
-            lease_counts.of(member),
-            outdated.is_none(),
-            *created,
-            name,
+            !it.is_drained,
+            it.readiness,
+            due,
+            !frees_quota,
+            Reverse(freed_money),
+        )
+    };
+    members.sort_by_cached_key(|it| {
+        (
+            urgency(it),
+            leases.of(it),
+            it.outdated.is_none(),
+            it.created,
+            &it.name,
         )
     });
     if let Some(spread) = &state.spread {
         let loads = spread.loads_before_leaving(&state.members, &members);
         let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
-        ranked.sort_by_key(|(it, load)| {
-            let placement = it.placement.map(|index| &state.placements[index]);
-            let frees_quota =
-                it.outdated.is_some() && placement.is_some_and(|it| it.has_reached_quota);
-            (
-                it.readiness,
-                !frees_quota,
-                lease_counts.of(it) > 0,
-                Reverse(*load),
-            )
-        });
+        ranked.sort_by_cached_key(|(it, load)| (urgency(it), leases.of(it) > 0, Reverse(*load)));
         members = ranked.into_iter().map(|(member, _)| member).collect();
     }
     let kept = members.split_off(count.min(members.len()));

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
-use crawl_api::progress::RECONCILING;
 use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
@@ -293,9 +292,8 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
         ([0, 6, 6], None)
     );
     let prices = json!([{"zone": "a", "pricePerHour": "4"}, {"zone": "b", "pricePerHour": "1"}]);
-    let limited = with(prices, json!({"pricePerHour": "12"}));
-    let [a, b, _] = limited.counts();
-    assert!(a > 0 && b > 0 && 4 * a + b == 12, "{a} and {b}");
+    let limited = with(prices, json!({"pricePerHour": "18"}));
+    assert_eq!(limited.counts(), [2, 10, 0]);
     let twice = with(
         json!([{"zone": "a"}, {"zone": "b"}, {"zone": "a"}]),
         Value::Null,
@@ -312,35 +310,6 @@ fn a_spread_waits_until_the_cache_shows_its_last_members() {
         ..fleet.state()
     };
     assert_eq!(plan(&lagging), Action::Nothing);
-}
-
-#[test]
-fn a_request_replaces_each_member_once_and_keeps_the_spread_and_the_strategy() {
-    let mut fleet = Fleet::spread(12, &[3, 2, 1]);
-    fleet.edit(json!({"replaceRequests": [{"token": "first, \"of\" many"}]}));
-    assert_eq!(fleet.condition(RECONCILING).unwrap().status, "True");
-    fleet.change(json!({}));
-    assert_eq!(
-        (fleet.created, fleet.counts(), fleet.extremes),
-        (24, [6, 4, 2], (12, 15))
-    );
-    fleet.change(json!({"replaceRequests": []}));
-    assert_eq!(fleet.created, 24);
-    fleet.change(json!({"replaceRequests": [{"token": "second"}]}));
-    assert_eq!((fleet.created, fleet.counts()), (36, [6, 4, 2]));
-}
-
-#[test]
-fn requests_for_a_zone_and_for_names_leave_the_other_members_alone() {
-    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
-    let (untouched, one) = (fleet.names_in("b"), fleet.names_in("c").pop_first());
-    fleet.change(json!({"replaceRequests": [
-        {"token": "1", "zone": "a"},
-        {"token": "2", "proxies": [one]},
-        {"token": "3", "provider": "another"},
-    ]}));
-    assert_eq!((fleet.created, fleet.counts()), (17, [4, 4, 4]));
-    assert_eq!(fleet.names_in("b"), untouched);
 }
 
 #[test]
@@ -476,19 +445,6 @@ fn a_request_is_not_held_up_by_an_unhealthy_member_that_it_leaves_out() {
 }
 
 #[test]
-fn a_request_skips_a_member_while_it_is_paused() {
-    let mut fleet = Fleet::spread(12, &[1, 1, 1]);
-    for (paused, created) in [(true, 23), (false, 24)] {
-        fleet.proxies.get_mut("m000").unwrap().spec.paused = paused;
-        fleet.change(json!({"replaceRequests": [{"token": "1"}]}));
-        assert_eq!(
-            (fleet.proxies.contains_key("m000"), fleet.created),
-            (paused, created)
-        );
-    }
-}
-
-#[test]
 fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
     for placements in [
         json!([{"zone": "b"}, {"zone": "c"}]),
@@ -516,30 +472,6 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
             json!({"placements": placements, "replaceRequests": [{"token": "1", "zone": "b"}]}),
         );
         assert_eq!((fleet.counts(), fleet.created), ([4, 4, 4], 16));
-    }
-}
-
-#[test]
-fn a_request_and_a_changed_secret_roll_within_the_limits() {
-    let placements = ["a", "b", "c"].map(|zone| json!({"zone": zone, "pricePerHour": "1"}));
-    for start in [Fleet::request_all, Fleet::change_secret] {
-        for (most, created, extremes) in
-            [(13, 24, (12, 13)), (12, 24, (11, 12)), (11, 12, (12, 12))]
-        {
-            for limits in [
-                json!({"replicas": most}),
-                json!({"pricePerHour": most.to_string()}),
-            ] {
-                let mut fleet = Fleet::spread(12, &[1, 1, 1]);
-                start(&mut fleet);
-                fleet.change(json!({"placements": placements, "limits": limits}));
-                assert_eq!(
-                    (fleet.created, fleet.extremes, fleet.counts()),
-                    (created, extremes, [4, 4, 4]),
-                    "{limits}"
-                );
-            }
-        }
     }
 }
 

@@ -35,7 +35,8 @@ pub(super) fn mutable_fields(template: &ProxyTemplate) -> Value {
 }
 
 /// Annotations that the operator sets. A template cannot set them.
-const OWN_ANNOTATIONS: [&str; 5] = [
+const OWN_ANNOTATIONS: [&str; 6] = [
+    names::ANNOTATION_PRICE_PER_HOUR,
     names::ANNOTATION_REPLACE_TOKENS,
     names::ANNOTATION_TEMPLATE_HASH,
     names::ANNOTATION_APPLIED_TEMPLATE,

@@ -1,11 +1,17 @@
 //! Computes how many more members `spec.limits` allows, and in which placement. Pure.
 
-use crawl_api::pool::PoolLimits;
+use crawl_api::names;
+use crawl_api::pool::{PoolLimits, PoolPlacement, ProxyPool};
+use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
 
 use super::placement::{self, PlacementState};
 
 /// The size up to which pools are tested. More `replicas` are not refused, because released versions have accepted them.
 pub(crate) const SUPPORTED_MEMBERS: usize = proxy_dial::list::DEFAULT_MAX_PROXIES;
+
+/// A price per hour, in millionths.
+pub(super) type Price = u64;
 
 /// How many more members a pool may have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +24,8 @@ pub(super) struct Headroom {
     pub limited_by: Option<LimitedBy>,
     /// The pool has more members than a limit allows, so a deleted one cannot be replaced.
     pub exceeded: bool,
+    /// `limits.pricePerHour`.
+    pub price_limit: Option<Price>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,12 +38,12 @@ pub(super) enum LimitedBy {
     PricePerHour(String),
 }
 
-/// `placed` has the placement of each member that has or may have an instance. `expected` is the
+/// `prices` has the price of each member that has or may have an instance. `expected` is the
 /// number of members that were created and that the cache does not show.
 pub(super) fn compute_headroom(
     limits: &PoolLimits,
     placements: &[PlacementState],
-    placed: &[Option<usize>],
+    prices: &[Option<Price>],
     expected: usize,
 ) -> Headroom {
     let PoolLimits {
@@ -43,6 +51,7 @@ pub(super) fn compute_headroom(
         replicas,
         price_per_hour,
     } = limits;
+    let price_limit = price_per_hour.as_deref().and_then(parse_price);
     let candidates = placement::candidates(placements);
     if candidates.is_empty() && !placements.is_empty() {
         return Headroom {
@@ -50,6 +59,7 @@ pub(super) fn compute_headroom(
             placements: Vec::new(),
             limited_by: Some(LimitedBy::PausedPlacements),
             exceeded: false,
+            price_limit,
         };
     }
     let mut headroom = Headroom {
@@ -57,14 +67,22 @@ pub(super) fn compute_headroom(
         placements: candidates.iter().map(|it| (*it, usize::MAX)).collect(),
         limited_by: None,
         exceeded: false,
+        price_limit,
     };
-    if let Some(limit) = price_per_hour {
-        let spent = total_price(placements, placed, expected);
-        let left = parse_price(limit).saturating_sub(spent);
-        headroom.exceeded = spent > parse_price(limit);
-        headroom.limited_by = Some(LimitedBy::PricePerHour(limit.clone()));
+    if let (Some(limit), Some(text)) = (price_limit, price_per_hour) {
+        // The cache does not show yet where the expected members are, so they count at the highest price.
+        let highest = placements
+            .iter()
+            .map(PlacementState::price)
+            .max()
+            .unwrap_or_default();
+        let unseen = std::iter::repeat_n(highest, expected);
+        let spent = sum(prices.iter().flatten().copied().chain(unseen));
+        let left = limit.saturating_sub(spent);
+        headroom.exceeded = spent > limit;
+        headroom.limited_by = Some(LimitedBy::PricePerHour(text.clone()));
         for (index, members) in &mut headroom.placements {
-            if let Some(count) = left.checked_div(price(&placements[*index])) {
+            if let Some(count) = left.checked_div(placements[*index].price()) {
                 *members = usize::try_from(count).unwrap_or(usize::MAX);
             }
         }
@@ -77,7 +95,7 @@ pub(super) fn compute_headroom(
     }
     if let Some(limit) = *replicas {
         let most = usize::try_from(limit).unwrap_or(usize::MAX);
-        let present = placed.len() + expected;
+        let present = prices.len() + expected;
         let left = most.saturating_sub(present);
         headroom.exceeded |= present > most;
         if left < headroom.members {
@@ -88,61 +106,55 @@ pub(super) fn compute_headroom(
     headroom
 }
 
-/// How many members have no price, and so count as free.
-pub(super) fn count_unpriced(placements: &[PlacementState], placed: &[Option<usize>]) -> usize {
-    let has_price = |state: &PlacementState| state.placement.price_per_hour.is_some();
-    let is_priced = |index: &Option<usize>| match index.and_then(|index| placements.get(index)) {
-        Some(state) => has_price(state),
-        None => placements.iter().any(has_price),
-    };
-    placed.iter().filter(|index| !is_priced(index)).count()
+/// What a member costs, or `None` if it has no price and counts as free. Once the pool no longer has its placement, the price
+/// in its annotation counts. Without that, it counts at the pool's highest price, so that the limit holds.
+pub(super) fn price_of(pool: &ProxyPool, member: &Proxy) -> Option<Price> {
+    let placements = &pool.spec.placements;
+    if let Some(index) = placement::index_of(pool, member) {
+        return price_in(&placements[index]);
+    }
+    let recorded = member.annotations().get(names::ANNOTATION_PRICE_PER_HOUR);
+    let recorded = recorded.and_then(|text| parse_price(text));
+    recorded.or_else(|| placements.iter().filter_map(price_in).max())
 }
 
-/// What the members cost per hour, as a decimal number. `None` if no placement has a price.
+pub(super) fn price_in(placement: &PoolPlacement) -> Option<Price> {
+    parse_price(placement.price_per_hour.as_deref()?)
+}
+
+pub(super) fn sum(prices: impl IntoIterator<Item = Price>) -> Price {
+    prices.into_iter().fold(0, Price::saturating_add)
+}
+
+/// What the members cost per hour, as a decimal number. `None` if neither a placement nor a member has a price.
 pub(super) fn price_per_hour(
     placements: &[PlacementState],
-    placed: &[Option<usize>],
+    prices: &[Option<Price>],
 ) -> Option<String> {
     const MILLION: u64 = 1_000_000;
-    let mut prices = placements.iter().map(|it| &it.placement.price_per_hour);
-    prices.any(Option::is_some).then(|| {
-        let total = total_price(placements, placed, 0);
+    let has_priced_placement = placements
+        .iter()
+        .any(|it| it.placement.price_per_hour.is_some());
+    (has_priced_placement || prices.iter().any(Option::is_some)).then(|| {
+        let total = sum(prices.iter().flatten().copied());
         let text = format!("{}.{:06}", total / MILLION, total % MILLION);
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
     })
 }
 
-/// What the members cost per hour, in millionths. Those whose placement is unknown count at the
-/// highest price, so that the limit holds: they are not in the cache yet, or older than the
-/// placements.
-fn total_price(placements: &[PlacementState], placed: &[Option<usize>], expected: usize) -> u64 {
-    let highest = placements.iter().map(price).max().unwrap_or_default();
-    let prices = placed.iter().map(|index| {
-        let state = index.and_then(|index| placements.get(index));
-        state.map_or(highest, price)
-    });
-    let expected = u64::try_from(expected).unwrap_or(u64::MAX);
-    prices
-        .fold(0, u64::saturating_add)
-        .saturating_add(highest.saturating_mul(expected))
-}
-
-/// In millionths.
-fn price(state: &PlacementState) -> u64 {
-    let price = state.placement.price_per_hour.as_deref();
-    price.map_or(0, parse_price)
-}
-
-/// Parses a price into millionths. The schema allows at most six decimals and nothing but digits.
-fn parse_price(text: &str) -> u64 {
+/// Returns `None` unless the text is a number with at most six decimals.
+fn parse_price(text: &str) -> Option<Price> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
-    format!("{whole}{decimals:0<6}").parse().unwrap_or_default()
+    let is_exact = !whole.is_empty() && decimals.len() <= 6;
+    format!("{whole}{decimals:0<6}")
+        .parse()
+        .ok()
+        .filter(|_| is_exact)
 }
 
 #[cfg(test)]
 mod tests {
-    use crawl_api::pool::PoolPlacement;
-
+    use super::super::tests::{member, pool};
     use super::*;
 
     fn placement(price: Option<&str>) -> PlacementState {
@@ -161,7 +173,12 @@ mod tests {
         placements: &[PlacementState],
         placed: &[Option<usize>],
     ) -> Headroom {
-        compute_headroom(limits, placements, placed, 0)
+        compute_headroom(limits, placements, &prices(placements, placed), 0)
+    }
+
+    fn prices(placements: &[PlacementState], placed: &[Option<usize>]) -> Vec<Option<Price>> {
+        let price = |index: &Option<usize>| price_in(&placements[(*index)?].placement);
+        placed.iter().map(price).collect()
     }
 
     fn priced(limit: &str) -> PoolLimits {
@@ -174,19 +191,19 @@ mod tests {
     #[test]
     fn the_price_of_a_pool_is_the_exact_sum_or_unknown() {
         let placements = [placement(Some("0.0084")), placement(Some("5"))];
-        let of = |placed: &[_]| price_per_hour(&placements, placed).unwrap();
+        let of = |placed: &[_]| price_per_hour(&placements, &prices(&placements, placed)).unwrap();
         assert_eq!(of(&[Some(0); 3]), "0.0252");
         assert_eq!(of(&[Some(1); 2]), "10");
         assert_eq!(of(&[]), "0");
-        assert_eq!(price_per_hour(&[placement(None)], &[Some(0)]), None);
+        assert_eq!(price_per_hour(&[placement(None)], &[None]), None);
     }
 
     #[test]
     fn prices_are_parsed_exactly() {
-        assert_eq!(parse_price("0.1"), 100_000);
-        assert_eq!(parse_price("12"), 12_000_000);
-        assert_eq!(parse_price("0.000001"), 1);
-        assert_eq!(parse_price("999999999.999999"), 999_999_999_999_999);
+        assert_eq!(parse_price("0.1"), Some(100_000));
+        assert_eq!(parse_price("12"), Some(12_000_000));
+        assert_eq!(parse_price("0.000001"), Some(1));
+        assert_eq!(parse_price("999999999.999999"), Some(999_999_999_999_999));
     }
 
     #[test]
@@ -227,20 +244,25 @@ mod tests {
     }
 
     #[test]
-    fn members_in_no_placement_of_the_pool_count_at_the_highest_price() {
-        let placements = [placement(Some("0.3")), placement(Some("0.1"))];
-        let left = headroom(&priced("0.7"), &placements, &[None, None]);
-        assert_eq!(left.members, 1);
-        assert_eq!(left.placements, [(1, 1)]);
+    fn a_member_in_no_placement_keeps_its_last_price_or_else_counts_at_the_highest() {
+        let mut pool = pool(1);
+        let placements =
+            r#"[{"zone": "a", "pricePerHour": "0.3"}, {"zone": "b", "pricePerHour": "0.1"}]"#;
+        pool.spec.placements = serde_json::from_str(placements).unwrap();
+        let mut member = member("outside", 0);
+        assert_eq!(price_of(&pool, &member), Some(300_000));
+        for (recorded, price) in [("0.02", 20_000), ("cheap", 300_000), ("", 300_000)] {
+            let key = names::ANNOTATION_PRICE_PER_HOUR.to_owned();
+            member.annotations_mut().insert(key, recorded.into());
+            assert_eq!(price_of(&pool, &member), Some(price), "{recorded:?}");
+        }
     }
 
     #[test]
     fn members_without_a_price_count_as_free() {
         let placements = [placement(None), placement(Some("0.5"))];
-        let left = headroom(&priced("0.5"), &placements, &[Some(0), None]);
+        let left = headroom(&priced("0.5"), &placements, &[Some(0), Some(1)]);
         assert_eq!(left.members, usize::MAX, "the first placement has no price");
-        assert_eq!(count_unpriced(&placements, &[Some(0), None, Some(1)]), 1);
-        assert_eq!(count_unpriced(&placements[..1], &[Some(0), None]), 2);
         assert_eq!(headroom(&priced("0.5"), &[], &[None]).members, usize::MAX);
     }
 }

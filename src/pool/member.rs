@@ -1,21 +1,29 @@
 //! A member of a pool, as the pool sees it. Pure.
 
+use std::cmp::Reverse;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Phase, Proxy};
+use crawl_api::{conditions as c, names};
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use sha2::{Digest, Sha256};
 
-use super::placement;
+use super::limits::{self, Price};
 use super::template::{Difference, MemberPatch, Template};
-use crate::proxy::recent_failures;
+use super::{placement, requests};
+use crate::proxy::{has_lost_finalizer, recent_failures};
 
-/// How often a pool checks a failed member again. The failure of an instance no longer counts after an hour, and no event
+/// How often a pool checks a member with a failure or an old password again. Both count differently after an hour, and no event
 /// reports that.
-const FAILURE_RECHECK: Duration = Duration::from_mins(10);
+const RECHECK: Duration = Duration::from_mins(10);
+
+/// A member that has not been Ready for this long no longer counts as simply starting. Some clouds accept a create before they
+/// refuse it, so a refused member would otherwise seem to start again with each attempt.
+const USUAL_START: Duration = Duration::from_mins(4);
 
 /// How useful a member is. The least useful are deleted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +83,15 @@ pub(super) struct Member {
     pub failure: Option<String>,
     /// Why it has to be replaced.
     pub outdated: Option<Outdated>,
+    /// When the first reason to replace it arose. A banned member has no such time, and goes first.
+    pub due_since: Option<Timestamp>,
+    /// Its password is older than `auth.rotateSeconds`.
+    pub has_old_password: bool,
+    /// What keeps it from becoming Ready, unless it is simply starting.
+    pub obstacle: Option<String>,
+    pub price: Price,
+    /// A PUT has removed its finalizer. Until that is back, a deletion would leave its instance behind.
+    pub has_lost_finalizer: bool,
     /// The indices of the pool's `replaceRequests` that came after it.
     pub later_requests: Vec<usize>,
     /// Somebody has set `spec.drain`, so it will not become available.
@@ -90,33 +107,39 @@ pub(super) struct Member {
     pub outside: Option<String>,
     /// It has no instance, because the provider has no capacity.
     pub lacks_capacity: bool,
-    /// Another placement may be better: it lacks capacity, or its instance was preempted.
+    /// Another placement may be better: it gets no instance in this one, or its instance was preempted.
     pub relocatable: bool,
     /// The time until this state changes without an event.
     pub next_change: Option<Duration>,
 }
 
 impl Member {
+    /// `template_changed` comes from [`template_changes`]. It counts only if the member has an old template.
     pub(super) fn new(
         pool: &ProxyPool,
         template: &Template,
         proxy: &Proxy,
+        template_changed: Timestamp,
         now: Timestamp,
     ) -> Self {
         let readiness = readiness(proxy);
         let uid = proxy.uid().unwrap_or_default();
         let created = proxy.creation_timestamp();
         let created = created.map(|time| time.0).unwrap_or_default();
-        let Difference { replace, patch } = template.compare(proxy);
+        let placement = placement::index_of(pool, proxy);
+        let Difference { replace, patch } =
+            template.compare(proxy, placement.map(|index| &pool.spec.placements[index]));
         let until_available = until_available(pool, proxy, now);
-        let until_expired = until_expired(pool, &uid, created, now);
+        let expires = pool
+            .spec
+            .max_age_seconds
+            .and_then(|seconds| created.checked_add(max_age(seconds, &uid)).ok());
+        let until_expired =
+            expires.map(|at| at.duration_since(now).try_into().unwrap_or(Duration::ZERO));
         let requests = &pool.spec.replace_requests;
         let drifted = proxy.condition(c::DRIFTED);
         let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
-        // Requests skip a paused member, because its deletion would hang until somebody unpauses it.
-        let request = requests
-            .iter()
-            .position(|it| !proxy.spec.paused && it.applies_to(proxy));
+        let request = requests.iter().position(|it| it.applies_to(proxy));
         let outdated = if replace {
             Some(Outdated::Template)
         } else if let Some(since) = proxy.drifted_since().filter(|_| !is_rotation_due) {
@@ -126,16 +149,33 @@ impl Member {
         } else {
             (is_rotation_due || until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
         };
+        let applying = requests.iter().filter(|it| it.applies_to(proxy));
+        let requested = applying
+            .map(|it| requests::since(pool, it).unwrap_or(now))
+            .min();
+        let due_times = [
+            replace.then_some(template_changed),
+            proxy.drifted_since(),
+            requested,
+            expires.filter(|at| *at <= now),
+        ];
         let failure = match readiness {
             Readiness::Ready => None,
             Readiness::NeverProvisioned | Readiness::Failed | Readiness::NotReady => {
                 failure(proxy, now)
             },
         };
-        let until_recheck = failure.as_ref().map(|_| FAILURE_RECHECK);
-        let waits = [until_available, until_expired, until_recheck];
+        let until_rotation = until_rotation(proxy, now);
+        let has_old_password = is_rotation_due || until_rotation == Some(Duration::ZERO);
+        let until_recheck = (failure.is_some() || has_old_password).then_some(RECHECK);
+        let waits = [
+            until_available,
+            until_expired,
+            until_rotation,
+            until_recheck,
+            until_late(proxy, now),
+        ];
         let waits = waits.into_iter().flatten();
-        let placement = placement::index_of(pool, proxy);
         let is_outside = placement.is_none() && !pool.spec.placements.is_empty();
         Self {
             name: proxy.name_any(),
@@ -143,8 +183,13 @@ impl Member {
             created,
             readiness,
             available: until_available == Some(Duration::ZERO),
+            obstacle: obstacle(proxy, failure.is_some(), now),
             failure,
             outdated,
+            due_since: due_times.into_iter().flatten().min(),
+            has_old_password,
+            price: limits::price_of(pool, proxy).unwrap_or_default(),
+            has_lost_finalizer: has_lost_finalizer(proxy),
             later_requests: (0..requests.len())
                 .filter(|index| !requests[*index].precedes(proxy))
                 .collect(),
@@ -164,6 +209,41 @@ impl Member {
             uid,
         }
     }
+
+    /// Whether a rolling update replaces it. A paused member stays, however outdated it is.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.outdated.is_some() && !self.is_paused
+    }
+}
+
+/// Estimates for each member when the pool's template stopped being its own. Nothing records that time, so this takes the creation
+/// of the first younger member with another template, or else now. It is exact enough to order the members, because the change
+/// made all that existed then due at once.
+pub(super) fn template_changes(members: &[Arc<Proxy>], now: Timestamp) -> Vec<Timestamp> {
+    let created = |index: usize| {
+        members[index]
+            .metadata
+            .creation_timestamp
+            .as_ref()
+            .map_or(now, |it| it.0)
+    };
+    let template = |index: usize| {
+        members[index]
+            .annotations()
+            .get(names::ANNOTATION_TEMPLATE_HASH)
+    };
+    let mut youngest_first: Vec<_> = (0..members.len()).collect();
+    youngest_first.sort_by_key(|index| Reverse(created(*index)));
+    let mut changes = vec![now; members.len()];
+    for &[younger, older] in youngest_first.array_windows() {
+        let is_same = template(younger) == template(older);
+        changes[older] = if is_same {
+            changes[younger]
+        } else {
+            created(younger)
+        };
+    }
+    changes
 }
 
 /// The name of a new member: that of the pool, and five characters that follow from the seed. Without vowels
@@ -206,21 +286,7 @@ fn readiness(proxy: &Proxy) -> Readiness {
 fn until_available(pool: &ProxyPool, proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let ready = proxy.condition(c::READY)?;
     let min_ready = Duration::from_secs(u64::from(pool.spec.strategy.min_ready_seconds));
-    let since = now.duration_since(ready.last_transition_time.0);
-    (ready.status == "True")
-        .then(|| min_ready.saturating_sub(since.try_into().unwrap_or(Duration::ZERO)))
-}
-
-/// How long until the member is too old; `None` without `maxAgeSeconds`.
-fn until_expired(
-    pool: &ProxyPool,
-    uid: &str,
-    created: Timestamp,
-    now: Timestamp,
-) -> Option<Duration> {
-    let age = now.duration_since(created);
-    let max_age = max_age(pool.spec.max_age_seconds?, uid);
-    Some((max_age - age).try_into().unwrap_or(Duration::ZERO))
+    (ready.status == "True").then(|| min_ready.saturating_sub(age(ready, now)))
 }
 
 /// `maxAgeSeconds`, reduced by up to a tenth, so that members of the same age are not replaced
@@ -231,6 +297,48 @@ fn max_age(seconds: u32, uid: &str) -> SignedDuration {
     let early = u64::from(seconds) * u64::from(share) / (10 * 256);
     let early = i64::try_from(early).unwrap_or_default();
     SignedDuration::from_secs(i64::from(seconds) - early)
+}
+
+/// How long until a member that is not Ready has taken longer than [`USUAL_START`].
+fn until_late(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
+    let ready = proxy.condition(c::READY).filter(|it| it.status != "True")?;
+    Some(USUAL_START.saturating_sub(age(ready, now)))
+}
+
+/// How long until the machine, and so its password, is older than `auth.rotateSeconds`. The condition Drifted says that too, but
+/// not while it reports a changed Secret.
+fn until_rotation(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
+    let rotation = Duration::from_secs(proxy.spec.auth.as_ref()?.rotate_seconds?.into());
+    proxy.condition(c::DRIFTED)?;
+    let running = proxy
+        .condition(c::PROVISIONED)
+        .filter(|it| it.status == "True")?;
+    Some(rotation.saturating_sub(age(running, now)))
+}
+
+/// For how long a condition has had its status.
+fn age(condition: &Condition, now: Timestamp) -> Duration {
+    let age = now.duration_since(condition.last_transition_time.0);
+    age.try_into().unwrap_or_default()
+}
+
+/// Says where a member is and what keeps it from becoming Ready. Returns `None` if it is Ready or simply starting.
+fn obstacle(proxy: &Proxy, is_failing: bool, now: Timestamp) -> Option<String> {
+    const STARTING: [&str; 4] = [
+        c::REASON_PENDING,
+        c::REASON_PROVISIONING,
+        c::REASON_NO_ENDPOINT,
+        c::REASON_PROBE_PENDING,
+    ];
+    let ready = proxy.condition(c::READY).filter(|it| it.status != "True")?;
+    let cause = proxy.condition(c::WITHHELD).unwrap_or(ready);
+    let is_new = until_late(proxy, now) != Some(Duration::ZERO);
+    let is_starting = is_new && !is_failing && STARTING.contains(&cause.reason.as_str());
+    let zone = proxy
+        .zone()
+        .map(|zone| format!(" in zone {zone}"))
+        .unwrap_or_default();
+    (!is_starting).then(|| format!("{}{zone} ({})", proxy.name_any(), cause.reason))
 }
 
 /// Why a member that is not Ready is unlikely to become Ready: the reason of a False condition,

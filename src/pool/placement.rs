@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::conditions as c;
-use crawl_api::pool::{PlacementPolicy, PoolPlacement, ProxyPool};
+use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::{Placement, Proxy, ProxySpec};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-/// How long new members avoid a placement without capacity.
+use super::limits::{self, Price};
+
+/// How long new members avoid a placement that has given a member no machine.
 const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
 /// A spot placement counts as exhausted after more preemptions than this within
@@ -23,9 +25,9 @@ const PREEMPTION_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlacementState {
     pub placement: PoolPlacement,
-    /// It had no capacity recently.
+    /// It has given a member no machine recently.
     pub exhausted: bool,
-    /// It is part of a spread and has refused a member recently, so its old members have to make room for their successors.
+    /// It has had no capacity recently, so in a spread its old members have to make room for their successors.
     pub has_reached_quota: bool,
 }
 
@@ -33,6 +35,10 @@ impl PlacementState {
     /// Whether new members may go there.
     pub(super) fn is_usable(&self) -> bool {
         !self.placement.paused && !self.exhausted
+    }
+
+    pub(super) fn price(&self) -> Price {
+        limits::price_in(&self.placement).unwrap_or_default()
     }
 }
 
@@ -99,12 +105,38 @@ pub(super) fn describe_place(member: &Proxy) -> String {
     )
 }
 
-/// Whether another placement may be better for a member: it lacks capacity, or its instance was
-/// preempted.
+/// Whether a member should leave its placement if that is exhausted: it gets no instance there, or its instance was preempted.
 pub(super) fn is_relocatable(member: &Proxy) -> bool {
-    let provisioned = member.condition(c::PROVISIONED);
-    let preempted = provisioned.is_some_and(|condition| condition.reason == c::REASON_PREEMPTED);
-    preempted || lacks_capacity(member)
+    is_refused(member)
+        || is_braked(member)
+        || reason(member, c::PROVISIONED) == Some(c::REASON_PREEMPTED)
+}
+
+/// Whether a member has no instance because its provider has refused it, or keeps failing.
+fn is_refused(member: &Proxy) -> bool {
+    let has_instance = member
+        .status
+        .as_ref()
+        .is_some_and(|it| it.provider_id.is_some());
+    match reason(member, c::PROVISIONED).filter(|_| !has_instance) {
+        Some(
+            c::REASON_QUOTA_EXCEEDED
+            | c::REASON_FORBIDDEN
+            | c::REASON_INVALID_SPEC
+            | c::REASON_CREDENTIALS_REJECTED,
+        ) => true,
+        Some(c::REASON_PROVIDER_ERROR) => is_braked(member),
+        Some(_) | None => false,
+    }
+}
+
+/// Whether a member may not try, because too many creates have failed in its placement.
+fn is_braked(member: &Proxy) -> bool {
+    reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING)
+}
+
+fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
+    Some(&member.condition(type_)?.reason)
 }
 
 /// Whether a member has no instance because the provider has no quota or capacity for it.
@@ -119,7 +151,7 @@ pub(super) fn lacks_capacity(member: &Proxy) -> bool {
 struct Exhaustion {
     /// The monotonic time at which the placement may be tried again.
     until: Duration,
-    /// In a spread pool, this is the number of instances that the placement had when the cloud refused one more. The pool
+    /// The number of instances that the placement had when the cloud refused one more. The pool
     /// tries it again before `until` if it has fewer.
     quota: Option<usize>,
 }
@@ -149,7 +181,6 @@ impl ExhaustedPlacements {
                 placed[index].push(&**member);
             }
         }
-        let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
         let mut states = Vec::new();
         for (placement, members) in placements.iter().zip(placed) {
             let instances = members.iter().filter(|it| uses_quota(it)).count();
@@ -168,7 +199,7 @@ impl ExhaustedPlacements {
                 let mut staying = members
                     .iter()
                     .filter(|it| it.metadata.deletion_timestamp.is_none());
-                if is_spread && staying.any(|it| lacks_capacity(it)) {
+                if staying.any(|it| lacks_capacity(it)) {
                     entry.quota = Some(instances);
                 }
             }
@@ -203,8 +234,14 @@ fn exhaustion(
     members: &[&Proxy],
     now: Timestamp,
 ) -> Option<&'static str> {
-    if members.iter().any(|member| lacks_capacity(member)) {
-        return Some("has no capacity");
+    // A paused member does not try again, so its refusal may be very old.
+    let mut trying = members.iter().filter(|member| !member.spec.paused);
+    if let Some(refused) = trying.find(|member| is_refused(member)) {
+        return Some(if lacks_capacity(refused) {
+            "has no capacity"
+        } else {
+            "gives a member no machine"
+        });
     }
     let preemptions = members
         .iter()

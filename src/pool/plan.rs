@@ -6,12 +6,12 @@ use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
 use proxy_dial::list::ListedEndpoint;
 
-use super::deletion_order;
+use super::deletion_order::{self, Purpose};
 use super::lease_counts::LeaseCounts;
 use super::listed_members::ListState;
-use super::member::{Member, Outdated, Readiness};
+use super::member::{Member, Readiness};
 use super::placement::PlacementState;
-use super::rollout::{Rollout, Step, failing_successors};
+use super::rollout::{Rollout, Step, failing_successors, moves_elsewhere};
 use super::state::PoolState;
 use super::surplus::plan_surplus;
 
@@ -128,7 +128,7 @@ pub(super) fn plan(state: &PoolState) -> Action {
         rollout.step,
     ) {
         (Balance::Missing(count), _, _, _) => create(state, count), // row: too few
-        (Balance::Excess(count), _, _, _) => choose(state, count, |_| true, shrink), // row: too many
+        (Balance::Excess(count), _, _, _) => choose(state, Purpose::Shrink, count, shrink), // row: too many
         (Balance::Even, false, _, _) => Action::Delete(DeletionReason::NoCapacity, relocated), // row: no capacity where they are
         (Balance::Even, true, false, _) => Action::Patch(patched), // row: changed in place
         (Balance::Even, true, true, Step::Complete) => Action::Nothing, // row: as it should be
@@ -136,13 +136,8 @@ pub(super) fn plan(state: &PoolState) -> Action {
         (Balance::Even, true, true, Step::Wait) => Action::Nothing, // row: roll, waiting
         (Balance::Even, true, true, Step::Create(count)) => create(state, count), // row: roll, surge
         (Balance::Even, true, true, Step::Delete(count)) => {
-            let is_outdated = |member: &Member| {
-                member
-                    .outdated
-                    .is_some_and(|why| why != Outdated::BannedButKept)
-            };
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
-            choose(state, count, is_outdated, delete)
+            choose(state, Purpose::Replace, count, delete)
         }, // row: roll, retire
     }
 }
@@ -189,10 +184,8 @@ fn create(state: &PoolState, count: usize) -> Action {
     if state.expected > 0 {
         return Action::Nothing; // the cache does not show yet where the last members went
     }
-    // Outdated members do not count, so the spread is right when they have gone.
-    let staying = spread.count(state.members.iter().filter(|it| it.outdated.is_none()));
-    let indices: Vec<_> = open.iter().map(|(index, _)| *index).collect();
-    let assigned = spread.assign(staying, &indices, count);
+    let mut assigned = spread.next_placements(state);
+    assigned.truncate(count);
     let chosen = open
         .iter()
         .find(|(index, _)| assigned.first() == Some(index));
@@ -217,13 +210,11 @@ fn shrink(members: Vec<Member>) -> Action {
 /// Chooses the least useful members for an action. If the choice depends on leases, they are counted first.
 fn choose(
     state: &PoolState,
+    purpose: Purpose,
     count: usize,
-    is_candidate: impl Fn(&Member) -> bool,
     action: impl FnOnce(Vec<Member>) -> Action,
 ) -> Action {
-    let candidates = state.members.iter().filter(|member| is_candidate(member));
-    let count = count.min(state.batch_size());
-    let choice = deletion_order::choose(candidates, count, state);
+    let choice = deletion_order::choose(state, purpose, count.min(state.batch_size()));
     match (choice.depends_on_leases, &state.lease_counts) {
         (true, LeaseCounts::NotRead) => Action::CountLeases,
         (true, LeaseCounts::Awaited(_)) => Action::AwaitLeases,
@@ -236,7 +227,8 @@ fn balance(state: &PoolState, rollout: &Rollout) -> Balance {
     let present = state.members.len() + state.expected;
     let max = rollout.desired + rollout.surge;
     if present > max {
-        return match (present - max).min(state.members.len()) {
+        let removable = state.members.iter().filter(|it| Purpose::Shrink.admits(it));
+        return match (present - max).min(removable.count()) {
             0 => Balance::Even,
             excess => Balance::Excess(excess),
         };
@@ -266,15 +258,7 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
     if !placements.iter().any(PlacementState::is_usable) {
         return Vec::new();
     }
-    let is_exhausted = |index: usize| placements.get(index).is_some_and(|state| state.exhausted);
-    let is_stuck = |member: &&Member| match member.placement {
-        Some(index) => member.relocatable && is_exhausted(index),
-        // Its placement was removed from the pool, for example to correct a wrong zone.
-        None => {
-            member.readiness == Readiness::NeverProvisioned
-                && (member.lacks_capacity || member.failure.is_some())
-        },
-    };
+    let is_stuck = |member: &&Member| moves_elsewhere(state, member);
     // These would keep the rollout halted after the owner has removed or paused their broken placement.
     let is_closed = |member: &Member| {
         member
@@ -282,7 +266,7 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
             .is_none_or(|index| placements[index].placement.paused)
     };
     let failing = failing_successors(state).into_iter();
-    let failing = failing.filter(|it| is_closed(it) && !it.is_paused && !is_stuck(it));
+    let failing = failing.filter(|it| is_closed(it) && !is_stuck(it));
     members
         .iter()
         .filter(is_stuck)
@@ -293,8 +277,6 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
 }
 
 fn members_to_patch(state: &PoolState) -> Vec<Member> {
-    let surplus = state.surplus.iter().map(|surplus| &surplus.member);
-    let members = state.members.iter().chain(surplus);
-    let patched = members.filter(|member| member.patch.is_some());
+    let patched = state.live_members().filter(|member| member.patch.is_some());
     patched.take(state.batch_size()).cloned().collect()
 }

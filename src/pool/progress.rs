@@ -9,7 +9,9 @@ use super::rollout::Rollout;
 use super::state::PoolState;
 
 /// Reasons of the pool's conditions that stay until somebody acts.
-const NEEDS_ACTION: [&str; 8] = [
+const NEEDS_ACTION: [&str; 10] = [
+    c::REASON_MEMBERS_PAUSED,
+    c::REASON_UNKNOWN_FIELD,
     c::REASON_ROLLOUT_HALTED,
     c::REASON_REPLICA_LIMIT,
     c::REASON_PRICE_LIMIT,
@@ -28,9 +30,14 @@ pub(super) fn compute_progress(
 ) -> Progress {
     let find = |type_| c::find(conditions, type_);
     let any = |test: fn(&Member) -> bool| state.members.iter().any(test);
-    let mut causes = [c::PROGRESSING, c::WITHHELD, c::LIST_VALID]
-        .into_iter()
-        .filter_map(find);
+    let mut causes = [
+        c::PROGRESSING,
+        c::WITHHELD,
+        c::LIST_VALID,
+        c::REQUESTS_VALID,
+    ]
+    .into_iter()
+    .filter_map(find);
     if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
         return Progress::stalled(cause);
     }

@@ -77,7 +77,19 @@ pub(super) async fn read_bans(ctx: &Context, pool: &ProxyPool) -> Option<BanView
     Some(view)
 }
 
-/// Reads a pool's members. `elapsed` is monotonic time.
+/// All Proxies in the pool's namespace.
+pub(super) fn read_neighbours(pool: &ProxyPool, cache: &Store<Proxy>) -> Vec<Arc<Proxy>> {
+    cache.state_filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace)
+}
+
+/// The cache has no order. The members are sorted by name, so that the same ones lead to the same writes and messages.
+pub(super) fn members_among(pool: &ProxyPool, mut proxies: Vec<Arc<Proxy>>) -> Vec<Arc<Proxy>> {
+    proxies.retain(|proxy| membership::belongs_to(pool, proxy));
+    proxies.sort_unstable_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    proxies
+}
+
+/// Reads a pool's members and placements. `elapsed` is monotonic time.
 pub(super) fn read(
     pool: &ProxyPool,
     cache: &Store<Proxy>,
@@ -86,13 +98,12 @@ pub(super) fn read(
     now: Timestamp,
     elapsed: Duration,
 ) -> Observed {
-    let mut proxies =
-        cache.state_filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace);
+    let neighbours = read_neighbours(pool, cache);
     let taken_names = match pool.list_secret() {
-        Some(_) => proxies.iter().map(|proxy| proxy.name_any()).collect(),
+        Some(_) => neighbours.iter().map(|proxy| proxy.name_any()).collect(),
         None => HashSet::new(),
     };
-    proxies.retain(|proxy| membership::belongs_to(pool, proxy));
+    let proxies = members_among(pool, neighbours);
     let (placements, newly_exhausted) = exhausted.update(pool, &proxies, now, elapsed);
     Observed {
         expected: expectations.unmet(pool, &proxies, elapsed),

@@ -41,7 +41,7 @@ pub(super) struct Rollout {
     pub surge: usize,
     /// How many members must stay available.
     pub min_available: usize,
-    pub updated: usize,
+    /// How many members the rollout still has to replace. Paused ones do not count.
     pub outdated: usize,
     /// There is no capacity for a surge, so members are deleted before others are created.
     pub delete_first: bool,
@@ -63,14 +63,24 @@ impl Rollout {
         } = state;
         let instances = members.len() + expected + terminating;
         let surplus = state.surplus.iter();
-        let reusable = surplus.filter(|it| it.member.outdated.is_none()).count();
+        let reusable = surplus
+            .filter(|it| it.member.outdated.is_none() && !it.member.is_drained)
+            .count();
         let desired = (*replicas).min((instances + reusable).saturating_add(headroom.members));
-        let (old, new): (Vec<_>, Vec<_>) =
-            members.iter().partition(|member| member.outdated.is_some());
+        let (old, new): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_leaving());
         // A rollout that deletes first ends only when the last deleted member is replaced.
         let missing = members.len() + expected < desired;
         let in_progress = !old.is_empty() || (state.delete_first && missing);
-        let delete_first = in_progress && lacks_surge_capacity(state, &new, instances, desired);
+        let room = if in_progress {
+            room_for_successors(state)
+        } else {
+            headroom.members
+        };
+        let is_limited = room == 0
+            && instances <= desired
+            && headroom.limited_by != Some(LimitedBy::PausedPlacements);
+        let delete_first =
+            in_progress && (state.delete_first || is_limited || is_surge_refused(state, &new));
         let surge = if delete_first || old.is_empty() {
             0
         } else {
@@ -87,19 +97,19 @@ impl Rollout {
             desired,
             surge,
             min_available: desired.saturating_sub(unavailable),
-            updated: new.len(),
             outdated: old.len(),
             delete_first,
-            failures: halting_failures(&successors),
+            failures: halting_failures(state, &successors),
             step: Step::Wait,
         };
-        rollout.step = rollout.next_step(state, &old, &new, &successors);
+        rollout.step = rollout.next_step(state, room, &old, &new, &successors);
         rollout
     }
 
     fn next_step(
         &self,
         state: &PoolState,
+        room: usize,
         old: &[&Member],
         new: &[&Member],
         successors: &[&Member],
@@ -119,7 +129,7 @@ impl Rollout {
         let started = new.len() + state.expected;
         let creatable = self
             .creatable(state)
-            .min(state.headroom.members)
+            .min(room)
             .min(self.desired.saturating_sub(started));
         let deletable = self.deletable(state, old, new);
         let (create, delete) = if successors.iter().any(|member| member.available) {
@@ -193,11 +203,13 @@ impl Rollout {
     }
 }
 
-/// Whether an updated member was drained on purpose, or fails and is left out by the requests that the rollout serves. The
+/// Whether an updated member was drained or paused on purpose, or fails and is left out by the requests that the rollout serves. The
 /// rollout cannot make up for such a member, so it would wait for ever.
 fn stays_unavailable(member: &Member, old: &[&Member]) -> bool {
     let is_requested_later = |old: &&Member| matches!(old.outdated, Some(Outdated::Requested(index)) if member.later_requests.contains(&index));
-    member.is_drained || (member.failure.is_some() && old.iter().all(is_requested_later))
+    member.is_drained
+        || member.is_paused
+        || (member.failure.is_some() && old.iter().all(is_requested_later))
 }
 
 /// The updated members that show whether the rollout works. Those that a request has left out show nothing. Neither do those
@@ -216,13 +228,14 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
             || (member.available && Some(member.created) < last_drift)
     };
     let new = new.iter().copied();
-    new.filter(|it| !it.is_drained && !is_older(it)).collect()
+    new.filter(|it| !it.is_drained && !it.is_paused && !is_older(it))
+        .collect()
 }
 
 /// The failing successors of members that have a changed Secret or a request. Other rollouts may date from 0.5.0, and an
 /// upgrade must delete no machine.
 pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
-    let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.outdated.is_some());
+    let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.is_leaving());
     let may_relocate = old
         .iter()
         .filter_map(|it| it.outdated)
@@ -244,26 +257,45 @@ pub(super) fn width(pool: &ProxyPool) -> usize {
     (surge + unavailable).max(1)
 }
 
-/// Whether the pool cannot have an additional member: the provider refused one in this rollout, or
-/// a limit forbids it.
-fn lacks_surge_capacity(
-    state: &PoolState,
-    new: &[&Member],
-    instances: usize,
-    desired: usize,
-) -> bool {
-    let alternative = state.placements.iter().any(PlacementState::is_usable);
-    let refused = !alternative && new.iter().any(|member| member.lacks_capacity);
-    let limited = state.headroom.members == 0
-        && instances <= desired
-        && state.headroom.limited_by != Some(LimitedBy::PausedPlacements);
-    state.delete_first || refused || limited
+/// How many more members the limits allow. In a spread, money for a placement that has its share already is of no use.
+fn room_for_successors(state: &PoolState) -> usize {
+    let spread = state
+        .spread
+        .as_ref()
+        .filter(|_| state.headroom.price_limit.is_some());
+    if spread.is_some_and(|spread| spread.next_placements(state).is_empty()) {
+        return 0;
+    }
+    state.headroom.members
 }
 
-/// The failures of new members if more than a tenth of them fail.
-fn halting_failures(new: &[&Member]) -> Vec<String> {
+/// Whether the provider has no capacity for a new member, and no other placement is left to try.
+fn is_surge_refused(state: &PoolState, new: &[&Member]) -> bool {
+    let has_alternative = state.placements.iter().any(PlacementState::is_usable);
+    !has_alternative
+        && new
+            .iter()
+            .any(|member| member.lacks_capacity && !member.is_paused)
+}
+
+/// Whether a member is stuck in its placement, and the pool replaces it with one in another placement.
+pub(super) fn moves_elsewhere(state: &PoolState, member: &Member) -> bool {
+    let is_stuck = match member.placement {
+        Some(index) => member.relocatable && state.placements[index].exhausted,
+        // Its placement was removed from the pool, for example to correct a wrong zone.
+        None => {
+            member.readiness == Readiness::NeverProvisioned
+                && (member.relocatable || member.failure.is_some())
+        },
+    };
+    is_stuck && !member.is_paused && state.placements.iter().any(PlacementState::is_usable)
+}
+
+/// The failures of new members if more than a tenth of them fail. A member that can still try another placement has not failed.
+fn halting_failures(state: &PoolState, new: &[&Member]) -> Vec<String> {
     let failures: Vec<_> = new
         .iter()
+        .filter(|member| !moves_elsewhere(state, member))
         .filter_map(|member| Some(format!("{}: {}", member.name, member.failure.as_ref()?)))
         .collect();
     if failures.len() * 10 > new.len() {

@@ -1,11 +1,10 @@
-//! Rollouts: a test for each rule, and a simulated pool with random events.
+//! Rollouts: a test for each rule of their arithmetic. `crate::simulation` has the random histories.
 
 use std::collections::BTreeMap;
 
 use crawl_api::pool::{PoolLimits, PoolStrategy};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use proptest::prelude::*;
 
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
@@ -89,6 +88,8 @@ impl Simulation {
             ownerless: Vec::new(),
             expected: 0,
             terminating: self.terminating.len(),
+            paused_terminating: Vec::new(),
+            requests: Vec::new(),
             placements: Vec::new(),
             spread: None,
             headroom: self.headroom(),
@@ -134,6 +135,11 @@ impl Simulation {
             available: *health == Health::Available,
             failure: (*health == Health::Failing).then(|| "ConnectionRefused: m".into()),
             outdated: (*template != self.template).then_some(Outdated::Template),
+            due_since: None,
+            has_old_password: false,
+            obstacle: None,
+            price: 0,
+            has_lost_finalizer: false,
             patch: None,
             has_outdated_status: false,
             created: Timestamp::from_second(i64::try_from(*id).unwrap()).unwrap(),
@@ -515,80 +521,4 @@ fn outdated_members_that_do_not_work_are_deleted_first() {
     pool.members.last_mut().unwrap().health = Health::Available;
     pool.settle();
     assert_eq!(pool.terminating, [2]);
-}
-
-/// An event of the simulation.
-#[derive(Clone, Debug)]
-enum Event {
-    Scale(usize),
-    Template { works: bool },
-    Fail(usize),
-    Lease(usize, i32),
-    Quota(usize),
-    Limit(Option<u32>),
-    Tick,
-}
-
-fn event() -> impl Strategy<Value = Event> {
-    prop_oneof![
-        2 => (0..12_usize).prop_map(Event::Scale),
-        2 => any::<bool>().prop_map(|works| Event::Template { works }),
-        2 => (0..12_usize).prop_map(Event::Fail),
-        3 => (0..12_usize, 0..4_i32).prop_map(|(index, leases)| Event::Lease(index, leases)),
-        1 => (0..14_usize).prop_map(Event::Quota),
-        1 => prop::option::of(1..14_u32).prop_map(Event::Limit),
-        6 => Just(Event::Tick),
-    ]
-}
-
-proptest! {
-    /// `Simulation::check` has the limits.
-    #[test]
-    fn after_any_events_the_limits_hold_and_all_members_are_updated(
-        replicas in 0..10_usize,
-        surge in 0..4_i32,
-        unavailable in 0..3_i32,
-        events in prop::collection::vec(event(), 0..40),
-    ) {
-        let mut pool = Simulation::new(replicas, surge, unavailable);
-        for event in events {
-            match event {
-                Event::Scale(replicas) => pool.replicas = replicas,
-                Event::Template { works } => pool.change_template(works),
-                Event::Fail(index) => {
-                    if let Some(model) = pool.members.get_mut(index) {
-                        model.health = Health::Failing;
-                    }
-                },
-                Event::Lease(index, leases) => {
-                    if let Some(model) = pool.members.get_mut(index) {
-                        model.leases = leases;
-                    }
-                },
-                Event::Quota(quota) => pool.quota = quota,
-                Event::Limit(limit) => pool.limit = limit,
-                Event::Tick => pool.tick(),
-            }
-            pool.settle();
-        }
-        pool.quota = usize::MAX;
-        pool.change_template(true);
-        for _ in 0..100 {
-            pool.settle();
-            pool.tick();
-        }
-        pool.settle();
-        let present = pool.members.len();
-        // A limit deletes no members, so there may be more than it allows.
-        let least = pool.limit.map_or(pool.replicas, |limit| {
-            pool.replicas.min(usize::try_from(limit).unwrap())
-        });
-        prop_assert!((least..=pool.replicas).contains(&present), "{present} members");
-        // Above the limit, a rollout deletes nothing, because deleted members could not be
-        // replaced.
-        if pool.limit.is_none_or(|limit| present <= usize::try_from(limit).unwrap()) {
-            prop_assert_eq!(pool.updated(), present);
-        }
-        prop_assert_eq!(pool.available(), present);
-    }
 }

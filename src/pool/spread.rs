@@ -5,8 +5,10 @@
 
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 
+use super::limits::{self, Price};
 use super::member::Member;
 use super::placement;
+use super::state::PoolState;
 
 /// How full a placement is for its weight. The next member goes where the load stays lowest, and the next one to go is taken
 /// from where it is highest.
@@ -60,7 +62,7 @@ impl Spread {
     }
 
     /// Assigns new members to the `open` placements. Returns the placement of each, the most urgent first.
-    pub(super) fn assign(&self, mut counts: Vec<usize>, open: &[usize], new: usize) -> Vec<usize> {
+    fn assign(&self, mut counts: Vec<usize>, open: &[usize], new: usize) -> Vec<usize> {
         let next = || {
             let open = open.iter().copied();
             let index = open.min_by_key(|index| self.load(*index, counts[*index] + 1))?;
@@ -68,6 +70,63 @@ impl Spread {
             Some(index)
         };
         std::iter::from_fn(next).take(new).collect()
+    }
+
+    /// The placements of the members that the pool still has to create and can afford now, the most urgent first. Members that
+    /// are leaving do not count, so the spread is right when they have gone.
+    pub(super) fn next_placements(&self, state: &PoolState) -> Vec<usize> {
+        let staying = self.count(state.members.iter().filter(|it| !it.is_leaving()));
+        let affordable: Vec<_> = state
+            .headroom
+            .placements
+            .iter()
+            .map(|(index, _)| *index)
+            .collect();
+        let Some(limit) = state.headroom.price_limit else {
+            return self.assign(staying, &affordable, state.batch_size());
+        };
+        let mut planned = self.plan_within(state, limit, staying.clone());
+        planned.retain(|index| affordable.contains(index));
+        // A member that is missing is worse than an uneven spread, unless a deletion is about to free the money.
+        let is_short = state.members.len() < state.replicas
+            && state.terminating == state.paused_terminating.len();
+        if planned.is_empty() && is_short {
+            return self.assign(staying, &affordable, 1);
+        }
+        planned
+    }
+
+    /// Assigns all members that the pool still has to create, with the money that it has once the leaving ones are gone. So a
+    /// shortage that lasts only during an update does not decide where a machine stays.
+    fn plan_within(&self, state: &PoolState, limit: Price, mut counts: Vec<usize>) -> Vec<usize> {
+        let open = placement::candidates(&state.placements);
+        let price = |index: usize| state.placements[index].price();
+        let cheapest = open
+            .iter()
+            .map(|index| price(*index))
+            .min()
+            .unwrap_or_default();
+        let staying: Vec<_> = state.members.iter().filter(|it| !it.is_leaving()).collect();
+        let surplus = state.surplus.iter().map(|it| &it.member);
+        let mut money = limit.saturating_sub(limits::sum(
+            staying.iter().copied().chain(surplus).map(|it| it.price),
+        ));
+        let mut planned = Vec::new();
+        while staying.len() + planned.len() < state.replicas {
+            // The size matters more than the spread, so the cheapest price is reserved for each member that comes later.
+            let later = state.replicas - staying.len() - planned.len() - 1;
+            let reserve = cheapest.saturating_mul(later.try_into().unwrap_or(Price::MAX));
+            let most = money.saturating_sub(reserve).max(cheapest).min(money);
+            let fitting = open.iter().copied().filter(|index| price(*index) <= most);
+            let Some(index) = fitting.min_by_key(|index| self.load(*index, counts[*index] + 1))
+            else {
+                break;
+            };
+            counts[index] += 1;
+            money -= price(index);
+            planned.push(index);
+        }
+        planned
     }
 
     /// If these members leave one after the other, returns the load of each one's placement before it leaves.

@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crawl_api::pool::{PoolStrategy, ProxyPool};
+use crawl_api::proxy::Proxy;
+use crawl_api::replace_request::RequestProgress;
 use jiff::Timestamp;
+use kube::ResourceExt;
 
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::listed_members::ListState;
-use super::member::Member;
-use super::placement::{self, PlacementState};
+use super::member::{self, Member};
+use super::placement::PlacementState;
 use super::plan::batch_size;
 use super::read::Observed;
+use super::requests;
 use super::spread::Spread;
 use super::surplus::SurplusMember;
 use super::template::Template;
@@ -35,6 +39,9 @@ pub(super) struct PoolState {
     pub expected: usize,
     /// Members that are being deleted. Their instances may still exist.
     pub terminating: usize,
+    /// The names of those among them that are paused, so that their deletion waits.
+    pub paused_terminating: Vec<String>,
+    pub requests: Vec<RequestProgress>,
     pub placements: Vec<PlacementState>,
     /// `None` if the placements are an order of preference.
     pub spread: Option<Spread>,
@@ -68,8 +75,14 @@ impl PoolState {
         let template = Template::of(pool);
         let mut members: Vec<_> = proxies
             .iter()
-            .filter(|proxy| proxy.metadata.deletion_timestamp.is_none())
-            .map(|proxy| (Arc::clone(proxy), Member::new(pool, &template, proxy, now)))
+            .zip(member::template_changes(proxies, now))
+            .filter(|(proxy, _)| proxy.metadata.deletion_timestamp.is_none())
+            .map(|(proxy, changed)| {
+                (
+                    Arc::clone(proxy),
+                    Member::new(pool, &template, proxy, changed, now),
+                )
+            })
             .filter(|(_, member)| !expected.deleted.contains_key(&member.uid))
             .map(|(proxy, mut member)| {
                 if expected.patched.contains_key(&member.uid) {
@@ -102,9 +115,9 @@ impl PoolState {
             ),
         };
         // Terminating members count too, because their instances still cost money.
-        let placed: Vec<_> = proxies
+        let prices: Vec<_> = proxies
             .iter()
-            .map(|proxy| placement::index_of(pool, proxy))
+            .map(|proxy| limits::price_of(pool, proxy))
             .collect();
         let expected = expected.created.len();
         let limits = pool.spec.limits.clone().unwrap_or_default();
@@ -117,14 +130,16 @@ impl PoolState {
             list,
             ownerless,
             terminating: proxies.len() - members.len() - surplus.len(),
+            paused_terminating: paused_terminating(proxies),
+            requests: requests::compute_progress(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected,
-            headroom: limits::compute_headroom(&limits, placements, &placed, expected),
+            headroom: limits::compute_headroom(&limits, placements, &prices, expected),
             unpriced: match limits.price_per_hour {
-                Some(_) => limits::count_unpriced(placements, &placed),
+                Some(_) => prices.iter().filter(|price| price.is_none()).count(),
                 None => 0,
             },
-            price_per_hour: limits::price_per_hour(placements, &placed),
+            price_per_hour: limits::price_per_hour(placements, &prices),
             placements: placements.clone(),
             spread: Spread::of(pool),
             strategy: pool.spec.strategy.clone(),
@@ -143,6 +158,12 @@ impl PoolState {
         }
     }
 
+    /// The members that are not being deleted, including the surplus ones.
+    pub(super) fn live_members(&self) -> impl Iterator<Item = &Member> {
+        let surplus = self.surplus.iter().map(|surplus| &surplus.member);
+        self.members.iter().chain(surplus)
+    }
+
     /// How many members this pass creates, changes or deletes at most.
     pub(super) fn batch_size(&self) -> usize {
         batch_size(self.members.len() + self.surplus.len() + self.terminating)
@@ -151,4 +172,15 @@ impl PoolState {
     pub(super) fn first_batch<T: Clone>(&self, all: &[T]) -> Vec<T> {
         all.iter().take(self.batch_size()).cloned().collect()
     }
+}
+
+pub(super) fn paused_terminating(members: &[Arc<Proxy>]) -> Vec<String> {
+    let waits = |it: &&Arc<Proxy>| {
+        it.spec.paused && it.is_managed() && it.metadata.deletion_timestamp.is_some()
+    };
+    members
+        .iter()
+        .filter(waits)
+        .map(|it| it.name_any())
+        .collect()
 }

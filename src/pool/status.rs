@@ -13,9 +13,13 @@ use super::lease_counts::LeaseCounts;
 use super::limits::{LimitedBy, SUPPORTED_MEMBERS};
 use super::listed_members::ListState;
 use super::member::{Member, Readiness};
+use super::obstacles::{
+    compute_overdue_passwords, compute_paused, describe_wait, withheld_by_pause,
+};
 use super::placement_status::compute_placements_met;
 use super::plan::{Action, plan};
 use super::progress::compute_progress;
+use super::requests::compute_requests_valid;
 use super::rollout::Rollout;
 use super::state::PoolState;
 use super::surplus::compute_shrinking;
@@ -46,17 +50,21 @@ pub(super) fn compute_status(
     }
     set(ready(state, failure));
     set(progressing(state, &rollout));
-    match withheld(state, &rollout) {
-        Some(condition) => set(condition),
-        None => c::remove(&mut conditions, c::WITHHELD),
-    }
-    match too_large(state) {
-        Some(condition) => c::set(&mut conditions, condition, generation, now),
-        None => c::remove(&mut conditions, c::SIZE_SUPPORTED),
-    }
-    match compute_placements_met(state, &rollout) {
-        Some(condition) => c::set(&mut conditions, condition, generation, now),
-        None => c::remove(&mut conditions, c::PLACEMENTS_MET),
+    let only_while_present = [
+        (c::WITHHELD, withheld(state, &rollout)),
+        (c::SIZE_SUPPORTED, too_large(state)),
+        (c::PLACEMENTS_MET, compute_placements_met(state, &rollout)),
+        (c::REQUESTS_VALID, compute_requests_valid(pool, state)),
+        (
+            c::PASSWORDS_ROTATED,
+            compute_overdue_passwords(state, &rollout, now),
+        ),
+    ];
+    for (type_, condition) in only_while_present {
+        match condition {
+            Some(condition) => c::set(&mut conditions, condition, generation, now),
+            None => c::remove(&mut conditions, type_),
+        }
     }
     if state.surplus.is_empty() {
         c::remove(&mut conditions, c::SHRINKING);
@@ -92,6 +100,7 @@ pub(super) fn compute_status(
             .filter(|members| *members > 0),
         grows_for_cooldowns: grows_for_cooldowns(state, &rollout),
         ban_replacement: None,
+        replace_requests: state.requests.clone(),
         price_per_hour: state.price_per_hour.clone(),
         selector: Some(format!("{}={}", names::LABEL_POOL, pool.name_any())),
         conditions,
@@ -116,6 +125,24 @@ pub(super) fn with_unreadable_member(
         pool.metadata.generation,
         now,
     );
+    status
+}
+
+/// The stored status of a pool that is being deleted. It names the paused members, for which a deletion in the foreground waits.
+pub(super) fn of_deleted_pool(
+    pool: &ProxyPool,
+    paused: &[String],
+    now: Timestamp,
+) -> ProxyPoolStatus {
+    let mut status = pool.status.clone().unwrap_or_default();
+    if let Some(withheld) = withheld_by_pause(paused.iter().cloned()) {
+        c::set(
+            &mut status.conditions,
+            withheld,
+            pool.metadata.generation,
+            now,
+        );
+    }
     status
 }
 
@@ -153,7 +180,6 @@ fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {
     let PoolState {
         replicas,
         members,
-        headroom,
         unpriced,
         ..
     } = state;
@@ -170,9 +196,8 @@ fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {
         .filter(|member| member.readiness == Readiness::Ready)
         .count();
     let mut message = format!("{ready} of {replicas} members are ready");
-    let paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
-    if ready < *replicas && members.len() < *replicas && paused {
-        message += "; every placement is paused, so no member is created";
+    if ready < *replicas {
+        message += &describe_wait(state, members.len() < *replicas);
     }
     if *unpriced > 0 {
         message = format!(
@@ -190,18 +215,25 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
     let condition =
         |status, reason, message| ConditionUpdate::new(c::PROGRESSING, status, reason, message);
     let Rollout {
-        updated,
-        outdated,
         delete_first,
         failures,
         ..
     } = rollout;
-    if *outdated == 0 && !delete_first {
+    let outdated = state
+        .live_members()
+        .filter(|it| it.outdated.is_some())
+        .count();
+    let updated = state
+        .members
+        .iter()
+        .filter(|it| it.outdated.is_none())
+        .count();
+    if outdated == 0 && !delete_first {
         let message = "all members match the template".to_owned();
         return condition(true, c::REASON_ROLLOUT_COMPLETE, message);
     }
     let progress = format!("{updated} of {} members are updated", updated + outdated);
-    if !failures.is_empty() {
+    if (rollout.outdated > 0 || *delete_first) && !failures.is_empty() {
         let mut described = failures
             .iter()
             .take(MAX_FAILURES)
@@ -235,27 +267,43 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
                  replicas to the capacity of the provider, or raise strategy.maxUnavailable"
             );
         }
+        message += &describe_wait(state, true);
         return condition(true, c::REASON_DELETING_FIRST, message);
     }
-    let message = match state.terminating {
+    let mut message = match state.terminating {
         0 => progress,
         terminating => format!("{progress}, {terminating} are being deleted"),
     };
+    message += &describe_wait(state, true);
     condition(true, c::REASON_ROLLING_OUT, message)
 }
 
 /// Why the pool has fewer members than `replicas`, or keeps outdated ones.
 fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
-    let condition =
-        |reason, message| Some(ConditionUpdate::new(c::WITHHELD, true, reason, message));
     if let LeaseCounts::Awaited(error) = &state.lease_counts
         && plan(state) == Action::AwaitLeases
     {
         let message = format!(
             "members have to be deleted, but it is unknown which of them have leases: {error}"
         );
-        return condition(c::REASON_LEASE_API_UNAVAILABLE, message);
+        return Some(ConditionUpdate::new(
+            c::WITHHELD,
+            true,
+            c::REASON_LEASE_API_UNAVAILABLE,
+            message,
+        ));
     }
+    match (compute_paused(state, rollout), limited(state, rollout)) {
+        (Some(paused), Some(mut limited)) => {
+            limited.message = format!("{}. Also, {}", limited.message, paused.message);
+            Some(limited)
+        },
+        (paused, limited) => paused.or(limited),
+    }
+}
+
+/// The condition `Withheld`, if a limit is in the way.
+fn limited(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     let replicas = state.replicas;
     let blocked = rollout.is_blocked_by_limit(state);
     if !blocked && rollout.desired >= replicas {
@@ -282,5 +330,5 @@ fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     } else {
         format!("{limit} allows {} of {replicas} members", rollout.desired)
     };
-    condition(reason, message)
+    Some(ConditionUpdate::new(c::WITHHELD, true, reason, message))
 }

@@ -14,6 +14,7 @@ use runtime_kit::plural::count;
 
 use super::lease_counts::LeaseCounts;
 use super::member::{Member, Outdated, Readiness};
+use super::obstacles;
 use super::plan::{Action, DeletionReason};
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
@@ -24,9 +25,6 @@ const NOTICE: SignedDuration = SignedDuration::from_mins(5);
 /// No event reports the end of a lease, so the pool asks the lease API: at first often, later rarely.
 const MIN_POLL: Duration = Duration::from_secs(1);
 const MAX_POLL: Duration = Duration::from_secs(15);
-
-/// How many members the condition names.
-const MAX_NAMES: usize = 3;
 
 /// A member that goes when its leases have ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +46,10 @@ pub(super) struct SurplusMember {
 impl SurplusMember {
     pub(super) fn new(pool: &ProxyPool, proxy: &Proxy, member: Member, now: Timestamp) -> Self {
         let since = proxy.surplus_since();
-        let timeout = pool.spec.surplus_timeout_seconds;
+        let timeout = pool
+            .spec
+            .surplus_timeout_seconds
+            .filter(|_| !member.is_paused);
         let timeout = timeout.map(|seconds| SignedDuration::from_secs(seconds.into()));
         let deadline = since
             .zip(timeout)
@@ -99,13 +100,17 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
         return Some(Action::CountLeases);
     }
     let delete = |reason, applies: &dyn Fn(&SurplusMember) -> bool| {
-        let chosen = state.surplus.iter().filter(|surplus| applies(surplus));
+        let chosen = state
+            .surplus
+            .iter()
+            .filter(|surplus| !surplus.member.is_paused && applies(surplus));
         let members: Vec<_> = chosen.map(|surplus| surplus.member.clone()).collect();
         (!members.is_empty()).then(|| Action::Delete(reason, state.first_batch(&members)))
     };
     // A template that does not work must not cost any lease, so the other members are replaced first.
     let mut members = state.members.iter();
-    let is_rolled_out = !members.any(|member| member.outdated.is_some_and(Outdated::is_by_owner));
+    let is_rolled_out = !members
+        .any(|member| member.is_leaving() && member.outdated.is_some_and(Outdated::is_by_owner));
     let is_due = |surplus: &SurplusMember| {
         let outdated = surplus.member.outdated;
         outdated == Some(Outdated::Age)
@@ -124,6 +129,8 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         // The marks are from before the pool had a list, which alone decides about its members now.
         return candidates.iter().map(|it| it.member.clone()).collect();
     }
+    // The owner has retired these.
+    candidates.retain(|surplus| !surplus.member.is_drained);
     // Among equals, the one that is closest to its deadline comes first.
     candidates.sort_by_cached_key(|surplus| {
         let Member { outdated, name, .. } = &surplus.member;
@@ -143,7 +150,9 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         Step::Create(surge) => surge,
         Step::Complete | Step::Delete(_) | Step::Wait | Step::Halt => {
             let members = state.members.iter();
-            members.filter(|member| member.failure.is_some()).count()
+            members
+                .filter(|member| member.failure.is_some() && !member.is_paused)
+                .count()
         },
     };
     let mut reused = Vec::new();
@@ -202,9 +211,5 @@ fn describe_leases(mut busy: Vec<&Member>, leases: &LeaseCounts) -> Option<Strin
         0 => format!("the lease API has not confirmed that for {}", member.name),
         active => format!("{} has {}", member.name, count(active, "lease")),
     };
-    let mut parts: Vec<_> = busy.iter().take(MAX_NAMES).map(describe).collect();
-    if busy.len() > MAX_NAMES {
-        parts.push(format!("and {} more", busy.len() - MAX_NAMES));
-    }
-    (!parts.is_empty()).then(|| parts.join(", "))
+    obstacles::first_few(busy.iter().map(describe))
 }

@@ -1,9 +1,10 @@
 //! Compares members with the pool's template. Pure.
 
 use crawl_api::names;
-use crawl_api::pool::ProxyPool;
+use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::Proxy;
-use kube::ResourceExt;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::{Resource, ResourceExt};
 use serde_json::{Map, Value, json};
 
 use super::last_applied;
@@ -66,7 +67,8 @@ impl Template {
         ]
     }
 
-    pub(super) fn compare(&self, member: &Proxy) -> Difference {
+    /// `placement` is the one of the pool's placements that the member is in.
+    pub(super) fn compare(&self, member: &Proxy, placement: Option<&PoolPlacement>) -> Difference {
         let annotation = |key: &str| member.annotations().get(key).map(String::as_str);
         let (replace, patch) =
             match spec_hash::compare(annotation(names::ANNOTATION_TEMPLATE_HASH), &self.revision) {
@@ -79,7 +81,7 @@ impl Template {
             };
         Difference {
             replace,
-            patch: self.with_label(member, patch),
+            patch: self.with_own_metadata(member, placement, patch),
         }
     }
 
@@ -116,10 +118,22 @@ impl Template {
         }
     }
 
-    /// Adds the pool's label if the member lacks it, even if the member is outdated. Leases are
-    /// counted by this label.
-    fn with_label(&self, member: &Proxy, patch: Option<MemberPatch>) -> Option<MemberPatch> {
-        if member.labels().get(names::LABEL_POOL) == Some(&self.pool) {
+    /// Adds what the pool keeps in the metadata of every member, even of an outdated one: the label by which leases are counted,
+    /// the price of its placement, and an ownerReference that holds up the pool's deletion.
+    fn with_own_metadata(
+        &self,
+        member: &Proxy,
+        placement: Option<&PoolPlacement>,
+        patch: Option<MemberPatch>,
+    ) -> Option<MemberPatch> {
+        let lacks_label = member.labels().get(names::LABEL_POOL) != Some(&self.pool);
+        let recorded_price = member.annotations().get(names::ANNOTATION_PRICE_PER_HOUR);
+        let price = placement.map(|it| it.price_per_hour.as_ref());
+        let new_price = price.filter(|price| *price != recorded_price);
+        let weak_owner = member
+            .pool()
+            .filter(|it| it.block_owner_deletion != Some(true));
+        if !lacks_label && new_price.is_none() && weak_owner.is_none() {
             return patch;
         }
         let mut patch = patch.unwrap_or_else(|| {
@@ -130,7 +144,30 @@ impl Template {
                 adopts: true,
             }
         });
-        patch.patch["metadata"]["labels"][names::LABEL_POOL] = json!(self.pool);
+        let metadata = &mut patch.patch["metadata"];
+        if lacks_label {
+            metadata["labels"][names::LABEL_POOL] = json!(self.pool);
+        }
+        if let Some(price) = new_price {
+            metadata["annotations"][names::ANNOTATION_PRICE_PER_HOUR] = json!(price);
+        }
+        if let Some(pool) = weak_owner {
+            let mut owners = member.owner_references().to_vec();
+            for owner in owners.iter_mut().filter(|it| it.uid == pool.uid) {
+                owner.block_owner_deletion = Some(true);
+            }
+            // A merge patch replaces the whole list, so it must not bring back an owner that was just removed.
+            metadata["resourceVersion"] = json!(member.resource_version());
+            metadata["ownerReferences"] = json!(owners);
+        }
         Some(patch)
     }
+}
+
+/// The ownerReference of a member. With a deletion in the foreground, the pool exists until its last member is gone.
+pub(super) fn owner_reference(pool: &ProxyPool) -> Option<OwnerReference> {
+    Some(OwnerReference {
+        block_owner_deletion: Some(true),
+        ..pool.controller_owner_ref(&())?
+    })
 }

@@ -533,6 +533,7 @@ fn a_member_without_capacity_is_replaced_in_another_placement_for_15_minutes() {
 #[test]
 fn correcting_a_placement_replaces_only_the_members_that_failed_in_it() {
     let mut pool = placed(2);
+    pool.spec.placements.truncate(1);
     let mut refused = member_at(&pool, "refused", 0);
     set_not_provisioned(&mut refused, conditions::REASON_INVALID_SPEC);
     let members = [

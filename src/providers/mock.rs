@@ -63,6 +63,15 @@ impl ProviderConfig for MockConfig {
     }
 }
 
+/// The provider of a cloud that this client calls.
+#[cfg(test)]
+pub(crate) fn with_client(client: Client) -> Arc<dyn Provider> {
+    Arc::new(Mock {
+        client,
+        default_zone: default_zone(),
+    })
+}
+
 struct Mock {
     client: Client,
     default_zone: String,

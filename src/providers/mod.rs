@@ -10,7 +10,7 @@ mod digitalocean;
 mod ec2;
 mod gcp;
 mod hetzner;
-mod mock;
+pub(crate) mod mock;
 
 mod config_checks;
 mod credentials_file;

@@ -17,8 +17,8 @@ use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
 
 use super::budget::Withheld;
-use super::budget_state::CreateFailure;
 use super::context::Context;
+use super::failed_creates::CreateFailure;
 use super::failure::{Error, ProvisioningFailure};
 use super::in_memory_state::Creates;
 use super::instance_credentials::{self, InstanceCredentials};
@@ -176,13 +176,21 @@ struct Executor<'a> {
 impl Executor<'_> {
     async fn execute(&mut self, action: Action) -> Result<Effect, Error> {
         match action {
-            Action::Wait
-            | Action::AwaitBudget
-            | Action::AwaitInstance
-            | Action::Drain(_)
-            | Action::AwaitDeletion => Ok(Effect::Nothing),
+            Action::AwaitBudget | Action::AwaitInstance | Action::AwaitDeletion => {
+                Ok(Effect::Nothing)
+            },
+            Action::Wait | Action::Drain(_) => {
+                // A deletion in the foreground has deleted the Secrets, which the remaining leases still need.
+                if object::is_deleting(self.proxy) && self.proxy.endpoint().is_some() {
+                    self.keep_credentials().await;
+                }
+                Ok(Effect::Nothing)
+            },
             Action::AwaitRunning => self.record_instance().await,
             Action::PublishEndpoint => {
+                if self.proxy.endpoint().is_none() {
+                    self.ctx.budgets.record_running(self.proxy);
+                }
                 self.mark_secret().await;
                 self.record_instance().await
             },
@@ -243,13 +251,17 @@ impl Executor<'_> {
 
     /// Writes what is needed to keep the instance in use after a change of its Secrets, unless its create has written that.
     async fn record_instance(&mut self) -> Result<Effect, Error> {
-        if let Some(credentials) = self.observed.instance_credentials.clone() {
-            instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
-        }
+        self.keep_credentials().await;
         if instance::has_hash_of_request(self.proxy, self.observed) {
             return self.store_hash().await;
         }
         Ok(Effect::Nothing)
+    }
+
+    async fn keep_credentials(&self) {
+        if let Some(credentials) = self.observed.instance_credentials.clone() {
+            instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
+        }
     }
 
     async fn add_finalizer(&mut self) -> Result<Effect, Error> {

@@ -28,11 +28,6 @@ const LOSS_MINIMUM: usize = 3;
 pub(super) const LOSS_WINDOW: Duration = Duration::from_mins(10);
 /// How long a failed instance of a proxy counts.
 pub(super) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
-/// How long a failed create counts.
-pub(super) const FAILED_CREATES_WINDOW: Duration = Duration::from_mins(15);
-/// After more failed creates than this, only one is tried every [`FAILED_CREATES_PAUSE`].
-pub(super) const MAX_FAILED_CREATES: usize = 3;
-const FAILED_CREATES_PAUSE: Duration = Duration::from_mins(5);
 /// The window of `limits.createsPerHour`.
 pub(super) const CREATES_WINDOW: Duration = Duration::from_hours(1);
 
@@ -76,17 +71,6 @@ pub(super) struct Fleet {
     /// For messages: `pool eu` or `namespace crawlers`.
     pub name: String,
     pub members: Vec<FleetMember>,
-}
-
-/// The recent creates of a fleet, as ages.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct RecentCreates {
-    /// Within [`CREATES_WINDOW`]: creates that succeeded or had no response.
-    pub created: Vec<Duration>,
-    /// Within [`FAILED_CREATES_WINDOW`].
-    pub failed: Vec<Duration>,
-    /// `limits.createsPerHour`.
-    pub limit: Option<u32>,
 }
 
 impl FleetMember {
@@ -274,42 +258,24 @@ pub(super) fn check_recreation(fleet: &Fleet, recreated: &[String]) -> Result<()
     })
 }
 
-/// Checks whether one more instance may be created.
-pub(super) fn check_creation(fleet: &Fleet, creates: &RecentCreates) -> Result<(), Withheld> {
-    let RecentCreates {
-        created,
-        failed,
-        limit,
-    } = creates;
-    if let Some(limit) = limit
-        && created.len() >= usize::try_from(*limit).unwrap_or(usize::MAX)
-    {
-        let oldest = created.iter().max().copied().unwrap_or_default();
-        return Err(Withheld {
-            reason: c::REASON_CREATE_LIMIT,
-            message: format!(
-                "limits.createsPerHour of {} is {limit}, and {limit} instances were created",
-                fleet.name
-            ),
-            retry_after: Some(CREATES_WINDOW.saturating_sub(oldest)),
-        });
+/// Checks `limits.createsPerHour`. `ages` are those of the creates within [`CREATES_WINDOW`] that succeeded or had no response.
+pub(super) fn check_create_limit(
+    fleet: &Fleet,
+    limit: u32,
+    ages: &[Duration],
+) -> Result<(), Withheld> {
+    if ages.len() < usize::try_from(limit).unwrap_or(usize::MAX) {
+        return Ok(());
     }
-    let newest = created.iter().chain(failed).min();
-    let newest = newest.copied().unwrap_or(Duration::MAX);
-    if failed.len() > MAX_FAILED_CREATES && newest < FAILED_CREATES_PAUSE {
-        return Err(Withheld {
-            reason: c::REASON_CREATES_FAILING,
-            message: format!(
-                "more than {MAX_FAILED_CREATES} instances of {} could not be created within {} min; one \
-                 is tried every {} min",
-                fleet.name,
-                FAILED_CREATES_WINDOW.as_secs() / 60,
-                FAILED_CREATES_PAUSE.as_secs() / 60
-            ),
-            retry_after: Some(FAILED_CREATES_PAUSE.saturating_sub(newest)),
-        });
-    }
-    Ok(())
+    let oldest = ages.iter().max().copied().unwrap_or_default();
+    Err(Withheld {
+        reason: c::REASON_CREATE_LIMIT,
+        message: format!(
+            "limits.createsPerHour of {} is {limit}, and {limit} instances were created",
+            fleet.name
+        ),
+        retry_after: Some(CREATES_WINDOW.saturating_sub(oldest)),
+    })
 }
 
 #[cfg(test)]

@@ -17,7 +17,8 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 
-use super::budget::{self, Budget, Fleet, FleetMember, RecentCreates, Withheld};
+use super::budget::{self, Budget, Fleet, FleetMember, Withheld};
+use super::failed_creates::{CreateFailure, FailedCreates, Place};
 
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,9 +61,8 @@ struct BudgetState {
     creating: BTreeMap<String, Duration>,
     /// Creates that succeeded, by the time of the request.
     created: Vec<(Duration, String)>,
-    failed: Vec<(Duration, String)>,
-    /// Creates without a response. They count as failed until the instance is found.
-    without_response: Vec<(Duration, String)>,
+    /// Only the places that have failed lately.
+    failed: HashMap<Place, FailedCreates>,
     /// The last refusal of each budget in a large fleet.
     refusals: Vec<Refusal>,
     /// The generation and the last `kubectl px resume` of the pool when all its waiting members were last woken.
@@ -76,19 +76,6 @@ struct Refusal {
     /// The resourceVersion of the pool.
     pool_version: Option<String>,
     withheld: Withheld,
-}
-
-/// Why a create did not lead to a running instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CreateFailure {
-    /// No request was made: a rate limit, or rejected credentials.
-    NotSent,
-    /// The provider refused it, immediately or after it had accepted it.
-    Refused,
-    /// There was no response, so the instance may exist.
-    NoResponse,
-    /// The instance did not run in time.
-    NeverRan,
 }
 
 impl Budgets {
@@ -148,15 +135,12 @@ impl Budgets {
                     })?;
                 }
                 let limits = pool.and_then(|pool| pool.spec.limits.as_ref());
-                let limit = limits.and_then(|limits| limits.creates_per_hour);
-                let failed = state.failed.len() + state.without_response.len();
-                // Only when it is needed: for each create of a new pool, the time would grow with the square of its size.
-                if limit.is_some() || failed > budget::MAX_FAILED_CREATES {
-                    let creates = RecentCreates {
-                        limit,
-                        ..state.recent_creates(&uid, key.pool.is_some(), elapsed)
-                    };
-                    budget::check_creation(&key.without_members(pool), &creates)?;
+                if let Some(limit) = limits.and_then(|limits| limits.creates_per_hour) {
+                    let ages = state.ages_of_creates(&uid, elapsed);
+                    budget::check_create_limit(&key.without_members(pool), limit, &ages)?;
+                }
+                if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
+                    failed.take_turn(&uid, elapsed)?;
                 }
                 state.creating.insert(uid, elapsed);
                 return Ok(());
@@ -238,9 +222,20 @@ impl Budgets {
     /// Records that the requested instance exists.
     pub(super) fn record_created(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
-            state.without_response.retain(|(_, by)| *by != uid);
+            if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
+                failed.record_found(&uid);
+            }
             if let Some(at) = state.creating.remove(&uid) {
                 state.created.push((at, uid));
+            }
+        });
+    }
+
+    /// Records that a new instance runs.
+    pub(super) fn record_running(&self, proxy: &Proxy) {
+        self.edit(proxy, |state, _| {
+            if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
+                failed.record_running();
             }
         });
     }
@@ -253,24 +248,20 @@ impl Budgets {
         elapsed: Duration,
     ) {
         self.edit(proxy, |state, uid| {
+            let failed = state.failed.entry(Place::of(proxy)).or_default();
             // An earlier create without a response may have made an instance.
-            let may_exist = state.without_response.iter().any(|(_, by)| *by == uid);
-            match failure {
-                CreateFailure::NotSent => {
-                    if !may_exist {
-                        state.creating.remove(&uid);
-                    }
-                },
-                CreateFailure::Refused => {
-                    let last = state.created.iter().rposition(|(_, by)| *by == uid);
-                    // If no create is reserved, the provider has refused one that it had accepted.
-                    if !may_exist && let (None, Some(last)) = (state.creating.remove(&uid), last) {
-                        state.created.remove(last);
-                    }
-                    state.failed.push((elapsed, uid));
-                },
-                CreateFailure::NoResponse => state.without_response.push((elapsed, uid)),
-                CreateFailure::NeverRan => state.failed.push((elapsed, uid)),
+            let may_exist = failed.is_unanswered(&uid);
+            failed.record(&uid, failure, elapsed);
+            if may_exist || matches!(failure, CreateFailure::NoResponse | CreateFailure::NeverRan) {
+                return;
+            }
+            let was_reserved = state.creating.remove(&uid).is_some();
+            // If no create is reserved, the provider has refused one that it had accepted.
+            if !was_reserved
+                && failure == CreateFailure::Refused
+                && let Some(last) = state.created.iter().rposition(|(_, by)| *by == uid)
+            {
+                state.created.remove(last);
             }
         });
     }
@@ -365,28 +356,21 @@ impl BudgetState {
         if !self.created.first().is_none_or(is_recent) {
             self.created.retain(is_recent);
         }
-        for failed in [&mut self.failed, &mut self.without_response] {
-            failed.retain(|(at, _)| within(*at, budget::FAILED_CREATES_WINDOW));
-        }
+        self.failed
+            .retain(|_, failed| failed.remove_expired(elapsed));
     }
 
-    /// The creates that count for this proxy: those of its pool, or its own if it is in none.
-    fn recent_creates(&self, uid: &str, in_pool: bool, elapsed: Duration) -> RecentCreates {
-        let age = |at: &Duration| elapsed.saturating_sub(*at);
-        let ages = |creates: &[(Duration, String)]| -> Vec<_> {
-            let counted = creates.iter().filter(|(_, by)| in_pool || by == uid);
-            counted.map(|(at, _)| age(at)).collect()
-        };
+    /// The ages of the creates that count against the limit when this Proxy asks for one.
+    fn ages_of_creates(&self, uid: &str, elapsed: Duration) -> Vec<Duration> {
+        let created = self.created.iter().map(|(at, _)| *at);
         // A repeated create has the same instance name, so it makes no second instance.
-        let others = self.creating.iter().filter(|(by, _)| in_pool && *by != uid);
-        let mut created = ages(&self.created);
-        created.retain(|age| *age < budget::CREATES_WINDOW);
-        created.extend(others.map(|(_, at)| age(at)));
-        RecentCreates {
-            created,
-            failed: [ages(&self.failed), ages(&self.without_response)].concat(),
-            limit: None,
-        }
+        let reserved = self
+            .creating
+            .iter()
+            .filter(|(by, _)| *by != uid)
+            .map(|(_, at)| *at);
+        let ages = created.chain(reserved).map(|at| elapsed.saturating_sub(at));
+        ages.filter(|age| *age < budget::CREATES_WINDOW).collect()
     }
 }
 

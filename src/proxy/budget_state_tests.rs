@@ -191,7 +191,7 @@ fn a_refused_create_does_not_count() {
 }
 
 #[test]
-fn failed_creates_delay_those_of_the_whole_pool_or_of_a_single_proxy() {
+fn failed_creates_delay_those_of_a_placement_or_of_a_single_proxy() {
     let slowed = |single: bool| {
         let members = ["a", "b"].map(|name| {
             let mut proxy = member(name);

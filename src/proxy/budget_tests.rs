@@ -167,39 +167,12 @@ fn a_loss_before_the_last_resume_does_not_count() {
 }
 
 #[test]
-fn creates_per_hour_is_a_limit_with_the_time_of_the_next_create() {
-    let minutes = |list: &[u64]| list.iter().copied().map(Duration::from_mins).collect();
-    let creates = |ages: &[u64], limit| RecentCreates {
-        created: minutes(ages),
-        failed: Vec::new(),
-        limit,
-    };
-    assert_eq!(
-        check_creation(&fleet(1), &creates(&[1, 2, 50], None)),
-        Ok(())
-    );
-    assert_eq!(
-        check_creation(&fleet(1), &creates(&[1, 2], Some(3))),
-        Ok(())
-    );
-    let full = check_creation(&fleet(1), &creates(&[1, 2, 50], Some(3))).unwrap_err();
+fn the_limit_on_creates_ends_an_hour_after_the_oldest() {
+    let ages = [1, 2, 50].map(Duration::from_mins);
+    assert_eq!(check_create_limit(&fleet(1), 3, &ages[..2]), Ok(()));
+    let full = check_create_limit(&fleet(1), 3, &ages).unwrap_err();
     assert_eq!(full.reason, "CreateLimit");
     assert_eq!(full.retry_after, Some(Duration::from_mins(10)));
-}
-
-#[test]
-fn after_more_than_three_failed_creates_one_is_tried_every_five_minutes() {
-    let minutes = |list: &[u64]| list.iter().copied().map(Duration::from_mins).collect();
-    let creates = |ages: &[u64]| RecentCreates {
-        created: Vec::new(),
-        failed: minutes(ages),
-        limit: None,
-    };
-    assert_eq!(check_creation(&fleet(1), &creates(&[1, 2, 3])), Ok(()));
-    let spaced = check_creation(&fleet(1), &creates(&[4, 5, 6, 7])).unwrap_err();
-    assert_eq!(spaced.reason, "CreatesFailing");
-    assert_eq!(spaced.retry_after, Some(Duration::from_mins(1)));
-    assert_eq!(check_creation(&fleet(1), &creates(&[5, 6, 7, 8])), Ok(()));
 }
 
 proptest! {

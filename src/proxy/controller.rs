@@ -20,7 +20,7 @@ use super::plan::{self, Action};
 use super::probes::update_probes;
 use super::state::ProxyState;
 use super::status::{self, Pass};
-use super::{first_probe, instance, object, read};
+use super::{first_probe, instance, object, own_metadata, read};
 use crate::post_params;
 use crate::providers::Middleware;
 use crate::watch::exists;
@@ -67,6 +67,10 @@ const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
+        return Ok(Next::requeue(CACHE_RETRY));
+    }
+    if own_metadata::has_lost_finalizer(proxy) {
+        own_metadata::restore(ctx, proxy).await?;
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let now = ctx.clock.now();
@@ -240,6 +244,8 @@ fn schedule_next(
             let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
             backoff.map_or(polls.provisioning, |(left, _)| left)
         },
+        // The password of a paused member falls due without an event.
+        Action::Wait if proxy.spec.paused && proxy.pool().is_some() => next_poll,
         Action::Wait => return Next::await_change(),
     };
     Next::requeue(delay)

@@ -4,7 +4,6 @@
 //! after a restart. `status.credentialsSecret` still names the original, so lease-apiserver needs the copy only after a
 //! change, and a proxy works without one.
 
-use crawl_api::logins::LoginKind;
 use crawl_api::names;
 use crawl_api::proxy::{Proxy, SecretVersion};
 use crawl_api::proxy_credentials;
@@ -80,12 +79,7 @@ pub(super) async fn read(
     proxy: &Proxy,
     observed: &Observed,
 ) -> Option<InstanceCredentials> {
-    // The logins of leases must also end while a deleted Proxy drains.
-    let is_needed =
-        !object::is_deleting(proxy) || proxy.present_login_kind() == LoginKind::PerLease;
-    if object::provider_id(proxy).is_none() || !is_needed {
-        return None;
-    }
+    object::provider_id(proxy)?;
     if instance::has_hash_of_request(proxy, observed) {
         return InstanceCredentials::of_request(observed);
     }

@@ -82,10 +82,11 @@ pub(super) async fn read(
     };
     // With the policy Abandon, the Proxy can be deleted while the provider is down.
     let abandoning = deleting && proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+    let compares_instance = mode == ReconcileMode::Managed || is_paused_member_with_instance(proxy);
+    if compares_instance && provider.is_some() && !deleting && observed.secrets_failure.is_none() {
+        observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
+    }
     if let (ReconcileMode::Managed, Some(provider), false) = (mode, provider, abandoning) {
-        if !deleting && observed.secrets_failure.is_none() {
-            observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
-        }
         let asked_at = ctx.clock.elapsed();
         let found = if let Some(id) = object::provider_id(proxy) {
             read_instance(ctx, proxy, provider, id, &observed, now).await?
@@ -125,6 +126,11 @@ pub(super) async fn read(
     Ok(observed)
 }
 
+/// Such a Proxy still compares its instance with its Secrets, because its pool must know whether it is outdated.
+fn is_paused_member_with_instance(proxy: &Proxy) -> bool {
+    proxy.spec.paused && proxy.pool().is_some() && object::provider_id(proxy).is_some()
+}
+
 async fn read_auth(
     ctx: &Context,
     proxy: &Proxy,
@@ -147,7 +153,7 @@ async fn read_cloud_init(
     let Some(provider) = ctx.provider_of(proxy) else {
         return Ok(None);
     };
-    if object::is_deleting(proxy) || proxy.spec.paused {
+    if object::is_deleting(proxy) || (proxy.spec.paused && !is_paused_member_with_instance(proxy)) {
         return Ok(None);
     }
     secrets::check_key_delivery(proxy, provider)?;

@@ -466,7 +466,7 @@ impl Builder<'_> {
         } = *self.pass;
         let keeps_instance =
             object::provider_id(proxy).is_some() && self.status.provider_id.is_some();
-        let is_replaceable = keeps_instance && proxy.pool().is_some() && !proxy.spec.paused;
+        let is_replaceable = keeps_instance && proxy.pool().is_some();
         if is_replaceable && observed.request.is_none() {
             // This pass has nothing to compare.
             return;

@@ -43,6 +43,7 @@ mod operator_hetzner;
 mod operator_lifecycle;
 mod operator_pools;
 mod orphans;
+mod pool_promises;
 mod probing;
 mod provider_contract;
 mod proxy_servers;

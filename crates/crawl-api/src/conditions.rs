@@ -56,6 +56,18 @@ pub const REASON_OUTSIDE_PLACEMENTS: &str = "OutsidePlacements";
 /// With `placementPolicy: Spread`, a placement has more members than its share, and another has fewer.
 pub const REASON_SPREAD_UNEVEN: &str = "SpreadUneven";
 
+/// Of a pool. Present and False only while one of its `replaceRequests` has no effect.
+pub const REQUESTS_VALID: &str = "RequestsValid";
+/// A request has a field that does not exist, so it replaces nothing.
+pub const REASON_UNKNOWN_FIELD: &str = "UnknownField";
+/// No member has matched a request.
+pub const REASON_NO_MEMBER_SELECTED: &str = "NoMemberSelected";
+
+/// Of a pool. Present and False only while a password is older than `auth.rotateSeconds`, and the pool cannot replace its member.
+pub const PASSWORDS_ROTATED: &str = "PasswordsRotated";
+/// The member is paused, or the pool cannot start a successor.
+pub const REASON_PASSWORD_OVERDUE: &str = "PasswordOverdue";
+
 /// Of a pool with `external.listFrom`: every line of the list is a member. False: see the reason. Members never
 /// go because the list cannot be read.
 pub const LIST_VALID: &str = "ListValid";
@@ -288,6 +300,8 @@ pub const REASON_BANNED_ADDRESSES_REISSUED: &str = "BannedAddressesReissued";
 /// A pool without limits.createsPerHour has replaced as many banned members as it may within an hour.
 pub const REASON_REPLACEMENT_LIMIT: &str = "ReplacementLimit";
 
+/// The pool has to replace or delete members that have `spec.paused`.
+pub const REASON_MEMBERS_PAUSED: &str = "MembersPaused";
 /// The pool's limits.replicas is reached.
 pub const REASON_REPLICA_LIMIT: &str = "ReplicaLimit";
 /// The pool's limits.pricePerHour is reached.

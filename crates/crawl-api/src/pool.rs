@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::ban_replacement::{BanReplacementStatus, ReplaceBanned};
 use crate::progress::NOT_OBSERVED;
 use crate::proxy::{Proxy, ProxySpec};
-use crate::replace_request::{MAX_REQUESTS, ReplaceRequest};
+use crate::replace_request::{MAX_REQUESTS, ReplaceRequest, RequestProgress};
 use crate::{conditions, names};
 
 /// Which of the free proxies a lease gets.
@@ -536,8 +536,13 @@ pub struct ProxyPoolStatus {
     /// BanReplacement explains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ban_replacement: Option<BanReplacementStatus>,
+    /// The progress of each entry of `spec.replaceRequests`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["token".into()]))]
+    pub replace_requests: Vec<RequestProgress>,
     /// Ready, Progressing, and Withheld while something prevents new members or replacements. Shrinking while
-    /// there are surplus members, PlacementsMet while members are misplaced, and ListValid with `external.listFrom`.
+    /// there are surplus members, PlacementsMet while members are misplaced, RequestsValid while a request has no effect,
+    /// PasswordsRotated while a password is overdue, and ListValid with `external.listFrom`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -3,6 +3,9 @@
 //! A member records the tokens that its pool had when it was created. So the objects alone say which members a request
 //! still applies to, and no restart can lose or repeat it.
 
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{KubeSchema, ResourceExt};
 use serde::{Deserialize, Serialize};
 
@@ -39,21 +42,44 @@ pub struct ReplaceRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(min = 1, max = MAX_NAMES), inner(length(min = 1, max = 63)))]
     pub proxies: Vec<String>,
+    /// Fields that requests do not have. If Kubernetes dropped a mistyped selector, the request would apply to all members.
+    #[serde(flatten)]
+    pub unknown_fields: BTreeMap<String, serde_json::Value>,
+}
+
+/// How far a pool has come with a request.
+#[derive(Serialize, Deserialize, KubeSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct RequestProgress {
+    /// The token of the request.
+    pub token: String,
+    /// When the operator first saw the request. It is missing if the request was finished before version 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Time>,
+    /// How many members the request has selected.
+    #[serde(default)]
+    pub selected: i32,
+    /// How many of these members still exist, including those that are paused or being deleted.
+    #[serde(default)]
+    pub remaining: i32,
 }
 
 impl ReplaceRequest {
-    /// Whether the request selects this member, and the member is older than the request.
+    /// Whether the request selects this member, and the member is older than the request. One with an unknown field selects
+    /// nobody.
     pub fn applies_to(&self, member: &Proxy) -> bool {
         let Self {
             token: _,
             provider,
             zone,
             proxies,
+            unknown_fields,
         } = self;
         let is_selected = (provider.is_none() || *provider == member.spec.provider)
             && (zone.is_none() || zone.as_deref() == member.zone())
             && (proxies.is_empty() || proxies.contains(&member.name_any()));
-        is_selected && !self.precedes(member)
+        unknown_fields.is_empty() && is_selected && !self.precedes(member)
     }
 
     /// Whether the pool had this request when it created the member.

@@ -5,6 +5,8 @@
 mod assertions;
 mod connection;
 mod http_client;
+#[cfg(test)]
+pub(crate) mod imitation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +43,8 @@ pub(crate) struct Prober {
     allowed_addresses: AllowedAddresses,
     assertions: Arc<Assertions>,
     clock: Arc<dyn Clock>,
+    #[cfg(test)]
+    pub(super) imitation: imitation::Imitation,
 }
 
 /// What a target answered to a request without a proxy.
@@ -73,6 +77,8 @@ impl Prober {
             allowed_addresses,
             assertions: Arc::new(Assertions { echo, geoip }),
             clock,
+            #[cfg(test)]
+            imitation: imitation::Imitation::default(),
         }
     }
 
@@ -120,6 +126,10 @@ impl Prober {
         url: &Url,
         traffic: Traffic,
     ) -> Result<ProbeSuccess, ProbeFailure> {
+        #[cfg(test)]
+        if let Some(result) = self.imitation.probe(proxy) {
+            return result;
+        }
         let (endpoint, check) = (&proxy.endpoint, &proxy.health_check);
         let allowed = (!proxy.managed).then_some(&self.allowed_addresses);
         let nonce = self.create_nonce(url);

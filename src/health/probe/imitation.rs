@@ -1,0 +1,45 @@
+//! Lets a simulation decide the results of probes, so that they need no sockets.
+
+use std::sync::{Arc, OnceLock};
+
+use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
+
+use crate::health::probe_outcome::{ProbeFailure, ProbeSuccess};
+use crate::health::{ExitLocation, MonitoredProxy};
+
+/// What a machine does with a probe.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reaction {
+    Serves,
+    RefusesLogin,
+    IsDown,
+}
+
+pub(crate) type Machines = Box<dyn Fn(&MonitoredProxy) -> Reaction + Send + Sync>;
+
+/// Probes are real until this has machines. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Imitation(Arc<OnceLock<Machines>>);
+
+impl Imitation {
+    pub(crate) fn start(&self, machines: Machines) {
+        self.0.get_or_init(|| machines);
+    }
+
+    pub(super) fn probe(
+        &self,
+        proxy: &MonitoredProxy,
+    ) -> Option<Result<ProbeSuccess, ProbeFailure>> {
+        let machines = self.0.get()?;
+        Some(match machines(proxy) {
+            Reaction::Serves => Ok(ProbeSuccess {
+                exit_ip: None,
+                location: ExitLocation::default(),
+                reason: REASON_PROBE_SUCCEEDED,
+                message: "a probe succeeded".into(),
+            }),
+            Reaction::RefusesLogin => Err(ProbeFailure::ProxyAuth(None)),
+            Reaction::IsDown => Err(ProbeFailure::ConnectionRefused),
+        })
+    }
+}

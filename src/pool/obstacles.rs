@@ -1,0 +1,100 @@
+//! Names the members that keep a pool from its spec, for its conditions. Pure.
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use jiff::{SignedDuration, Timestamp};
+
+use super::limits::LimitedBy;
+use super::member::Member;
+use super::rollout::{Rollout, Step};
+use super::state::PoolState;
+
+/// A password that has been due for this long is overdue, even if the update seems to move.
+const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(1);
+
+/// How many members a condition names.
+const MAX_NAMES: usize = 3;
+
+/// Joins the first few texts, and counts the others. Returns `None` if there are none.
+pub(super) fn first_few(texts: impl IntoIterator<Item = String>) -> Option<String> {
+    let mut texts = texts.into_iter();
+    let mut parts: Vec<_> = texts.by_ref().take(MAX_NAMES).collect();
+    match texts.count() {
+        0 => {},
+        more => parts.push(format!("and {more} more")),
+    }
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+/// A clause for the end of a message, which says what the pool waits for. It is empty if members are simply starting.
+pub(super) fn describe_wait(state: &PoolState, needs_new_members: bool) -> String {
+    let stuck = first_few(state.members.iter().filter_map(|it| it.obstacle.clone()));
+    let mut clause = stuck
+        .map(|names| format!("; the pool waits for {names}"))
+        .unwrap_or_default();
+    if needs_new_members && state.headroom.limited_by == Some(LimitedBy::PausedPlacements) {
+        clause += "; every placement is paused, so no member is created";
+    }
+    clause
+}
+
+/// The condition `Withheld`, if the pool has to replace or delete members that are paused.
+pub(super) fn compute_paused(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
+    let has_too_many = state.members.len() > rollout.desired + rollout.surge
+        && state.members.iter().all(|it| it.is_paused);
+    let unwanted = state
+        .members
+        .iter()
+        .filter(|it| has_too_many || it.outdated.is_some());
+    let surplus = state.surplus.iter().map(|it| &it.member);
+    let paused = unwanted
+        .chain(surplus)
+        .filter(|it| it.is_paused)
+        .map(|it| it.name.clone());
+    withheld_by_pause(state.paused_terminating.iter().cloned().chain(paused))
+}
+
+pub(super) fn withheld_by_pause(
+    members: impl IntoIterator<Item = String>,
+) -> Option<ConditionUpdate> {
+    let names = first_few(members)?;
+    let message =
+        format!("the pool neither replaces nor deletes {names} until you unset spec.paused");
+    Some(ConditionUpdate::new(
+        c::WITHHELD,
+        true,
+        c::REASON_MEMBERS_PAUSED,
+        message,
+    ))
+}
+
+/// The condition `PasswordsRotated`, if a password is due and its member is paused, or the update cannot go on by itself.
+pub(super) fn compute_overdue_passwords(
+    state: &PoolState,
+    rollout: &Rollout,
+    now: Timestamp,
+) -> Option<ConditionUpdate> {
+    let is_starting = |it: &Member| !it.available && it.obstacle.is_none() && !it.is_paused;
+    let is_moving = matches!(rollout.step, Step::Create(_) | Step::Delete(_))
+        || state.expected > 0
+        || state.terminating > state.paused_terminating.len()
+        || state.members.iter().any(is_starting);
+    let has_waited = |it: &Member| {
+        it.due_since
+            .is_some_and(|since| now.duration_since(since) >= LONGEST_WAIT)
+    };
+    let due = state.members.iter().filter(|it| it.has_old_password);
+    let names = first_few(
+        due.filter(|it| it.is_paused || !is_moving || has_waited(it))
+            .map(|it| it.name.clone()),
+    )?;
+    let message = format!(
+        "a password that is older than auth.rotateSeconds stays in use, because the pool cannot replace {names}. The \
+         conditions Progressing and Withheld say why"
+    );
+    Some(ConditionUpdate::new(
+        c::PASSWORDS_ROTATED,
+        false,
+        c::REASON_PASSWORD_OVERDUE,
+        message,
+    ))
+}

@@ -1,0 +1,88 @@
+//! Shows how far a pool has come with its `replaceRequests`, and which of them have no effect. Pure.
+
+use std::sync::Arc;
+
+use crawl_api::conditions::{self as c, ConditionUpdate};
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::replace_request::{ReplaceRequest, RequestProgress};
+use jiff::Timestamp;
+
+use super::state::PoolState;
+
+/// A message quotes at most this many bytes of an unknown field.
+const MAX_FIELD_BYTES: usize = 63;
+
+fn stored<'a>(pool: &'a ProxyPool, request: &ReplaceRequest) -> Option<&'a RequestProgress> {
+    let mut all = pool.status.as_ref()?.replace_requests.iter();
+    all.find(|it| it.token == request.token)
+}
+
+/// When the operator first saw the request, if the status has that.
+pub(super) fn since(pool: &ProxyPool, request: &ReplaceRequest) -> Option<Timestamp> {
+    Some(stored(pool, request)?.since.as_ref()?.0)
+}
+
+/// `members` include those that are being deleted, whose machines still exist.
+pub(super) fn compute_progress(
+    pool: &ProxyPool,
+    members: &[Arc<Proxy>],
+    now: Timestamp,
+) -> Vec<RequestProgress> {
+    let compute = |request: &ReplaceRequest| {
+        let remaining = members.iter().filter(|it| request.applies_to(it)).count();
+        let mut progress = stored(pool, request).cloned().unwrap_or_else(|| {
+            // Earlier releases kept no progress, so a request that they have finished must not look as if it selected nobody.
+            let was_finished = remaining == 0 && members.iter().any(|it| request.precedes(it));
+            let mut progress = RequestProgress::default();
+            progress.token.clone_from(&request.token);
+            progress.since = (!was_finished).then(|| c::api_time(now));
+            progress
+        });
+        progress.remaining = remaining.try_into().unwrap_or(i32::MAX);
+        progress.selected = progress.selected.max(progress.remaining);
+        progress
+    };
+    pool.spec.replace_requests.iter().map(compute).collect()
+}
+
+/// The condition `RequestsValid`, if a request has no effect.
+pub(super) fn compute_requests_valid(
+    pool: &ProxyPool,
+    state: &PoolState,
+) -> Option<ConditionUpdate> {
+    let invalid = |reason, message| {
+        Some(ConditionUpdate::new(
+            c::REQUESTS_VALID,
+            false,
+            reason,
+            message,
+        ))
+    };
+    for request in &pool.spec.replace_requests {
+        if let Some(field) = request.unknown_fields.keys().next() {
+            let message = format!(
+                "the request {:?} has the unknown field {:?}, so it replaces nothing. Remove it, and add one with a new token \
+                 that selects by proxies, zone or provider",
+                request.token,
+                runtime_kit::shortened(field, MAX_FIELD_BYTES)
+            );
+            return invalid(c::REASON_UNKNOWN_FIELD, message);
+        }
+    }
+    // A request that is older than all members, such as one in the manifest of a new pool, could not select any.
+    let has_older_member = |index| {
+        state
+            .live_members()
+            .any(|it| it.later_requests.contains(&index))
+    };
+    let mut requests = state.requests.iter().enumerate();
+    let (_, unmatched) = requests
+        .find(|(index, it)| it.selected == 0 && it.since.is_some() && has_older_member(*index))?;
+    let message = format!(
+        "the request {:?} has selected no member. Compare its names, zone and provider with kubectl get proxies -o wide, and \
+         remove it",
+        unmatched.token
+    );
+    invalid(c::REASON_NO_MEMBER_SELECTED, message)
+}

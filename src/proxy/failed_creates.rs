@@ -1,0 +1,164 @@
+//! Slows down the creates in a placement that keeps failing. Each placement of a pool has a record of its own, so it holds back
+//! no other. A Proxy without a pool counts as a placement by itself.
+
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
+
+use super::budget::Withheld;
+
+/// How long a failed create counts.
+const WINDOW: Duration = Duration::from_mins(15);
+/// After more failed creates than this, only one is tried in each [`PAUSE`].
+const MAX_FAILURES: usize = 3;
+const PAUSE: Duration = Duration::from_mins(5);
+
+/// The proxies of a fleet that share a record.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Place {
+    Placement {
+        provider: Option<String>,
+        zone: Option<String>,
+        is_spot: bool,
+    },
+    /// With the UID of the Proxy.
+    Single(Option<String>),
+}
+
+impl Place {
+    pub(super) fn of(proxy: &Proxy) -> Self {
+        if proxy.pool().is_none() {
+            return Self::Single(proxy.uid());
+        }
+        let placement = proxy.spec.placement.as_ref();
+        Self::Placement {
+            provider: proxy.spec.provider.clone(),
+            zone: placement.and_then(|it| it.zone.clone()),
+            is_spot: placement.is_some_and(|it| it.spot),
+        }
+    }
+}
+
+/// Why a create did not lead to a running instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CreateFailure {
+    /// No request was made: a rate limit, or rejected credentials.
+    NotSent,
+    /// The provider refused it, immediately or after it had accepted it.
+    Refused,
+    /// There was no response, so the instance may exist.
+    NoResponse,
+    /// The instance did not run in time.
+    NeverRan,
+}
+
+#[derive(Debug)]
+struct Failure {
+    /// The monotonic time of the failure.
+    at: Duration,
+    /// The UID of the Proxy.
+    by: String,
+    kind: CreateFailure,
+}
+
+/// The recent failed creates of a place.
+#[derive(Debug, Default)]
+pub(super) struct FailedCreates {
+    failures: Vec<Failure>,
+    /// When the last create was allowed, and the UID of its Proxy.
+    last_try: Option<(Duration, String)>,
+}
+
+impl FailedCreates {
+    /// Returns whether any failure still counts.
+    pub(super) fn remove_expired(&mut self, elapsed: Duration) -> bool {
+        self.failures.retain(|it| elapsed < it.at + WINDOW);
+        !self.failures.is_empty()
+    }
+
+    /// Lets this Proxy try, unless the place keeps failing and has been tried lately.
+    pub(super) fn take_turn(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
+        // A pass that is repeated before it has sent its create keeps its turn.
+        let others_try = self
+            .last_try
+            .iter()
+            .filter(|(_, by)| by != uid)
+            .map(|(at, _)| *at);
+        let latest = self.failures.iter().map(|it| it.at).chain(others_try).max();
+        let wait = (latest.unwrap_or_default() + PAUSE).saturating_sub(elapsed);
+        if self.failures.len() <= MAX_FAILURES || wait.is_zero() {
+            self.last_try = Some((elapsed, uid.to_owned()));
+            return Ok(());
+        }
+        Err(Withheld {
+            reason: c::REASON_CREATES_FAILING,
+            message: format!(
+                "more than {MAX_FAILURES} instances could not be created in the same place within {} min; one is tried \
+                 every {} min",
+                WINDOW.as_secs() / 60,
+                PAUSE.as_secs() / 60
+            ),
+            retry_after: Some(wait),
+        })
+    }
+
+    pub(super) fn record(&mut self, uid: &str, kind: CreateFailure, elapsed: Duration) {
+        if kind == CreateFailure::NotSent {
+            self.last_try.take_if(|(_, by)| by == uid);
+            return;
+        }
+        self.failures.push(Failure {
+            at: elapsed,
+            by: uid.to_owned(),
+            kind,
+        });
+    }
+
+    /// Whether a create of this Proxy had no response, so that it may have an instance.
+    pub(super) fn is_unanswered(&self, uid: &str) -> bool {
+        self.failures
+            .iter()
+            .any(|it| it.is_unanswered_create_of(uid))
+    }
+
+    /// The instance of this Proxy was found, so its creates without a response have not failed.
+    pub(super) fn record_found(&mut self, uid: &str) {
+        self.failures.retain(|it| !it.is_unanswered_create_of(uid));
+    }
+
+    /// An instance runs here, so the place works again. Creates without a response may still have made an instance.
+    pub(super) fn record_running(&mut self) {
+        self.failures
+            .retain(|it| it.kind == CreateFailure::NoResponse);
+    }
+}
+
+impl Failure {
+    fn is_unanswered_create_of(&self, uid: &str) -> bool {
+        self.kind == CreateFailure::NoResponse && self.by == uid
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_more_than_three_failures_one_create_is_tried_every_five_minutes_until_one_runs() {
+        let minute = Duration::from_mins;
+        let mut place = FailedCreates::default();
+        for at in 1..=4 {
+            assert_eq!(place.take_turn("a", minute(at)), Ok(()));
+            place.record("a", CreateFailure::Refused, minute(at));
+        }
+        let spaced = place.take_turn("b", minute(8)).unwrap_err();
+        assert_eq!(spaced.reason, "CreatesFailing");
+        assert_eq!(spaced.retry_after, Some(minute(1)));
+        assert_eq!(place.take_turn("b", minute(9)), Ok(()));
+        assert!(place.take_turn("c", minute(9)).is_err());
+        place.record_running();
+        assert_eq!(place.take_turn("c", minute(9)), Ok(()));
+    }
+}

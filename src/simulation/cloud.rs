@@ -1,0 +1,385 @@
+//! Stands between the operator and the mock cloud. It injects the fault that each create deserves, and remembers every machine.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use crawl_api::names;
+use futures::FutureExt;
+use mock_cloud::client::Client;
+use mock_cloud::faults::{FailWith, Fault};
+use mock_cloud::model::Labels;
+use runtime_kit::Clock;
+
+use super::history::{Quirk, Setup};
+use super::promises;
+use super::world::SharedWorld;
+use crate::health::MonitoredProxy;
+use crate::health::imitation::Reaction;
+use crate::providers::{self, Created, Error, Instance, InstanceRequest, Listing, Provider, Tags};
+
+/// A call needs this long to arrive, and so does its answer.
+const LATENCY: Duration = Duration::from_millis(100);
+const DELETE_TIME: Duration = Duration::from_secs(8);
+/// A machine whose cloud-init has this word never serves.
+pub(super) const BROKEN: &str = "broken";
+
+/// All times are those of the world's clock, and `Duration::MAX` means never.
+#[derive(Debug)]
+pub(super) struct Machine {
+    /// The ID at the mock cloud.
+    pub key: String,
+    pub zone: String,
+    pub request: InstanceRequest,
+    /// It is known once the cloud has shown it to the operator.
+    address: Option<String>,
+    pub created: Duration,
+    serves_from: Duration,
+    pub serves_until: Duration,
+    pub deleted: Duration,
+}
+
+impl Machine {
+    pub(super) fn proxy_uid(&self) -> &str {
+        &self.request.tags[names::TAG_PROXY_UID]
+    }
+
+    pub(super) fn proxy_name(&self) -> &str {
+        &self.request.tags[names::TAG_NAME]
+    }
+
+    pub(super) fn password(&self) -> &str {
+        &self.request.auth.as_ref().unwrap().password
+    }
+
+    pub(super) fn exists(&self, now: Duration) -> bool {
+        now < self.deleted.saturating_add(DELETE_TIME)
+    }
+
+    pub(super) fn serves(&self, now: Duration) -> bool {
+        (self.serves_from..self.serves_until.min(self.deleted)).contains(&now)
+    }
+
+    fn has_id(&self, id: &str) -> bool {
+        id.rsplit('/').next() == Some(&self.key)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Zone {
+    /// The most machines that the zone takes.
+    pub quota: Option<usize>,
+    pub failure: Option<FailWith>,
+    pub last_refusal: Option<Duration>,
+}
+
+pub(super) struct Cloud {
+    mock: Arc<mock_cloud::Cloud>,
+    client: Client,
+    clock: Arc<dyn Clock>,
+    boot_time: Duration,
+    refuses_late: bool,
+    /// All machines that there have been, the oldest first.
+    pub machines: Vec<Machine>,
+    pub zones: BTreeMap<String, Zone>,
+    /// The most machines in all zones.
+    pub quota: Option<usize>,
+    pub quirks: VecDeque<Quirk>,
+    /// When the operator has sent a create, whatever came of it.
+    pub creates: Vec<Duration>,
+}
+
+/// Completes a call of the mock cloud, which has nothing to wait for.
+fn at_once<T>(call: impl Future<Output = Result<T, mock_cloud::client::Error>>) -> T {
+    let call = tokio::task::coop::unconstrained(call);
+    call.now_or_never().unwrap().unwrap()
+}
+
+impl Cloud {
+    pub(super) fn new(setup: &Setup, clock: Arc<dyn Clock>) -> Self {
+        let config = mock_cloud::Config {
+            provision_delay: Some(setup.boot_time),
+            delete_delay: Some(DELETE_TIME),
+            first_address: Some(Ipv4Addr::new(127, 16, 0, 1)),
+            ..mock_cloud::Config::default()
+        };
+        let mock = mock_cloud::Cloud::without_sockets(config, Arc::clone(&clock)).unwrap();
+        Self {
+            client: Client::in_process(Arc::clone(&mock)),
+            mock,
+            clock,
+            boot_time: setup.boot_time,
+            refuses_late: setup.refuses_late,
+            machines: Vec::new(),
+            zones: BTreeMap::new(),
+            quota: None,
+            quirks: VecDeque::new(),
+            creates: Vec::new(),
+        }
+    }
+
+    pub(super) fn existing(&self) -> impl Iterator<Item = &Machine> {
+        let now = self.clock.elapsed();
+        self.machines.iter().filter(move |it| it.exists(now))
+    }
+
+    pub(super) fn machine_of(&self, proxy_uid: &str) -> Option<&Machine> {
+        self.existing().find(|it| it.proxy_uid() == proxy_uid)
+    }
+
+    pub(super) fn count_in(&self, zone: &str) -> usize {
+        self.existing().filter(|it| it.zone == zone).count()
+    }
+
+    pub(super) fn zone_mut(&mut self, zone: &str) -> &mut Zone {
+        self.zones.entry(zone.to_owned()).or_default()
+    }
+
+    pub(super) fn last_refusal(&self, zone: &str) -> Option<Duration> {
+        self.zones.get(zone)?.last_refusal
+    }
+
+    /// Why the cloud would refuse one more machine in this zone.
+    pub(super) fn refusal(&self, zone: &str) -> Option<FailWith> {
+        let rules = self.zones.get(zone);
+        let quota = rules.and_then(|it| it.quota);
+        if let Some(failure) = rules.and_then(|it| it.failure) {
+            Some(failure)
+        } else if quota.is_some_and(|quota| self.count_in(zone) >= quota) {
+            Some(FailWith::Stockout)
+        } else {
+            let is_full = self
+                .quota
+                .is_some_and(|quota| self.existing().count() >= quota);
+            is_full.then_some(FailWith::Quota)
+        }
+    }
+
+    /// Ends the service of a Proxy's machine. Returns whether it had one that served.
+    pub(super) fn stop(&mut self, proxy_uid: &str, is_preempted: bool) -> bool {
+        let now = self.clock.elapsed();
+        let mut machines = self.machines.iter_mut();
+        let Some(machine) = machines.find(|it| it.proxy_uid() == proxy_uid && it.serves(now))
+        else {
+            return false;
+        };
+        machine.serves_until = now;
+        if is_preempted {
+            at_once(self.client.preempt(&machine.zone, &machine.key));
+        }
+        true
+    }
+
+    pub(super) fn probe(&self, proxy: &MonitoredProxy) -> Reaction {
+        let now = self.clock.elapsed();
+        let listens = |it: &&Machine| {
+            it.serves(now)
+                && it.address.as_ref() == Some(&proxy.endpoint.host)
+                && it.request.port == proxy.endpoint.port
+        };
+        match self.machines.iter().find(listens) {
+            Some(machine) if machine.request.auth == proxy.credentials => Reaction::Serves,
+            Some(_) => Reaction::RefusesLogin,
+            None => Reaction::IsDown,
+        }
+    }
+
+    fn choose_fault(&mut self, request: &InstanceRequest) -> Option<Fault> {
+        let zone = zone_of(request);
+        if self.existing().any(|it| it.request.name == request.name) {
+            return None;
+        }
+        if let Some(with) = self.refusal(zone) {
+            self.zone_mut(zone).last_refusal = Some(self.clock.elapsed());
+            let is_late = self.refuses_late && matches!(with, FailWith::Stockout | FailWith::Quota);
+            return Some(if is_late {
+                Fault::FailOperation { with }
+            } else {
+                Fault::Fail { with }
+            });
+        }
+        if request
+            .cloud_init
+            .as_ref()
+            .is_some_and(|it| it.contains(BROKEN))
+        {
+            let console =
+                "cloud-init[1]: util.py[WARNING]: Running module scripts-user failed".into();
+            return Some(Fault::FailBootstrap { console });
+        }
+        match self.quirks.pop_front()? {
+            Quirk::LostReply => Some(Fault::LostReply),
+            Quirk::Hang => Some(Fault::Hang),
+            Quirk::SlowBoot(time) => Some(Fault::SlowBoot {
+                delay_milliseconds: time.as_secs() * 1000,
+            }),
+            Quirk::NeverServes => Some(Fault::FailBootstrap {
+                console: String::new(),
+            }),
+            Quirk::OldAddress => Some(Fault::GiveAddress {
+                ip: self.free_address()?,
+            }),
+        }
+    }
+
+    /// The last address that has become free.
+    fn free_address(&self) -> Option<Ipv4Addr> {
+        let mut old = self.machines.iter().rev();
+        let free = old.find(|old| {
+            old.address.is_some() && self.existing().all(|it| it.address != old.address)
+        })?;
+        free.address.as_ref()?.parse().ok()
+    }
+
+    /// Records the machine that a create has made. Returns whether there is one.
+    fn record_create(&mut self, request: &InstanceRequest, fault: Option<&Fault>) -> bool {
+        let now = self.clock.elapsed();
+        let uid = request.tags[names::TAG_PROXY_UID].clone();
+        let labels = Labels::from([(names::TAG_PROXY_UID.to_owned(), uid)]);
+        let newest = self.mock.created_instances(&labels).pop();
+        let Some(new) = newest.filter(|new| self.machines.iter().all(|it| it.key != new.id)) else {
+            return false;
+        };
+        let boot_time = match fault {
+            Some(Fault::SlowBoot { delay_milliseconds }) => {
+                Duration::from_millis(*delay_milliseconds)
+            },
+            Some(Fault::FailBootstrap { .. }) => Duration::MAX,
+            _ => self.boot_time,
+        };
+        self.machines.push(Machine {
+            key: new.id,
+            zone: new.zone,
+            request: request.clone(),
+            address: None,
+            created: now,
+            serves_from: now.saturating_add(boot_time),
+            serves_until: Duration::MAX,
+            deleted: Duration::MAX,
+        });
+        true
+    }
+
+    fn record_addresses<'a>(&mut self, shown: impl IntoIterator<Item = &'a Instance>) {
+        for instance in shown.into_iter().filter(|it| it.ip.is_some()) {
+            if let Some(machine) = self
+                .machines
+                .iter_mut()
+                .rev()
+                .find(|it| it.has_id(&instance.id))
+            {
+                machine.address.clone_from(&instance.ip);
+            }
+        }
+    }
+}
+
+fn zone_of(request: &InstanceRequest) -> &str {
+    request.placement.zone.as_deref().unwrap_or("local-a")
+}
+
+/// The provider that the operator gets.
+pub(super) struct WatchedProvider {
+    world: SharedWorld,
+    mock: Arc<dyn Provider>,
+}
+
+impl WatchedProvider {
+    pub(super) fn new(world: &SharedWorld) -> Self {
+        Self {
+            mock: providers::mock::with_client(world.lock().cloud.client.clone()),
+            world: Arc::clone(world),
+        }
+    }
+}
+
+async fn travel() {
+    tokio::time::sleep(LATENCY).await;
+}
+
+#[async_trait]
+impl Provider for WatchedProvider {
+    async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
+        travel().await;
+        let fault = {
+            let cloud = &mut self.world.lock().cloud;
+            cloud.creates.push(cloud.clock.elapsed());
+            let fault = cloud.choose_fault(request);
+            if let Some(fault) = fault.clone() {
+                at_once(cloud.client.add_create_faults(1, fault));
+            }
+            fault
+        };
+        // No other create may take the fault.
+        let created = tokio::task::coop::unconstrained(self.mock.create(request)).await;
+        {
+            let mut world = self.world.lock();
+            let name = &request.tags[names::TAG_NAME];
+            let how = fault
+                .as_ref()
+                .map(|it| format!(" ({it:?})"))
+                .unwrap_or_default();
+            world.tell(format!(
+                "The operator orders a machine for {name} in zone {}{how}.",
+                zone_of(request)
+            ));
+            if world.cloud.record_create(request, fault.as_ref()) {
+                promises::check_new_machine(&mut world, request);
+            }
+            world
+                .cloud
+                .record_addresses(created.iter().map(|it| &it.instance));
+            world.process.count_write();
+        }
+        travel().await;
+        created
+    }
+
+    async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
+        travel().await;
+        let found = self.mock.get(id).await?;
+        self.world.lock().cloud.record_addresses(&found);
+        Ok(found)
+    }
+
+    async fn delete(&self, id: &str) -> Result<(), Error> {
+        travel().await;
+        {
+            let mut world = self.world.lock();
+            let mut machines = world.cloud.machines.iter();
+            if let Some(index) =
+                machines.position(|it| it.has_id(id) && it.deleted == Duration::MAX)
+            {
+                let name = world.cloud.machines[index].proxy_name().to_owned();
+                world.tell(format!("The operator deletes the machine of {name}."));
+                promises::check_machine_deletion(&mut world, index);
+                world.cloud.machines[index].deleted = world.now();
+                world.process.count_write();
+            }
+        }
+        let deleted = tokio::task::coop::unconstrained(self.mock.delete(id)).await;
+        travel().await;
+        deleted
+    }
+
+    async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
+        travel().await;
+        let listing = self.mock.list_all_zones(tags).await?;
+        self.world.lock().cloud.record_addresses(&listing.instances);
+        Ok(listing)
+    }
+
+    async fn operation_error(&self, operation: &str) -> Result<Option<Error>, Error> {
+        self.mock.operation_error(operation).await
+    }
+
+    async fn console(&self, id: &str) -> Result<Option<String>, Error> {
+        self.mock.console(id).await
+    }
+
+    async fn check(&self) -> Result<(), Error> {
+        self.mock.check().await
+    }
+}

@@ -1,0 +1,317 @@
+//! Carries out the events of a history. Each returns its sentence for the story, or `None` if it cannot happen at this moment.
+
+use std::sync::Arc;
+
+use crawl_api::names;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{DeletionPolicy, Proxy};
+use kube::ResourceExt;
+use kube::api::Preconditions;
+use serde_json::{Value, json};
+
+use super::cloud::BROKEN;
+use super::history::{CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, price_text};
+use super::kubernetes::{Author, Kind, Object, Part, Propagation};
+use super::promises;
+use super::world::{FIRST_CLOUD_INIT, Lease, POOL, World, cloud_init_data, login_data};
+
+pub(super) fn apply(world: &mut World, event: Event) {
+    if let Some(sentence) = carry_out(world, event) {
+        world.tell(sentence);
+        world.publish_writes();
+        promises::record_event(world);
+    }
+}
+
+fn carry_out(world: &mut World, event: Event) -> Option<String> {
+    let now = world.now();
+    Some(match event {
+        Event::Edit(edit) => format!("The owner {}.", edit_pool(world, edit)?),
+        Event::ChangeCloudInit { works } => {
+            let word = if works { "good" } else { BROKEN };
+            let data = cloud_init_data(&format!("{word} version {}", now.as_secs()));
+            patch(world, Kind::Secret, CLOUD_INIT, &json!({"data": data}));
+            format!("The owner writes a {word} cloud-init into the Secret.")
+        },
+        Event::RestoreCloudInit => {
+            patch(
+                world,
+                Kind::Secret,
+                CLOUD_INIT,
+                &json!({"data": cloud_init_data(FIRST_CLOUD_INIT)}),
+            );
+            "The owner writes the first cloud-init into the Secret.".into()
+        },
+        Event::ChangePassword => {
+            let data = login_data(&format!("password-{}", now.as_secs()));
+            patch(world, Kind::Secret, LOGIN, &json!({"data": data}));
+            format!("The owner changes the password in the Secret {LOGIN}.")
+        },
+        Event::Pause(pick) => {
+            let name = pick_member(world, pick)?.name_any();
+            patch(
+                world,
+                Kind::Proxy,
+                &name,
+                &json!({"spec": {"paused": true}}),
+            );
+            format!("The owner pauses {name}.")
+        },
+        Event::UnpauseAll => {
+            let paused = world.proxies().filter(|it| it.spec.paused);
+            for name in paused.map(|it| it.name_any()).collect::<Vec<_>>() {
+                patch(
+                    world,
+                    Kind::Proxy,
+                    &name,
+                    &json!({"spec": {"paused": false}}),
+                );
+            }
+            "The owner unpauses all members.".into()
+        },
+        Event::Drain(pick) => format!("The owner drains {}.", drain(world, pick)?),
+        Event::Retire(pick) => {
+            let replicas = live_pool(world)?.spec.replicas;
+            let name = drain(world, pick)?;
+            let scaled = edit_pool(world, Edit::Scale((replicas - 1).max(0)))?;
+            format!("The owner drains {name}, and {scaled}.")
+        },
+        Event::Delete(pick, policy, propagation) => delete_proxy(world, pick, policy, propagation)?,
+        Event::Put(pick) => put_proxy(world, pick)?,
+        Event::DeletePool(propagation) => {
+            live_pool(world)?;
+            world
+                .members()
+                .all(|it| may_be_deleted(world, it))
+                .then_some(())?;
+            delete(world, Kind::Pool, POOL, propagation);
+            format!("The owner deletes the pool ({propagation:?}).")
+        },
+        Event::ZoneQuota(zone, more) => {
+            let quota = world.cloud.count_in(zone) + more;
+            world.cloud.zone_mut(zone).quota = Some(quota);
+            format!("Zone {zone} gets a quota of {quota} machines.")
+        },
+        Event::AccountQuota(more) => {
+            let quota = world.cloud.existing().count() + more;
+            world.cloud.quota = Some(quota);
+            format!("The account gets a quota of {quota} machines.")
+        },
+        Event::SellOut(zone) => {
+            world.cloud.zone_mut(zone).quota = Some(0);
+            format!("Zone {zone} sells out.")
+        },
+        Event::Fail(zone, with) => {
+            world.cloud.zone_mut(zone).failure = Some(with);
+            format!("Every create in zone {zone} fails from now on ({with:?}).")
+        },
+        Event::Restock => {
+            world.cloud.quota = None;
+            for zone in world.cloud.zones.values_mut() {
+                zone.quota = None;
+                zone.failure = None;
+            }
+            "The cloud has room everywhere.".into()
+        },
+        Event::Preempt(pick) => format!(
+            "The cloud preempts the machine of {}.",
+            stop_machine(world, pick, true)?
+        ),
+        Event::Break(pick) => format!(
+            "The machine of {} stops serving.",
+            stop_machine(world, pick, false)?
+        ),
+        Event::NextCreate(quirk) => {
+            world.cloud.quirks.push_back(quirk);
+            format!("The next create will have the fault {quirk:?}.")
+        },
+        Event::Lease(pick, time) => {
+            let proxy = pick_among(
+                world.proxies().filter(|it| it.accepts_leases().is_ok()),
+                pick,
+            )?;
+            let machine = world.machine_of(&proxy)?.key.clone();
+            world.leases.push(Lease {
+                machine,
+                ends: now + time,
+            });
+            format!("A crawler leases {} for {time:?}.", proxy.name_any())
+        },
+        Event::Lag(kind, lag) => {
+            world.process.start_lag(kind, lag, now);
+            format!("The watch of the kind {kind:?} lags by {lag:?}.")
+        },
+        Event::Kill {
+            after_writes,
+            down_for,
+        } => {
+            world.process.plan_kill(after_writes, down_for);
+            format!("The operator will be killed after {after_writes} writes.")
+        },
+    })
+}
+
+/// Returns what the owner does, in words.
+fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
+    let pool = live_pool(world)?;
+    let spec = &pool.spec;
+    let mut placements = spec.placements.clone();
+    let index_of = |zone| {
+        spec.placements
+            .iter()
+            .position(|it| it.zone.as_deref() == Some(zone))
+    };
+    let change = match edit {
+        Edit::Scale(replicas) => json!({"replicas": replicas}),
+        Edit::NextPort => json!({"template": {"spec": {"port": spec.template.spec.port + 1}}}),
+        Edit::Relabel => {
+            json!({"template": {"metadata": {"labels": {"changed": world.now().as_secs().to_string()}}}})
+        },
+        Edit::TogglePlacement(zone) => {
+            match index_of(zone) {
+                Some(index) => drop(placements.remove(index)),
+                None => placements.push(
+                    serde_json::from_value(json!({"zone": zone, "pricePerHour": "0.02"})).unwrap(),
+                ),
+            }
+            (!placements.is_empty()).then(|| json!({"placements": placements}))?
+        },
+        Edit::TogglePause(zone) => {
+            placements[index_of(zone)?].paused ^= true;
+            json!({"placements": placements})
+        },
+        Edit::Price(zone, cents) => {
+            placements[index_of(zone)?].price_per_hour = Some(price_text(cents));
+            json!({"placements": placements})
+        },
+        Edit::LimitReplicas(more) => json!({"limits": {"replicas": (spec.replicas + more).max(0)}}),
+        Edit::LimitPrice(more) => {
+            let cost = *promises::cost(world, &pool, world.members()).end();
+            json!({"limits": {"pricePerHour": price_text(cost.saturating_add_signed(more))}})
+        },
+        Edit::LimitCreates(creates) => json!({"limits": {"createsPerHour": creates}}),
+        Edit::RemoveLimits => json!({"limits": null}),
+        Edit::Request(selection) => {
+            let mut request = match selection {
+                Selection::All => json!({}),
+                Selection::Zone(zone) => json!({"zone": zone}),
+                Selection::Member(pick) => {
+                    json!({"proxies": [pick_member(world, pick)?.name_any()]})
+                },
+                Selection::Mistyped(pick) => json!({"proxy": pick_member(world, pick)?.name_any()}),
+            };
+            request["token"] = format!("request-{}", pool.metadata.generation?).into();
+            world.judge.requests.push(request.clone());
+            let mut requests = json!(spec.replace_requests);
+            requests.as_array_mut()?.push(request);
+            json!({"replaceRequests": requests})
+        },
+        Edit::CancelRequests => {
+            let mut manifest = json!({"metadata": {"name": POOL}, "spec": spec});
+            manifest["spec"]["replaceRequests"] = json!([]);
+            put(world, Kind::Pool, &manifest);
+            return Some("writes the pool with PUT, and without requests".into());
+        },
+    };
+    patch(world, Kind::Pool, POOL, &json!({"spec": change}));
+    Some(format!("sets {change}"))
+}
+
+fn drain(world: &mut World, pick: Pick) -> Option<String> {
+    let name = pick_member(world, pick)?.name_any();
+    patch(world, Kind::Proxy, &name, &json!({"spec": {"drain": true}}));
+    Some(name)
+}
+
+fn stop_machine(world: &mut World, pick: Pick, is_preempted: bool) -> Option<String> {
+    let member = pick_member(world, pick)?;
+    let is_stopped = world.cloud.stop(&member.uid()?, is_preempted);
+    is_stopped.then(|| member.name_any())
+}
+
+/// A Proxy without a pool keeps the policy that it has.
+fn delete_proxy(
+    world: &mut World,
+    pick: Pick,
+    policy: DeletionPolicy,
+    propagation: Propagation,
+) -> Option<String> {
+    let proxy = pick_among(world.proxies(), pick).filter(|it| may_be_deleted(world, it))?;
+    let name = proxy.name_any();
+    let policy = proxy.pool().map_or(proxy.spec.deletion_policy, |_| policy);
+    patch(
+        world,
+        Kind::Proxy,
+        &name,
+        &json!({"spec": {"deletionPolicy": policy}}),
+    );
+    delete(world, Kind::Proxy, &name, propagation);
+    Some(format!(
+        "The owner deletes {name} ({policy:?}, {propagation:?})."
+    ))
+}
+
+/// No operator can help an owner who removes a finalizer and deletes the object before the operator has seen that.
+fn may_be_deleted(world: &World, proxy: &Proxy) -> bool {
+    !proxy.finalizers().is_empty() || world.judge.has_had_time_since_put(proxy)
+}
+
+fn put_proxy(world: &mut World, pick: Pick) -> Option<String> {
+    let proxy = pick_among(world.proxies(), pick)?;
+    let mut metadata = proxy.metadata.clone();
+    metadata.finalizers = None;
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.remove(names::ANNOTATION_SPEC_HASH);
+    annotations.remove(names::ANNOTATION_ORIGINAL_UID);
+    put(
+        world,
+        Kind::Proxy,
+        &json!({"metadata": metadata, "spec": proxy.spec}),
+    );
+    world.judge.record_put(&proxy);
+    Some(format!("The owner writes {} with PUT.", proxy.name_any()))
+}
+
+fn live_pool(world: &World) -> Option<Arc<ProxyPool>> {
+    world
+        .pool()
+        .filter(|it| it.metadata.deletion_timestamp.is_none())
+        .cloned()
+}
+
+fn pick_member(world: &World, pick: Pick) -> Option<Arc<Proxy>> {
+    pick_among(world.members(), pick)
+}
+
+fn pick_among<'a>(
+    proxies: impl Iterator<Item = &'a Arc<Proxy>>,
+    Pick(number): Pick,
+) -> Option<Arc<Proxy>> {
+    let live: Vec<_> = proxies
+        .filter(|it| it.metadata.deletion_timestamp.is_none())
+        .collect();
+    Some(Arc::clone(live[number.checked_rem(live.len())?]))
+}
+
+fn patch(world: &mut World, kind: Kind, name: &str, patch: &Value) {
+    world
+        .kubernetes
+        .patch(Author::Owner, kind, name, patch)
+        .unwrap();
+}
+
+fn put(world: &mut World, kind: Kind, manifest: &Value) {
+    let object = Object::from_value(kind, manifest);
+    world
+        .kubernetes
+        .update(Author::Owner, object, Part::AllButStatus)
+        .unwrap();
+}
+
+fn delete(world: &mut World, kind: Kind, name: &str, propagation: Propagation) {
+    let always = Preconditions::default();
+    world
+        .kubernetes
+        .delete(Author::Owner, (kind, name), &always, propagation)
+        .unwrap();
+}

@@ -1,0 +1,353 @@
+//! A history is a pool and the events that happen to it. Its seed decides both.
+
+use std::time::Duration;
+
+use crawl_api::proxy::DeletionPolicy;
+use mock_cloud::faults::FailWith;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::kubernetes::{Kind, Propagation};
+
+pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
+/// The Secret with the cloud-init of all proxies.
+pub(super) const CLOUD_INIT: &str = "cloud-init";
+/// The Secret with the password of a pool that generates none.
+pub(super) const LOGIN: &str = "login";
+
+#[derive(Clone, Debug)]
+pub(super) struct History {
+    pub seed: u64,
+    pub setup: Setup,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Setup {
+    /// The spec of the pool.
+    pub pool: Value,
+    /// The policy of a further Proxy that belongs to no pool, if there is one.
+    pub single: Option<DeletionPolicy>,
+    pub boot_time: Duration,
+    /// Like Compute Engine, the cloud accepts a create for which it has no room, and lets its operation fail.
+    pub refuses_late: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Step {
+    /// The time since the step before.
+    pub after: Duration,
+    pub event: Event,
+}
+
+/// Chooses one of the members that exist at the time of the event.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pick(pub usize);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Event {
+    Edit(Edit),
+    ChangeCloudInit {
+        works: bool,
+    },
+    RestoreCloudInit,
+    ChangePassword,
+    Pause(Pick),
+    UnpauseAll,
+    Drain(Pick),
+    /// The owner drains a member and lowers `replicas`, as the manual says for retiring a machine.
+    Retire(Pick),
+    Delete(Pick, DeletionPolicy, Propagation),
+    /// The owner writes a Proxy with PUT, without the finalizer and the annotations of the Proxy controller.
+    Put(Pick),
+    DeletePool(Propagation),
+    /// The zone takes this many more machines.
+    ZoneQuota(&'static str, usize),
+    /// The whole account takes this many more machines.
+    AccountQuota(usize),
+    SellOut(&'static str),
+    /// Every create in the zone fails in this way.
+    Fail(&'static str, FailWith),
+    Restock,
+    Preempt(Pick),
+    Break(Pick),
+    NextCreate(Quirk),
+    Lease(Pick, Duration),
+    /// For three minutes, the operator sees changes of this kind so much later.
+    Lag(Kind, Duration),
+    Kill {
+        after_writes: u32,
+        down_for: Duration,
+    },
+}
+
+/// A change of the pool's spec.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Edit {
+    Scale(i32),
+    NextPort,
+    Relabel,
+    /// Removes the zone's placement, or adds it if the pool has none.
+    TogglePlacement(&'static str),
+    TogglePause(&'static str),
+    Price(&'static str, u64),
+    /// The limit allows this many more members than `replicas`.
+    LimitReplicas(i32),
+    /// The limit is this many cents above what the members cost now.
+    LimitPrice(i64),
+    LimitCreates(u32),
+    RemoveLimits,
+    Request(Selection),
+    /// The owner writes the pool with PUT, and the manifest has no requests.
+    CancelRequests,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Selection {
+    All,
+    Zone(&'static str),
+    Member(Pick),
+    /// The request has `proxy` instead of `proxies`.
+    Mistyped(Pick),
+}
+
+/// What goes wrong with one create.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quirk {
+    LostReply,
+    Hang,
+    SlowBoot(Duration),
+    NeverServes,
+    OldAddress,
+}
+
+impl History {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut dice = Dice(StdRng::seed_from_u64(seed));
+        let setup = dice.setup();
+        let mut steps = Vec::new();
+        // Most pools are complete before anything happens to them.
+        let mut after = dice.seconds(&[0, 10, 150, 150, 150]);
+        for _ in 0..dice.0.random_range(2..=9) {
+            let event = dice.event();
+            steps.push(Step { after, event });
+            after = dice.seconds(&[0, 0, 0, 1, 5, 20, 20, 60, 60, 180, 420]);
+        }
+        Self { seed, setup, steps }
+    }
+
+    pub(super) fn of_twelve_with_a_sold_out_zone(refuses_late: bool) -> Self {
+        let pool = json!({
+            "replicas": 12,
+            "placementPolicy": "Spread",
+            "placements": ZONES.map(|zone| json!({"zone": zone})),
+            "template": {"spec": proxy_spec(json!({"generate": true}))},
+        });
+        let setup = Setup {
+            pool,
+            single: None,
+            boot_time: Duration::from_secs(20),
+            refuses_late,
+        };
+        let steps = vec![Step {
+            after: Duration::ZERO,
+            event: Event::SellOut("a"),
+        }];
+        Self {
+            seed: 0,
+            setup,
+            steps,
+        }
+    }
+
+    /// The other events keep their times.
+    pub(super) fn without_step(&self, index: usize) -> Self {
+        let mut shorter = self.clone();
+        let removed = shorter.steps.remove(index);
+        if let Some(next) = shorter.steps.get_mut(index) {
+            next.after += removed.after;
+        }
+        shorter
+    }
+}
+
+pub(super) fn proxy_spec(auth: Value) -> Value {
+    let mut spec = json!({
+        "provider": "local",
+        "cloudInit": {"secretRef": {"name": CLOUD_INIT}},
+        // The operator connects to no private address that a user names, so its probes without a proxy open no socket.
+        "healthCheck": {"probeUrl": "http://127.0.0.1/"},
+    });
+    spec["auth"] = auth;
+    spec
+}
+
+pub(super) fn price_text(cents: u64) -> String {
+    format!("{}.{:02}", cents / 100, cents % 100)
+}
+
+struct Dice(StdRng);
+
+impl Dice {
+    fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices.choose(&mut self.0).unwrap().clone()
+    }
+
+    fn seconds(&mut self, choices: &[u64]) -> Duration {
+        Duration::from_secs(self.one_of(choices))
+    }
+
+    fn percent(&mut self, chance: u32) -> bool {
+        self.0.random_ratio(chance, 100)
+    }
+
+    fn pick(&mut self) -> Pick {
+        // With few choices, two events often meet at one member.
+        Pick(self.one_of(&[0, 0, 0, 1, 2, 5]))
+    }
+
+    fn zone(&mut self) -> &'static str {
+        self.one_of(&["a", "a", "b", "b", "c"])
+    }
+
+    fn propagation(&mut self) -> Propagation {
+        self.one_of(&[Propagation::Background, Propagation::Foreground])
+    }
+
+    fn policy(&mut self) -> DeletionPolicy {
+        self.one_of(&[DeletionPolicy::Delete, DeletionPolicy::Abandon])
+    }
+
+    fn setup(&mut self) -> Setup {
+        let mut pool = json!({
+            "replicas": self.one_of(&[1, 2, 3, 3, 4, 4, 6, 6, 12]),
+            "strategy": self.strategy(),
+        });
+        let mut auth = json!({"generate": true});
+        match self.0.random_range(0..100) {
+            0..8 => auth["rotateSeconds"] = self.one_of(&[300, 900]).into(),
+            8..14 => pool["maxAgeSeconds"] = self.one_of(&[600, 1200]).into(),
+            14..40 => auth = json!({"secretRef": {"name": LOGIN}}),
+            _ => {},
+        }
+        pool["template"] = json!({"spec": proxy_spec(auth)});
+        pool["template"]["spec"]["drainTimeoutSeconds"] = self.one_of(&[60, 300, 900]).into();
+        let is_spread = self.percent(60);
+        if is_spread {
+            pool["placementPolicy"] = "Spread".into();
+        }
+        let zones = self.one_of(&[1, 2, 2, 3, 3]);
+        let placements = ZONES[..zones].iter();
+        pool["placements"] = placements
+            .map(|zone| self.placement(zone, is_spread))
+            .collect();
+        if self.percent(15) {
+            pool["surplusTimeoutSeconds"] = 300.into();
+        }
+        Setup {
+            pool,
+            single: self.percent(15).then(|| self.policy()),
+            boot_time: self.seconds(&[3, 8, 20]),
+            refuses_late: self.percent(30),
+        }
+    }
+
+    fn strategy(&mut self) -> Value {
+        let mut strategy = self.one_of(&[
+            json!({}),
+            json!({}),
+            json!({"maxSurge": 1, "maxUnavailable": 0}),
+            json!({"maxSurge": 2, "maxUnavailable": 1}),
+            json!({"maxSurge": 0, "maxUnavailable": 1}),
+            json!({"maxSurge": "100%", "maxUnavailable": "50%"}),
+        ]);
+        strategy["minReadySeconds"] = self.one_of(&[0, 0, 30]).into();
+        strategy
+    }
+
+    fn placement(&mut self, zone: &str, is_spread: bool) -> Value {
+        let price = price_text(self.one_of(&[1, 1, 3, 5]));
+        let mut placement = json!({"zone": zone, "pricePerHour": price});
+        if is_spread && self.percent(15) {
+            placement["weight"] = 2.into();
+        }
+        placement
+    }
+
+    fn event(&mut self) -> Event {
+        match self.0.random_range(0..100) {
+            0..38 => Event::Edit(self.edit()),
+            38..44 => Event::ChangeCloudInit {
+                works: self.percent(70),
+            },
+            44..46 => Event::RestoreCloudInit,
+            46..48 => Event::ChangePassword,
+            48..52 => Event::Pause(self.pick()),
+            52..54 => Event::UnpauseAll,
+            54..55 => Event::Drain(self.pick()),
+            55..57 => Event::Retire(self.pick()),
+            57..60 => Event::Delete(self.pick(), self.policy(), self.propagation()),
+            60..63 => Event::Put(self.pick()),
+            63..65 => Event::DeletePool(self.propagation()),
+            65..67 => Event::ZoneQuota(self.zone(), self.one_of(&[0, 1])),
+            67..69 => Event::AccountQuota(self.one_of(&[0, 1])),
+            69..72 => Event::SellOut(self.zone()),
+            72..74 => Event::Fail(
+                self.zone(),
+                self.one_of(&[FailWith::Forbidden, FailWith::Invalid, FailWith::Transient]),
+            ),
+            74..76 => Event::Restock,
+            76..79 => Event::Preempt(self.pick()),
+            79..81 => Event::Break(self.pick()),
+            81..85 => Event::NextCreate(self.quirk()),
+            85..93 => Event::Lease(self.pick(), self.seconds(&[45, 400, 100_000])),
+            93..96 => Event::Lag(
+                self.one_of(&[Kind::Pool, Kind::Proxy, Kind::Secret]),
+                self.seconds(&[2, 20]),
+            ),
+            _ => Event::Kill {
+                after_writes: self.0.random_range(0..12),
+                down_for: self.seconds(&[1, 15, 120]),
+            },
+        }
+    }
+
+    fn edit(&mut self) -> Edit {
+        match self.0.random_range(0..100) {
+            0..18 => Edit::Scale(self.one_of(&[0, 1, 2, 3, 4, 6, 8, 12])),
+            18..32 => Edit::NextPort,
+            32..34 => Edit::Relabel,
+            34..42 => Edit::TogglePlacement(self.zone()),
+            42..47 => Edit::TogglePause(self.zone()),
+            47..50 => Edit::Price(self.zone(), self.one_of(&[1, 2, 4])),
+            50..57 => Edit::LimitReplicas(self.one_of(&[-1, 0, 1])),
+            57..68 => Edit::LimitPrice(self.one_of(&[-2, 0, 1, 2, 2, 6])),
+            68..70 => Edit::LimitCreates(self.one_of(&[8, 15])),
+            70..73 => Edit::RemoveLimits,
+            73..97 => Edit::Request(self.selection()),
+            _ => Edit::CancelRequests,
+        }
+    }
+
+    fn selection(&mut self) -> Selection {
+        match self.0.random_range(0..10) {
+            0..5 => Selection::All,
+            5..7 => Selection::Zone(self.zone()),
+            7..9 => Selection::Member(self.pick()),
+            _ => Selection::Mistyped(self.pick()),
+        }
+    }
+
+    fn quirk(&mut self) -> Quirk {
+        let slow = Quirk::SlowBoot(self.seconds(&[200, 100_000]));
+        self.one_of(&[
+            Quirk::LostReply,
+            Quirk::Hang,
+            slow,
+            Quirk::NeverServes,
+            Quirk::OldAddress,
+        ])
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs a pool through random histories in virtual time, and checks the promises of `docs/fleet/pools.md`.
+//!
+//! The controllers of pools and proxies, their budgets, the health engine and the orphan collector are the real ones, and so is
+//! the mock cloud. Kubernetes, the leases and the results of probes are imitated. `make test-fleet SEEDS=0-999` runs a range of
+//! seeds.
+//!
+//! | module | has |
+//! |---|---|
+//! | [`history`] | what a seed draws: a pool, and the events that happen to it |
+//! | [`events`] | what each event does |
+//! | [`world`] | everything around the operator, on one clock |
+//! | [`kubernetes`], [`api_server`] | the objects with their garbage collector, and the requests for them |
+//! | [`cloud`] | the machines, and the faults of the cloud |
+//! | [`operator`] | the watches and queues that start the controllers' passes, and kills of the process |
+//! | [`promises`] | the checks. They read the specs and the machines, and take no excuse from the pool's status. |
+
+#![expect(
+    clippy::unwrap_in_result,
+    reason = "a mistake of the simulation must fail the test, and not pass for a refusal or a missing value"
+)]
+
+mod api_server;
+mod cloud;
+mod events;
+mod history;
+mod kubernetes;
+mod operator;
+mod promises;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use self::history::History;
+use self::promises::{Breach, Outlook, Promise};
+use self::world::World;
+
+/// How often the deadlines and the status are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// `make test` runs these seeds.
+const QUICK_SEEDS: RangeInclusive<u64> = 0..=11;
+
+/// What has happened in a history.
+struct Outcome {
+    breach: Option<Breach>,
+    story: String,
+}
+
+fn run(history: &History) -> Outcome {
+    runtime_kit::random::seed_this_thread(history.seed);
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let world = Arc::new(Mutex::new(World::new(&history.setup)));
+        tokio::select! {
+            biased;
+            () = play(&world, history) => {},
+            () = Box::pin(operator::keep_running(&world)) => {},
+        }
+        let mut world = world.lock();
+        Outcome {
+            breach: world.judge.breach.take(),
+            story: world.whole_story(),
+        }
+    })
+}
+
+/// Lets the events happen, and goes on until the pool has come to rest or a promise is broken.
+async fn play(world: &Mutex<World>, history: &History) {
+    for step in &history.steps {
+        let mut left = step.after;
+        while !left.is_zero() {
+            let pause = left.min(CHECK_INTERVAL);
+            tokio::time::sleep(pause).await;
+            left = left.saturating_sub(pause);
+            if promises::check_progress(&mut world.lock()) == Outlook::Broken {
+                return;
+            }
+        }
+        events::apply(&mut world.lock(), step.event);
+    }
+    world.lock().judge.is_history_over = true;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if promises::check_progress(&mut world.lock()) != Outlook::Open {
+            return;
+        }
+    }
+}
+
+/// Leaves out every event that is not needed to break this promise.
+fn shorten(mut history: History, promise: Promise) -> History {
+    for index in (0..history.steps.len()).rev() {
+        let shorter = history.without_step(index);
+        if run(&shorter).breach.is_some_and(|it| it.promise == promise) {
+            history = shorter;
+        }
+    }
+    history
+}
+
+/// Runs the seeds on all cores, and returns what they break.
+fn find_breaches(seeds: RangeInclusive<u64>) -> BTreeMap<u64, Breach> {
+    let seeds = Mutex::new(seeds);
+    let next_seed = || seeds.lock().next();
+    let breaches = Mutex::new(BTreeMap::new());
+    let work = || {
+        while let Some(seed) = next_seed() {
+            if let Some(breach) = run(&History::draw(seed)).breach {
+                println!("seed {seed}: {breach}");
+                breaches.lock().insert(seed, breach);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(work);
+        }
+    });
+    breaches.into_inner()
+}
+
+/// Reads `FLEET_SEEDS`, which is a seed or a range such as `0-999`.
+fn chosen_seeds() -> RangeInclusive<u64> {
+    let Some(text) = std::env::var_os("FLEET_SEEDS") else {
+        return QUICK_SEEDS;
+    };
+    let text = text.to_string_lossy();
+    let (first, last) = text.split_once('-').unwrap_or((&text, &text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if first <= last => first..=last,
+        _ => panic!("SEEDS is {text:?}: write a seed, or a range such as 0-999"),
+    }
+}
+
+#[test]
+fn random_histories_break_no_promise() {
+    let seeds = chosen_seeds();
+    let breaches = find_breaches(seeds.clone());
+    let Some((seed, breach)) = breaches.first_key_value() else {
+        println!("The histories of the seeds {seeds:?} break no promise.");
+        return;
+    };
+    let shortest = shorten(History::draw(*seed), breach.promise);
+    panic!(
+        "{} histories break a promise. This is that of seed {seed}, without the events that do not matter:\n\n{}",
+        breaches.len(),
+        run(&shortest).story
+    );
+}
+
+#[test]
+fn a_seed_repeats_its_history_exactly() {
+    let history = History::draw(*chosen_seeds().start());
+    assert_eq!(run(&history).story, run(&history).story);
+}
+
+/// Runs a history that must break no promise, and returns when its pool was first complete.
+fn time_until_complete(history: &History) -> Duration {
+    let outcome = run(history);
+    assert!(outcome.breach.is_none(), "{}", outcome.story);
+    let mut lines = outcome.story.lines();
+    let line = lines.find(|it| it.contains("AllMembersReady")).unwrap();
+    world::time_of_line(line)
+}
+
+#[test]
+fn a_sold_out_zone_delays_a_pool_of_twelve_by_less_than_two_minutes() {
+    for refuses_late in [false, true] {
+        let sold_out = History::of_twelve_with_a_sold_out_zone(refuses_late);
+        let usual = time_until_complete(&sold_out.without_step(0));
+        let delayed = time_until_complete(&sold_out);
+        println!("The pool is complete after {delayed:?} instead of {usual:?} of virtual time.");
+        assert!(delayed < usual + Duration::from_mins(2));
+    }
+}

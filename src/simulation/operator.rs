@@ -1,0 +1,369 @@
+//! Runs the operator's real parts, and kills and restarts them.
+//!
+//! The `Controller` of kube-runtime starts passes in the order of a hash map, which no seed can repeat. So this module has its
+//! own queue, with the triggers of [`crate::controllers`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use jiff::SignedDuration;
+use kube::ResourceExt;
+use kube::runtime::controller::Action;
+use kube::runtime::reflector::ObjectRef;
+use kube::runtime::reflector::store::Writer;
+use kube::runtime::watcher::Event;
+use prometheus::Registry;
+use runtime_kit::Clock;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::cloud::WatchedProvider;
+use super::kubernetes::{Kind, NAMESPACE, Object, Write};
+use super::world::{POOL, SharedWorld};
+use super::{api_server, promises};
+use crate::abandoned_instances::AbandonedInstances;
+use crate::args::Args;
+use crate::events::Events;
+use crate::gc::Collector;
+use crate::health::{Engine, VerdictChanges};
+use crate::lease_api_client::LeaseApi;
+use crate::providers::{Limits, Middleware, Providers, RateLimiter, RequestMetrics};
+use crate::secret_watch::RefersToSecrets;
+use crate::{app, pool, proxy};
+
+const CLUSTER_ID: &str = "cluster";
+const LAG_LASTS: Duration = Duration::from_mins(3);
+
+/// What the world knows of the operator's process.
+#[derive(Default)]
+pub(super) struct Process {
+    pub started: Duration,
+    /// It is set from a kill until the next start.
+    pub down_for: Option<Duration>,
+    /// The number of writes after which it is killed, and how long it then stays down.
+    planned_kill: Option<(u32, Duration)>,
+    /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
+    watches: BTreeMap<Kind, VecDeque<(Duration, Write)>>,
+    /// For each kind, by how much its watch lags and until when.
+    lags: BTreeMap<Kind, (Duration, Duration)>,
+    wake: Arc<Notify>,
+}
+
+impl Process {
+    pub(super) fn plan_kill(&mut self, after_writes: u32, down_for: Duration) {
+        self.planned_kill = Some((after_writes + 1, down_for));
+        self.count_write();
+    }
+
+    /// Counts a write to Kubernetes or to the cloud. If the process is killed now, it does not get the answer.
+    pub(super) fn count_write(&mut self) {
+        let Some((writes, down_for)) = self.planned_kill.take() else {
+            return;
+        };
+        if writes > 1 {
+            self.planned_kill = Some((writes - 1, down_for));
+        } else {
+            self.down_for = Some(down_for);
+            self.wake.notify_one();
+        }
+    }
+
+    pub(super) fn start_lag(&mut self, kind: Kind, lag: Duration, now: Duration) {
+        self.lags.insert(kind, (lag, now + LAG_LASTS));
+    }
+
+    /// Whether the operator is down, or may see old states.
+    pub(super) fn is_hindered(&self, now: Duration) -> bool {
+        self.down_for.is_some() || self.lags.values().any(|(lag, until)| now < *until + *lag)
+    }
+
+    pub(super) fn send_to_watch(&mut self, kind: Kind, write: Write, now: Duration) {
+        let lag = self.lags.get(&kind).filter(|(_, until)| now < *until);
+        let arrival = now + lag.map_or(Duration::ZERO, |(lag, _)| *lag);
+        self.watches
+            .entry(kind)
+            .or_default()
+            .push_back((arrival, write));
+        self.wake.notify_one();
+    }
+
+    fn take_arrived(&mut self, now: Duration) -> Option<Write> {
+        let mut watches = self.watches.values_mut();
+        let (_, write) =
+            watches.find_map(|watch| watch.pop_front_if(|(arrival, _)| *arrival <= now))?;
+        Some(write)
+    }
+
+    fn next_arrival(&self) -> Option<Duration> {
+        let firsts = self.watches.values().filter_map(VecDeque::front);
+        firsts.map(|(arrival, _)| *arrival).min()
+    }
+}
+
+pub(super) async fn keep_running(world: &SharedWorld) {
+    loop {
+        let down_for = Operator::start(world).run_until_killed().await;
+        world.lock().tell("The operator is killed.");
+        tokio::time::sleep(down_for).await;
+        let mut world = world.lock();
+        world.tell("The operator starts again.");
+        world.process.down_for = None;
+        world.process.started = world.now();
+    }
+}
+
+/// An object that has a controller.
+type Key = (Kind, String);
+
+/// One process. Dropping it ends all its tasks at once.
+struct Operator {
+    world: SharedWorld,
+    clock: Arc<dyn Clock>,
+    pools: Writer<ProxyPool>,
+    proxies: Writer<Proxy>,
+    pool_context: Arc<pool::Context>,
+    proxy_context: Arc<proxy::Context>,
+    verdicts: VerdictChanges,
+    /// When the next pass over each object is due.
+    queue: BTreeMap<Key, Duration>,
+    running: BTreeSet<Key>,
+    passes: JoinSet<(Key, Action)>,
+    services: JoinSet<()>,
+}
+
+impl Operator {
+    /// Builds the parts with their default settings, and lists the objects.
+    fn start(world: &SharedWorld) -> Self {
+        let args = Args::parse_from(["proxy-operator"]).operator;
+        let clock = Arc::clone(&world.lock().clock);
+        let registry = Registry::new();
+        let client = api_server::client(world);
+        let pools = Writer::default();
+        let proxies = Writer::default();
+        let provider = Middleware::new(
+            "local".into(),
+            Arc::new(WatchedProvider::new(world)),
+            RequestMetrics::register(&registry).unwrap(),
+            Arc::clone(&clock),
+            RateLimiter::new("local", Limits::default(), Arc::clone(&clock)),
+        );
+        let providers = Providers::from_iter([("local".to_owned(), Arc::new(provider))]);
+        let leases = LeaseApi::new(client.clone());
+        let events = Events::new(client.clone(), "operator".into(), Arc::clone(&clock));
+        let abandoned = AbandonedInstances::new(client.clone(), NAMESPACE);
+        let reports = Arc::new(leases.clone());
+        let (health, verdicts) =
+            Engine::new(Arc::clone(&clock), &registry, args.health.clone(), reports).unwrap();
+        let probed = Arc::clone(world);
+        health.imitate_probes(Box::new(move |proxy| probed.lock().cloud.probe(proxy)));
+        let collector = Collector::new(
+            client.clone(),
+            abandoned.clone(),
+            providers.clone(),
+            Vec::new(),
+            CLUSTER_ID.into(),
+            Arc::clone(&clock),
+            args.gc.clone(),
+            &registry,
+        );
+        let proxy_context = proxy::Context::new(
+            client.clone(),
+            abandoned,
+            proxies.as_reader(),
+            pools.as_reader(),
+            providers,
+            health.clone(),
+            leases.clone(),
+            events.clone(),
+            Arc::clone(&clock),
+            app::settings(&args, CLUSTER_ID.into()),
+        );
+        let pool_context = pool::Context::new(
+            client,
+            proxies.as_reader(),
+            leases,
+            events,
+            Arc::clone(&clock),
+        );
+        let pool_context =
+            pool_context.with_interruptions(pools.as_reader(), CancellationToken::new());
+        let mut services = JoinSet::new();
+        services.spawn(Arc::new(collector.unwrap()).run(CancellationToken::new()));
+        services.spawn(async { health.run(CancellationToken::new()).await.unwrap() });
+        let mut operator = Self {
+            world: Arc::clone(world),
+            clock,
+            pools,
+            proxies,
+            pool_context: Arc::new(pool_context),
+            proxy_context: Arc::new(proxy_context),
+            verdicts,
+            queue: BTreeMap::new(),
+            running: BTreeSet::new(),
+            passes: JoinSet::new(),
+            services,
+        };
+        let mut world = world.lock();
+        world.process.watches.clear();
+        for object in world.kubernetes.all() {
+            operator.see(object, true);
+        }
+        operator
+    }
+
+    /// Returns how long the process stays down.
+    async fn run_until_killed(mut self) -> Duration {
+        let wake = Arc::clone(&self.world.lock().process.wake);
+        loop {
+            if let Some(down_for) = self.world.lock().process.down_for {
+                return down_for;
+            }
+            let now = self.clock.elapsed();
+            while let Some(write) = self.take_arrived(now) {
+                let exists = write.after.is_some();
+                self.see(&write.after.or(write.before).unwrap(), exists);
+            }
+            self.start_due_passes(now);
+            let idle = self
+                .queue
+                .iter()
+                .filter(|(key, _)| !self.running.contains(key));
+            let arrival = self.world.lock().process.next_arrival();
+            let next = idle.map(|(_, due)| *due).chain(arrival).min();
+            let pause = next.map_or(Duration::from_hours(1), |next| next.saturating_sub(now));
+            tokio::select! {
+                biased;
+                Some(done) = self.passes.join_next() => {
+                    let (key, action) = done.unwrap();
+                    self.running.remove(&key);
+                    if let Some(delay) = delay_of(&action) {
+                        self.enqueue(key, delay);
+                    }
+                },
+                Some(proxy) = self.verdicts.recv() => self.enqueue((Kind::Proxy, proxy.name), Duration::ZERO),
+                Some(ended) = self.services.join_next() => panic!("a part of the operator has ended: {ended:?}"),
+                () = wake.notified() => {},
+                () = self.clock.sleep(pause) => {},
+            }
+        }
+    }
+
+    fn take_arrived(&self, now: Duration) -> Option<Write> {
+        self.world.lock().process.take_arrived(now)
+    }
+
+    /// Of two times for one object, the earlier counts.
+    fn enqueue(&mut self, key: Key, delay: Duration) {
+        let due = self.clock.elapsed() + delay;
+        let queued = self.queue.entry(key).or_insert(due);
+        *queued = due.min(*queued);
+    }
+
+    /// Writes an object that a watch has delivered into the cache, and queues the passes that it causes.
+    fn see(&mut self, object: &Object, exists: bool) {
+        let uid = object.meta().uid.as_deref().unwrap();
+        let mut keys = vec![object.key()];
+        match object {
+            Object::Pool(pool) => {
+                self.pools.apply_watcher_event(&event(&**pool, exists));
+                if !exists {
+                    self.pool_context.forget(uid);
+                }
+                let members = self.proxy_context.members_to_wake(pool).into_iter();
+                keys.extend(members.map(|it| (Kind::Proxy, it.name)));
+            },
+            Object::Proxy(proxy) => {
+                self.proxies.apply_watcher_event(&event(&**proxy, exists));
+                if !exists {
+                    self.proxy_context.forget(uid);
+                }
+                keys.extend(pool::pool_of(proxy).map(|it| (Kind::Pool, it.name)));
+            },
+            Object::Secret(secret) => {
+                let uses_it = |proxy: &Proxy| proxy.secrets().contains(&secret.name_any());
+                let users = self.proxies.as_reader().state_filter(uses_it);
+                keys.extend(users.iter().map(|it| (Kind::Proxy, it.name_any())));
+            },
+            Object::ConfigMap(_) => {},
+        }
+        for key in keys {
+            self.enqueue(key, Duration::ZERO);
+        }
+    }
+
+    fn start_due_passes(&mut self, now: Duration) {
+        let due = self
+            .queue
+            .extract_if(.., |key, due| *due <= now && !self.running.contains(key));
+        let keys: Vec<Key> = due.map(|(key, _)| key).collect();
+        for key in keys {
+            match key.0 {
+                Kind::Pool => self.start_pool_pass(key),
+                Kind::Proxy => self.start_proxy_pass(key),
+                Kind::Secret | Kind::ConfigMap => {},
+            }
+        }
+    }
+
+    fn start_pool_pass(&mut self, key: Key) {
+        let Some(pool) = self
+            .pools
+            .as_reader()
+            .get(&ObjectRef::new(POOL).within(NAMESPACE))
+        else {
+            return;
+        };
+        let ctx = Arc::clone(&self.pool_context);
+        let world = Arc::clone(&self.world);
+        let proxies = self.proxies.as_reader();
+        self.running.insert(key.clone());
+        self.passes.spawn(async move {
+            promises::record_view(&mut world.lock(), Arc::clone(&pool), proxies.state());
+            let result = pool::reconcile(Arc::clone(&pool), Arc::clone(&ctx)).await;
+            (
+                key,
+                result.unwrap_or_else(|error| pool::error_policy(pool, &error, ctx)),
+            )
+        });
+    }
+
+    fn start_proxy_pass(&mut self, key: Key) {
+        let Some(proxy) = self
+            .proxies
+            .as_reader()
+            .get(&ObjectRef::new(&key.1).within(NAMESPACE))
+        else {
+            return;
+        };
+        let ctx = Arc::clone(&self.proxy_context);
+        self.running.insert(key.clone());
+        self.passes.spawn(async move {
+            let result = proxy::reconcile(Arc::clone(&proxy), Arc::clone(&ctx)).await;
+            (
+                key,
+                result.unwrap_or_else(|error| proxy::error_policy(proxy, &error, ctx)),
+            )
+        });
+    }
+}
+
+fn event<K: Clone>(object: &K, exists: bool) -> Event<K> {
+    if exists {
+        Event::Apply(object.clone())
+    } else {
+        Event::Delete(object.clone())
+    }
+}
+
+/// When a pass wants the next one. kube-runtime shows that only in the text for debugging.
+fn delay_of(action: &Action) -> Option<Duration> {
+    let text = format!("{action:?}");
+    let (_, rest) = text.split_once("Some(")?;
+    let delay: SignedDuration = rest.split(')').next().unwrap().parse().unwrap();
+    Some(delay.unsigned_abs())
+}

@@ -1,0 +1,373 @@
+//! Judges each write of the operator, at the moment when it happens.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::{DeletionPolicy, Proxy};
+use kube::ResourceExt;
+
+use super::{
+    Breach, LONGEST_LAG, NOTICE_TIME, Promise, View, is_active, is_deleted, is_ready, report,
+    require, spec,
+};
+use crate::providers::InstanceRequest;
+use crate::simulation::cloud::Machine;
+use crate::simulation::kubernetes::{Author, Object, Write};
+use crate::simulation::world::World;
+
+/// Members that fall due within this time of each other may go in any order.
+const SAME_TIME: Duration = Duration::from_mins(3);
+
+pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
+    let before = write.before.as_ref();
+    let after = write.after.as_ref();
+    if write.author == Author::Operator {
+        world.judge.last_write = world.now();
+    }
+    let result = match before.or(after).unwrap() {
+        Object::Proxy(_) => check_proxy(
+            world,
+            write.author,
+            before.and_then(Object::as_proxy),
+            after.and_then(Object::as_proxy),
+        ),
+        Object::Pool(_) => check_pool(world, before, after.and_then(Object::as_pool)),
+        Object::Secret(_) | Object::ConfigMap(_) => Ok(()),
+    };
+    report(world, result);
+}
+
+fn check_pool(
+    world: &mut World,
+    before: Option<&Object>,
+    after: Option<&Arc<ProxyPool>>,
+) -> Result<(), Breach> {
+    let Some(before) = before else {
+        return Ok(());
+    };
+    if let Some(after) = after {
+        world.judge.may_be_uneven |=
+            before.as_pool().unwrap().spec.placements != after.spec.placements;
+        return Ok(());
+    }
+    let left = world.members().find(|it| world.machine_of(it).is_some());
+    require(
+        !before.awaits_dependents() || left.is_none(),
+        Promise::PoolOutlastsItsMachines,
+        || {
+            format!(
+                "the pool is gone, and {} still has a machine",
+                left.unwrap().name_any()
+            )
+        },
+    )
+}
+
+fn check_proxy(
+    world: &mut World,
+    author: Author,
+    before: Option<&Arc<Proxy>>,
+    after: Option<&Arc<Proxy>>,
+) -> Result<(), Breach> {
+    let now = world.now();
+    if let Some(proxy) = after {
+        let record = world.judge.of_mut(proxy);
+        record.has_been_ready |= is_ready(proxy);
+        record.drain_began = proxy
+            .is_marked_for_drain()
+            .then(|| record.drain_began.unwrap_or(now));
+        record.paused_since = proxy
+            .spec
+            .paused
+            .then(|| record.paused_since.unwrap_or(now));
+        record.is_removed_by_pool &= !is_active(proxy);
+    }
+    let Some(before) = before else {
+        return check_new_proxy(world, after.unwrap());
+    };
+    if author == Author::Operator && !is_deleted(before) {
+        if after.is_none_or(|it| is_deleted(it)) {
+            check_member_deletion(world, before)?;
+        } else if after.is_some_and(|it| it.is_surplus()) && !before.is_surplus() {
+            check_shrinking(world, before)?;
+        }
+    }
+    if after.is_none() {
+        world.judge.last_exchange = now;
+        check_end_of_proxy(world, before)?;
+    }
+    Ok(())
+}
+
+fn view(world: &World) -> &View {
+    world.judge.view.as_ref().unwrap()
+}
+
+fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
+    world.judge.of_mut(member).created = world.now();
+    if member.pool().is_none() {
+        return Ok(());
+    }
+    let pool = Arc::clone(&view(world).pool);
+    let record = world.judge.of_mut(member);
+    record.tokens = pool
+        .spec
+        .replace_requests
+        .iter()
+        .map(|it| it.token.clone())
+        .collect();
+    record.prices = spec::placement_of(&pool, member)
+        .map(spec::price_of)
+        .map(|price| price..=price);
+    spec::update_records(world);
+    let View { members, .. } = view(world);
+    let is_unseen = |it: &&Arc<Proxy>| members.iter().all(|seen| seen.uid() != it.uid());
+    let active = staying(world).count()
+        + world
+            .members()
+            .filter(is_unseen)
+            .filter(|it| is_active(it))
+            .count();
+    require(
+        active <= spec::replicas(&pool) + spec::max_surge(&pool),
+        Promise::LimitsHold,
+        || format!("the pool has {active} members, which is more than maxSurge allows"),
+    )?;
+    world.judge.last_exchange = world.now();
+    let members = world.members().count();
+    require(
+        spec::replica_limit(&pool).is_none_or(|limit| members <= limit),
+        Promise::LimitsHold,
+        || format!("the pool has {members} members"),
+    )?;
+    let cost = *spec::cost(world, &pool, world.members()).start();
+    require(
+        spec::price_limit(&pool).is_none_or(|limit| cost <= limit),
+        Promise::LimitsHold,
+        || format!("the members cost {cost} cents"),
+    )
+}
+
+/// The operator counts creates only since its start, and knows a new limit only after its watch has shown it.
+pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &InstanceRequest) {
+    let now = world.now();
+    let is_of_pool = |request: &InstanceRequest| request.placement.zone.is_some();
+    let is_known = now > world.judge.last_event + LONGEST_LAG;
+    let limit = world.pool().and_then(|it| spec::create_limit(it));
+    let Some(limit) = limit.filter(|_| is_known && is_of_pool(request)) else {
+        return;
+    };
+    let since = world
+        .process
+        .started
+        .max(now.saturating_sub(Duration::from_mins(59)));
+    let machines = world.cloud.machines.iter();
+    let created = machines
+        .filter(|it| it.created >= since && is_of_pool(&it.request))
+        .count();
+    let result = require(created <= limit, Promise::LimitsHold, || {
+        format!("the pool has bought {created} machines within an hour")
+    });
+    report(world, result);
+}
+
+fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
+    let name = member.name_any();
+    spec::update_records(world);
+    require(!member.spec.paused, Promise::PausedMembersStay, || {
+        format!("the pool has deleted {name}")
+    })?;
+    let may_go = world
+        .judge
+        .of(member)
+        .last_may_go
+        .is_some_and(|at| world.now() <= at + NOTICE_TIME);
+    if member.is_surplus() {
+        let has_reason = may_go
+            || world.leases_on(member) == 0
+            || view(world).pool.spec.surplus_timeout_seconds.is_some();
+        return require(has_reason, Promise::LeasesOutlastDrains, || {
+            format!("shrinking ends the leases of {name}")
+        });
+    }
+    world.judge.may_be_uneven |= !may_go;
+    if world.has_serving_machine(member) && is_ready(member) {
+        require(may_go, Promise::NothingIsReplacedUnasked, || {
+            format!("nobody has asked to replace {name}")
+        })?;
+        check_order(world, member)?;
+    }
+    let min_ready = view(world).pool.spec.strategy.min_ready_seconds;
+    check_floor(world, member, min_ready)
+}
+
+/// The members that counted towards `replicas` in the pool's view, without those that it has removed since.
+fn staying(world: &World) -> impl Iterator<Item = &Arc<Proxy>> {
+    let members = view(world).members.iter();
+    members.filter(|it| !is_deleted(it) && !world.judge.of(it).is_removed_by_pool)
+}
+
+fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
+    let earliest = world.judge.of(deleted).may_go_since.unwrap();
+    let is_overtaken = |other: &&Arc<Proxy>| {
+        let due = world
+            .judge
+            .of(other)
+            .due_since
+            .map(|it| it.max(world.process.started));
+        let still_serves = world
+            .members()
+            .any(|it| it.uid() == other.uid() && is_active(it) && is_ready(it));
+        still_serves && !other.spec.paused && due.is_some_and(|due| due + SAME_TIME < earliest)
+    };
+    let overtaken = staying(world).find(is_overtaken);
+    require(overtaken.is_none(), Promise::FirstDueGoesFirst, || {
+        format!(
+            "{} was due long before {}",
+            overtaken.unwrap().name_any(),
+            deleted.name_any()
+        )
+    })
+}
+
+fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
+    let name = member.name_any();
+    world.judge.may_be_uneven = true;
+    let seen = view(world)
+        .members
+        .iter()
+        .find(|it| it.uid() == member.uid())
+        .unwrap();
+    require(!seen.spec.paused, Promise::PausedMembersStay, || {
+        format!("the pool has marked {name} as surplus")
+    })?;
+    let has_too_many = world
+        .members()
+        .filter(|it| !world.judge.of(it).is_removed_by_pool)
+        .count()
+        .max(staying(world).count())
+        > spec::replicas(&view(world).pool);
+    require(has_too_many, Promise::NothingIsReplacedUnasked, || {
+        format!("the pool still needs {name}")
+    })?;
+    let drained = staying(world).find(|it| it.spec.drain && !it.spec.paused);
+    require(
+        seen.spec.drain || drained.is_none(),
+        Promise::DrainedMembersGoFirst,
+        || {
+            format!(
+                "{name} has to go, and {} stays",
+                drained.unwrap().name_any()
+            )
+        },
+    )?;
+    check_floor(world, member, 0)
+}
+
+/// The pool may remove a ready member only if enough others are ready. It need not make up for one that the owner has drained
+/// or paused, nor for one that fails although it is no successor in this update.
+fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Result<(), Breach> {
+    let ready_by = world.clock.now() - Duration::from_secs(min_ready_seconds.into());
+    let is_ready = |member: &Proxy| {
+        is_ready(member) && member.condition(c::READY).unwrap().last_transition_time.0 <= ready_by
+    };
+    let was_ready = staying(world).any(|it| it.uid() == removed.uid() && is_ready(it));
+    world.judge.of_mut(removed).is_removed_by_pool = true;
+    let View { pool, members } = view(world);
+    let update_began = world.judge.of(removed).may_go_since.unwrap_or_default();
+    let counts = |member: &&Arc<Proxy>| {
+        let record = world.judge.of(member);
+        let is_bystander = record.due_since.is_none() && record.created <= update_began;
+        is_ready(member) || member.spec.drain || member.spec.paused || is_bystander
+    };
+    let left = staying(world).filter(counts).count();
+    let members: Vec<_> = members.iter().collect();
+    let allowances =
+        spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));
+    let present = members.iter().filter(|it| !it.is_surplus()).count();
+    let size = spec::replicas(pool).min(present.saturating_add(allowances.min().unwrap_or(0)));
+    let has_no_surge = spec::max_surge(pool) == 0;
+    let unavailable =
+        spec::max_unavailable(pool).max(usize::from(world.judge.has_lacked_room || has_no_surge));
+    let floor = size.saturating_sub(unavailable);
+    require(
+        !was_ready || left >= floor,
+        Promise::EnoughMembersServe,
+        || {
+            format!(
+                "without {} the pool has {left} members instead of {floor}",
+                removed.name_any()
+            )
+        },
+    )
+}
+
+fn check_end_of_proxy(world: &mut World, proxy: &Proxy) -> Result<(), Breach> {
+    check_leases(world, proxy)?;
+    let is_abandoned = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+    world.judge.of_mut(proxy).is_abandoned = is_abandoned;
+    require(
+        is_abandoned || world.machine_of(proxy).is_none(),
+        Promise::MachinesFollowTheirPolicy,
+        || {
+            format!(
+                "the machine of {} runs on without its Proxy",
+                proxy.name_any()
+            )
+        },
+    )
+}
+
+/// A Proxy or its machine goes, which ends its leases.
+fn check_leases(world: &World, proxy: &Proxy) -> Result<(), Breach> {
+    require(
+        world.leases_on(proxy) == 0,
+        Promise::LeasesOutlastDrains,
+        || {
+            format!(
+                "{} loses a lease before its drain has ended",
+                proxy.name_any()
+            )
+        },
+    )
+}
+
+pub(in crate::simulation) fn check_machine_deletion(world: &mut World, index: usize) {
+    let result = check_deleted_machine(world, &world.cloud.machines[index]);
+    report(world, result);
+}
+
+fn check_deleted_machine(world: &World, machine: &Machine) -> Result<(), Breach> {
+    let now = world.now();
+    let name = machine.proxy_name();
+    let record = &world.judge.records[machine.proxy_uid()];
+    require(
+        !record.is_abandoned,
+        Promise::MachinesFollowTheirPolicy,
+        || format!("the abandoned machine of {name} is deleted"),
+    )?;
+    let Some(proxy) = world
+        .proxies()
+        .find(|it| it.metadata.uid.as_deref() == Some(machine.proxy_uid()))
+    else {
+        return Ok(());
+    };
+    // A call to the cloud has no precondition, so a pause takes effect only once the operator has seen it.
+    let is_paused = record
+        .paused_since
+        .is_some_and(|since| now > since + LONGEST_LAG);
+    require(!is_paused, Promise::PausedMembersStay, || {
+        format!("the machine of {name} is deleted")
+    })?;
+    check_leases(world, proxy)?;
+    // A Proxy without a pool replaces its own machine, and so does one that gets the address of a machine that has failed.
+    let has_reason = is_deleted(proxy)
+        || proxy.pool().is_none()
+        || !machine.serves(now)
+        || now < machine.created + NOTICE_TIME;
+    require(has_reason, Promise::NothingIsReplacedUnasked, || {
+        format!("the machine of {name} is healthy")
+    })
+}

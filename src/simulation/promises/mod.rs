@@ -1,0 +1,192 @@
+//! The promises of a pool, and what their checks remember.
+//!
+//! [`actions`] judges each write of the operator, [`progress`] judges what it leaves undone, and [`spec`] works out what the
+//! owner has asked for. None of them calls the pool's controller, because they would then share its mistakes.
+
+mod actions;
+mod progress;
+mod spec;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
+use serde_json::Value;
+
+pub(super) use self::actions::{check_machine_deletion, check_new_machine, check_write};
+pub(super) use self::progress::{Outlook, check_progress};
+pub(super) use self::spec::cost;
+use super::world::World;
+
+/// An operator that runs notices any change within this time. It polls machines and passwords once a minute.
+const NOTICE_TIME: Duration = Duration::from_mins(2);
+
+/// No watch is this late.
+const LONGEST_LAG: Duration = Duration::from_secs(21);
+
+/// The promises of `docs/fleet/pools.md`, in its order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Promise {
+    PausedMembersStay,
+    LeasesOutlastDrains,
+    MachinesFollowTheirPolicy,
+    PasswordsLastAsLongAsMachines,
+    PoolOutlastsItsMachines,
+    EnoughMembersServe,
+    LimitsHold,
+    MachinesKeepTheirPrice,
+    ReachesItsSpec,
+    WritesNothingAtRest,
+    NoPlacementHoldsBackAnother,
+    FirstDueGoesFirst,
+    NothingIsReplacedUnasked,
+    DrainedMembersGoFirst,
+    KeepsTheSpread,
+    StatusIsTrue,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Breach {
+    pub promise: Promise,
+    what: String,
+}
+
+impl fmt::Display for Breach {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the promise {:?} is broken, because {}",
+            self.promise, self.what
+        )
+    }
+}
+
+/// What the cache showed when the pool's latest pass began. The pool's writes are judged by that, because a watch may lag.
+struct View {
+    pool: Arc<ProxyPool>,
+    members: Vec<Arc<Proxy>>,
+}
+
+/// What the checks remember of a Proxy.
+#[derive(Default)]
+struct Record {
+    created: Duration,
+    /// The requests that the pool knew when it created the member.
+    tokens: BTreeSet<String>,
+    /// The lowest and the highest price that its placement has had, in cents.
+    prices: Option<RangeInclusive<u64>>,
+    /// The pool has deleted it, or has marked it as surplus.
+    is_removed_by_pool: bool,
+    has_been_ready: bool,
+    drain_began: Option<Duration>,
+    paused_since: Option<Duration>,
+    /// For how long the operator has run unhindered since a PUT removed the finalizer.
+    time_since_put: Option<Duration>,
+    is_abandoned: bool,
+    /// Since when the pool may replace it. The pool may act on a maximum age a tenth early.
+    may_go_since: Option<Duration>,
+    /// When that was last so.
+    last_may_go: Option<Duration>,
+    /// Since when the pool has to replace it.
+    due_since: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct Judge {
+    /// The first promise that was broken.
+    pub breach: Option<Breach>,
+    pub is_history_over: bool,
+    /// The requests as the owner has written them.
+    pub requests: Vec<Value>,
+    view: Option<View>,
+    /// By the UID of the Proxy.
+    records: BTreeMap<String, Record>,
+    /// The present update has found no room for a surge.
+    has_lacked_room: bool,
+    /// Something has happened that excuses an uneven spread.
+    may_be_uneven: bool,
+    last_event: Duration,
+    last_write: Duration,
+    /// When a member last came or went.
+    last_exchange: Duration,
+    clocks: progress::Clocks,
+}
+
+impl Judge {
+    fn of(&self, proxy: &Proxy) -> &Record {
+        &self.records[proxy.metadata.uid.as_deref().unwrap()]
+    }
+
+    fn of_mut(&mut self, proxy: &Proxy) -> &mut Record {
+        self.records.entry(proxy.uid().unwrap()).or_default()
+    }
+
+    pub(super) fn has_drain_timed_out(&self, proxy: &Proxy, now: Duration) -> bool {
+        // Times in objects have whole seconds, so the operator may be up to one early.
+        let now = now + Duration::from_secs(1);
+        let began = self.of(proxy).drain_began;
+        began.is_some_and(|began| now >= began + proxy.drain_timeout())
+    }
+
+    pub(super) fn record_put(&mut self, proxy: &Proxy) {
+        self.of_mut(proxy).time_since_put = Some(Duration::ZERO);
+    }
+
+    pub(super) fn has_had_time_since_put(&self, proxy: &Proxy) -> bool {
+        let time = self.of(proxy).time_since_put;
+        time.is_none_or(|time| time >= Duration::from_secs(20))
+    }
+}
+
+pub(super) fn record_view(world: &mut World, pool: Arc<ProxyPool>, mut members: Vec<Arc<Proxy>>) {
+    members.retain(|it| it.pool().is_some());
+    members.sort_by_key(|it| it.name_any());
+    world.judge.view = Some(View { pool, members });
+}
+
+/// All deadlines count from the last event.
+pub(super) fn record_event(world: &mut World) {
+    world.judge.last_event = world.now();
+    world.judge.clocks.restart(world.clock.elapsed());
+    spec::update_records(world);
+}
+
+/// Records the first breach, and tells of it.
+fn report(world: &mut World, result: Result<(), Breach>) {
+    if let (Err(breach), None) = (result, &world.judge.breach) {
+        world.tell(format!("Here {breach}."));
+        world.judge.breach = Some(breach);
+    }
+}
+
+fn require(is_kept: bool, promise: Promise, what: impl FnOnce() -> String) -> Result<(), Breach> {
+    if is_kept {
+        Ok(())
+    } else {
+        Err(Breach {
+            promise,
+            what: what(),
+        })
+    }
+}
+
+pub(super) fn is_ready(proxy: &Proxy) -> bool {
+    proxy
+        .condition(c::READY)
+        .is_some_and(|it| it.status == "True")
+}
+
+fn is_deleted(proxy: &Proxy) -> bool {
+    proxy.metadata.deletion_timestamp.is_some()
+}
+
+/// Whether a member counts towards `replicas`.
+fn is_active(member: &Proxy) -> bool {
+    !is_deleted(member) && !member.is_surplus()
+}

@@ -1,0 +1,541 @@
+//! Judges what the operator leaves undone: whether the pool reaches its spec in time, and whether its status says why not.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::conditions as c;
+use crawl_api::pool::{PoolPlacement, ProxyPool};
+use crawl_api::proxy::Proxy;
+use kube::ResourceExt;
+
+use super::{
+    Breach, LONGEST_LAG, NOTICE_TIME, Promise, is_active, is_deleted, is_ready, report, require,
+    spec,
+};
+use crate::simulation::cloud::BROKEN;
+use crate::simulation::history::CLOUD_INIT;
+use crate::simulation::kubernetes::Object;
+use crate::simulation::world::World;
+
+/// A pool has this long to reach its spec, and [`TIME_PER_MEMBER`] more for each member.
+const TIME_PER_POOL: Duration = Duration::from_mins(20);
+const TIME_PER_MEMBER: Duration = Duration::from_mins(6);
+/// A member that gets no machine moves to a placement with room within this time.
+const TIME_TO_MOVE: Duration = Duration::from_mins(3);
+/// The default timeouts replace a machine that never serves within this time.
+const TIME_TO_GIVE_UP: Duration = Duration::from_mins(18);
+/// The longest pause before a Proxy's second bad machine is replaced.
+const LONGEST_BACKOFF: Duration = Duration::from_mins(64);
+/// A history ends when nothing has been left to do for this long.
+const REST: Duration = Duration::from_mins(5);
+/// A pool whose members keep falling due is watched for this long after the last event.
+const ROLLING_TIME: Duration = Duration::from_mins(25);
+/// By this time after the last event, the orphan collector has had a run in which every machine was old enough for it.
+const COLLECTOR_TIME: Duration = Duration::from_mins(32);
+const LONGEST_HISTORY: Duration = Duration::from_hours(12);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::simulation) enum Outlook {
+    Open,
+    Kept,
+    Broken,
+}
+
+/// For how long each state has lasted since the last event.
+#[derive(Default)]
+pub(super) struct Clocks {
+    last_check: Duration,
+    /// Each gap that has no excuse. Its clock stands still during a delay.
+    gaps: BTreeMap<String, Duration>,
+    waiting_beside_room: Duration,
+    falsely_complete: Duration,
+    silently_overdue: Duration,
+    without_password: Duration,
+    rest: Duration,
+}
+
+impl Clocks {
+    pub(super) fn restart(&mut self, now: Duration) {
+        *self = Self {
+            last_check: now,
+            ..Self::default()
+        };
+    }
+}
+
+/// Lets a clock run while its state lasts, and returns its time.
+fn run_clock(clock: &mut Duration, lasts: bool, step: Duration) -> Duration {
+    *clock = if lasts { *clock + step } else { Duration::ZERO };
+    *clock
+}
+
+/// A difference between the pool and its spec.
+struct Gap {
+    what: String,
+    /// Why the pool cannot close it until somebody acts. The status must have one of these words.
+    excuse: Option<Vec<String>>,
+}
+
+pub(in crate::simulation) fn check_progress(world: &mut World) -> Outlook {
+    let result = judge(world);
+    let is_over = result.as_ref().is_ok_and(|is_over| *is_over);
+    report(world, result.map(drop));
+    match (&world.judge.breach, is_over) {
+        (Some(_), _) => Outlook::Broken,
+        (None, true) => Outlook::Kept,
+        (None, false) => Outlook::Open,
+    }
+}
+
+/// Returns whether the history is over.
+fn judge(world: &mut World) -> Result<bool, Breach> {
+    let now = world.now();
+    let step = now.saturating_sub(std::mem::replace(&mut world.judge.clocks.last_check, now));
+    spec::update_records(world);
+    let is_hindered = world.process.is_hindered(now);
+    let times_since_put = world
+        .judge
+        .records
+        .values_mut()
+        .filter_map(|it| it.time_since_put.as_mut());
+    for time in times_since_put {
+        run_clock(time, !is_hindered, step);
+    }
+    let pool = world.pool().filter(|it| !is_deleted_pool(it)).cloned();
+    check_stored_passwords(world, step)?;
+    let mut gaps = gaps_of_deletions(world);
+    if let Some(pool) = &pool {
+        gaps.extend(Survey::new(world, pool).gaps());
+        check_placements(world, pool, step)?;
+        check_completion(world, pool, step)?;
+        check_overdue_passwords(world, pool, step)?;
+    }
+    let is_delayed = is_hindered || is_delayed(world, pool.as_deref());
+    check_deadlines(world, &gaps, if is_delayed { Duration::ZERO } else { step })?;
+
+    let is_at_rest = !is_delayed && gaps.iter().all(|it| it.excuse.is_some());
+    let rest = run_clock(&mut world.judge.clocks.rest, is_at_rest, step);
+    if let Some(pool) = pool.as_deref().filter(|_| rest >= REST) {
+        check_rest(world, pool, &gaps)?;
+    }
+    let calm = now.saturating_sub(world.judge.last_event);
+    require(calm < LONGEST_HISTORY, Promise::ReachesItsSpec, || {
+        "the pool never comes to rest".into()
+    })?;
+    let has_abandoned = world.judge.records.values().any(|it| it.is_abandoned);
+    let is_done = match pool {
+        Some(pool) if spec::keeps_rolling(&pool) => {
+            calm >= ROLLING_TIME
+                && world
+                    .judge
+                    .clocks
+                    .gaps
+                    .values()
+                    .all(|it| *it < TIME_PER_POOL)
+        },
+        Some(_) | None => rest >= REST,
+    };
+    Ok(world.judge.is_history_over && is_done && (!has_abandoned || calm >= COLLECTOR_TIME))
+}
+
+fn is_deleted_pool(pool: &ProxyPool) -> bool {
+    pool.metadata.deletion_timestamp.is_some()
+}
+
+fn check_deadlines(world: &mut World, gaps: &[Gap], step: Duration) -> Result<(), Breach> {
+    let members = u32::try_from(world.members().count()).unwrap();
+    let deadline = TIME_PER_POOL + TIME_PER_MEMBER * members;
+    let earlier = std::mem::take(&mut world.judge.clocks.gaps);
+    for Gap { what, .. } in gaps.iter().filter(|it| it.excuse.is_none()) {
+        let time = earlier.get(what).copied().unwrap_or_default() + step;
+        require(time <= deadline, Promise::ReachesItsSpec, || {
+            format!("after {time:?} without an excuse, {what}")
+        })?;
+        world.judge.clocks.gaps.insert(what.clone(), time);
+    }
+    Ok(())
+}
+
+/// Whether the pool waits for something that ends by itself: a drain, a bad machine, or its limit on creates.
+fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
+    let now = world.now();
+    let is_draining =
+        |proxy: &Arc<Proxy>| proxy.is_marked_for_drain() && world.leases_on(proxy) > 0;
+    let may_recover = |proxy: &Arc<Proxy>| {
+        let Some(machine) = world.machine_of(proxy).filter(|it| !it.serves(now)) else {
+            return false;
+        };
+        let earlier = world
+            .cloud
+            .machines
+            .iter()
+            .filter(|it| it.proxy_uid() == machine.proxy_uid());
+        let backoff = if earlier.count() > 1 {
+            LONGEST_BACKOFF
+        } else {
+            Duration::ZERO
+        };
+        let since = if machine.serves_until <= now {
+            machine.serves_until
+        } else {
+            machine.created
+        };
+        now < since + TIME_TO_GIVE_UP + backoff
+    };
+    world.proxies().any(|it| is_draining(it) || may_recover(it))
+        || pool.is_some_and(|it| is_out_of_creates(world, it))
+}
+
+fn is_out_of_creates(world: &World, pool: &ProxyPool) -> bool {
+    let recent = world
+        .cloud
+        .machines
+        .iter()
+        .filter(|it| world.now() < it.created + Duration::from_mins(61));
+    // The operator also counts a create whose result it does not know.
+    let is_used_up = spec::create_limit(pool).is_some_and(|limit| recent.count() + 1 >= limit);
+    is_used_up
+        && world
+            .members()
+            .any(|it| !is_deleted(it) && world.machine_of(it).is_none())
+}
+
+fn gaps_of_deletions(world: &World) -> Vec<Gap> {
+    let gap = |proxy: &Arc<Proxy>| Gap {
+        what: format!("{} is still being deleted", proxy.name_any()),
+        excuse: proxy.spec.paused.then(|| paused_names(world)),
+    };
+    world
+        .proxies()
+        .filter(|it| is_deleted(it))
+        .map(gap)
+        .collect()
+}
+
+fn paused_names(world: &World) -> Vec<String> {
+    let paused = world.members().filter(|it| it.spec.paused);
+    paused.map(|it| it.name_any()).collect()
+}
+
+fn words(word: &str) -> Vec<String> {
+    vec![word.to_owned()]
+}
+
+/// Finds the gaps of a pool that is not being deleted.
+struct Survey<'a> {
+    world: &'a World,
+    pool: &'a ProxyPool,
+    members: Vec<&'a Arc<Proxy>>,
+}
+
+impl<'a> Survey<'a> {
+    fn new(world: &'a World, pool: &'a ProxyPool) -> Self {
+        let members = world.members().collect();
+        Self {
+            world,
+            pool,
+            members,
+        }
+    }
+
+    fn active(&self) -> impl Iterator<Item = &'a Arc<Proxy>> {
+        self.members.iter().copied().filter(|it| is_active(it))
+    }
+
+    fn serves(&self, member: &Proxy) -> bool {
+        is_ready(member) && self.world.has_serving_machine(member)
+    }
+
+    fn is_due(&self, member: &Proxy) -> bool {
+        self.world.judge.of(member).due_since.is_some()
+    }
+
+    fn gaps(&self) -> Vec<Gap> {
+        let mut gaps = Vec::new();
+        let mut add = |what: String, excuse| gaps.push(Gap { what, excuse });
+        let active = self.active().count();
+        let replicas = spec::replicas(self.pool);
+        let is_rolling = self.active().any(|it| self.is_due(it) && !it.spec.paused);
+        if active < replicas {
+            let excuse = self
+                .why_no_member()
+                .or_else(|| self.why_no_update().filter(|_| is_rolling));
+            add("members are missing".into(), excuse);
+        } else if active > replicas && !is_rolling {
+            let are_all_paused = self.active().all(|it| it.spec.paused);
+            add(
+                "there are too many members".into(),
+                are_all_paused.then(|| paused_names(self.world)),
+            );
+        }
+        for member in self.members.iter().filter(|it| !is_deleted(it)) {
+            let name = member.name_any();
+            let paused = member.spec.paused.then(|| paused_names(self.world));
+            if member.is_surplus() {
+                let surplus = self.members.iter().filter(|it| it.is_surplus());
+                let is_leased = self.world.leases_on(member) > 0
+                    && self.pool.spec.surplus_timeout_seconds.is_none();
+                let leased = is_leased.then(|| surplus.map(|it| it.name_any()).collect());
+                add(format!("{name} is surplus"), paused.or(leased));
+            } else if self.is_due(member) {
+                add(
+                    format!("{name} is not replaced"),
+                    paused.or_else(|| self.why_no_update()),
+                );
+            } else if !self.serves(member) {
+                add(
+                    format!("{name} does not serve"),
+                    self.why_no_service(member),
+                );
+            }
+        }
+        gaps
+    }
+
+    /// The placements in which the limits allow one more member, if this one leaves.
+    fn allowed_placements(&self, leaving: Option<&Proxy>) -> Vec<&'a PoolPlacement> {
+        let mut others = self.members.clone();
+        others.retain(|it| leaving.is_none_or(|leaving| it.uid() != leaving.uid()));
+        let open = spec::open_placements(self.pool);
+        open.filter(|it| spec::allowance(self.world, self.pool, &others, it) > 0)
+            .collect()
+    }
+
+    fn has_room(&self, placement: &PoolPlacement) -> bool {
+        self.world.cloud.refusal(spec::zone_of(placement)).is_none()
+    }
+
+    /// The names of the members that do not serve. The status must have at least one of them.
+    fn unready_names(&self) -> Vec<String> {
+        let unready = self.active().filter(|it| !self.serves(it));
+        unready.map(|it| it.name_any()).collect()
+    }
+
+    /// Why the pool cannot create a member.
+    fn why_no_member(&self) -> Option<Vec<String>> {
+        if spec::open_placements(self.pool).next().is_none() {
+            return Some(words("paused"));
+        }
+        if self
+            .members
+            .iter()
+            .any(|it| is_deleted(it) && it.spec.paused)
+        {
+            return Some(paused_names(self.world));
+        }
+        let allowed = self.allowed_placements(None);
+        let is_limited =
+            self.pool.spec.limits.is_some() && !allowed.iter().any(|it| self.has_room(it));
+        is_limited.then(|| [words("limits."), self.unready_names()].concat())
+    }
+
+    /// Why the pool cannot replace its members.
+    fn why_no_update(&self) -> Option<Vec<String>> {
+        if spec::open_placements(self.pool).next().is_none() {
+            return Some(words("paused"));
+        }
+        if self
+            .members
+            .iter()
+            .any(|it| is_deleted(it) && it.spec.paused)
+        {
+            return Some(paused_names(self.world));
+        }
+        let mut unready = self
+            .active()
+            .filter(|it| !self.serves(it) && !it.spec.drain && !it.spec.paused);
+        if let Some(excuse) = unready.find_map(|it| self.why_no_service(it)) {
+            return Some([excuse, words("limits.")].concat());
+        }
+        let mut due = self
+            .active()
+            .filter(|it| self.is_due(it) && !it.spec.paused);
+        let is_limited = due.any(|it| self.allowed_placements(Some(it)).is_empty());
+        is_limited.then(|| words("limits."))
+    }
+
+    fn why_no_service(&self, member: &Proxy) -> Option<Vec<String>> {
+        let world = self.world;
+        let is_excused = if member.spec.paused || member.spec.drain {
+            true
+        } else if world.machine_of(member).is_none() {
+            let has_room_here = world.cloud.refusal(member.zone().unwrap()).is_none();
+            !has_room_here
+                && !self
+                    .allowed_placements(Some(member))
+                    .iter()
+                    .any(|it| self.has_room(it))
+        } else {
+            // If many machines fail, the operator replaces none, because the cause is probably elsewhere.
+            let live = self.members.iter().filter(|it| !is_deleted(it));
+            let has_failed = |it: &&&Arc<Proxy>| {
+                let mut machines = world.cloud.machines.iter();
+                !world.has_serving_machine(it)
+                    && machines
+                        .any(|machine| Some(machine.proxy_uid()) == it.metadata.uid.as_deref())
+            };
+            let are_too_many = live.clone().filter(has_failed).count() > (live.count() / 5).max(1);
+            are_too_many || world.secret_text(CLOUD_INIT, "cloud-init").contains(BROKEN)
+        };
+        is_excused.then(|| self.unready_names())
+    }
+
+    /// A member that has no machine, although a placement that has not failed lately has room for it.
+    fn waiting_beside_room(&self) -> Option<String> {
+        let world = self.world;
+        let is_untried =
+            |it: &&PoolPlacement| self.has_room(it) && !spec::has_refused_lately(world, it);
+        let mut waiting = self
+            .active()
+            .filter(|it| world.machine_of(it).is_none() && !it.spec.paused && !it.spec.drain);
+        let member = waiting.find(|it| self.allowed_placements(Some(it)).iter().any(is_untried))?;
+        Some(member.name_any())
+    }
+}
+
+fn check_placements(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
+    let is_free = !world.process.is_hindered(world.now()) && !is_out_of_creates(world, pool);
+    let waiting = Survey::new(world, pool)
+        .waiting_beside_room()
+        .filter(|_| is_free);
+    let time = run_clock(
+        &mut world.judge.clocks.waiting_beside_room,
+        waiting.is_some(),
+        step,
+    );
+    require(
+        time <= TIME_TO_MOVE,
+        Promise::NoPlacementHoldsBackAnother,
+        || {
+            format!(
+                "{} has no machine, although a placement has room",
+                waiting.unwrap()
+            )
+        },
+    )
+}
+
+fn check_completion(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
+    let says_complete = pool
+        .condition(c::PROGRESSING)
+        .is_some_and(|it| it.reason == c::REASON_ROLLOUT_COMPLETE);
+    let is_outdated = |it: &&Arc<Proxy>| !is_deleted(it) && world.judge.of(it).due_since.is_some();
+    let outdated = world.members().find(is_outdated).map(|it| it.name_any());
+    let is_false = says_complete && outdated.is_some() && !world.process.is_hindered(world.now());
+    let time = run_clock(&mut world.judge.clocks.falsely_complete, is_false, step);
+    require(time <= NOTICE_TIME, Promise::StatusIsTrue, || {
+        format!(
+            "the update is called complete, and {} is outdated",
+            outdated.unwrap()
+        )
+    })
+}
+
+/// While no member comes or goes, a condition says that an old password is overdue.
+fn check_overdue_passwords(
+    world: &mut World,
+    pool: &ProxyPool,
+    step: Duration,
+) -> Result<(), Breach> {
+    let is_old = |it: &&Arc<Proxy>| {
+        is_active(it) && world.has_serving_machine(it) && spec::has_old_password(world, it)
+    };
+    let overdue = world.members().find(is_old).map(|it| it.name_any());
+    let stands_still =
+        world.now() > world.judge.last_exchange + REST && !world.members().any(|it| is_deleted(it));
+    let is_silent =
+        pool.condition(c::PASSWORDS_ROTATED).is_none() && !world.process.is_hindered(world.now());
+    let time = run_clock(
+        &mut world.judge.clocks.silently_overdue,
+        overdue.is_some() && stands_still && is_silent,
+        step,
+    );
+    require(time <= REST, Promise::StatusIsTrue, || {
+        format!(
+            "nothing says that the password of {} is overdue",
+            overdue.unwrap()
+        )
+    })
+}
+
+/// Some Secret has the password of each machine with leases. An operator that has restarted during its drain may have lost it.
+fn check_stored_passwords(world: &mut World, step: Duration) -> Result<(), Breach> {
+    let is_lost = |proxy: &&Arc<Proxy>| {
+        let password = world.machine_of(proxy).unwrap().password().as_bytes();
+        let secrets = world.kubernetes.all().filter_map(Object::as_secret);
+        let mut values = secrets.flat_map(|it| it.data.iter().flatten());
+        let has_restarted = world
+            .judge
+            .of(proxy)
+            .drain_began
+            .is_some_and(|began| world.process.started + LONGEST_LAG >= began);
+        !has_restarted && values.all(|(_, value)| value.0 != password)
+    };
+    let lost = world
+        .proxies()
+        .filter(|it| world.leases_on(it) > 0)
+        .find(is_lost)
+        .map(|it| it.name_any());
+    let is_missing = lost.is_some() && !world.process.is_hindered(world.now());
+    let time = run_clock(&mut world.judge.clocks.without_password, is_missing, step);
+    require(
+        time <= NOTICE_TIME,
+        Promise::PasswordsLastAsLongAsMachines,
+        || format!("no Secret has the password of {} any more", lost.unwrap()),
+    )
+}
+
+/// Checks a pool that has had nothing to do for [`REST`].
+fn check_rest(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breach> {
+    let status = pool.status.as_ref().unwrap();
+    let says = |word: &String| status.conditions.iter().any(|it| it.message.contains(word));
+    for Gap { what, excuse } in gaps {
+        require(
+            excuse.iter().flatten().any(says),
+            Promise::StatusIsTrue,
+            || format!("{what}, and the status has none of the words {excuse:?}"),
+        )?;
+    }
+    for request in &pool.spec.replace_requests {
+        let selected = world
+            .members()
+            .filter(|it| spec::is_selected(world, &request.token, it));
+        let remaining = i32::try_from(selected.count()).unwrap();
+        let shown = status
+            .replace_requests
+            .iter()
+            .find(|it| it.token == request.token);
+        require(
+            shown.is_some_and(|it| it.remaining == remaining),
+            Promise::StatusIsTrue,
+            || {
+                format!(
+                    "{} has {remaining} members left, and the status has {shown:?}",
+                    request.token
+                )
+            },
+        )?;
+    }
+    let cost = spec::cost(world, pool, world.members());
+    let shown = status.price_per_hour.as_deref().map_or(0, spec::cents);
+    require(
+        cost.contains(&shown),
+        Promise::MachinesKeepTheirPrice,
+        || format!("the members cost {cost:?} cents, and the status says {shown}"),
+    )?;
+    if !gaps.is_empty() {
+        return Ok(());
+    }
+    let is_quiet = world.judge.last_write + NOTICE_TIME < world.now();
+    require(
+        is_quiet || spec::keeps_rolling(pool),
+        Promise::WritesNothingAtRest,
+        || "the operator keeps writing".into(),
+    )?;
+    require(
+        world.judge.may_be_uneven || !spec::is_uneven(world, pool),
+        Promise::KeepsTheSpread,
+        || "the spread is uneven, although every placement has had room".into(),
+    )
+}

@@ -1,0 +1,279 @@
+//! Works out what the owner has asked for: which members are due, what they cost, and what the limits allow.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::pool::{PlacementPolicy, PoolPlacement, ProxyPool};
+use crawl_api::proxy::Proxy;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+
+use super::{is_active, is_deleted};
+use crate::simulation::history::{CLOUD_INIT, LOGIN};
+use crate::simulation::world::World;
+
+/// A pool avoids a placement that has refused a machine for 15 minutes, and a refused member tries again after five.
+const REFUSAL_MEMORY: Duration = Duration::from_mins(21);
+
+pub(super) fn cents(price: &str) -> u64 {
+    let (whole, fraction) = price.split_once('.').unwrap_or((price, ""));
+    format!("{whole}{fraction:0<2}").parse().unwrap()
+}
+
+pub(super) fn price_of(placement: &PoolPlacement) -> u64 {
+    placement.price_per_hour.as_deref().map_or(0, cents)
+}
+
+pub(super) fn zone_of(placement: &PoolPlacement) -> &str {
+    placement.zone.as_deref().unwrap()
+}
+
+pub(super) fn placement_of<'a>(pool: &'a ProxyPool, member: &Proxy) -> Option<&'a PoolPlacement> {
+    let mut placements = pool.spec.placements.iter();
+    placements.find(|it| it.zone.as_deref() == member.zone())
+}
+
+pub(super) fn open_placements(pool: &ProxyPool) -> impl Iterator<Item = &PoolPlacement> {
+    pool.spec.placements.iter().filter(|it| !it.paused)
+}
+
+pub(super) fn replicas(pool: &ProxyPool) -> usize {
+    pool.spec.replicas.try_into().unwrap()
+}
+
+pub(super) fn max_unavailable(pool: &ProxyPool) -> usize {
+    hundredths(pool, &pool.spec.strategy.max_unavailable) / 100
+}
+
+pub(super) fn max_surge(pool: &ProxyPool) -> usize {
+    hundredths(pool, &pool.spec.strategy.max_surge).div_ceil(100)
+}
+
+/// A number or a percentage of the strategy, in hundredths of a member.
+fn hundredths(pool: &ProxyPool, value: &IntOrString) -> usize {
+    match value {
+        IntOrString::Int(number) => usize::try_from(*number).unwrap() * 100,
+        IntOrString::String(text) => {
+            replicas(pool) * text.trim_end_matches('%').parse::<usize>().unwrap()
+        },
+    }
+}
+
+/// What the members cost, in cents. It is a range, because the operator may have missed a price of a placement that is gone.
+pub(in crate::simulation) fn cost<'a>(
+    world: &World,
+    pool: &ProxyPool,
+    members: impl IntoIterator<Item = &'a Arc<Proxy>>,
+) -> RangeInclusive<u64> {
+    let price = |member: &Arc<Proxy>| match placement_of(pool, member).map(price_of) {
+        Some(price) => price..=price,
+        None => world.judge.of(member).prices.clone().unwrap(),
+    };
+    let prices = members.into_iter().map(price);
+    prices.fold(0..=0, |sum, it| {
+        sum.start() + it.start()..=sum.end() + it.end()
+    })
+}
+
+pub(super) fn price_limit(pool: &ProxyPool) -> Option<u64> {
+    pool.spec
+        .limits
+        .as_ref()?
+        .price_per_hour
+        .as_deref()
+        .map(cents)
+}
+
+pub(super) fn replica_limit(pool: &ProxyPool) -> Option<usize> {
+    pool.spec.limits.as_ref()?.replicas?.try_into().ok()
+}
+
+pub(super) fn create_limit(pool: &ProxyPool) -> Option<usize> {
+    pool.spec.limits.as_ref()?.creates_per_hour?.try_into().ok()
+}
+
+/// How many members the limits surely allow in this placement, in addition to these.
+pub(super) fn allowance(
+    world: &World,
+    pool: &ProxyPool,
+    members: &[&Arc<Proxy>],
+    placement: &PoolPlacement,
+) -> usize {
+    let spent = *cost(world, pool, members.iter().copied()).end();
+    let affordable =
+        price_limit(pool).map(|limit| limit.saturating_sub(spent) / price_of(placement));
+    let affordable = affordable.map(|it| it.try_into().unwrap());
+    let allowed = replica_limit(pool).map(|limit| limit.saturating_sub(members.len()));
+    affordable
+        .into_iter()
+        .chain(allowed)
+        .min()
+        .unwrap_or(usize::MAX)
+}
+
+pub(super) fn has_refused_lately(world: &World, placement: &PoolPlacement) -> bool {
+    let last = world.cloud.last_refusal(zone_of(placement));
+    last.is_some_and(|at| world.now() < at + REFUSAL_MEMORY)
+}
+
+fn is_spread(pool: &ProxyPool) -> bool {
+    pool.spec.placement_policy == Some(PlacementPolicy::Spread)
+}
+
+fn weight(placement: &PoolPlacement) -> usize {
+    placement.weight.unwrap_or(1).try_into().unwrap()
+}
+
+/// Whether moving a member would bring the spread closer to the weights, by the method of Sainte-Laguë.
+pub(super) fn is_uneven(world: &World, pool: &ProxyPool) -> bool {
+    let count = |placement| {
+        let members = world.members().filter(|it| is_active(it));
+        members
+            .filter(|it| it.zone() == Some(zone_of(placement)))
+            .count()
+    };
+    let is_fuller = |from, to| {
+        (2 * count(from)).saturating_sub(1) * weight(to) > (2 * count(to) + 1) * weight(from)
+    };
+    is_spread(pool)
+        && open_placements(pool).any(|from| open_placements(pool).any(|to| is_fuller(from, to)))
+}
+
+/// Whether the price limit allows every placement its share, rounded up.
+fn can_afford_spread(pool: &ProxyPool) -> bool {
+    let weights: usize = open_placements(pool).map(weight).sum();
+    let share =
+        |placement| u64::try_from((replicas(pool) * weight(placement)).div_ceil(weights)).unwrap();
+    let price: u64 = open_placements(pool)
+        .map(|it| share(it) * price_of(it))
+        .sum();
+    price_limit(pool).is_none_or(|limit| price <= limit)
+}
+
+/// Whether a Secret has changed since the machine of this Proxy was built.
+pub(super) fn has_old_secret(world: &World, proxy: &Proxy) -> bool {
+    let Some(machine) = world.machine_of(proxy) else {
+        return false;
+    };
+    let wanted = world.secret_text(CLOUD_INIT, "cloud-init");
+    let built_from = machine.request.cloud_init.as_deref().unwrap();
+    let shares_password = proxy
+        .spec
+        .auth
+        .as_ref()
+        .is_some_and(|it| it.secret_ref.is_some());
+    built_from.lines().next() != wanted.lines().next()
+        || (shares_password && machine.password() != world.secret_text(LOGIN, "password"))
+}
+
+/// Whether this request of the owner selects a member that is older than it.
+pub(super) fn is_selected(world: &World, token: &str, member: &Proxy) -> bool {
+    let request = world
+        .judge
+        .requests
+        .iter()
+        .find(|it| it["token"] == token)
+        .unwrap();
+    let fits = |(field, value): (&String, &serde_json::Value)| match field.as_str() {
+        "token" => !world.judge.of(member).tokens.contains(token),
+        "zone" => value.as_str() == member.zone(),
+        "proxies" => value[0] == member.name_any(),
+        _ => false,
+    };
+    request.as_object().unwrap().iter().all(fits)
+}
+
+pub(super) fn has_old_password(world: &World, member: &Proxy) -> bool {
+    let machine = world.machine_of(member);
+    let due = machine
+        .zip(rotation(member))
+        .map(|(machine, time)| machine.created + time);
+    due.is_some_and(|due| due <= world.now())
+}
+
+fn rotation(member: &Proxy) -> Option<Duration> {
+    Some(Duration::from_secs(
+        member.spec.auth.as_ref()?.rotate_seconds?.into(),
+    ))
+}
+
+/// Whether members fall due by themselves, so that the pool never comes to rest.
+pub(super) fn keeps_rolling(pool: &ProxyPool) -> bool {
+    let auth = pool.spec.template.spec.auth.as_ref();
+    pool.spec.max_age_seconds.is_some() || auth.is_some_and(|it| it.rotate_seconds.is_some())
+}
+
+/// Returns whether the pool may replace this member, and whether it has to.
+fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> (bool, bool) {
+    let mut requests = pool.spec.replace_requests.iter();
+    let is_asked = member.spec.port != pool.spec.template.spec.port
+        || has_old_secret(world, member)
+        || requests.any(|it| is_selected(world, &it.token, member));
+    let age = world.now().saturating_sub(world.judge.of(member).created);
+    let max_age = pool
+        .spec
+        .max_age_seconds
+        .map(|it| Duration::from_secs(it.into()));
+    // The checks run every ten seconds, and must not be later than the operator.
+    let early_age = age + Duration::from_secs(12);
+    let may_be_old = max_age.is_some_and(|max| early_age >= max * 9 / 10)
+        || rotation(member).is_some_and(|max| early_age >= max);
+    let is_old = max_age.is_some_and(|max| age >= max) || has_old_password(world, member);
+    (is_asked || may_be_old, is_asked || is_old)
+}
+
+/// Brings up to date what the checks remember of the members and of the present update.
+pub(super) fn update_records(world: &mut World) {
+    let Some(pool) = world.pool().cloned() else {
+        return;
+    };
+    let now = world.now();
+    let members: Vec<_> = world.members().cloned().collect();
+    for member in &members {
+        let (may_go, is_due) = compute_due(world, &pool, member);
+        // An operator that is hindered has not seen yet that a reason has ended.
+        let is_hindered = world.process.is_hindered(now);
+        let record = world.judge.of_mut(member);
+        if may_go || (is_hindered && record.last_may_go.is_some()) {
+            record.last_may_go = Some(now);
+            record.may_go_since.get_or_insert(now);
+        }
+        record.due_since = is_due.then(|| record.due_since.unwrap_or(now));
+        if let Some(price) = placement_of(&pool, member).map(price_of) {
+            let known = record.prices.clone().unwrap_or(price..=price);
+            record.prices = Some(price.min(*known.start())..=price.max(*known.end()));
+        }
+    }
+    let members: Vec<_> = members.iter().collect();
+    let is_rolling = members
+        .iter()
+        .any(|it| is_deleted(it) || world.judge.of(it).last_may_go == Some(now));
+    let is_short = members
+        .iter()
+        .filter(|it| is_active(it) && world.has_serving_machine(it))
+        .count()
+        < replicas(&pool);
+    let is_full = |placement| {
+        allowance(world, &pool, &members, placement) == 0 || has_refused_lately(world, placement)
+    };
+    // In a spread, a successor must not move to another placement only because that is cheaper.
+    let lacks_money = is_spread(&pool)
+        && open_placements(&pool).any(|it| allowance(world, &pool, &members, it) == 0);
+    let lacks_room = lacks_money || open_placements(&pool).all(is_full);
+    world.judge.has_lacked_room =
+        lacks_room || (world.judge.has_lacked_room && (is_rolling || is_short));
+    // An excuse ends once the pool is complete and even again.
+    if !is_rolling
+        && !is_short
+        && members.len() == replicas(&pool)
+        && !is_uneven(world, &pool)
+        && !world.process.is_hindered(now)
+    {
+        world.judge.may_be_uneven = false;
+    }
+    let has_refused = open_placements(&pool).any(|it| has_refused_lately(world, it));
+    let is_displaced = |it: &&Arc<Proxy>| placement_of(&pool, it).is_none_or(|it| it.paused);
+    world.judge.may_be_uneven |=
+        has_refused || members.iter().any(is_displaced) || !can_afford_spread(&pool);
+}

@@ -1,0 +1,157 @@
+//! Tests the promises of a pool that depend on how Kubernetes really behaves. `src/simulation` only imitates that.
+
+use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use crawl_api::proxy::Proxy;
+use crawl_api::proxy_credentials::copy_name;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+
+use crate::support::{
+    Environment, cluster_with_custom_lease_api, create, deleted, patch, pool_spec, proxy,
+    wait_until,
+};
+
+/// Creates the pool `eu` with one member that has a password, and returns that member when it is ready.
+async fn create_ready_pool(env: &Environment) -> Proxy {
+    env.allow_secrets();
+    let mut spec = pool_spec(1);
+    spec.template.spec.auth.get_or_insert_default().generate = true;
+    create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    wait_until(&env.pools(), "eu", "a ready pool", |pool| {
+        (pool?.status.as_ref()?.ready_replicas == 1).then_some(())
+    })
+    .await;
+    let mut members = env.proxies().list(&ListParams::default()).await.unwrap();
+    members.items.remove(0)
+}
+
+#[tokio::test]
+#[ignore = "group: slow"]
+async fn in_a_foreground_deletion_the_pool_and_the_password_last_as_long_as_the_machine() {
+    let cluster = cluster_with_custom_lease_api().await;
+    let env = Environment::on(cluster, "foreground-deletion").await;
+    let _operator = env.operator();
+    // No ProxyEndpoint confirms that the member is idle, so its drain lasts until the timeout.
+    let member = create_ready_pool(&env).await;
+    let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);
+    let name = copy_name(&member.name_any());
+    let before = secrets.get(&name).await.unwrap();
+
+    env.pools()
+        .delete("eu", &DeleteParams::foreground())
+        .await
+        .unwrap();
+    let after = wait_until(&secrets, &name, "a new copy of the password", |copy| {
+        copy.filter(|it| it.uid() != before.uid()).cloned()
+    })
+    .await;
+    assert_eq!(after.data, before.data);
+    assert!(env.pools().get_opt("eu").await.unwrap().is_some());
+
+    env.patch(
+        &member.name_any(),
+        json!({"spec": {"drainTimeoutSeconds": 1}}),
+    )
+    .await;
+    wait_until(&env.pools(), "eu", "the end of the pool", deleted).await;
+    assert!(env.instances_of(&member).await[0].deleted_at.is_some());
+    wait_until(&secrets, &name, "the end of the copy", deleted).await;
+}
+
+#[tokio::test]
+#[ignore = "group: slow"]
+async fn a_proxy_that_was_written_with_put_still_takes_its_machine_with_it() {
+    let env = Environment::new("put-proxy").await;
+    let _operator = env.operator();
+    let spec = pool_spec(1).template.spec;
+    let before = env.create_ready_proxy("alone", spec.clone()).await;
+    loop {
+        let mut manifest = proxy("alone", spec.clone());
+        manifest.metadata.resource_version =
+            env.proxies().get("alone").await.unwrap().resource_version();
+        match env
+            .proxies()
+            .replace("alone", &PostParams::default(), &manifest)
+            .await
+        {
+            Err(kube::Error::Api(status)) if status.is_conflict() => {},
+            result => break assert!(result.unwrap().finalizers().is_empty()),
+        }
+    }
+    wait_until(
+        &env.proxies(),
+        "alone",
+        "the operator's metadata",
+        |proxy| {
+            let proxy = proxy?;
+            (proxy.finalizers() == before.finalizers()
+                && proxy.annotations() == before.annotations())
+            .then_some(())
+        },
+    )
+    .await;
+
+    env.proxies()
+        .delete("alone", &DeleteParams::default())
+        .await
+        .unwrap();
+    wait_until(&env.proxies(), "alone", "its deletion", deleted).await;
+    let machines = env.instances_of(&before).await;
+    assert_eq!(machines.len(), 1);
+    assert!(machines[0].deleted_at.is_some());
+}
+
+#[tokio::test]
+#[ignore = "group: slow"]
+async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
+    let env = Environment::new("mistyped-request").await;
+    let _operator = env.operator();
+    let member = create_ready_pool(&env).await;
+    for (request, reason) in [
+        (
+            json!({"token": "1", "proxy": member.name_any()}),
+            c::REASON_UNKNOWN_FIELD,
+        ),
+        (
+            json!({"token": "2", "zone": "locl-a"}),
+            c::REASON_NO_MEMBER_SELECTED,
+        ),
+    ] {
+        patch(
+            &env.pools(),
+            "eu",
+            json!({"spec": {"replaceRequests": [request]}}),
+        )
+        .await;
+        let status = wait_until(&env.pools(), "eu", reason, |pool| {
+            let pool = pool?;
+            pool.condition(c::REQUESTS_VALID)
+                .filter(|it| it.reason == reason)?;
+            pool.status.clone()
+        })
+        .await;
+        assert_eq!((status.replicas, status.updated_replicas), (1, 1));
+    }
+
+    patch(
+        &env.pools(),
+        "eu",
+        json!({"spec": {"replaceRequests": [{"token": "3"}]}}),
+    )
+    .await;
+    wait_until(&env.pools(), "eu", "the finished request", |pool| {
+        let progress = pool?.status.as_ref()?.replace_requests.first()?;
+        (progress.selected == 1 && progress.remaining == 0).then_some(())
+    })
+    .await;
+    assert!(
+        env.proxies()
+            .get_opt(&member.name_any())
+            .await
+            .unwrap()
+            .is_none()
+    );
+}
