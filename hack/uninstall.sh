@@ -35,6 +35,14 @@ if [ "${1:-}" = --purge ] && [ -n "$kinds" ]; then
             echo "error: only the operator can delete machines, and it does not run. Install it again first." >&2
             exit 1
         }
+        paused=$(kubectl get proxies.crawl.example.com --all-namespaces \
+            -o 'jsonpath={range .items[?(@.spec.paused==true)]}{.spec.mode}{" "}{.metadata.namespace}/{.metadata.name}{"\n"}{end}' |
+            sed -n 's/^Managed //p')
+        if [ -n "$paused" ]; then
+            echo "error: the operator does not delete the machines of paused proxies. Unset spec.paused of these, and try again:" >&2
+            echo "$paused" >&2
+            exit 1
+        fi
         kubectl delete proxyleases.leases.crawl.example.com --all --all-namespaces ||
             echo "The leases cannot be deleted. Proxies wait for them until drainTimeoutSeconds have passed." >&2
         # Pools first, because they would replace their members. The operator deletes the machines before the objects go.

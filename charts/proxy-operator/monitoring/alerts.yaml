@@ -133,6 +133,31 @@ groups:
     annotations:
       summary: Pool {{ $labels.namespace }}/{{ $labels.pool }} does not follow its proxy list, so it may have old proxies and passwords.
       runbook_url: docs/operate/runbook.md#proxylistnotfollowed
+  - alert: ProxyUpdateHalted
+    # A halted update goes on for a moment whenever it tries another placement.
+    expr: min by (namespace, pool) (min_over_time(proxy_operator_pool_condition{condition="Progressing"}[2m])) == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: The rolling update of {{ $labels.namespace }}/{{ $labels.pool }} has halted, because its new machines fail.
+      runbook_url: docs/operate/runbook.md#proxyupdatehalted
+  - alert: ProxyPoolBelowSize
+    # A pool with a list is left out, because it cannot replace a vendor's dead proxies.
+    expr: |
+      max by (namespace, pool) (proxy_operator_pool_condition{condition="Ready", reason!="ScaledToZero"}) == 0
+        unless on (namespace, pool) proxy_operator_pool_condition{condition="ListValid"}
+    for: 1h
+    labels: {severity: warning}
+    annotations:
+      summary: Pool {{ $labels.namespace }}/{{ $labels.pool }} has had fewer ready members than replicas for an hour.
+      runbook_url: docs/operate/runbook.md#proxypoolbelowsize
+  - alert: ProxyPasswordOverdue
+    expr: min by (namespace, pool) (min_over_time(proxy_operator_pool_condition{condition="PasswordsRotated"}[2m])) == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: Pool {{ $labels.namespace }}/{{ $labels.pool }} cannot replace a password that is older than rotateSeconds.
+      runbook_url: docs/operate/runbook.md#proxypasswordoverdue
   - alert: ProxyReplacementChurn
     expr: |
       (sum by (namespace, pool) (increase(proxy_operator_replacements_total{cause!="SpecChanged"}[1h])) > 3

@@ -1,6 +1,6 @@
 //! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools, and waits for their rolling updates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use crawl_api::pool::ProxyPool;
@@ -15,6 +15,7 @@ use runtime_kit::plural::count;
 use runtime_kit::{Clock, SystemClock};
 use serde_json::json;
 
+use crate::doctor::surge_warning;
 use crate::error::Error;
 use crate::selection::{Selection, members_of, qualified_name};
 use crate::session::{KubeFlags, Session, patch_params};
@@ -110,6 +111,9 @@ impl Replace {
                     self.dry_run == DryRun::Server,
                 ))
                 .await?;
+            }
+            if let Some(warning) = surge_warning(&pool) {
+                print_to_stderr(&format!("Warning: {warning}."));
             }
             if selects_open_placement(&replacement.request, &pool) {
                 print_to_stderr(&format!(
@@ -360,6 +364,34 @@ fn describe_awaited(members: &[Proxy]) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
+/// Says how many successors have a new address. A cloud may hand out one that a replaced machine has just given up.
+fn describe_addresses(replacement: &Replacement, members: &[Proxy]) -> Option<String> {
+    fn address(proxy: &Proxy) -> Option<&str> {
+        proxy.exit_ip().or_else(|| Some(&proxy.endpoint()?.host))
+    }
+    let old: BTreeSet<_> = replacement.members.iter().filter_map(address).collect();
+    let successors = members
+        .iter()
+        .filter(|it| replacement.request.precedes(it) && address(it).is_some());
+    let (reused, new): (Vec<_>, Vec<_>) =
+        successors.partition(|it| address(it).is_some_and(|it| old.contains(it)));
+    let total = reused.len() + new.len();
+    let text = format!(
+        "the address is new for {} of {}",
+        new.len(),
+        count(total, "machine")
+    );
+    if reused.is_empty() {
+        return (total > 0).then_some(text);
+    }
+    let names: Vec<_> = reused.iter().map(|it| it.name_any()).collect();
+    Some(format!(
+        "{text}. The cloud gave old addresses to the others. To try again, run: kubectl px replace -n {} {} --wait",
+        reused[0].namespace().unwrap_or_default(),
+        names.join(" ")
+    ))
+}
+
 /// Prints the progress of each pool to standard error whenever it changes.
 async fn wait_until_replaced(session: &Session, all: &[Replacement]) -> Result<(), Error> {
     for replacement in all {
@@ -377,6 +409,9 @@ async fn wait_until_replaced(session: &Session, all: &[Replacement]) -> Result<(
                     printed = text;
                 },
                 Progress::Done(text) => {
+                    if let Some(addresses) = describe_addresses(replacement, &members.readable) {
+                        print_to_stderr(&format!("{name}: {addresses}"));
+                    }
                     print_to_stderr(&format!("{name} is done: {text}"));
                     break;
                 },

@@ -134,6 +134,37 @@ fn the_progress_says_why_the_pool_does_not_continue() {
 }
 
 #[test]
+fn an_address_of_a_replaced_machine_does_not_count_as_new() {
+    let at = |name: &str, address: &str| {
+        let mut member = ready(name);
+        member.metadata.namespace = Some("fleet".into());
+        member.status.get_or_insert_default().exit_ip = Some(address.into());
+        member
+    };
+    let replacement = Replacement {
+        pool: "eu".into(),
+        request: request(TOKEN, &json!({})),
+        members: vec![at("old-1", "192.0.2.1"), at("old-2", "192.0.2.2")],
+    };
+    let members = [
+        at("other", "192.0.2.3"),
+        successor(at("new", "192.0.2.4")),
+        successor(at("same", "192.0.2.1")),
+    ];
+    let all_new = describe_addresses(&replacement, &members[..2]).unwrap();
+    assert_eq!(all_new, "the address is new for 1 of 1 machine");
+    let one_old = describe_addresses(&replacement, &members).unwrap();
+    assert!(
+        one_old.starts_with("the address is new for 1 of 2 machines."),
+        "{one_old}"
+    );
+    assert!(
+        one_old.ends_with("kubectl px replace -n fleet same --wait"),
+        "{one_old}"
+    );
+}
+
+#[test]
 fn a_paused_member_is_not_selected() {
     assert_eq!(pool_to_replace(&ready("old")).unwrap(), "eu");
     let problem = pool_to_replace(&paused("old")).unwrap_err();

@@ -255,6 +255,29 @@ tests:
     exp_samples:
     - {labels: '{alertname="ProxyListNotFollowed", namespace="a", pool="long"}', value: 1}
 
+- name: an update halts, a password is overdue, and a pool stays short; an empty pool, a list and a short gap do not count
+  interval: 1m
+  input_series:
+  - *operator
+  - *lease-api
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="halted", condition="Progressing", reason="RolloutHalted"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="rolling", condition="Progressing", reason="RollingOut"}', values: 1x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="old", condition="PasswordsRotated", reason="PasswordOverdue"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="short", condition="Ready", reason="MembersNotReady"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="empty", condition="Ready", reason="ScaledToZero"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="list", condition="Ready", reason="MembersNotReady"}', values: 0x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="list", condition="ListValid", reason="ListRead"}', values: 1x80}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="gap", condition="Ready", reason="MembersNotReady"}', values: 0x29 stale}
+  - {series: 'proxy_operator_pool_condition{namespace="a", pool="gap", condition="Ready", reason="AllMembersReady"}', values: _x30 1x50}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 10m, exp_samples: []}
+  - expr: *firing
+    eval_time: 65m
+    exp_samples:
+    - {labels: '{alertname="ProxyUpdateHalted", namespace="a", pool="halted"}', value: 1}
+    - {labels: '{alertname="ProxyPoolBelowSize", namespace="a", pool="short"}', value: 1}
+    - {labels: '{alertname="ProxyPasswordOverdue", namespace="a", pool="old"}', value: 1}
+
 - name: six instances fail; that is few for a large pool, and a changed spec is no failure
   interval: 1m
   input_series:

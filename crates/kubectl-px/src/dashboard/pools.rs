@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crawl_api::autoscale::conditions::LEASES_SERVED;
-use crawl_api::conditions::find;
+use crawl_api::conditions::{PROGRESSING, REASON_ROLLOUT_COMPLETE, find};
 use crawl_api::lease_demand::LeaseDemandStatus;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Phase;
@@ -58,11 +58,24 @@ pub(super) struct Members {
     /// They are the lines of a list, so the pool cannot be scaled.
     pub(super) listed: bool,
     machine_cost: Option<MachineCost>,
+    /// How many members each zone has, without those that are surplus or being deleted.
+    zones: BTreeMap<String, usize>,
+    update: Option<Update>,
     /// Other namespaces may lease them.
     #[serde(skip)]
     pub(super) is_shared: bool,
     #[serde(skip)]
     pub(super) slots_each: i32,
+}
+
+/// A rolling update that is not complete.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Update {
+    updated: i32,
+    is_halted: bool,
+    /// That of the condition Progressing.
+    message: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -84,8 +97,10 @@ pub(super) fn rows(
     let pools = snapshot.pools.objects.iter();
     let demands = snapshot.demands.objects.iter();
     let mut parts: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
+    let mut zones = members_by_zone(snapshot);
     for pool in pools {
-        parts.entry(key(pool)).or_default().0 = Some(members(pool));
+        parts.entry(key(pool)).or_default().0 =
+            Some(members(pool, zones.remove(&key(pool)).unwrap_or_default()));
     }
     for demand in demands {
         let (_, status) = parts.entry(key(demand)).or_default();
@@ -156,13 +171,41 @@ fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
     (!finding.is_unchecked()).then_some(finding.level == Level::Ok)
 }
 
-fn members(pool: &ProxyPool) -> Members {
+/// By the namespace and the name of the pool. Zones of different providers may have one name, so each begins with its provider.
+fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<String, usize>> {
+    let mut pools: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    let proxies = snapshot.proxies.objects.iter();
+    for proxy in proxies.filter(|it| !it.is_surplus() && it.metadata.deletion_timestamp.is_none()) {
+        if let (Some(pool), Some(provider), Some(zone)) =
+            (proxy.pool(), &proxy.spec.provider, proxy.zone())
+        {
+            let zones = pools.entry((key(proxy).0, pool.name.clone())).or_default();
+            *zones.entry(format!("{provider}/{zone}")).or_default() += 1;
+        }
+    }
+    pools
+}
+
+fn update(pool: &ProxyPool) -> Option<Update> {
+    let progressing = pool
+        .condition(PROGRESSING)
+        .filter(|it| it.reason != REASON_ROLLOUT_COMPLETE)?;
+    Some(Update {
+        updated: pool.status.as_ref()?.updated_replicas,
+        is_halted: progressing.status == "False",
+        message: progressing.message.clone(),
+    })
+}
+
+fn members(pool: &ProxyPool, zones: BTreeMap<String, usize>) -> Members {
     let status = pool.status.as_ref().filter(|_| pool.has_status());
     Members {
         ready: status.map_or(0, |status| status.ready_replicas),
         desired: status.map_or(pool.spec.replicas, |status| status.desired_replicas),
         listed: pool.list_secret().is_some(),
         machine_cost: MachineCost::of(pool),
+        zones,
+        update: update(pool),
         is_shared: pool.allows_other_namespaces(),
         slots_each: pool.spec.template.spec.max_leases,
     }

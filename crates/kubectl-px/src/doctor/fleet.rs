@@ -17,6 +17,7 @@ use super::remedies::{
     placements_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
+use super::surge::check_surges;
 
 pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     let mut findings = check_providers(proxies);
@@ -24,6 +25,7 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
     findings.extend(check_placeholders(proxies));
     findings.extend(check_access(proxies));
     findings.extend(check_pools(pools));
+    findings.extend(check_surges(pools));
     findings.extend(check_fallback_budgets(pools, |_| true));
     findings.extend(check_withheld(proxies, pools));
     findings
@@ -334,6 +336,17 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     for cases in failing(c::PLACEMENTS_MET) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
         findings.push(finding.remedy(placements_remedy(&cases.first)));
+    }
+    for cases in failing(c::REQUESTS_VALID) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+        findings.push(
+            finding.remedy("correct spec.replaceRequests of the pool, or use kubectl px replace"),
+        );
+    }
+    for cases in failing(c::PASSWORDS_ROTATED) {
+        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+        findings
+            .push(finding.remedy("unpause the member, or let the pool start new machines again"));
     }
     for pool in pools {
         if let Some(shrinking) = pool.condition(c::SHRINKING) {

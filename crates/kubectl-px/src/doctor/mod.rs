@@ -13,6 +13,7 @@ mod pool;
 mod proxy;
 mod remedies;
 mod scope;
+mod surge;
 
 use std::process::ExitCode;
 
@@ -31,6 +32,7 @@ pub(crate) use self::leasing::{check as check_leasing, groups as lease_groups};
 pub(crate) use self::next_step::next_proxy_step;
 pub(crate) use self::remedies::denial_remedy;
 pub(crate) use self::scope::Scope;
+pub(crate) use self::surge::surge_warning;
 use crate::error::Error;
 use crate::existing::enumerate;
 use crate::pool_flags::PoolFlags;

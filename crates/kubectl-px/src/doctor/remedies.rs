@@ -116,6 +116,9 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         c::REASON_CREATE_LIMIT => "wait up to an hour, or raise limits.createsPerHour",
         c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
         c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
+        c::REASON_PAUSED | c::REASON_MEMBERS_PAUSED => {
+            "unset spec.paused of the Proxy when you no longer need its machine"
+        },
         c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
         c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
         c::REASON_LEASE_API_UNAVAILABLE => "check that lease-apiserver runs",

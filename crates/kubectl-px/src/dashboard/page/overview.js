@@ -88,6 +88,11 @@ function blindSpots({ access, cluster, unchecked }) {
   ];
 }
 
+function updateProgress({ update: { updated, isHalted, message }, desired }) {
+  const text = `${number(updated)} of ${number(desired)} updated${isHalted ? ", halted" : ""}`;
+  return h("div", { title: message }, bar(updated, Math.max(updated, desired), isHalted ? "bad" : "info"), text);
+}
+
 function pools(data) {
   const { proxypools, leasedemands, autoscalers, proxyusages } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
@@ -109,6 +114,10 @@ function pools(data) {
     members ? `${number(members.ready)} of ${number(members.desired)}` : missing(proxypools, namespace),
     note(Object.entries(demand?.notLeasable ?? {}).map(([reason, proxies]) => `${proxies} ${reason}`).join(", ")),
   ];
+  const zonesAndUpdate = ({ members }) => {
+    const zones = Object.entries(members?.zones ?? {}).map(([zone, machines]) => h("div", `${number(machines)} in ${zone}`));
+    return [zones.length ? zones : none(), members?.update && updateProgress(members)];
+  };
   // Leases keep their proxy when it stops accepting new ones, and then its slots are not in the capacity.
   const slots = ({ active, capacity }, { reserved }) => [
     bar(active, Math.max(active, capacity), active + reserved >= capacity ? "warn" : "info"),
@@ -133,6 +142,7 @@ function pools(data) {
   const columns = [
     { title: "Pool", kind: "name", cell: (pool) => link("proxies", fullName(pool), fullName(pool)) },
     { title: "Ready proxies", cell: members },
+    { title: "Zones and update", kind: "nowrap", cell: zonesAndUpdate },
     { title: "Grants leases", cell: grants },
     { title: "Slots in use", kind: "nowrap", cell: ofDemand(slots) },
     { title: "Leases without a proxy", cell: ofDemand(unserved) },

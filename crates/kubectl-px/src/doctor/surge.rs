@@ -1,0 +1,121 @@
+//! Warns of a pool whose limits leave no room for a surge, so that its next rolling update deletes machines first. Pure.
+
+use crawl_api::conditions as c;
+use crawl_api::pool::{PlacementPolicy, ProxyPool};
+use crawl_api::usage::Money;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::finding::{Finding, Level, Topic};
+use super::scope::Scope;
+
+pub(super) fn check_surges(pools: &[ProxyPool]) -> impl Iterator<Item = Finding> {
+    pools.iter().filter_map(|pool| {
+        let finding = Finding::new(Level::Warn, "pools", surge_warning(pool)?);
+        let finding =
+            finding.remedy("raise the limit by one machine, or set strategy.maxUnavailable to 1");
+        Some(finding.about(Topic::Other, [Scope::of_pool(pool)]))
+    })
+}
+
+/// The warning, if the pool promises that no member is unavailable during an update, and a limit will not let it keep that.
+pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
+    let limit =
+        limit_without_room(pool).filter(|_| pool.spec.replicas > 0 && !allows_unavailable(pool))?;
+    Some(format!(
+        "{limit} of pool {} leaves no room for one more machine, so a rolling update deletes a machine before its successor \
+         works, although maxUnavailable is 0",
+        Scope::of_pool(pool)
+    ))
+}
+
+fn allows_unavailable(pool: &ProxyPool) -> bool {
+    match &pool.spec.strategy.max_unavailable {
+        IntOrString::Int(members) => *members > 0,
+        IntOrString::String(percent) => {
+            let percent: i32 = percent.trim_end_matches('%').parse().unwrap_or_default();
+            pool.spec.replicas.saturating_mul(percent) >= 100
+        },
+    }
+}
+
+fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
+    let limits = pool.spec.limits.as_ref()?;
+    if limits
+        .replicas
+        .is_some_and(|most| i64::from(most) <= i64::from(pool.spec.replicas))
+    {
+        return Some("limits.replicas");
+    }
+    // During an update with a surge, the price includes that surge.
+    let progressing = pool.condition(c::PROGRESSING);
+    if progressing.is_some_and(|it| {
+        it.reason == c::REASON_ROLLING_OUT || it.reason == c::REASON_ROLLOUT_HALTED
+    }) {
+        return None;
+    }
+    let money = |text: &Option<String>| text.as_ref()?.parse::<Money>().ok();
+    let open = pool.spec.placements.iter().filter(|it| !it.paused);
+    let prices = open.map(|it| money(&it.price_per_hour).unwrap_or_default());
+    // A spread needs a successor in each of its placements, and any other pool may use its cheapest.
+    let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
+    let successor = if is_spread {
+        prices.max()
+    } else {
+        prices.min()
+    };
+    let needed = money(&pool.status.as_ref()?.price_per_hour)?.saturating_add(successor?);
+    (needed > money(&limits.price_per_hour)?).then_some("limits.pricePerHour")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pool_with(fields: &Value) -> ProxyPool {
+        let mut spec = json!({
+            "replicas": 4,
+            "template": {"spec": {"provider": "local"}},
+            "placements": [{"zone": "a", "pricePerHour": "0.01"}, {"zone": "b", "pricePerHour": "0.03"}],
+        });
+        spec.as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
+        let pool = json!({"metadata": {"name": "eu", "namespace": "fleet"}, "spec": spec, "status": {"pricePerHour": "0.08"}});
+        serde_json::from_value(pool).unwrap()
+    }
+
+    #[test]
+    fn a_limit_without_room_for_a_surge_is_named_unless_members_may_be_unavailable() {
+        for (fields, limit) in [
+            (json!({}), None),
+            (json!({"limits": {"replicas": 5}}), None),
+            (json!({"limits": {"replicas": 4}}), Some("limits.replicas")),
+            (
+                json!({"limits": {"replicas": 4}, "strategy": {"maxUnavailable": "25%"}}),
+                None,
+            ),
+            (
+                json!({"limits": {"replicas": 4}, "strategy": {"maxUnavailable": "20%"}}),
+                Some("limits.replicas"),
+            ),
+            (json!({"limits": {"pricePerHour": "0.09"}}), None),
+            (
+                json!({"limits": {"pricePerHour": "0.085"}}),
+                Some("limits.pricePerHour"),
+            ),
+            (
+                json!({"limits": {"pricePerHour": "0.09"}, "placementPolicy": "Spread"}),
+                Some("limits.pricePerHour"),
+            ),
+        ] {
+            let warning = surge_warning(&pool_with(&fields));
+            assert_eq!(
+                warning.as_deref().and_then(|it| it.split(' ').next()),
+                limit,
+                "{fields}"
+            );
+        }
+    }
+}
