@@ -144,11 +144,11 @@ fn a_member_of_an_older_release_asks_its_pool_if_it_is_known_to_be_unedited() {
 }
 
 #[test]
-fn a_paused_member_does_not_ask_to_be_replaced() {
+fn a_paused_member_stays_drifted_so_that_its_pool_knows_it_is_outdated() {
     let mut proxy = drifted_member();
     proxy.spec.paused = true;
     pass(&mut proxy, &Observed::empty(ReconcileMode::Paused));
-    assert_eq!(proxy.drifted_since(), None);
+    assert!(proxy.drifted_since().is_some());
 }
 
 #[test]

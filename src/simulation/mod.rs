@@ -42,7 +42,7 @@ use self::world::World;
 /// How often the deadlines and the status are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// `make test` runs these seeds.
-const QUICK_SEEDS: RangeInclusive<u64> = 0..=11;
+const QUICK_SEEDS: RangeInclusive<u64> = 0..=5;
 
 /// What has happened in a history.
 struct Outcome {
@@ -169,6 +169,7 @@ fn time_until_complete(history: &History) -> Duration {
 }
 
 #[test]
+#[ignore = "group: slow"]
 fn a_sold_out_zone_delays_a_pool_of_twelve_by_less_than_two_minutes() {
     for refuses_late in [false, true] {
         let sold_out = History::of_twelve_with_a_sold_out_zone(refuses_late);

@@ -143,7 +143,7 @@ def send(request: Request) -> tuple[int, bytes]:
 
 
 def send_if_available(request: Request) -> tuple[int, bytes] | None:
-    """kube-apiserver may notice a restart of lease-apiserver only afterwards, and then refuses requests itself for a moment."""
+    """kube-apiserver may notice a restart late, and then refuses requests itself for a moment."""
     answer = send(request)
     return None if answer == (503, b"service unavailable\n") else answer
 
