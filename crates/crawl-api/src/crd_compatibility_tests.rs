@@ -32,6 +32,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
         let before = old.get(keyword);
         let is_wider = match keyword.as_str() {
             "default" | "description" | "properties" | "items" | "additionalProperties" => true,
+            "x-kubernetes-preserve-unknown-fields" => *value == true,
             "required" => elements(Some(value)).iter().all(|name| {
                 let property = new_properties.get(name.as_str().unwrap_or_default());
                 let has_default =
