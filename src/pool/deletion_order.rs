@@ -41,7 +41,7 @@ pub(super) struct Choice<'a> {
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
 ///
 /// 1. Drained members go first, and then those that are not ready.
-/// 2. In an update, a member that has been due for longer goes first.
+/// 2. In a rolling update, the member that has waited longest for its replacement goes first.
 /// 3. In a spread, a member goes first if it frees the quota or the money that a successor needs in its placement.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then older ones.

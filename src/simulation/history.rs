@@ -75,7 +75,7 @@ pub(super) enum Event {
     Break(Pick),
     NextCreate(Quirk),
     Lease(Pick, Duration),
-    /// For three minutes, the operator sees changes of this kind so much later.
+    /// For three minutes, the operator's watch of the given kind delivers each change late by the given duration.
     Lag(Kind, Duration),
     Kill {
         after_writes: u32,

@@ -45,7 +45,7 @@ pub(super) struct Process {
     pub started: Duration,
     /// It is set from a kill until the next start.
     pub down_for: Option<Duration>,
-    /// The number of writes after which it is killed, and how long it then stays down.
+    /// The number of writes after which the operator is killed, and how long the operator then stays down.
     planned_kill: Option<(u32, Duration)>,
     /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
     watches: BTreeMap<Kind, VecDeque<(Duration, Write)>>,

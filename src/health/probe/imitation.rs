@@ -17,7 +17,8 @@ pub(crate) enum Reaction {
 
 pub(crate) type Machines = Box<dyn Fn(&MonitoredProxy) -> Reaction + Send + Sync>;
 
-/// Probes are real until this has machines. Clones share them.
+/// Lets a simulation answer probes in place of the network. Until it sets its machines, probes use real sockets.
+/// All clones see the same machines.
 #[derive(Clone, Default)]
 pub(crate) struct Imitation(Arc<OnceLock<Machines>>);
 
