@@ -11,9 +11,9 @@ use futures::FutureExt;
 use mock_cloud::client::Client;
 use mock_cloud::faults::{FailWith, Fault};
 use mock_cloud::model::Labels;
-use runtime_kit::Clock;
+use runtime_kit::{Clock, ErrorClass};
 
-use super::history::{Quirk, Setup};
+use super::history::{Quirk, SECOND_CLOUD, Setup, ZONE_OF_SECOND_CLOUD, provider_of};
 use super::promises;
 use super::world::SharedWorld;
 use crate::health::MonitoredProxy;
@@ -87,8 +87,8 @@ pub(super) struct Cloud {
     /// The most machines in all zones.
     pub quota: Option<usize>,
     pub quirks: VecDeque<Quirk>,
-    /// When the operator has sent a create, whatever came of it.
-    pub creates: Vec<Duration>,
+    /// When the API of the second cloud answers again.
+    pub outage_ends: Option<Duration>,
 }
 
 /// Completes a call of the mock cloud, which has nothing to wait for.
@@ -116,7 +116,7 @@ impl Cloud {
             zones: BTreeMap::new(),
             quota: None,
             quirks: VecDeque::new(),
-            creates: Vec::new(),
+            outage_ends: None,
         }
     }
 
@@ -141,11 +141,18 @@ impl Cloud {
         self.zones.get(zone)?.last_refusal
     }
 
+    fn is_down(&self, provider: &str) -> bool {
+        let now = self.clock.elapsed();
+        provider == SECOND_CLOUD && self.outage_ends.is_some_and(|end| now < end)
+    }
+
     /// Why the cloud would refuse one more machine in this zone.
     pub(super) fn refusal(&self, zone: &str) -> Option<FailWith> {
         let rules = self.zones.get(zone);
         let quota = rules.and_then(|it| it.quota);
-        if let Some(failure) = rules.and_then(|it| it.failure) {
+        if self.is_down(provider_of(zone)) {
+            Some(FailWith::Transient)
+        } else if let Some(failure) = rules.and_then(|it| it.failure) {
             Some(failure)
         } else if quota.is_some_and(|quota| self.count_in(zone) >= quota) {
             Some(FailWith::Stockout)
@@ -280,18 +287,31 @@ fn zone_of(request: &InstanceRequest) -> &str {
     request.placement.zone.as_deref().unwrap_or("local-a")
 }
 
-/// The provider that the operator gets.
+/// A provider that the operator gets. Both use the same mock cloud, and each shows only the machines in its own zones.
 pub(super) struct WatchedProvider {
+    name: &'static str,
     world: SharedWorld,
     mock: Arc<dyn Provider>,
 }
 
 impl WatchedProvider {
-    pub(super) fn new(world: &SharedWorld) -> Self {
+    pub(super) fn new(name: &'static str, world: &SharedWorld) -> Self {
         Self {
+            name,
             mock: providers::mock::with_client(world.lock().cloud.client.clone()),
             world: Arc::clone(world),
         }
+    }
+
+    /// Lets a call arrive, and fails it during an outage.
+    async fn arrive(&self) -> Result<(), Error> {
+        travel().await;
+        let cloud = &mut self.world.lock().cloud;
+        if !cloud.is_down(self.name) {
+            return Ok(());
+        }
+        cloud.zone_mut(ZONE_OF_SECOND_CLOUD).last_refusal = Some(cloud.clock.elapsed());
+        Err(Error::new(ErrorClass::Transient, "the API is down"))
     }
 }
 
@@ -302,10 +322,9 @@ async fn travel() {
 #[async_trait]
 impl Provider for WatchedProvider {
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
-        travel().await;
+        self.arrive().await?;
         let fault = {
             let cloud = &mut self.world.lock().cloud;
-            cloud.creates.push(cloud.clock.elapsed());
             let fault = cloud.choose_fault(request);
             if let Some(fault) = fault.clone() {
                 at_once(cloud.client.add_create_faults(1, fault));
@@ -338,14 +357,14 @@ impl Provider for WatchedProvider {
     }
 
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {
-        travel().await;
+        self.arrive().await?;
         let found = self.mock.get(id).await?;
         self.world.lock().cloud.record_addresses(&found);
         Ok(found)
     }
 
     async fn delete(&self, id: &str) -> Result<(), Error> {
-        travel().await;
+        self.arrive().await?;
         {
             let mut world = self.world.lock();
             let mut machines = world.cloud.machines.iter();
@@ -365,8 +384,10 @@ impl Provider for WatchedProvider {
     }
 
     async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, Error> {
-        travel().await;
-        let listing = self.mock.list_all_zones(tags).await?;
+        self.arrive().await?;
+        let mut listing = self.mock.list_all_zones(tags).await?;
+        let is_own = |it: &Instance| provider_of(&it.zone) == self.name;
+        listing.instances.retain(is_own);
         self.world.lock().cloud.record_addresses(&listing.instances);
         Ok(listing)
     }

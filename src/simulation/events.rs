@@ -10,7 +10,7 @@ use kube::api::Preconditions;
 use serde_json::{Value, json};
 
 use super::cloud::BROKEN;
-use super::history::{CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, price_text};
+use super::history::{CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, placement, price_text};
 use super::kubernetes::{Author, Kind, Object, Part, Propagation};
 use super::promises;
 use super::world::{FIRST_CLOUD_INIT, Lease, POOL, World, cloud_init_data, login_data};
@@ -113,6 +113,10 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             }
             "The cloud has room everywhere.".into()
         },
+        Event::Outage(time) => {
+            world.cloud.outage_ends = Some(now + time);
+            format!("The API of the second cloud is down for {time:?}.")
+        },
         Event::Preempt(pick) => format!(
             "The cloud preempts the machine of {}.",
             stop_machine(world, pick, true)?
@@ -170,9 +174,7 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
         Edit::TogglePlacement(zone) => {
             match index_of(zone) {
                 Some(index) => drop(placements.remove(index)),
-                None => placements.push(
-                    serde_json::from_value(json!({"zone": zone, "pricePerHour": "0.02"})).unwrap(),
-                ),
+                None => placements.push(serde_json::from_value(placement(zone, 2)).unwrap()),
             }
             (!placements.is_empty()).then(|| json!({"placements": placements}))?
         },

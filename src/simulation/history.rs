@@ -12,10 +12,17 @@ use serde_json::{Value, json};
 use super::kubernetes::{Kind, Propagation};
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
+/// The provider of the zones a and b.
+pub(super) const FIRST_CLOUD: &str = "local";
+/// The provider of [`ZONE_OF_SECOND_CLOUD`].
+pub(super) const SECOND_CLOUD: &str = "other";
+pub(super) const ZONE_OF_SECOND_CLOUD: &str = "c";
 /// The Secret with the cloud-init of all proxies.
 pub(super) const CLOUD_INIT: &str = "cloud-init";
 /// The Secret with the password of a pool that generates none.
 pub(super) const LOGIN: &str = "login";
+/// No history lasts this long.
+const FOR_EVER: Duration = Duration::from_hours(24);
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
@@ -71,6 +78,8 @@ pub(super) enum Event {
     /// Every create in the zone fails in this way.
     Fail(&'static str, FailWith),
     Restock,
+    /// The API of the second cloud answers every call with an error for this long. Its machines keep running.
+    Outage(Duration),
     Preempt(Pick),
     Break(Pick),
     NextCreate(Quirk),
@@ -130,6 +139,12 @@ impl History {
         let mut steps = Vec::new();
         // Most pools are complete before anything happens to them.
         let mut after = dice.seconds(&[0, 10, 150, 150, 150]);
+        // Half of the pools are in use from then on.
+        if dice.percent(50) {
+            let event = Event::Lease(dice.pick(), FOR_EVER);
+            steps.push(Step { after, event });
+            after = Duration::ZERO;
+        }
         for _ in 0..dice.0.random_range(2..=9) {
             let event = dice.event();
             steps.push(Step { after, event });
@@ -142,7 +157,7 @@ impl History {
         let pool = json!({
             "replicas": 12,
             "placementPolicy": "Spread",
-            "placements": ZONES.map(|zone| json!({"zone": zone})),
+            "placements": ZONES.map(|zone| placement(zone, 1)),
             "template": {"spec": proxy_spec(json!({"generate": true}))},
         });
         let setup = Setup {
@@ -175,13 +190,25 @@ impl History {
 
 pub(super) fn proxy_spec(auth: Value) -> Value {
     let mut spec = json!({
-        "provider": "local",
+        "provider": FIRST_CLOUD,
         "cloudInit": {"secretRef": {"name": CLOUD_INIT}},
         // The operator connects to no private address that a user names, so its probes without a proxy open no socket.
         "healthCheck": {"probeUrl": "http://127.0.0.1/"},
     });
     spec["auth"] = auth;
     spec
+}
+
+pub(super) fn provider_of(zone: &str) -> &'static str {
+    if zone == ZONE_OF_SECOND_CLOUD {
+        SECOND_CLOUD
+    } else {
+        FIRST_CLOUD
+    }
+}
+
+pub(super) fn placement(zone: &str, cents: u64) -> Value {
+    json!({"provider": provider_of(zone), "zone": zone, "pricePerHour": price_text(cents)})
 }
 
 pub(super) fn price_text(cents: u64) -> String {
@@ -227,7 +254,7 @@ impl Dice {
         });
         let mut auth = json!({"generate": true});
         match self.0.random_range(0..100) {
-            0..8 => auth["rotateSeconds"] = self.one_of(&[300, 900]).into(),
+            0..8 => auth["rotateSeconds"] = self.one_of(&[300, 300, 900]).into(),
             8..14 => pool["maxAgeSeconds"] = self.one_of(&[600, 1200]).into(),
             14..40 => auth = json!({"secretRef": {"name": LOGIN}}),
             _ => {},
@@ -268,8 +295,7 @@ impl Dice {
     }
 
     fn placement(&mut self, zone: &str, is_spread: bool) -> Value {
-        let price = price_text(self.one_of(&[1, 1, 3, 5]));
-        let mut placement = json!({"zone": zone, "pricePerHour": price});
+        let mut placement = placement(zone, self.one_of(&[1, 1, 3, 5]));
         if is_spread && self.percent(15) {
             placement["weight"] = 2.into();
         }
@@ -302,7 +328,8 @@ impl Dice {
             76..79 => Event::Preempt(self.pick()),
             79..81 => Event::Break(self.pick()),
             81..85 => Event::NextCreate(self.quirk()),
-            85..93 => Event::Lease(self.pick(), self.seconds(&[45, 400, 100_000])),
+            85..87 => Event::Outage(self.seconds(&[30, 600])),
+            87..93 => Event::Lease(self.pick(), self.seconds(&[45, 400, 100_000])),
             93..96 => Event::Lag(
                 self.one_of(&[Kind::Pool, Kind::Proxy, Kind::Secret]),
                 self.seconds(&[2, 20]),

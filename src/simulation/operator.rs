@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::cloud::WatchedProvider;
+use super::history::{FIRST_CLOUD, SECOND_CLOUD};
 use super::kubernetes::{Kind, NAMESPACE, Object, Write};
 use super::world::{POOL, SharedWorld};
 use super::{api_server, promises};
@@ -145,14 +146,17 @@ impl Operator {
         let client = api_server::client(world);
         let pools = Writer::default();
         let proxies = Writer::default();
-        let provider = Middleware::new(
-            "local".into(),
-            Arc::new(WatchedProvider::new(world)),
-            RequestMetrics::register(&registry).unwrap(),
-            Arc::clone(&clock),
-            RateLimiter::new("local", Limits::default(), Arc::clone(&clock)),
-        );
-        let providers = Providers::from_iter([("local".to_owned(), Arc::new(provider))]);
+        let metrics = RequestMetrics::register(&registry).unwrap();
+        let providers = Providers::from_iter([FIRST_CLOUD, SECOND_CLOUD].map(|name| {
+            let provider = Middleware::new(
+                name.into(),
+                Arc::new(WatchedProvider::new(name, world)),
+                metrics.clone(),
+                Arc::clone(&clock),
+                RateLimiter::new(name, Limits::default(), Arc::clone(&clock)),
+            );
+            (name.to_owned(), Arc::new(provider))
+        }));
         let leases = LeaseApi::new(client.clone());
         let events = Events::new(client.clone(), "operator".into(), Arc::clone(&clock));
         let abandoned = AbandonedInstances::new(client.clone(), NAMESPACE);

@@ -27,6 +27,8 @@ const TIME_TO_MOVE: Duration = Duration::from_mins(3);
 const TIME_TO_GIVE_UP: Duration = Duration::from_mins(18);
 /// The longest pause before a Proxy's second bad machine is replaced.
 const LONGEST_BACKOFF: Duration = Duration::from_mins(64);
+/// After an outage of a cloud, the operator calls it again within this time.
+const TIME_TO_CALL_AGAIN: Duration = Duration::from_mins(6);
 /// A history ends when nothing has been left to do for this long.
 const REST: Duration = Duration::from_mins(5);
 /// A pool whose members keep falling due is watched for this long after the last event.
@@ -116,7 +118,9 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
 
     let is_at_rest = !is_delayed && gaps.iter().all(|it| it.excuse.is_some());
     let rest = run_clock(&mut world.judge.clocks.rest, is_at_rest, step);
-    if let Some(pool) = pool.as_deref().filter(|_| rest >= REST) {
+    // A refused member moves on now and then, and the status needs a moment to name its successor.
+    let has_rested = rest >= REST && now > world.judge.last_exchange + LONGEST_LAG;
+    if let Some(pool) = pool.as_deref().filter(|_| has_rested) {
         check_rest(world, pool, &gaps)?;
     }
     let calm = now.saturating_sub(world.judge.last_event);
@@ -124,19 +128,14 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
         "the pool never comes to rest".into()
     })?;
     let has_abandoned = world.judge.records.values().any(|it| it.is_abandoned);
-    let is_done = match pool {
-        Some(pool) if spec::keeps_rolling(&pool) => {
-            calm >= ROLLING_TIME
-                && world
-                    .judge
-                    .clocks
-                    .gaps
-                    .values()
-                    .all(|it| *it < TIME_PER_POOL)
-        },
-        Some(_) | None => rest >= REST,
+    let mut open_gaps = world.judge.clocks.gaps.values();
+    let is_done = if pool.is_some_and(|it| spec::keeps_rolling(&it)) {
+        calm >= ROLLING_TIME && open_gaps.all(|time| *time < TIME_PER_POOL)
+    } else {
+        has_rested
     };
-    Ok(world.judge.is_history_over && is_done && (!has_abandoned || calm >= COLLECTOR_TIME))
+    let may_collect = has_abandoned && calm < COLLECTOR_TIME;
+    Ok(world.judge.is_history_over && is_done && !may_collect)
 }
 
 fn is_deleted_pool(pool: &ProxyPool) -> bool {
@@ -157,7 +156,7 @@ fn check_deadlines(world: &mut World, gaps: &[Gap], step: Duration) -> Result<()
     Ok(())
 }
 
-/// Whether the pool waits for something that ends by itself: a drain, a bad machine, or its limit on creates.
+/// Whether the pool waits for something that ends by itself: a drain, a bad machine, an outage, or its limit on creates.
 fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
     let now = world.now();
     let is_draining =
@@ -183,7 +182,9 @@ fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
         };
         now < since + TIME_TO_GIVE_UP + backoff
     };
+    let outage_ends = world.cloud.outage_ends;
     world.proxies().any(|it| is_draining(it) || may_recover(it))
+        || outage_ends.is_some_and(|end| now < end + TIME_TO_CALL_AGAIN)
         || pool.is_some_and(|it| is_out_of_creates(world, it))
 }
 

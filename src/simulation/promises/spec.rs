@@ -264,12 +264,8 @@ pub(super) fn update_records(world: &mut World) {
     world.judge.has_lacked_room =
         lacks_room || (world.judge.has_lacked_room && (is_rolling || is_short));
     // An excuse ends once the pool is complete and even again.
-    if !is_rolling
-        && !is_short
-        && members.len() == replicas(&pool)
-        && !is_uneven(world, &pool)
-        && !world.process.is_hindered(now)
-    {
+    let is_complete = !is_rolling && !is_short && members.len() == replicas(&pool);
+    if is_complete && !is_uneven(world, &pool) && !world.process.is_hindered(now) {
         world.judge.may_be_uneven = false;
     }
     let has_refused = open_placements(&pool).any(|it| has_refused_lately(world, it));
