@@ -328,6 +328,24 @@ fn the_member_of_a_removed_line_drains_and_is_kept_when_the_line_comes_back() {
 }
 
 #[test]
+fn a_paused_member_whose_line_is_removed_drains_and_stays_until_it_is_unpaused() {
+    let mut cluster = Cluster::default();
+    cluster.run("http://a:1@h:1\nhttp://b:1@h:1");
+    let paused = cluster.members()["http://a:1@h:1"].clone();
+    cluster.proxies.get_mut(&paused).unwrap().spec.paused = true;
+
+    let state = cluster.run("http://b:1@h:1");
+    assert!(cluster.proxies[&paused].spec.drain);
+    let status = status::compute_status(&pool(), &state, None, NOW);
+    let withheld = c::find(&status.conditions, c::WITHHELD).unwrap();
+    assert!(withheld.message.contains(&paused), "{withheld:?}");
+
+    cluster.proxies.get_mut(&paused).unwrap().spec.paused = false;
+    cluster.run("http://b:1@h:1");
+    assert!(!cluster.proxies.contains_key(&paused));
+}
+
+#[test]
 fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
     let mut cluster = Cluster::default();
     cluster.run("http://a:1@h:1\nhttp://b:1@h:1");

@@ -55,6 +55,8 @@ pub(super) struct ListState {
     pub unlisted: Vec<Member>,
     /// Members without a line and without leases.
     pub drained: Vec<Member>,
+    /// The names of the members without a line that stay because they are paused.
+    pub paused: Vec<String>,
 }
 
 /// A member, and what it has in common with a line.
@@ -166,6 +168,8 @@ impl ListState {
             let drained = proxy.condition(c::DRAINED);
             if !proxy.is_unlisted() {
                 state.unlisted.push(member);
+            } else if member.is_paused {
+                state.paused.push(member.name);
             } else if drained.is_some_and(|drained| drained.status == "True") {
                 state.drained.push(member);
             }

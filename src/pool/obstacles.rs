@@ -50,7 +50,9 @@ pub(super) fn compute_paused(state: &PoolState, rollout: &Rollout) -> Option<Con
         .chain(surplus)
         .filter(|it| it.is_paused)
         .map(|it| it.name.clone());
-    withheld_by_pause(state.paused_terminating.iter().cloned().chain(paused))
+    let unlisted = state.list.iter().flat_map(|list| &list.paused);
+    let going = state.paused_terminating.iter().chain(unlisted);
+    withheld_by_pause(going.cloned().chain(paused))
 }
 
 pub(super) fn withheld_by_pause(
