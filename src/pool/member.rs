@@ -134,8 +134,8 @@ impl Member {
             .spec
             .max_age_seconds
             .and_then(|seconds| created.checked_add(max_age(seconds, &uid)).ok());
-        let until_expired =
-            expires.map(|at| at.duration_since(now).try_into().unwrap_or(Duration::ZERO));
+        let until = |at: Timestamp| at.duration_since(now).try_into().unwrap_or(Duration::ZERO);
+        let until_expired = expires.map(until);
         let requests = &pool.spec.replace_requests;
         let drifted = proxy.condition(c::DRIFTED);
         let is_rotation_due = drifted.is_some_and(|it| it.reason == c::REASON_ROTATION_DUE);
@@ -174,6 +174,7 @@ impl Member {
             until_rotation,
             until_recheck,
             until_late(proxy, now),
+            placement::end_of_patience(proxy).map(until),
         ];
         let waits = waits.into_iter().flatten();
         let is_outside = placement.is_none() && !pool.spec.placements.is_empty();
@@ -204,7 +205,7 @@ impl Member {
             placement,
             outside: (is_outside && proxy.is_managed()).then(|| placement::describe_place(proxy)),
             lacks_capacity: placement::lacks_capacity(proxy),
-            relocatable: placement::is_relocatable(proxy),
+            relocatable: placement::is_relocatable(proxy, now),
             next_change: waits.filter(|wait| !wait.is_zero()).min(),
             uid,
         }

@@ -16,6 +16,9 @@ use super::limits::{self, Price};
 /// How long new members avoid a placement that has given a member no machine.
 const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
+/// A member that has had no instance for this long counts as refused if its provider answers with an error, or not at all.
+const PROVIDER_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
+
 /// A spot placement counts as exhausted after more preemptions than this within
 /// [`PREEMPTION_WINDOW`].
 const MAX_PREEMPTIONS: usize = 3;
@@ -106,33 +109,37 @@ pub(super) fn describe_place(member: &Proxy) -> String {
 }
 
 /// Whether a member should leave its placement if that is exhausted: it gets no instance there, or its instance was preempted.
-pub(super) fn is_relocatable(member: &Proxy) -> bool {
-    is_refused(member)
-        || is_braked(member)
-        || reason(member, c::PROVISIONED) == Some(c::REASON_PREEMPTED)
+pub(super) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
+    is_refused(member, now) || reason(member, c::PROVISIONED) == Some(c::REASON_PREEMPTED)
 }
 
-/// Whether a member has no instance because its provider has refused it, or keeps failing.
-fn is_refused(member: &Proxy) -> bool {
+/// Whether a member has no instance because its provider has refused it or keeps failing, or because so many creates have failed
+/// in its placement that it may not try.
+fn is_refused(member: &Proxy, now: Timestamp) -> bool {
     let has_instance = member
         .status
         .as_ref()
         .is_some_and(|it| it.provider_id.is_some());
-    match reason(member, c::PROVISIONED).filter(|_| !has_instance) {
+    let may_not_try = reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING);
+    let has_clear_refusal = matches!(
+        reason(member, c::PROVISIONED),
         Some(
             c::REASON_QUOTA_EXCEEDED
-            | c::REASON_FORBIDDEN
-            | c::REASON_INVALID_SPEC
-            | c::REASON_CREDENTIALS_REJECTED,
-        ) => true,
-        Some(c::REASON_PROVIDER_ERROR) => is_braked(member),
-        Some(_) | None => false,
-    }
+                | c::REASON_FORBIDDEN
+                | c::REASON_INVALID_SPEC
+                | c::REASON_CREDENTIALS_REJECTED
+        )
+    );
+    let has_waited = end_of_patience(member).is_some_and(|end| end <= now);
+    !has_instance && (may_not_try || has_clear_refusal || has_waited)
 }
 
-/// Whether a member may not try, because too many creates have failed in its placement.
-fn is_braked(member: &Proxy) -> bool {
-    reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING)
+/// When the pool stops waiting for the provider of this member, if that fails.
+pub(super) fn end_of_patience(member: &Proxy) -> Option<Timestamp> {
+    let provisioned = member.condition(c::PROVISIONED);
+    let failing = provisioned.filter(|it| it.reason == c::REASON_PROVIDER_ERROR)?;
+    let since = failing.last_transition_time.0;
+    since.checked_add(PROVIDER_PATIENCE).ok()
 }
 
 fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
@@ -199,8 +206,8 @@ impl ExhaustedPlacements {
                 let mut staying = members
                     .iter()
                     .filter(|it| it.metadata.deletion_timestamp.is_none());
-                if staying.any(|it| lacks_capacity(it)) {
-                    entry.quota = Some(instances);
+                if let Some(refused) = staying.find(|it| is_refused(it, now)) {
+                    entry.quota = lacks_capacity(refused).then_some(instances);
                 }
             }
             let entry = exhausted.get(placement);
@@ -236,7 +243,7 @@ fn exhaustion(
 ) -> Option<&'static str> {
     // A paused member does not try again, so its refusal may be very old.
     let mut trying = members.iter().filter(|member| !member.spec.paused);
-    if let Some(refused) = trying.find(|member| is_refused(member)) {
+    if let Some(refused) = trying.find(|member| is_refused(member, now)) {
         return Some(if lacks_capacity(refused) {
             "has no capacity"
         } else {
