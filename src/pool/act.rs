@@ -237,10 +237,7 @@ async fn delete_all(
         DeletionReason::Outdated => "updated members replace them",
         DeletionReason::Unlisted => "their lines were removed from the list",
     };
-    // The write that gives a member its finalizer back starts the next pass.
-    let mut members = members.to_vec();
-    members.retain(|member| !member.has_lost_finalizer);
-    let writes = write_all(ctx, pool, &members, |member| delete(ctx, pool, api, member)).await;
+    let writes = write_all(ctx, pool, members, |member| delete(ctx, pool, api, member)).await;
     if let Some(names) = writes.names() {
         let note = format!("deleted {names}: {reason}");
         ctx.events

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
+use super::limits::Price;
 use super::member::{Member, Outdated, Readiness};
 use super::placement;
 use super::state::PoolState;
@@ -38,6 +39,16 @@ pub(super) struct Choice<'a> {
     pub depends_on_leases: bool,
 }
 
+/// What counts before a member's leases. The lowest goes first, and the fields are compared in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_drained: Reverse<bool>,
+    readiness: Readiness,
+    due: Option<Timestamp>,
+    frees_quota: Reverse<bool>,
+    freed_money: Reverse<Price>,
+}
+
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
 ///
 /// 1. Drained members go first, and then those that are not ready.
@@ -58,31 +69,23 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
     let is_spread = state.spread.is_some();
     let lacks_money =
         state.headroom.placements.len() < placement::candidates(&state.placements).len();
-    let urgency = |it: &Member| {
-        let is_replaced = purpose == Purpose::Replace;
-        let due = it
-            .due_since
-            .filter(|_| is_replaced)
-            .map(|at| Some(at).max(end_of_first_wave));
+    let is_replaced = purpose == Purpose::Replace;
+    let money_counts = is_spread && is_replaced && lacks_money;
+    let rank = |it: &Member| {
+        let due = it.due_since.filter(|_| is_replaced);
         let placement = it.placement.map(|index| &state.placements[index]);
-        let frees_quota =
-            is_spread && it.outdated.is_some() && placement.is_some_and(|it| it.has_reached_quota);
-        let freed_money = if is_spread && is_replaced && lacks_money {
-            it.price
-        } else {
-            0
-        };
-        (
-            !it.is_drained,
-            it.readiness,
-            due,
-            !frees_quota,
-            Reverse(freed_money),
-        )
+        let is_at_quota = placement.is_some_and(|it| it.has_reached_quota);
+        Rank {
+            is_drained: Reverse(it.is_drained),
+            readiness: it.readiness,
+            due: due.and_then(|at| Some(at).max(end_of_first_wave)),
+            frees_quota: Reverse(is_spread && it.outdated.is_some() && is_at_quota),
+            freed_money: Reverse(if money_counts { it.price } else { 0 }),
+        }
     };
     members.sort_by_cached_key(|it| {
         (
-            urgency(it),
+            rank(it),
             leases.of(it),
             it.outdated.is_none(),
             it.created,
@@ -92,7 +95,7 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
     if let Some(spread) = &state.spread {
         let loads = spread.loads_before_leaving(&state.members, &members);
         let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
-        ranked.sort_by_cached_key(|(it, load)| (urgency(it), leases.of(it) > 0, Reverse(*load)));
+        ranked.sort_by_cached_key(|(it, load)| (rank(it), leases.of(it) > 0, Reverse(*load)));
         members = ranked.into_iter().map(|(member, _)| member).collect();
     }
     let kept = members.split_off(count.min(members.len()));

@@ -112,6 +112,9 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if !state.ownerless.is_empty() {
         return Action::Adopt(state.first_batch(&state.ownerless)); // row: without an ownerReference
     }
+    if state.live_members().any(|it| it.has_lost_finalizer) {
+        return Action::Nothing; // row: finalizer lost
+    }
     let rollout = Rollout::of(state);
     if let Some(action) = plan_surplus(state, &rollout) {
         return action;

@@ -23,8 +23,9 @@ pub(super) fn since(pool: &ProxyPool, request: &ReplaceRequest) -> Option<Timest
     Some(stored(pool, request)?.since.as_ref()?.0)
 }
 
-/// `members` include those that are being deleted, whose machines still exist.
-pub(super) fn compute_progress(
+/// Counts the members that each request has selected, and those that are left. `members` include those that are being
+/// deleted, whose machines still exist.
+pub(super) fn count_members(
     pool: &ProxyPool,
     members: &[Arc<Proxy>],
     now: Timestamp,

@@ -76,9 +76,9 @@ impl Rollout {
         } else {
             headroom.members
         };
-        let is_limited = room == 0
-            && instances <= desired
-            && headroom.limited_by != Some(LimitedBy::PausedPlacements);
+        let are_all_paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
+        let has_surged = instances > desired;
+        let is_limited = room == 0 && !has_surged && !are_all_paused;
         let delete_first =
             in_progress && (state.delete_first || is_limited || is_surge_refused(state, &new));
         let surge = if delete_first || old.is_empty() {

@@ -131,7 +131,7 @@ impl PoolState {
             ownerless,
             terminating: proxies.len() - members.len() - surplus.len(),
             paused_terminating: paused_terminating(proxies),
-            requests: requests::compute_progress(pool, proxies, now),
+            requests: requests::count_members(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected,
             headroom: limits::compute_headroom(&limits, placements, &prices, expected),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crawl_api::conditions::{self, ConditionUpdate};
+use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
 use crawl_api::proxy::{InstanceFailure, Phase, Proxy, ProxySpec, ProxyStatus};
 use jiff::Timestamp;
@@ -68,6 +69,7 @@ pub(super) fn member(name: &str, created: i64) -> Proxy {
 }
 
 pub(super) fn provisioned(mut proxy: Proxy, phase: Phase) -> Proxy {
+    proxy.metadata.finalizers = Some(vec![names::FINALIZER_INSTANCE.into()]);
     let mut status = ProxyStatus {
         phase,
         provider_id: Some("mock://a/1".into()),

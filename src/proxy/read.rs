@@ -83,7 +83,8 @@ pub(super) async fn read(
     // With the policy Abandon, the Proxy can be deleted while the provider is down.
     let abandoning = deleting && proxy.spec.deletion_policy == DeletionPolicy::Abandon;
     let compares_instance = mode == ReconcileMode::Managed || is_paused_member_with_instance(proxy);
-    if compares_instance && provider.is_some() && !deleting && observed.secrets_failure.is_none() {
+    let can_build_request = provider.is_some() && observed.secrets_failure.is_none();
+    if compares_instance && can_build_request && !deleting {
         observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
     }
     if let (ReconcileMode::Managed, Some(provider), false) = (mode, provider, abandoning) {
