@@ -89,6 +89,7 @@ impl Simulation {
             expected: 0,
             terminating: self.terminating.len(),
             paused_terminating: Vec::new(),
+            outdated_paused_terminating: 0,
             requests: Vec::new(),
             placements: Vec::new(),
             spread: None,

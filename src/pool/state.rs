@@ -41,6 +41,8 @@ pub(super) struct PoolState {
     pub terminating: usize,
     /// The names of those among them that are paused, so that their deletion waits.
     pub paused_terminating: Vec<String>,
+    /// How many of those are outdated.
+    pub outdated_paused_terminating: usize,
     pub requests: Vec<RequestProgress>,
     pub placements: Vec<PlacementState>,
     /// `None` if the placements are an order of preference.
@@ -114,6 +116,12 @@ impl PoolState {
                 members.into_iter().map(|(_, member)| member).collect(),
             ),
         };
+        let is_outdated = |proxy: &Proxy| {
+            let member = Member::new(pool, &template, proxy, now, now);
+            member.outdated.is_some()
+        };
+        let held = proxies.iter().filter(|it| is_held_by_pause(it));
+        let outdated_paused_terminating = held.filter(|it| is_outdated(it)).count();
         // Terminating members count too, because their instances still cost money.
         let prices: Vec<_> = proxies
             .iter()
@@ -131,6 +139,7 @@ impl PoolState {
             ownerless,
             terminating: proxies.len() - members.len() - surplus.len(),
             paused_terminating: paused_terminating(proxies),
+            outdated_paused_terminating,
             requests: requests::count_members(pool, proxies, now),
             max_replicas_for_cooldowns: *max_replicas_for_cooldowns,
             expected,
@@ -175,12 +184,11 @@ impl PoolState {
 }
 
 pub(super) fn paused_terminating(members: &[Arc<Proxy>]) -> Vec<String> {
-    let waits = |it: &&Arc<Proxy>| {
-        it.spec.paused && it.is_managed() && it.metadata.deletion_timestamp.is_some()
-    };
-    members
-        .iter()
-        .filter(waits)
-        .map(|it| it.name_any())
-        .collect()
+    let held = members.iter().filter(|it| is_held_by_pause(it));
+    held.map(|it| it.name_any()).collect()
+}
+
+/// Whether the deletion of a member waits, because it is paused.
+fn is_held_by_pause(member: &Proxy) -> bool {
+    member.spec.paused && member.is_managed() && member.metadata.deletion_timestamp.is_some()
 }

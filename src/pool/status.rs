@@ -6,6 +6,7 @@ use crawl_api::pool::{ProxyPool, ProxyPoolStatus};
 use crawl_api::progress::Progress;
 use jiff::Timestamp;
 use kube::ResourceExt;
+use runtime_kit::plural::count;
 
 use super::cooldown_growth::grows_for_cooldowns;
 use super::error::Error;
@@ -219,10 +220,8 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
         failures,
         ..
     } = rollout;
-    let outdated = state
-        .live_members()
-        .filter(|it| it.outdated.is_some())
-        .count();
+    let outdated = state.live_members().filter(|it| it.outdated.is_some());
+    let outdated = outdated.count() + state.outdated_paused_terminating;
     let updated = state
         .members
         .iter()
@@ -263,8 +262,8 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
         );
         if lacking > 0 {
             message = format!(
-                "{message}. {lacking} members have no instance and count as unavailable. If this persists, lower \
-                 replicas to the capacity of the provider, or raise strategy.maxUnavailable"
+                "{message}. The provider has no room for {}. If this persists, add a placement, or lower replicas",
+                count(lacking, "member")
             );
         }
         message += &describe_wait(state, true);

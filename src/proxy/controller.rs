@@ -69,17 +69,20 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
         return Ok(Next::requeue(CACHE_RETRY));
     }
-    if own_metadata::has_lost_finalizer(proxy) {
-        own_metadata::restore(ctx, proxy).await?;
+    if Box::pin(own_metadata::restore(ctx, proxy)).await? {
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let now = ctx.clock.now();
     let drain = read::read_drain(ctx, proxy, now).await;
     let (mut observed, outcome) = match Box::pin(read::read(ctx, proxy, drain.clone(), now)).await {
         Ok(observed) => {
-            let state = ProxyState::new(proxy, &observed, now);
-            let action = plan::plan(state);
-            let outcome = Box::pin(act::act(ctx, proxy, &observed, state, action)).await?;
+            let outcome = if let Some(failure) = observed.provider_failure.clone() {
+                ActionResult::read_failed(proxy, failure)
+            } else {
+                let state = ProxyState::new(proxy, &observed, now);
+                let action = plan::plan(state);
+                Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
+            };
             (observed, outcome)
         },
         Err(failure) => (

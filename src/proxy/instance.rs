@@ -102,7 +102,7 @@ pub(super) fn has_hash_of_request(proxy: &Proxy, observed: &Observed) -> bool {
 }
 
 /// Whether the instance may have been created with another port, scheme or password than the spec has now. Also true without a
-/// request to compare: while the provider fails, a Secret cannot be used, or the Proxy is paused.
+/// request to compare, such as while a Secret cannot be used.
 pub(super) fn may_be_outdated(proxy: &Proxy, observed: &Observed) -> bool {
     let is_outdated = matches!(
         compute_drift(proxy, observed),

@@ -1,19 +1,19 @@
-//! Gives a Proxy its finalizer back after `kubectl replace` or another PUT has removed it.
+//! Gives a Proxy its finalizer and its hash back after `kubectl replace` or another PUT has removed them.
 //!
-//! Without the finalizer, a deletion would neither drain the proxy nor respect its `deletionPolicy`. So this comes before
-//! everything else, and also happens while the Proxy is paused or its provider is down. The hashes come back by themselves,
-//! from the tags of the instance.
+//! Without the finalizer, a deletion would neither drain the proxy nor respect its `deletionPolicy`. Without the hash, nobody
+//! would know whether its instance is outdated. So this comes before everything else, and also happens while the Proxy is paused.
 
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
 use kube::api::Patch;
 use kube::{Api, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::context::Context;
 use super::failure::Error;
-use super::object;
+use super::{instance, object};
 use crate::patch_params;
+use crate::providers::Provider;
 
 /// Whether this Proxy has an instance that its deletion would leave behind.
 pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
@@ -22,14 +22,39 @@ pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
         && !object::has_finalizer(proxy)
 }
 
-pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<(), Error> {
-    let mut finalizers = proxy.finalizers().to_vec();
-    finalizers.push(names::FINALIZER_INSTANCE.into());
-    let patch = Patch::Merge(json!({"metadata": {
-        "resourceVersion": proxy.resource_version(),
-        "finalizers": finalizers,
-        "annotations": {names::ANNOTATION_ORIGINAL_UID: proxy.uid()},
-    }}));
+/// Returns whether it has written anything. The finalizer has a write of its own, because it must not wait for the provider.
+pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error> {
+    let metadata = if has_lost_finalizer(proxy) {
+        let mut finalizers = proxy.finalizers().to_vec();
+        finalizers.push(names::FINALIZER_INSTANCE.into());
+        let annotations = json!({names::ANNOTATION_ORIGINAL_UID: proxy.uid()});
+        json!({"finalizers": finalizers, "annotations": annotations})
+    } else if let Some(hash) = read_lost_hash(ctx, proxy).await {
+        json!({"annotations": {names::ANNOTATION_SPEC_HASH: hash}})
+    } else {
+        return Ok(false);
+    };
+    write(ctx, proxy, metadata).await?;
+    Ok(true)
+}
+
+/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a later pass tries again.
+async fn read_lost_hash(ctx: &Context, proxy: &Proxy) -> Option<String> {
+    let id = object::provider_id(proxy)?;
+    let has_hash = proxy
+        .annotations()
+        .contains_key(names::ANNOTATION_SPEC_HASH);
+    let backs_off = ctx.in_memory.backoff(proxy, ctx.clock.elapsed()).is_some();
+    if has_hash || backs_off || object::is_deleting(proxy) {
+        return None;
+    }
+    let found = ctx.provider_of(proxy)?.get(id).await.ok()?;
+    instance::tagged_hash(&found?)
+}
+
+async fn write(ctx: &Context, proxy: &Proxy, mut metadata: Value) -> Result<(), Error> {
+    metadata["resourceVersion"] = json!(proxy.resource_version());
+    let patch = Patch::Merge(json!({"metadata": metadata}));
     let proxies: Api<Proxy> =
         Api::namespaced(ctx.client.clone(), &proxy.namespace().unwrap_or_default());
     let patched = proxies

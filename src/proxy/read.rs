@@ -35,7 +35,7 @@ pub(super) async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> 
 }
 
 /// # Errors
-/// The provider failed, or a Secret that this pass needs cannot be used.
+/// A Secret that this pass needs cannot be used.
 pub(super) async fn read(
     ctx: &Context,
     proxy: &Proxy,
@@ -82,41 +82,16 @@ pub(super) async fn read(
     };
     // With the policy Abandon, the Proxy can be deleted while the provider is down.
     let abandoning = deleting && proxy.spec.deletion_policy == DeletionPolicy::Abandon;
-    let compares_instance = mode == ReconcileMode::Managed || is_paused_member_with_instance(proxy);
+    let compares_instance = mode == ReconcileMode::Managed || is_member_with_instance(proxy);
     let can_build_request = provider.is_some() && observed.secrets_failure.is_none();
     if compares_instance && can_build_request && !deleting {
         observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
     }
     if let (ReconcileMode::Managed, Some(provider), false) = (mode, provider, abandoning) {
-        let asked_at = ctx.clock.elapsed();
-        let found = if let Some(id) = object::provider_id(proxy) {
-            read_instance(ctx, proxy, provider, id, &observed, now).await?
-        } else if needs_search(ctx, proxy, provider).await {
-            observed.has_searched = true;
-            search(ctx, proxy, provider).await?
-        } else {
-            None
-        };
-        match found.as_ref().map(|found| found.state) {
-            Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
-            Some(_) => observed.instance = found,
-            None => {
-                let (unique, delay) = (provider.has_unique_names(), provider.consistency_delay());
-                // From the first answer to the last question, so that a slow call cannot shorten the wait.
-                observed.not_visible_yet = object::may_become_visible(proxy, unique, delay, now)
-                    && {
-                        let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
-                        asked_at.saturating_sub(since) < delay
-                    };
-            },
-        }
-        // While a cloud deletes an instance, it may show it as running or as stopped. Neither is news.
-        if let Some(instance) = &mut observed.instance
-            && proxy.endpoint().is_none()
-            && object::termination_cause(proxy).is_some()
-            && ctx.in_memory.awaits_deletion(proxy, true, asked_at)
-        {
-            instance.state = InstanceState::Stopping;
+        let result = read_provider(ctx, proxy, provider, &mut observed, now).await;
+        if let Err(failure) = result {
+            observed.mode = ReconcileMode::BackingOff;
+            observed.provider_failure = Some(failure);
         }
     }
     observed.instance_credentials = instance_credentials::read(ctx, proxy, &observed).await;
@@ -127,9 +102,50 @@ pub(super) async fn read(
     Ok(observed)
 }
 
-/// Such a Proxy still compares its instance with its Secrets, because its pool must know whether it is outdated.
-fn is_paused_member_with_instance(proxy: &Proxy) -> bool {
-    proxy.spec.paused && proxy.pool().is_some() && object::provider_id(proxy).is_some()
+/// Adds what the provider says of the instance to `observed`.
+async fn read_provider(
+    ctx: &Context,
+    proxy: &Proxy,
+    provider: &Middleware,
+    observed: &mut Observed,
+    now: Timestamp,
+) -> Result<(), ProvisioningFailure> {
+    let asked_at = ctx.clock.elapsed();
+    let found = if let Some(id) = object::provider_id(proxy) {
+        read_instance(ctx, proxy, provider, id, observed, now).await?
+    } else if needs_search(ctx, proxy, provider).await {
+        observed.has_searched = true;
+        search(ctx, proxy, provider).await?
+    } else {
+        None
+    };
+    match found.as_ref().map(|found| found.state) {
+        Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
+        Some(_) => observed.instance = found,
+        None => {
+            let (unique, delay) = (provider.has_unique_names(), provider.consistency_delay());
+            // From the first answer to the last question, so that a slow call cannot shorten the wait.
+            observed.not_visible_yet = object::may_become_visible(proxy, unique, delay, now) && {
+                let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
+                asked_at.saturating_sub(since) < delay
+            };
+        },
+    }
+    // While a cloud deletes an instance, it may show it as running or as stopped. Neither is news.
+    if let Some(instance) = &mut observed.instance
+        && proxy.endpoint().is_none()
+        && object::termination_cause(proxy).is_some()
+        && ctx.in_memory.awaits_deletion(proxy, true, asked_at)
+    {
+        instance.state = InstanceState::Stopping;
+    }
+    Ok(())
+}
+
+/// Such a Proxy compares its instance with its Secrets even while it is paused or its provider fails, because its pool must know
+/// whether it is outdated.
+fn is_member_with_instance(proxy: &Proxy) -> bool {
+    proxy.pool().is_some() && object::provider_id(proxy).is_some()
 }
 
 async fn read_auth(
@@ -154,7 +170,7 @@ async fn read_cloud_init(
     let Some(provider) = ctx.provider_of(proxy) else {
         return Ok(None);
     };
-    if object::is_deleting(proxy) || (proxy.spec.paused && !is_paused_member_with_instance(proxy)) {
+    if object::is_deleting(proxy) || (proxy.spec.paused && !is_member_with_instance(proxy)) {
         return Ok(None);
     }
     secrets::check_key_delivery(proxy, provider)?;
