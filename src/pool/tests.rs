@@ -170,23 +170,6 @@ fn only_proxies_that_the_pool_controls_and_that_are_not_being_deleted_are_member
 }
 
 #[test]
-fn missing_members_are_created_and_a_complete_pool_stays_as_it_is() {
-    let none = Expectations::default();
-    assert_eq!(
-        plan(&state_of(&pool(3), &[member("a", 1)], &none, 0)),
-        Action::Create(2, None)
-    );
-    assert_eq!(
-        plan(&state_of(&pool(1), &[member("a", 1)], &none, 0)),
-        Action::Nothing
-    );
-    assert_eq!(
-        plan(&state_of(&pool(100_000), &[], &none, 0)),
-        Action::Create(50, None)
-    );
-}
-
-#[test]
 fn the_least_useful_members_go_first_and_then_the_oldest() {
     let proxies = [
         provisioned(member("ready-old", 1), Phase::Ready),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crawl_api::names;
-use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use kube::ResourceExt;
 use kube::api::Preconditions;
@@ -71,7 +70,7 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
         },
         Event::Drain(pick) => format!("The owner drains {}.", drain(world, pick)?),
         Event::Retire(pick) => {
-            let replicas = live_pool(world)?.spec.replicas;
+            let replicas = world.live_pool()?.spec.replicas;
             let name = drain(world, pick)?;
             let scaled = edit_pool(world, Edit::Scale((replicas - 1).max(0)))?;
             format!("The owner drains {name}, and {scaled}.")
@@ -79,7 +78,7 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
         Event::Delete(pick, policy, propagation) => delete_proxy(world, pick, policy, propagation)?,
         Event::Put(pick) => put_proxy(world, pick)?,
         Event::DeletePool(propagation) => {
-            live_pool(world)?;
+            world.live_pool()?;
             world
                 .members()
                 .all(|it| may_be_deleted(world, it))
@@ -157,7 +156,7 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
 
 /// Returns what the owner does, in words.
 fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
-    let pool = live_pool(world)?;
+    let pool = world.live_pool()?;
     let spec = &pool.spec;
     let mut placements = spec.placements.clone();
     let index_of = |zone| {
@@ -274,13 +273,6 @@ fn put_proxy(world: &mut World, pick: Pick) -> Option<String> {
     Some(format!("The owner writes {} with PUT.", proxy.name_any()))
 }
 
-fn live_pool(world: &World) -> Option<Arc<ProxyPool>> {
-    world
-        .pool()
-        .filter(|it| it.metadata.deletion_timestamp.is_none())
-        .cloned()
-}
-
 fn pick_member(world: &World, pick: Pick) -> Option<Arc<Proxy>> {
     pick_among(world.members(), pick)
 }
@@ -289,9 +281,7 @@ fn pick_among<'a>(
     proxies: impl Iterator<Item = &'a Arc<Proxy>>,
     Pick(number): Pick,
 ) -> Option<Arc<Proxy>> {
-    let live: Vec<_> = proxies
-        .filter(|it| it.metadata.deletion_timestamp.is_none())
-        .collect();
+    let live: Vec<_> = proxies.filter(|it| !promises::is_deleted(it)).collect();
     Some(Arc::clone(live[number.checked_rem(live.len())?]))
 }
 

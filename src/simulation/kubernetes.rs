@@ -70,6 +70,13 @@ pub(super) struct Write {
     pub after: Option<Object>,
 }
 
+impl Write {
+    /// The last state that the object has had.
+    pub(super) fn object(&self) -> &Object {
+        self.after.as_ref().or(self.before.as_ref()).unwrap()
+    }
+}
+
 impl Object {
     pub(super) fn parse(kind: Kind, json: &[u8]) -> Self {
         match kind {
@@ -253,7 +260,7 @@ impl Kubernetes {
         patch: &Value,
     ) -> Result<Object, Refusal> {
         let mut document = json!(self.get(kind, name)?);
-        merge(&mut document, patch);
+        json_patch::merge(&mut document, patch);
         self.update(
             author,
             Object::from_value(kind, &document),
@@ -300,20 +307,17 @@ impl Kubernetes {
         object
     }
 
-    /// Takes one step of kube-controller-manager's garbage collector. Returns whether there was one.
-    pub(super) fn collect_garbage(&mut self) -> bool {
+    /// Takes one step of kube-controller-manager's garbage collector.
+    pub(super) fn collect_garbage(&mut self) {
         let author = Author::GarbageCollector;
         let garbage = self
             .all()
             .find_map(|it| Some((it.key(), self.deletion_of(it)?)));
         if let Some(((kind, name), propagation)) = garbage {
-            let deleted = self.delete(
-                author,
-                (kind, &name),
-                &Preconditions::default(),
-                propagation,
-            );
-            return deleted.is_ok();
+            let always = Preconditions::default();
+            self.delete(author, (kind, &name), &always, propagation)
+                .unwrap();
+            return;
         }
         let is_blocked = |owner| {
             self.references_to(owner)
@@ -323,12 +327,11 @@ impl Kubernetes {
             .all()
             .find(|it| it.awaits_dependents() && !is_blocked(it));
         let Some(mut owner) = released.cloned() else {
-            return false;
+            return;
         };
         let finalizers = owner.meta_mut().finalizers.get_or_insert_default();
         finalizers.retain(|it| it != FOREGROUND_FINALIZER);
         self.store(author, owner);
-        true
     }
 
     /// How the garbage collector deletes this object, if its owner is gone or waits for it.
@@ -361,22 +364,4 @@ fn check_preconditions(object: &Object, wanted: &Preconditions) -> Result<(), Re
     (has_uid && has_version)
         .then_some(())
         .ok_or(Refusal::Conflict)
-}
-
-/// Applies a merge patch (RFC 7386).
-fn merge(document: &mut Value, patch: &Value) {
-    let Value::Object(fields) = patch else {
-        document.clone_from(patch);
-        return;
-    };
-    if !document.is_object() {
-        *document = json!({});
-    }
-    for (name, value) in fields {
-        if value.is_null() {
-            document.as_object_mut().unwrap().remove(name);
-        } else {
-            merge(&mut document[name], value);
-        }
-    }
 }

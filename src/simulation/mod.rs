@@ -139,7 +139,16 @@ fn chosen_seeds() -> RangeInclusive<u64> {
 
 #[test]
 fn random_histories_break_no_promise() {
-    let seeds = chosen_seeds();
+    assert_promises_are_kept(&chosen_seeds());
+}
+
+#[test]
+#[ignore = "group: slow"]
+fn a_hundred_further_histories_keep_the_promises() {
+    assert_promises_are_kept(&(100..=199));
+}
+
+fn assert_promises_are_kept(seeds: &RangeInclusive<u64>) {
     let breaches = find_breaches(seeds.clone());
     let Some((seed, breach)) = breaches.first_key_value() else {
         println!("The histories of the seeds {seeds:?} break no promise.");

@@ -45,7 +45,7 @@ const LAG_LASTS: Duration = Duration::from_mins(3);
 pub(super) struct Process {
     pub started: Duration,
     /// It is set from a kill until the next start.
-    pub down_for: Option<Duration>,
+    down_for: Option<Duration>,
     /// The number of writes after which the operator is killed, and how long the operator then stays down.
     planned_kill: Option<(u32, Duration)>,
     /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
@@ -83,7 +83,8 @@ impl Process {
         self.down_for.is_some() || self.lags.values().any(|(lag, until)| now < *until + *lag)
     }
 
-    pub(super) fn send_to_watch(&mut self, kind: Kind, write: Write, now: Duration) {
+    pub(super) fn send_to_watch(&mut self, write: Write, now: Duration) {
+        let (kind, _) = write.object().key();
         let lag = self.lags.get(&kind).filter(|(_, until)| now < *until);
         let arrival = now + lag.map_or(Duration::ZERO, |(lag, _)| *lag);
         self.watches
@@ -229,8 +230,7 @@ impl Operator {
             }
             let now = self.clock.elapsed();
             while let Some(write) = self.take_arrived(now) {
-                let exists = write.after.is_some();
-                self.see(&write.after.or(write.before).unwrap(), exists);
+                self.see(write.object(), write.after.is_some());
             }
             self.start_due_passes(now);
             let idle = self

@@ -121,6 +121,13 @@ impl World {
         self.kubernetes.all().find_map(Object::as_pool)
     }
 
+    /// The pool, unless it is being deleted.
+    pub(super) fn live_pool(&self) -> Option<Arc<ProxyPool>> {
+        let pool = self.pool()?;
+        let is_live = pool.metadata.deletion_timestamp.is_none();
+        is_live.then(|| Arc::clone(pool))
+    }
+
     pub(super) fn proxies(&self) -> impl Iterator<Item = &Arc<Proxy>> {
         self.kubernetes.all().filter_map(Object::as_proxy)
     }
@@ -173,14 +180,7 @@ impl World {
                 if write.author == Author::Operator {
                     self.process.count_write();
                 }
-                let (kind, _) = write
-                    .after
-                    .as_ref()
-                    .or(write.before.as_ref())
-                    .unwrap()
-                    .key();
-                self.process
-                    .send_to_watch(kind, write, self.clock.elapsed());
+                self.process.send_to_watch(write, self.clock.elapsed());
             }
             self.kubernetes.collect_garbage();
         }
@@ -195,7 +195,7 @@ impl World {
     fn tell_of(&mut self, write: &Write) {
         let before = write.before.as_ref();
         let after = write.after.as_ref();
-        let sentences = match before.or(after).unwrap() {
+        let sentences = match write.object() {
             Object::Pool(_) => describe_pool(
                 before.and_then(Object::as_pool),
                 after.and_then(Object::as_pool),
@@ -308,8 +308,7 @@ fn describe_proxy(
             "takes back"
         };
         Some(format!("The pool {how} {name}."))
-    } else if promises::is_ready(before) == promises::is_ready(after)
-        || after.metadata.deletion_timestamp.is_some()
+    } else if promises::is_ready(before) == promises::is_ready(after) || promises::is_deleted(after)
     {
         None
     } else {

@@ -20,13 +20,19 @@ use crate::simulation::world::World;
 /// Members that fall due within this time of each other may go in any order.
 const SAME_TIME: Duration = Duration::from_mins(3);
 
+/// No history needs more new members than this within a minute.
+const MAX_NEW_MEMBERS: usize = 100;
+
 pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
     let before = write.before.as_ref();
     let after = write.after.as_ref();
     if write.author == Author::Operator {
         world.judge.last_write = world.now();
     }
-    let result = match before.or(after).unwrap() {
+    if write.author == Author::Owner && write.object().as_secret().is_some() {
+        world.judge.last_new_secret = before.map(|_| world.now());
+    }
+    let result = match write.object() {
         Object::Proxy(_) => check_proxy(
             world,
             write.author,
@@ -74,7 +80,6 @@ fn check_proxy(
     let now = world.now();
     if let Some(proxy) = after {
         let record = world.judge.of_mut(proxy);
-        record.has_been_ready |= is_ready(proxy);
         record.drain_began = proxy
             .is_marked_for_drain()
             .then(|| record.drain_began.unwrap_or(now));
@@ -136,6 +141,13 @@ fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
         || format!("the pool has {active} members, which is more than maxSurge allows"),
     )?;
     world.judge.last_exchange = world.now();
+    let records = world.judge.records.values();
+    let recent = records.filter(|it| world.now() < it.created + Duration::from_mins(1));
+    require(
+        recent.count() <= MAX_NEW_MEMBERS,
+        Promise::NothingIsReplacedUnasked,
+        || "the pool keeps exchanging its members".into(),
+    )?;
     let members = world.members().count();
     require(
         spec::replica_limit(&pool).is_none_or(|limit| members <= limit),
@@ -273,7 +285,8 @@ fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Re
     let is_ready = |member: &Proxy| {
         is_ready(member) && member.condition(c::READY).unwrap().last_transition_time.0 <= ready_by
     };
-    let was_ready = staying(world).any(|it| it.uid() == removed.uid() && is_ready(it));
+    let was_ready =
+        staying(world).any(|it| it.uid() == removed.uid() && is_ready(it) && !it.spec.drain);
     world.judge.of_mut(removed).is_removed_by_pool = true;
     let View { pool, members } = view(world);
     let update_began = world.judge.of(removed).may_go_since.unwrap_or_default();
@@ -288,9 +301,7 @@ fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Re
         spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));
     let present = members.iter().filter(|it| !it.is_surplus()).count();
     let size = spec::replicas(pool).min(present.saturating_add(allowances.min().unwrap_or(0)));
-    let has_no_surge = spec::max_surge(pool) == 0;
-    let unavailable =
-        spec::max_unavailable(pool).max(usize::from(world.judge.has_lacked_room || has_no_surge));
+    let unavailable = spec::max_unavailable(pool).max(usize::from(world.judge.has_lacked_room));
     let floor = size.saturating_sub(unavailable);
     require(
         !was_ready || left >= floor,
@@ -362,11 +373,15 @@ fn check_deleted_machine(world: &World, machine: &Machine) -> Result<(), Breach>
         format!("the machine of {name} is deleted")
     })?;
     check_leases(world, proxy)?;
-    // A Proxy without a pool replaces its own machine, and so does one that gets the address of a machine that has failed.
-    let has_reason = is_deleted(proxy)
-        || proxy.pool().is_none()
-        || !machine.serves(now)
-        || now < machine.created + NOTICE_TIME;
+    // A Proxy without a pool replaces its own machine after a change of a Secret, which the owner may have undone since.
+    let is_asked = proxy.pool().is_none()
+        && world
+            .judge
+            .last_new_secret
+            .is_some_and(|at| at + LONGEST_LAG >= machine.created);
+    // A new machine is replaced if it has got the address of one that has failed.
+    let is_new = now < machine.created + NOTICE_TIME;
+    let has_reason = is_deleted(proxy) || is_asked || is_new || !machine.serves(now);
     require(has_reason, Promise::NothingIsReplacedUnasked, || {
         format!("the machine of {name} is healthy")
     })

@@ -30,7 +30,7 @@ const NOTICE_TIME: Duration = Duration::from_mins(2);
 /// No watch is this late.
 const LONGEST_LAG: Duration = Duration::from_secs(21);
 
-/// The promises of `docs/fleet/pools.md`, in its order.
+/// The promises of `docs/fleet/pools.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Promise {
     PausedMembersStay,
@@ -83,7 +83,6 @@ struct Record {
     prices: Option<RangeInclusive<u64>>,
     /// The pool has deleted it, or has marked it as surplus.
     is_removed_by_pool: bool,
-    has_been_ready: bool,
     drain_began: Option<Duration>,
     paused_since: Option<Duration>,
     /// For how long the operator has run unhindered since a PUT removed the finalizer.
@@ -113,6 +112,8 @@ pub(super) struct Judge {
     may_be_uneven: bool,
     last_event: Duration,
     last_write: Duration,
+    /// When the owner last changed a Secret.
+    last_new_secret: Option<Duration>,
     /// When a member last came or went.
     last_exchange: Duration,
     clocks: progress::Clocks,
@@ -182,7 +183,7 @@ pub(super) fn is_ready(proxy: &Proxy) -> bool {
         .is_some_and(|it| it.status == "True")
 }
 
-fn is_deleted(proxy: &Proxy) -> bool {
+pub(super) fn is_deleted(proxy: &Proxy) -> bool {
     proxy.metadata.deletion_timestamp.is_some()
 }
 

@@ -104,7 +104,7 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
     for time in times_since_put {
         run_clock(time, !is_hindered, step);
     }
-    let pool = world.pool().filter(|it| !is_deleted_pool(it)).cloned();
+    let pool = world.live_pool();
     check_stored_passwords(world, step)?;
     let mut gaps = gaps_of_deletions(world);
     if let Some(pool) = &pool {
@@ -136,10 +136,6 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
     };
     let may_collect = has_abandoned && calm < COLLECTOR_TIME;
     Ok(world.judge.is_history_over && is_done && !may_collect)
-}
-
-fn is_deleted_pool(pool: &ProxyPool) -> bool {
-    pool.metadata.deletion_timestamp.is_some()
 }
 
 fn check_deadlines(world: &mut World, gaps: &[Gap], step: Duration) -> Result<(), Breach> {
@@ -313,17 +309,20 @@ impl<'a> Survey<'a> {
         unready.map(|it| it.name_any()).collect()
     }
 
-    /// Why the pool cannot create a member.
-    fn why_no_member(&self) -> Option<Vec<String>> {
+    /// The pause that keeps the pool from creating members, if there is one.
+    fn why_paused(&self) -> Option<Vec<String>> {
         if spec::open_placements(self.pool).next().is_none() {
             return Some(words("paused"));
         }
-        if self
-            .members
-            .iter()
-            .any(|it| is_deleted(it) && it.spec.paused)
-        {
-            return Some(paused_names(self.world));
+        let mut members = self.members.iter();
+        let is_held = members.any(|it| is_deleted(it) && it.spec.paused);
+        is_held.then(|| paused_names(self.world))
+    }
+
+    /// Why the pool cannot create a member.
+    fn why_no_member(&self) -> Option<Vec<String>> {
+        if let Some(excuse) = self.why_paused() {
+            return Some(excuse);
         }
         let allowed = self.allowed_placements(None);
         let is_limited =
@@ -333,15 +332,8 @@ impl<'a> Survey<'a> {
 
     /// Why the pool cannot replace its members.
     fn why_no_update(&self) -> Option<Vec<String>> {
-        if spec::open_placements(self.pool).next().is_none() {
-            return Some(words("paused"));
-        }
-        if self
-            .members
-            .iter()
-            .any(|it| is_deleted(it) && it.spec.paused)
-        {
-            return Some(paused_names(self.world));
+        if let Some(excuse) = self.why_paused() {
+            return Some(excuse);
         }
         let mut unready = self
             .active()
@@ -352,7 +344,8 @@ impl<'a> Survey<'a> {
         let mut due = self
             .active()
             .filter(|it| self.is_due(it) && !it.spec.paused);
-        let is_limited = due.any(|it| self.allowed_placements(Some(it)).is_empty());
+        let is_limited = spec::is_above_limits(self.world, self.pool)
+            || due.any(|it| self.allowed_placements(Some(it)).is_empty());
         is_limited.then(|| words("limits."))
     }
 
@@ -421,7 +414,13 @@ fn check_completion(world: &mut World, pool: &ProxyPool, step: Duration) -> Resu
     let says_complete = pool
         .condition(c::PROGRESSING)
         .is_some_and(|it| it.reason == c::REASON_ROLLOUT_COMPLETE);
-    let is_outdated = |it: &&Arc<Proxy>| !is_deleted(it) && world.judge.of(it).due_since.is_some();
+    let is_outdated = |it: &&Arc<Proxy>| {
+        let record = world.judge.of(it);
+        // A member that was paused while the update was deleting it keeps its machine.
+        let was_replaced = record.is_removed_by_pool && record.due_since <= record.drain_began;
+        let is_held = it.spec.paused && was_replaced && !it.is_surplus();
+        record.due_since.is_some() && (!is_deleted(it) || is_held)
+    };
     let outdated = world.members().find(is_outdated).map(|it| it.name_any());
     let is_false = says_complete && outdated.is_some() && !world.process.is_hindered(world.now());
     let time = run_clock(&mut world.judge.clocks.falsely_complete, is_false, step);

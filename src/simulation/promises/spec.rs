@@ -112,6 +112,13 @@ pub(super) fn allowance(
         .unwrap_or(usize::MAX)
 }
 
+/// Whether the owner has set a limit below what the pool has.
+pub(super) fn is_above_limits(world: &World, pool: &ProxyPool) -> bool {
+    let spent = *cost(world, pool, world.members()).end();
+    price_limit(pool).is_some_and(|limit| spent > limit)
+        || replica_limit(pool).is_some_and(|limit| world.members().count() > limit)
+}
+
 pub(super) fn has_refused_lately(world: &World, placement: &PoolPlacement) -> bool {
     let last = world.cloud.last_refusal(zone_of(placement));
     last.is_some_and(|at| world.now() < at + REFUSAL_MEMORY)
@@ -152,7 +159,7 @@ fn can_afford_spread(pool: &ProxyPool) -> bool {
 }
 
 /// Whether a Secret has changed since the machine of this Proxy was built.
-pub(super) fn has_old_secret(world: &World, proxy: &Proxy) -> bool {
+fn has_old_secret(world: &World, proxy: &Proxy) -> bool {
     let Some(machine) = world.machine_of(proxy) else {
         return false;
     };
