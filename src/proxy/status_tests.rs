@@ -220,6 +220,19 @@ fn an_open_proxy_has_a_condition_and_stays_ready() {
 }
 
 #[test]
+fn a_machine_with_a_key_that_refuses_the_probe_is_said_to_have_another_key() {
+    let mut proxy = ready_proxy();
+    proxy.status.as_mut().unwrap().login = Some(LoginKind::PerLease);
+    let mut refused = verdict(false);
+    refused.reason = c::REASON_PROXY_AUTH_FAILED.into();
+    let mut observed = Observed::empty(ReconcileMode::BackingOff);
+    observed.verdict = Some(refused);
+    let status = after(&proxy, &observed, Action::Wait);
+    let healthy = c::find(&status.conditions, c::HEALTHY).unwrap();
+    assert!(healthy.message.contains("another key"), "{healthy:?}");
+}
+
+#[test]
 fn logins_are_outdated_if_the_key_cannot_be_read_after_a_restart() {
     let mut proxy = ready_proxy();
     proxy.status.as_mut().unwrap().login = Some(LoginKind::PerLease);

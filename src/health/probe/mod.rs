@@ -159,10 +159,14 @@ impl Prober {
             () = self.clock.sleep(proxy.health_check.timeout()) => return Err("it does not answer in time".into()),
         };
         let response = response.map_err(|failure| failure.to_string())?;
-        if response.head.status != StatusCode::OK {
-            return Err(format!("it answers with {}", response.head.quotation));
+        let answer = &response.head.quotation;
+        match response.head.status {
+            StatusCode::OK => Ok(String::from_utf8_lossy(&response.body).into_owned()),
+            StatusCode::FORBIDDEN | StatusCode::PROXY_AUTHENTICATION_REQUIRED => Err(format!(
+                "it answers with {answer}, so it may have another key than the Secret of spec.auth"
+            )),
+            _ => Err(format!("it answers with {answer}")),
         }
-        Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
     async fn request_with_list(

@@ -61,12 +61,19 @@ impl Builder<'_> {
             latency.map(|latency| i64::try_from(latency.as_millis()).unwrap_or(i64::MAX));
         self.status.probe_bytes = probe_bytes.map(i64::from);
         self.status.last_health_check_time = last_probe.map(c::api_time);
+        let has_other_key = *reason == c::REASON_PROXY_AUTH_FAILED
+            && proxy.present_login_kind() == LoginKind::PerLease;
+        let message = if has_other_key {
+            "the proxy refuses the login, so it has another key than the Secret of spec.auth"
+        } else {
+            message.as_str()
+        };
         self.set(match &observed.cloud_init_error {
             Some(line) => {
                 let message = cloud_init_errors::append(message, line);
                 ConditionUpdate::new(c::HEALTHY, *healthy, c::REASON_BOOTSTRAP_FAILED, message)
             },
-            None => ConditionUpdate::new(c::HEALTHY, *healthy, reason, message.as_str()),
+            None => ConditionUpdate::new(c::HEALTHY, *healthy, reason, message),
         });
     }
 
