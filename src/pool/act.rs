@@ -15,7 +15,7 @@ use kube::api::{DeleteParams, ObjectMeta, Patch, Preconditions};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, Resource, ResourceExt};
 use proxy_dial::list::ListedEndpoint;
-use runtime_kit::{Classify, ErrorClass};
+use runtime_kit::{Classify, ErrorClass, plural};
 use serde_json::{Value, json};
 
 use super::context::Context;
@@ -249,7 +249,7 @@ async fn delete_all(
 
 async fn report_created(ctx: &Context, pool: &ProxyPool, count: usize) {
     if count > 0 {
-        let note = format!("created {count} members");
+        let note = format!("created {}", plural::count(count, "member"));
         ctx.events
             .publish_normal(pool, "Create", c::REASON_MEMBERS_CREATED, note)
             .await;

@@ -273,9 +273,11 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
     fleet.quotas.insert("b", 0);
     fleet.change(json!({"replicas": 12}));
     assert_eq!(fleet.counts(), [6, 0, 6]);
-    assert_eq!(
-        fleet.condition(c::PLACEMENTS_MET).unwrap().reason,
-        "SpreadUneven"
+    let uneven = fleet.condition(c::PLACEMENTS_MET).unwrap();
+    assert_eq!(uneven.reason, "SpreadUneven");
+    assert!(
+        uneven.message.contains("Replace no member yet"),
+        "{uneven:?}"
     );
 
     let with = |placements: Value, limits: Value| {
@@ -294,6 +296,8 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
     let prices = json!([{"zone": "a", "pricePerHour": "4"}, {"zone": "b", "pricePerHour": "1"}]);
     let limited = with(prices, json!({"pricePerHour": "18"}));
     assert_eq!(limited.counts(), [2, 10, 0]);
+    let uneven = limited.condition(c::PLACEMENTS_MET).unwrap();
+    assert!(uneven.message.contains("limits.pricePerHour"), "{uneven:?}");
     let twice = with(
         json!([{"zone": "a"}, {"zone": "b"}, {"zone": "a"}]),
         Value::Null,

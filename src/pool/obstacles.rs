@@ -90,8 +90,8 @@ pub(super) fn compute_overdue_passwords(
             .map(|it| it.name.clone()),
     )?;
     let message = format!(
-        "a password that is older than auth.rotateSeconds stays in use, because the pool cannot replace {names}. The \
-         conditions Progressing and Withheld say why"
+        "a password that is older than auth.rotateSeconds stays in use, because the pool cannot replace {names}. Its \
+         other conditions say why"
     );
     Some(ConditionUpdate::new(
         c::PASSWORDS_ROTATED,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use runtime_kit::plural::count;
 
+use super::limits::{self, Price};
 use super::placement;
 use super::rollout::Rollout;
 use super::state::PoolState;
@@ -42,17 +43,43 @@ fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
     let is_at_rest = rollout.outdated == 0 && state.members.len() == rollout.desired;
     let spread = state.spread.as_ref().filter(|_| is_at_rest)?;
     let counts = spread.count(&state.members);
-    let shares = spread.shares_if_uneven(&counts)?.into_iter();
+    let shares = spread.shares_if_uneven(&counts)?;
     let parts: Vec<_> = shares
+        .iter()
         .filter(|(index, share)| counts[*index] != *share)
         .map(|(index, share)| {
-            let place = placement::describe(&state.placements[index].placement);
-            let members = count(counts[index], "member");
+            let place = placement::describe(&state.placements[*index].placement);
+            let members = count(counts[*index], "member");
             format!("{place} has {members} instead of {share}")
         })
         .collect();
     Some(format!(
-        "{}. New members even this out, and running ones stay until you replace them",
-        parts.join(", ")
+        "{}. {}",
+        parts.join(", "),
+        describe_remedy(state, &counts, &shares)
     ))
+}
+
+/// Says whether a replacement would help, because one that does not costs an address for nothing.
+fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)]) -> &'static str {
+    let mut short = shares
+        .iter()
+        .filter(|(index, share)| counts[*index] < *share);
+    let is_avoided = short.any(|(index, _)| state.placements[*index].exhausted);
+    let price = |(index, share): &(usize, usize)| {
+        let members = Price::try_from(*share).unwrap_or(Price::MAX);
+        state.placements[*index].price().saturating_mul(members)
+    };
+    let price_of_spread = limits::sum(shares.iter().map(price));
+    if is_avoided {
+        "Replace no member yet: the pool avoids a placement for 15 minutes after it has refused a machine"
+    } else if state
+        .headroom
+        .price_limit
+        .is_some_and(|limit| limit < price_of_spread)
+    {
+        "Replacing members will not help, because limits.pricePerHour cannot pay for these shares"
+    } else {
+        "New members even this out, and running ones stay until you replace them"
+    }
 }

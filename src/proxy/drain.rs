@@ -7,6 +7,7 @@
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;
 use jiff::{SignedDuration, Timestamp};
+use runtime_kit::plural::count_with;
 
 use crate::lease_api_client::LeaseView;
 
@@ -70,7 +71,8 @@ pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Time
             return Drain::Done(conditions::REASON_NO_LEASES, message.into());
         },
         Some(view @ LeaseView::Endpoint { active, .. }) if view.has_seen(mark) => {
-            Drain::Waiting(format!("{active} leases have not ended yet"))
+            let leases = count_with(*active, "lease has", "leases have");
+            Drain::Waiting(format!("{leases} not ended yet"))
         },
         Some(LeaseView::Endpoint { .. } | LeaseView::NoEndpoint) | None => {
             Drain::Waiting("the lease API has not seen the request to drain yet".into())

@@ -157,7 +157,7 @@ async fn a_removed_line_drains_its_proxy_and_a_returned_one_keeps_it() {
         let condition = proxy?.condition(c::DRAINED)?;
         condition
             .message
-            .contains("1 leases have not ended")
+            .contains("1 lease has not ended")
             .then_some(())
     };
     write_list(&secrets, b).await;

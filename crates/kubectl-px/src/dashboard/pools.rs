@@ -74,7 +74,7 @@ pub(super) struct Members {
 struct Update {
     updated: i32,
     is_halted: bool,
-    /// That of the condition Progressing.
+    /// The message of the condition Progressing.
     message: String,
 }
 
@@ -99,8 +99,9 @@ pub(super) fn rows(
     let mut parts: BTreeMap<_, (Option<Members>, Option<LeaseDemandStatus>)> = BTreeMap::new();
     let mut zones = members_by_zone(snapshot);
     for pool in pools {
-        parts.entry(key(pool)).or_default().0 =
-            Some(members(pool, zones.remove(&key(pool)).unwrap_or_default()));
+        let own_zones = zones.remove(&key(pool)).unwrap_or_default();
+        let (of_pool, _) = parts.entry(key(pool)).or_default();
+        *of_pool = Some(members(pool, own_zones));
     }
     for demand in demands {
         let (_, status) = parts.entry(key(demand)).or_default();
@@ -171,7 +172,8 @@ fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
     (!finding.is_unchecked()).then_some(finding.level == Level::Ok)
 }
 
-/// By the namespace and the name of the pool. Zones of different providers may have one name, so each begins with its provider.
+/// Counts the members in each zone, by the namespace and the name of their pool. Zones of different providers may have one
+/// name, so each begins with its provider.
 fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<String, usize>> {
     let mut pools: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     let proxies = snapshot.proxies.objects.iter();

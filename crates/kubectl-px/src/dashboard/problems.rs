@@ -247,6 +247,7 @@ fn headline(finding: &Finding) -> String {
         Topic::UnlimitedFallback => return format!("The fallback {who} has no budget"),
         Topic::BudgetSpent => return format!("The daily budget of {who} is spent"),
         Topic::AllowedNamespaces => return format!("The allowedNamespaces of {who} are invalid"),
+        Topic::Other if group.is_some() => return format!("Something is wrong with {who}"),
         Topic::Unleasable | Topic::NoLease | Topic::Cooldown => "Proxies cannot be leased",
         Topic::NotProvisioned => "Proxies have no instance or address",
         Topic::Unhealthy => "Proxies fail their health checks",

@@ -13,8 +13,8 @@ use runtime_kit::plural::count;
 use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, list_remedy, logins_remedy, open_remedy,
-    placements_remedy, provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, REQUESTS_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, list_remedy,
+    logins_remedy, open_remedy, placements_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 use super::surge::check_surges;
@@ -317,7 +317,9 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
         }))
     };
     let mut findings = Vec::new();
+    let mut short_pools = Vec::new();
     for cases in failing(c::READY) {
+        short_pools.push(cases.first.clone());
         let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingMembers);
         let doctor = cases.first.doctor_command();
         findings.push(finding.remedy(Remedy::run(
@@ -326,7 +328,13 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
         )));
     }
     for cases in failing(c::PROGRESSING) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::Rollout);
+        // While its update is halted, a pool cannot make up for the members that it has lost.
+        let level = if short_pools.contains(&cases.first) {
+            Level::Fail
+        } else {
+            Level::Warn
+        };
+        let finding = cases.finding(level, "pools", "", Topic::Rollout);
         findings.push(finding.remedy(ROLLOUT_REMEDY));
     }
     for cases in failing(c::BAN_REPLACEMENT) {
@@ -339,14 +347,11 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     }
     for cases in failing(c::REQUESTS_VALID) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
-        findings.push(
-            finding.remedy("correct spec.replaceRequests of the pool, or use kubectl px replace"),
-        );
+        findings.push(finding.remedy(REQUESTS_REMEDY));
     }
     for cases in failing(c::PASSWORDS_ROTATED) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
-        findings
-            .push(finding.remedy("unpause the member, or let the pool start new machines again"));
+        findings.push(finding.remedy(ROTATION_REMEDY));
     }
     for pool in pools {
         if let Some(shrinking) = pool.condition(c::SHRINKING) {

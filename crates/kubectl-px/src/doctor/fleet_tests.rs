@@ -122,6 +122,21 @@ fn pools_with_missing_members_or_a_halted_rollout_are_listed() {
 }
 
 #[test]
+fn a_halted_rollout_is_a_failure_once_the_pool_lacks_members() {
+    let halted = (c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED);
+    let lacking = (c::READY, false, c::REASON_MEMBERS_NOT_READY);
+    let findings = check_pools(&[pool("eu", &[halted]), pool("us", &[halted, lacking])]);
+    assert_eq!(
+        find(&findings, "RolloutHalted: crawlers/eu").level,
+        Level::Warn
+    );
+    assert_eq!(
+        find(&findings, "RolloutHalted: crawlers/us").level,
+        Level::Fail
+    );
+}
+
+#[test]
 fn a_ready_pool_whose_list_has_a_problem_is_listed() {
     let conditions = [
         (c::READY, true, c::REASON_ALL_MEMBERS_READY),

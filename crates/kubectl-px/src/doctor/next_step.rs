@@ -11,8 +11,8 @@ use kube::ResourceExt;
 
 use super::finding::{Finding, Level, Remedy};
 use super::remedies::{
-    FALLBACK_REMEDY, ROLLOUT_REMEDY, ban_remedy, denial_remedy, list_remedy, placements_remedy,
-    provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, REQUESTS_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, denial_remedy,
+    list_remedy, placements_remedy, provisioning_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -216,6 +216,12 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
             None,
         );
     }
+    if healthy.reason == c::REASON_ADDRESS_NOT_ALLOWED {
+        return next(
+            "correct spec.endpoint, or add its network to the operator's flag --allow-proxy-cidrs",
+            None,
+        );
+    }
     if healthy.reason == c::REASON_TLS_INTERCEPTED && !proxy.is_managed() {
         return next(
             "if the vendor ends TLS with its own CA, trust that as the condition Healthy says. Otherwise do not use this proxy",
@@ -246,17 +252,20 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
 }
 
 pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
+    if let Some(withheld) = pool.condition(c::WITHHELD) {
+        let is_about_deletion = withheld.reason == c::REASON_MEMBERS_PAUSED;
+        if is_about_deletion || pool.metadata.deletion_timestamp.is_none() {
+            return next(
+                withheld_remedy(&withheld.reason, &Scope::of_pool(pool)),
+                None,
+            );
+        }
+    }
     if pool.metadata.deletion_timestamp.is_some() {
         return next("its members are deleted", None);
     }
     if !pool.has_status() {
         return next(NO_STATUS, None);
-    }
-    if let Some(withheld) = pool.condition(c::WITHHELD) {
-        return next(
-            withheld_remedy(&withheld.reason, &Scope::of_pool(pool)),
-            None,
-        );
     }
     let is_false = |type_| {
         let condition = pool.condition(type_);
@@ -264,6 +273,12 @@ pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
     };
     if is_false(c::PROGRESSING) {
         return next(ROLLOUT_REMEDY, None);
+    }
+    if is_false(c::REQUESTS_VALID) {
+        return next(REQUESTS_REMEDY, None);
+    }
+    if is_false(c::PASSWORDS_ROTATED) {
+        return next(ROTATION_REMEDY, None);
     }
     if let Some(list) = pool
         .condition(c::LIST_VALID)

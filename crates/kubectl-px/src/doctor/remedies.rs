@@ -16,8 +16,8 @@ pub(crate) const ROLLOUT_REMEDY: &str =
 /// The remedy for `PlacementsMet=False`.
 pub(crate) fn placements_remedy(pool: &Scope) -> Remedy {
     Remedy::run(
-        "replace the members that should move. Select them by name, or add --zone or --provider to this command, and \
-         then leave out --dry-run",
+        "unless the message advises against it, replace the members that should move. Select them by name, or add \
+         --zone or --provider to this command, and then leave out --dry-run",
         format!(
             "kubectl px replace --pool {} --dry-run",
             shell::word(&pool.to_string())
@@ -46,11 +46,20 @@ pub(crate) fn logins_remedy(reason: &str) -> &'static str {
     if reason == c::REASON_LEASE_API_UNAVAILABLE {
         "check that lease-apiserver runs and has version 0.7.0 or newer, and that the operator may list proxyendpoints"
     } else if reason == c::REASON_LIST_NOT_ACCEPTED {
-        "check that the machine was set up with squid-per-lease.yaml or its script, and that its service lease-logins runs"
+        "check that the machine's service lease-logins runs. On an existing VM, repeat `lease-logins.py install` with the key \
+         in the Secret of spec.auth"
     } else {
         "let the operator read the Secret with the proxy's key again, as the message says"
     }
 }
+
+/// The remedy for `RequestsValid=False`.
+pub(crate) const REQUESTS_REMEDY: &str =
+    "correct spec.replaceRequests of the pool, or use kubectl px replace";
+
+/// The remedy for `PasswordsRotated=False`.
+pub(crate) const ROTATION_REMEDY: &str =
+    "unpause the member or a placement, or let the pool start new machines again";
 
 /// The remedy for `FallbackPoolsFound=False`.
 pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";

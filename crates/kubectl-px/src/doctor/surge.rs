@@ -22,8 +22,8 @@ pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
     let limit =
         limit_without_room(pool).filter(|_| pool.spec.replicas > 0 && !allows_unavailable(pool))?;
     Some(format!(
-        "{limit} of pool {} leaves no room for one more machine, so a rolling update deletes a machine before its successor \
-         works, although maxUnavailable is 0",
+        "{limit} of pool {} leaves no room for one more machine, so a rolling update may delete a machine before its \
+         successor works, although maxUnavailable is 0",
         Scope::of_pool(pool)
     ))
 }
