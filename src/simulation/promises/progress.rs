@@ -330,23 +330,21 @@ impl<'a> Survey<'a> {
         is_limited.then(|| [words("limits."), self.unready_names()].concat())
     }
 
-    /// Why the pool cannot replace its members.
+    /// Why the pool cannot replace its members. If there are several reasons, the status may name any of them.
     fn why_no_update(&self) -> Option<Vec<String>> {
-        if let Some(excuse) = self.why_paused() {
-            return Some(excuse);
-        }
         let mut unready = self
             .active()
             .filter(|it| !self.serves(it) && !it.spec.drain && !it.spec.paused);
-        if let Some(excuse) = unready.find_map(|it| self.why_no_service(it)) {
-            return Some([excuse, words("limits.")].concat());
-        }
+        let failing = unready.find_map(|it| self.why_no_service(it));
         let mut due = self
             .active()
             .filter(|it| self.is_due(it) && !it.spec.paused);
         let is_limited = spec::is_above_limits(self.world, self.pool)
             || due.any(|it| self.allowed_placements(Some(it)).is_empty());
-        is_limited.then(|| words("limits."))
+        // A member that fails also uses up the room that a limit leaves.
+        let limited = (is_limited || failing.is_some()).then(|| words("limits."));
+        let excuses = [self.why_paused(), failing, limited].into_iter().flatten();
+        excuses.reduce(|all, more| [all, more].concat())
     }
 
     fn why_no_service(&self, member: &Proxy) -> Option<Vec<String>> {
