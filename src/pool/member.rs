@@ -21,9 +21,6 @@ use crate::proxy::{has_lost_finalizer, recent_failures};
 /// reports that.
 const RECHECK: Duration = Duration::from_mins(10);
 
-/// How often a pool looks for a better placement for a member that is stuck. No event reports that one may be tried again.
-const PLACEMENT_RECHECK: Duration = Duration::from_mins(1);
-
 /// A member that has not been Ready for this long no longer counts as simply starting. Some clouds accept a create before they
 /// refuse it, so a refused member would otherwise seem to start again with each attempt.
 const USUAL_START: Duration = Duration::from_mins(4);
@@ -171,7 +168,6 @@ impl Member {
         let until_rotation = until_rotation(proxy, now);
         let has_old_password = is_rotation_due || until_rotation == Some(Duration::ZERO);
         let until_recheck = (failure.is_some() || has_old_password).then_some(RECHECK);
-        let relocatable = placement::is_relocatable(proxy, now);
         let waits = [
             until_available,
             until_expired,
@@ -179,7 +175,6 @@ impl Member {
             until_recheck,
             until_late(proxy, now),
             placement::end_of_patience(proxy).map(until),
-            relocatable.then_some(PLACEMENT_RECHECK),
         ];
         let waits = waits.into_iter().flatten();
         let is_outside = placement.is_none() && !pool.spec.placements.is_empty();
@@ -210,7 +205,7 @@ impl Member {
             placement,
             outside: (is_outside && proxy.is_managed()).then(|| placement::describe_place(proxy)),
             lacks_capacity: placement::lacks_capacity(proxy),
-            relocatable,
+            relocatable: placement::is_relocatable(proxy, now),
             next_change: waits.filter(|wait| !wait.is_zero()).min(),
             uid,
         }

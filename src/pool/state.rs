@@ -21,6 +21,9 @@ use super::spread::Spread;
 use super::surplus::SurplusMember;
 use super::template::Template;
 
+/// How often a pool with an exhausted placement has a pass. No event reports that the placement may be tried again.
+const PLACEMENT_RECHECK: Duration = Duration::from_mins(1);
+
 /// A pool and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PoolState {
@@ -133,6 +136,7 @@ impl PoolState {
             Some(list) => list.endpoints,
             None => usize::try_from(pool.spec.replicas).unwrap_or_default(),
         };
+        let avoids_placement = placements.iter().any(|it| it.exhausted);
         Self {
             replicas,
             list,
@@ -161,6 +165,7 @@ impl PoolState {
                 .iter()
                 .filter_map(|member| member.next_change)
                 .chain(surplus.iter().map(SurplusMember::next_check))
+                .chain(avoids_placement.then_some(PLACEMENT_RECHECK))
                 .min(),
             surplus,
             members,

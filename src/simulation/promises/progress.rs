@@ -55,6 +55,8 @@ pub(super) struct Clocks {
     silently_overdue: Duration,
     without_password: Duration,
     rest: Duration,
+    /// How many gaps the last check has found.
+    gap_count: usize,
 }
 
 impl Clocks {
@@ -116,7 +118,9 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
     let is_delayed = is_hindered || is_delayed(world, pool.as_deref());
     check_deadlines(world, &gaps, if is_delayed { Duration::ZERO } else { step })?;
 
-    let is_at_rest = !is_delayed && gaps.iter().all(|it| it.excuse.is_some());
+    let gaps_before = std::mem::replace(&mut world.judge.clocks.gap_count, gaps.len());
+    let has_new_gap = gaps.len() > gaps_before;
+    let is_at_rest = !is_delayed && !has_new_gap && gaps.iter().all(|it| it.excuse.is_some());
     let rest = run_clock(&mut world.judge.clocks.rest, is_at_rest, step);
     // A refused member moves on now and then, and the status needs a moment to name its successor.
     let has_rested = rest >= REST && now > world.judge.last_exchange + LONGEST_LAG;
