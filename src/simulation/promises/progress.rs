@@ -530,8 +530,10 @@ fn check_rest(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breac
         return Ok(());
     }
     let is_quiet = world.judge.last_write + NOTICE_TIME < world.now();
+    // The advice for an uneven spread changes once more, when the pool stops avoiding a placement.
+    let may_avoid = spec::open_placements(pool).any(|it| spec::has_refused_lately(world, it));
     require(
-        is_quiet || spec::keeps_rolling(pool),
+        is_quiet || may_avoid || spec::keeps_rolling(pool),
         Promise::WritesNothingAtRest,
         || "the operator keeps writing".into(),
     )?;
