@@ -174,7 +174,7 @@ impl Member {
             until_rotation,
             until_recheck,
             until_late(proxy, now),
-            placement::end_of_patience(proxy).map(until),
+            placement::provider_deadline(proxy).map(until),
         ];
         let waits = waits.into_iter().flatten();
         let is_outside = placement.is_none() && !pool.spec.placements.is_empty();

@@ -17,7 +17,7 @@ use super::limits::{self, Price};
 const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
 /// A member that has had no instance for this long counts as refused if its provider answers with an error, or not at all.
-const PROVIDER_PATIENCE: SignedDuration = SignedDuration::from_mins(2);
+const PROVIDER_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 
 /// A spot placement counts as exhausted after more preemptions than this within
 /// [`PREEMPTION_WINDOW`].
@@ -113,8 +113,8 @@ pub(super) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
     is_refused(member, now) || reason(member, c::PROVISIONED) == Some(c::REASON_PREEMPTED)
 }
 
-/// Whether a member has no instance because its provider has refused it or keeps failing, or because so many creates have failed
-/// in its placement that it may not try.
+/// Whether a member gets no instance in its placement. Its provider has refused it, or still fails after [`PROVIDER_TIMEOUT`], or
+/// its create is withheld with the reason `CreatesFailing`.
 fn is_refused(member: &Proxy, now: Timestamp) -> bool {
     let has_instance = member
         .status
@@ -130,16 +130,16 @@ fn is_refused(member: &Proxy, now: Timestamp) -> bool {
                 | c::REASON_CREDENTIALS_REJECTED
         )
     );
-    let has_waited = end_of_patience(member).is_some_and(|end| end <= now);
+    let has_waited = provider_deadline(member).is_some_and(|end| end <= now);
     !has_instance && (may_not_try || has_clear_refusal || has_waited)
 }
 
-/// When the pool stops waiting for the provider of this member, if that fails.
-pub(super) fn end_of_patience(member: &Proxy) -> Option<Timestamp> {
+/// If the member's provider fails, returns the time from which the member counts as refused.
+pub(super) fn provider_deadline(member: &Proxy) -> Option<Timestamp> {
     let provisioned = member.condition(c::PROVISIONED);
     let failing = provisioned.filter(|it| it.reason == c::REASON_PROVIDER_ERROR)?;
     let since = failing.last_transition_time.0;
-    since.checked_add(PROVIDER_PATIENCE).ok()
+    since.checked_add(PROVIDER_TIMEOUT).ok()
 }
 
 fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {

@@ -60,7 +60,7 @@ fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
     ))
 }
 
-/// Says whether a replacement would help, because one that does not costs an address for nothing.
+/// Tells the owner whether replacing members would even out the spread. Each replacement costs an IP address.
 fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)]) -> &'static str {
     let mut short = shares
         .iter()

@@ -21,7 +21,7 @@ use super::spread::Spread;
 use super::surplus::SurplusMember;
 use super::template::Template;
 
-/// How often a pool with an exhausted placement has a pass. No event reports that the placement may be tried again.
+/// How often a pool is reconciled while a placement is exhausted, because no event reports the end of that state.
 const PLACEMENT_RECHECK: Duration = Duration::from_mins(1);
 
 /// A pool and its members.

@@ -123,8 +123,9 @@ async fn read_provider(
         Some(InstanceState::Gone(cause)) => observed.gone = Some(cause),
         Some(_) => observed.instance = found,
         None => {
-            let (unique, delay) = (provider.has_unique_names(), provider.consistency_delay());
-            // From the first answer to the last question, so that a slow call cannot shorten the wait.
+            let unique = provider.has_unique_names();
+            let delay = provider.consistency_delay();
+            // The wait counts from the first "not found" to the start of this call, so a slow call cannot shorten it.
             observed.not_visible_yet = object::may_become_visible(proxy, unique, delay, now) && {
                 let since = ctx.in_memory.not_found_since(proxy, ctx.clock.elapsed());
                 asked_at.saturating_sub(since) < delay

@@ -71,7 +71,7 @@ pub(super) struct Write {
 }
 
 impl Write {
-    /// The last state that the object has had.
+    /// The object after the write, or before it if the write has removed it.
     pub(super) fn object(&self) -> &Object {
         self.after.as_ref().or(self.before.as_ref()).unwrap()
     }

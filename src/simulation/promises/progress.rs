@@ -345,7 +345,7 @@ impl<'a> Survey<'a> {
             .filter(|it| self.is_due(it) && !it.spec.paused);
         let is_limited = spec::is_above_limits(self.world, self.pool)
             || due.any(|it| self.allowed_placements(Some(it)).is_empty());
-        // A member that fails also uses up the room that a limit leaves.
+        // A failing member counts against the limits, so the status may name a limit instead of that member.
         let limited = (is_limited || failing.is_some()).then(|| words("limits."));
         let excuses = [self.why_paused(), failing, limited].into_iter().flatten();
         excuses.reduce(|all, more| [all, more].concat())
