@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::limits::{self, Price};
 
 /// How long new members avoid a placement that has given a member no machine.
-const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
+pub(super) const EXHAUSTED_FOR: Duration = Duration::from_mins(15);
 
 /// A member that has had no instance for this long counts as refused if its provider answers with an error, or not at all.
 const PROVIDER_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);

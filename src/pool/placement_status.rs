@@ -61,7 +61,7 @@ fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
 }
 
 /// Tells the owner whether replacing members would even out the spread. Each replacement costs an IP address.
-fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)]) -> &'static str {
+fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)]) -> String {
     let mut short = shares
         .iter()
         .filter(|(index, share)| counts[*index] < *share);
@@ -72,14 +72,18 @@ fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)
     };
     let price_of_spread = limits::sum(shares.iter().map(price));
     if is_avoided {
-        "Replace no member yet: the pool avoids a placement for 15 minutes after it has refused a machine"
+        let minutes = placement::EXHAUSTED_FOR.as_secs() / 60;
+        format!(
+            "Replace no member yet: the pool avoids a placement for {minutes} minutes after it has refused a machine"
+        )
     } else if state
         .headroom
         .price_limit
         .is_some_and(|limit| limit < price_of_spread)
     {
         "Replacing members will not help, because limits.pricePerHour cannot pay for these shares"
+            .into()
     } else {
-        "New members even this out, and running ones stay until you replace them"
+        "New members even this out, and running ones stay until you replace them".into()
     }
 }

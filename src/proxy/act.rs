@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use crawl_api::proxy::{CreateAttempt, DeletionPolicy, Proxy, TerminationCause};
 use crawl_api::{conditions, names};
-use kube::api::Patch;
 use kube::{Api, ResourceExt};
 use runtime_kit::{Classify, ErrorClass};
 use serde_json::{Value, json};
@@ -25,9 +24,9 @@ use super::instance_credentials::{self, InstanceCredentials};
 use super::observed::Observed;
 use super::plan::{self, Action};
 use super::state::ProxyState;
-use super::{attempt, dry_run, instance, naming, object, secrets};
+use super::{attempt, dry_run, instance, naming, object, own_metadata, secrets};
 use crate::providers::{self, Created, GoneCause, Instance, InstanceRequest, Provider};
-use crate::{patch_params, post_params, spec_hash};
+use crate::{post_params, spec_hash};
 
 /// What an action changed, as far as the status depends on it.
 #[derive(Clone, Debug)]
@@ -205,16 +204,9 @@ impl Executor<'_> {
         }
     }
 
-    async fn patch_metadata(&mut self, mut changes: Value) -> Result<(), Error> {
-        if let (Some(changes), Some(version)) = (changes.as_object_mut(), &self.resource_version) {
-            changes.insert("resourceVersion".into(), json!(version));
-        }
-        let patch = Patch::Merge(json!({"metadata": changes}));
-        let patched = self
-            .api()
-            .patch_metadata(&self.proxy.name_any(), &patch_params(), &patch)
-            .await;
-        self.record_write(patched.map_err(Error::Write)?.metadata.resource_version);
+    async fn patch_metadata(&mut self, changes: Value) -> Result<(), Error> {
+        let version = self.resource_version.clone();
+        self.resource_version = own_metadata::write(self.ctx, self.proxy, version, changes).await?;
         Ok(())
     }
 
@@ -265,8 +257,7 @@ impl Executor<'_> {
     }
 
     async fn add_finalizer(&mut self) -> Result<Effect, Error> {
-        let mut finalizers = self.proxy.finalizers().to_vec();
-        finalizers.push(names::FINALIZER_INSTANCE.into());
+        let finalizers = own_metadata::finalizers_with_ours(self.proxy);
         let mut changes = json!({"finalizers": finalizers});
         // This saves the create a write. It stores another hash only if its request differs.
         if !self

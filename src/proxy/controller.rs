@@ -73,25 +73,13 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         return Ok(Next::requeue(CACHE_RETRY));
     }
     let now = ctx.clock.now();
-    let drain = read::read_drain(ctx, proxy, now).await;
-    let (mut observed, outcome) = match Box::pin(read::read(ctx, proxy, drain.clone(), now)).await {
-        Ok(observed) => {
-            let outcome = if let Some(failure) = observed.provider_failure.clone() {
-                ActionResult::read_failed(proxy, failure)
-            } else {
-                let state = ProxyState::new(proxy, &observed, now);
-                let action = plan::plan(state);
-                Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
-            };
-            (observed, outcome)
-        },
-        Err(failure) => (
-            Observed {
-                drain,
-                ..Observed::empty(ReconcileMode::BackingOff)
-            },
-            ActionResult::read_failed(proxy, failure),
-        ),
+    let mut observed = read::read(ctx, proxy, now).await;
+    let outcome = if let Some(failure) = observed.read_failure.clone() {
+        ActionResult::read_failed(proxy, failure)
+    } else {
+        let state = ProxyState::new(proxy, &observed, now);
+        let action = plan::plan(state);
+        Box::pin(act::act(ctx, proxy, &observed, state, action)).await?
     };
     observed.is_monitored = ctx
         .health

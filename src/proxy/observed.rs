@@ -36,8 +36,8 @@ pub(super) struct Observed {
     pub instance_credentials: Option<InstanceCredentials>,
     /// Why the Secrets cannot be used. Set only if the Proxy has an instance, which stays as it is.
     pub secrets_failure: Option<ProvisioningFailure>,
-    /// Why the provider could not be read in this pass. The mode is then `BackingOff`.
-    pub provider_failure: Option<ProvisioningFailure>,
+    /// Why this pass could not read the provider, or a Secret that it needs. The mode is then `BackingOff`.
+    pub read_failure: Option<ProvisioningFailure>,
     /// The create request that the spec asks for. `None` while the Proxy is being deleted, and when
     /// its Secrets cannot be used.
     pub request: Option<InstanceRequest>,
@@ -69,7 +69,7 @@ impl Observed {
             auth: ProxyAuth::NoCredentials,
             instance_credentials: None,
             secrets_failure: None,
-            provider_failure: None,
+            read_failure: None,
             request: None,
             instance: None,
             has_searched: false,

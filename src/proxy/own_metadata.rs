@@ -1,4 +1,4 @@
-//! Gives a Proxy its finalizer and its hash back after `kubectl replace` or another PUT has removed them.
+//! Writes the operator's own metadata of a Proxy, and restores its finalizer and its hash after a PUT has removed them.
 //!
 //! Without the finalizer, a deletion would neither drain the proxy nor respect its `deletionPolicy`. Without the hash, nobody
 //! would know whether its instance is outdated. So this comes before everything else, and also happens while the Proxy is paused.
@@ -25,16 +25,14 @@ pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
 /// Returns whether it has written anything. The finalizer has a write of its own, because it must not wait for the provider.
 pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error> {
     let metadata = if has_lost_finalizer(proxy) {
-        let mut finalizers = proxy.finalizers().to_vec();
-        finalizers.push(names::FINALIZER_INSTANCE.into());
         let annotations = json!({names::ANNOTATION_ORIGINAL_UID: proxy.uid()});
-        json!({"finalizers": finalizers, "annotations": annotations})
+        json!({"finalizers": finalizers_with_ours(proxy), "annotations": annotations})
     } else if let Some(hash) = read_lost_hash(ctx, proxy).await {
         json!({"annotations": {names::ANNOTATION_SPEC_HASH: hash}})
     } else {
         return Ok(false);
     };
-    write(ctx, proxy, metadata).await?;
+    write(ctx, proxy, proxy.resource_version(), metadata).await?;
     Ok(true)
 }
 
@@ -52,15 +50,29 @@ async fn read_lost_hash(ctx: &Context, proxy: &Proxy) -> Option<String> {
     instance::tagged_hash(&found?)
 }
 
-async fn write(ctx: &Context, proxy: &Proxy, mut metadata: Value) -> Result<(), Error> {
-    metadata["resourceVersion"] = json!(proxy.resource_version());
+pub(super) fn finalizers_with_ours(proxy: &Proxy) -> Vec<String> {
+    let mut finalizers = proxy.finalizers().to_vec();
+    finalizers.push(names::FINALIZER_INSTANCE.into());
+    finalizers
+}
+
+/// Merges `metadata` into the Proxy if that still has this `resourceVersion`, and returns the new version.
+pub(super) async fn write(
+    ctx: &Context,
+    proxy: &Proxy,
+    version: Option<String>,
+    mut metadata: Value,
+) -> Result<Option<String>, Error> {
+    if let Some(version) = version {
+        metadata["resourceVersion"] = json!(version);
+    }
     let patch = Patch::Merge(json!({"metadata": metadata}));
     let proxies: Api<Proxy> =
         Api::namespaced(ctx.client.clone(), &proxy.namespace().unwrap_or_default());
     let patched = proxies
         .patch_metadata(&proxy.name_any(), &patch_params(), &patch)
         .await;
-    let version = patched.map_err(Error::Write)?.metadata.resource_version;
-    ctx.states.record_write(proxy, version.as_deref());
-    Ok(())
+    let new_version = patched.map_err(Error::Write)?.metadata.resource_version;
+    ctx.states.record_write(proxy, new_version.as_deref());
+    Ok(new_version)
 }

@@ -25,7 +25,7 @@ use crate::providers::{
 use crate::spec_hash;
 
 /// Asks the lease API for the progress of a drain, if there is one.
-pub(super) async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Drain {
+async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Drain {
     let leases = if drain::needs_lease_view(proxy) {
         Some(ctx.leases.read(proxy).await)
     } else {
@@ -34,9 +34,21 @@ pub(super) async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> 
     drain::compute_drain(proxy, leases.as_ref(), now)
 }
 
+pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observed {
+    let drain = read_drain(ctx, proxy, now).await;
+    match Box::pin(read_rest(ctx, proxy, drain.clone(), now)).await {
+        Ok(observed) => observed,
+        Err(failure) => Observed {
+            drain,
+            read_failure: Some(failure),
+            ..Observed::empty(ReconcileMode::BackingOff)
+        },
+    }
+}
+
 /// # Errors
 /// A Secret that this pass needs cannot be used.
-pub(super) async fn read(
+async fn read_rest(
     ctx: &Context,
     proxy: &Proxy,
     drain: Drain,
@@ -91,7 +103,7 @@ pub(super) async fn read(
         let result = read_provider(ctx, proxy, provider, &mut observed, now).await;
         if let Err(failure) = result {
             observed.mode = ReconcileMode::BackingOff;
-            observed.provider_failure = Some(failure);
+            observed.read_failure = Some(failure);
         }
     }
     observed.instance_credentials = instance_credentials::read(ctx, proxy, &observed).await;
