@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import urljoin
 
 from crawl_leases import Client, ConfigurationError, LeaseError, PageRefused, _background
 from crawl_leases._adapter.adapter import Adapter
@@ -97,6 +98,9 @@ class _Library(Library[Request, Response, Transport]):
 
     def without_login(self, request: Request) -> Request:
         return replace(request, headers={})
+
+    def front_page(self, request: Request) -> Request:
+        return Request("GET", urljoin(request.url, "/"), {}, request.timeout, follows_redirects=False)
 
 
 class _RedirectingLibrary(_Library):

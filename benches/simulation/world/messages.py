@@ -18,6 +18,7 @@ class Request:
     #: It is the same for a program's request and for the hops of its redirects.
     call: object = field(default_factory=object)
     redirects: int = 0
+    follows_redirects: bool = True
 
     @property
     def host(self) -> str:
@@ -53,7 +54,7 @@ class Response:
 
     def next_hop(self) -> Request | None:
         request = self.request
-        if "location" not in self.headers or request.redirects >= MAX_REDIRECTS:
+        if "location" not in self.headers or not request.follows_redirects or request.redirects >= MAX_REDIRECTS:
             return None
         url = urljoin(request.url, self.headers["location"])
         return replace(request, method="GET", url=url, redirects=request.redirects + 1)

@@ -14,6 +14,7 @@ from crawlee.http_clients import HttpClient, HttpResponse
 from crawlee.sessions import Session
 from yarl import URL
 
+from ._adapter import front_page
 from ._pool import LOGIN_HEADERS
 from ._responses.outcome import REDIRECTS
 
@@ -40,6 +41,7 @@ class Hop:
     is_stream: bool = False
     #: How many redirects have led here.
     redirects: int = 0
+    follows_redirects: bool = True
 
     @property
     def arguments(self) -> dict[str, Any]:
@@ -55,6 +57,10 @@ class Hop:
 
     def without_login(self) -> Self:
         return replace(self._without(*LOGIN_HEADERS), session=None, send=send_request, is_stream=False)
+
+    def front_page(self) -> "Hop":
+        headers = {name: value for name, value in (self.headers or {}).items() if front_page.keeps_header(name)}
+        return Hop(front_page.url_of(self.url), self.timeout, headers=headers, follows_redirects=False)
 
     def follow(self, response: HttpResponse) -> Self | None:
         """Returns the request that a redirect asks for, by the rules of the Fetch standard."""

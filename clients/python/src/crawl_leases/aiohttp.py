@@ -22,6 +22,7 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from multidict import CIMultiDictProxy
 from yarl import URL
 
+from ._adapter import front_page
 from ._adapter.adapter import Adapter, Options
 from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
@@ -114,6 +115,22 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         for name in LOGIN_HEADERS:
             anonymous.headers.popall(name, None)
         return anonymous, request[1]
+
+    def front_page(self, request: _Request) -> _Request:
+        page, handler = request
+        front = type(page)(
+            "GET",
+            page.url.origin().with_path("/"),
+            headers=[(name, value) for name, value in page.headers.items() if front_page.keeps_header(name)],
+            skip_auto_headers=page.skip_auto_headers,
+            version=page.version,
+            loop=page.loop,
+            response_class=page.response_class,
+            session=page.session,
+            ssl=page.ssl,
+            server_hostname=page.server_hostname,
+        )
+        return front, handler
 
     def replace_request(self, hop: _Request, earlier: _Request, response: ClientResponse) -> None:
         """The session would take a relative Location for one of the hop."""

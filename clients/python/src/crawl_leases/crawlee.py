@@ -72,10 +72,11 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
     async def send(self, transport: _Transport, request: Hop, meter: Meter) -> HttpResponse:
         hop, deadline = request, monotonic() + request.timeout.total_seconds()
         limit = self._arguments.get("max_redirects", MAX_REDIRECTS)
+        follows_redirects = request.follows_redirects and self._arguments.get("follow_redirects", True)
         try:
             while True:
                 response = await _send_hop(transport, hop, deadline, meter)
-                if not self._arguments.get("follow_redirects", True) or not (following := hop.follow(response)):
+                if not (follows_redirects and (following := hop.follow(response))):
                     return response
                 await self.discard(response)
                 if following.redirects > limit:
@@ -92,6 +93,9 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
 
     def without_login(self, request: Hop) -> Hop:
         return request.without_login()
+
+    def front_page(self, request: Hop) -> Hop:
+        return request.front_page()
 
     def head(self, response: HttpResponse) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers

@@ -18,6 +18,7 @@ _versions.require("httpx")
 
 import httpx
 
+from ._adapter import front_page
 from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
@@ -186,6 +187,11 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         for name in LOGIN_HEADERS:
             anonymous.headers.pop(name, None)
         return anonymous
+
+    def front_page(self, request: httpx.Request) -> httpx.Request:
+        headers = [(name, value) for name, value in request.headers.raw if front_page.keeps_header(name)]
+        extensions = {name: value for name, value in request.extensions.items() if name != "target"}
+        return httpx.Request("GET", front_page.url_of(str(request.url)), headers=headers, extensions=extensions)
 
     def replace_request(self, hop: httpx.Request, earlier: httpx.Request, response: httpx.Response) -> None:
         vars(hop).update(vars(earlier))

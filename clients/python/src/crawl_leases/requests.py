@@ -19,6 +19,7 @@ import urllib3
 from requests import PreparedRequest, Response, Session, exceptions
 from requests.adapters import BaseAdapter, HTTPAdapter
 
+from ._adapter import front_page
 from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
@@ -148,6 +149,12 @@ class _Requests(Library[_Request, Response, _Transport]):
         for name in LOGIN_HEADERS:
             anonymous.headers.pop(name, None)
         return anonymous, request[1]
+
+    def front_page(self, request: _Request) -> _Request:
+        headers = {name: value for name, value in request[0].headers.items() if front_page.keeps_header(name)}
+        front = PreparedRequest()
+        front.prepare("GET", front_page.url_of(request[0].url or ""), headers)
+        return front, request[1] | {"position": None, "stream": False}
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
         vars(hop[0]).update(vars(earlier[0].copy()))

@@ -36,6 +36,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import TimeoutError as TwistedTimeoutError
 
 from . import _background
+from ._adapter import front_page
 from ._lease.exit import hide_password
 from ._lease.lease import Client
 from ._lease.wanted import Source, Wanted, at_least, session_name, source_of
@@ -430,8 +431,8 @@ class LeaseMiddleware:
                         return None
                     control = await self._download_control(request, ticket, deadline)
                     return None if deadline.has_passed else control
-            case AnonymousControl(ticket, request):
-                anonymous = _control_request(request)
+            case AnonymousControl(ticket, request, asks_for_front_page):
+                anonymous = _control_request(_front_page(request) if asks_for_front_page else request)
                 anonymous.meta["dont_merge_cookies"] = True
                 return await self._download_control(anonymous, ticket, deadline, is_anonymous=True)
 
@@ -631,6 +632,12 @@ def _is_about_one_request(error: LeaseError) -> bool:
 def _control_request(request: Request) -> Request:
     meta = without_actions(request.meta) | dict.fromkeys(["dont_cache", "dont_retry", "dont_redirect"], True)
     return request.replace(meta=meta, callback=NO_CALLBACK, errback=None, cb_kwargs={}, cookies={})
+
+
+def _front_page(request: Request) -> Request:
+    """It is a plain Request, because a subclass may add a body or its headers again."""
+    headers = {name: values for name, values in request.headers.items() if front_page.keeps_header(name)}
+    return Request(front_page.url_of(request.url), headers=headers, meta=request.meta)
 
 
 async def _without_blocking(future: "Future[T]") -> T:

@@ -33,6 +33,7 @@ from .._responses.meter import Meter
 from .._responses.outcome import Outcome, Result, StatusCodes
 from .._responses.tunnel import NetworkError
 from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
+from . import front_page
 from .library import Library, Request, Response, Transport
 from .routes import Routes
 
@@ -313,9 +314,10 @@ class Adapter(Generic[Request, Response, Transport]):
                 if was_redirected and outcome.result != Result.OK and hop is not request:
                     # The redirect itself is the refusal.
                     outcome = replace(outcome, redirect=page.address.host_and_path)
-            case AnonymousControl(ticket, request):
-                request, route = self._library.without_login(request), self._routes.choose(ticket)
-                response, outcome = await self._send(page.crawl, ticket, request, page.address.url, route)
+            case AnonymousControl(ticket, request, asks_for_front_page):
+                anonymous = (self._library.front_page if asks_for_front_page else self._library.without_login)(request)
+                url = front_page.url_of(url) if asks_for_front_page else page.address.url
+                response, outcome = await self._send(page.crawl, ticket, anonymous, url, self._routes.choose(ticket))
         await self._discard(response)
         return outcome
 

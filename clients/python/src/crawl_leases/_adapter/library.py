@@ -83,6 +83,10 @@ class Library(ABC, Generic[Request, Response, Transport]):
         """Returns a copy of a GET or a HEAD that sends no LOGIN_HEADERS, and whose response sets no cookie."""
         raise NotImplementedError("only a browser needs no such copy")
 
+    def front_page(self, request: Request) -> Request:
+        """Returns `GET /` for the origin of any request. It has no login, stores no cookie and follows no redirect."""
+        raise NotImplementedError("only a browser needs no such request")
+
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
         """The library has asked for `hop`, but gets the response to a request from before the redirect."""
 

@@ -119,6 +119,9 @@ class CurlLibrary(Library[Request, Response, T]):
     def without_login(self, request: Request) -> Request:
         return request.without_login()
 
+    def front_page(self, request: Request) -> Request:
+        return request.front_page()
+
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
         vars(hop).update(vars(earlier))
 

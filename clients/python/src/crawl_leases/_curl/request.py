@@ -16,6 +16,7 @@ from curl_cffi.requests.exceptions import InvalidSchema, InvalidURL, TooManyRedi
 from curl_cffi.requests.session import BaseSession
 from curl_cffi.requests.utils import update_url_params
 
+from .._adapter import front_page
 from .._adapter.uploads import position_in
 from .._pool import LOGIN_HEADERS
 from ..errors import ConfigurationError
@@ -170,6 +171,12 @@ class Request:
         anonymous = replace(self, settings=settings, arguments=self.arguments | {"headers": self.headers})
         anonymous._remove(("auth", "cookies"), LOGIN_HEADERS)
         return anonymous
+
+    def front_page(self) -> Self:
+        front = replace(self.without_login(), method="GET", url=front_page.url_of(self.url), position=None, history=())
+        page_headers = tuple(name for name in front.arguments["headers"] if not front_page.keeps_header(name))
+        front._remove((*BODY_ARGUMENTS, "stream"), page_headers)
+        return front
 
     def _remove(self, arguments: tuple[str, ...], headers: tuple[str, ...]) -> None:
         self.arguments |= dict.fromkeys(arguments)

@@ -43,6 +43,8 @@ class AnonymousControl(NamedTuple):
 
     ticket: Ticket
     request: Any
+    #: Whether to send `GET /` to the request's origin instead, which follows no redirect. Then any request will do.
+    asks_for_front_page: bool = False
 
 
 class Confirm(NamedTuple):
