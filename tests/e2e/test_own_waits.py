@@ -37,7 +37,7 @@ if __name__ == "__main__":
 """
 
 
-def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop):
+def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop, caplog):
     shop.page = WITH_COOKIE
     with ExitStack() as stack:
         sessions = [stack.enter_context(LeaseSession("six", wait=20)) for _ in range(10)]
@@ -46,6 +46,29 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop):
                 session.get(f"{shop.http}/{number}") if number >= open_from else session.close()
         wait_for("the release of the leases that nobody shares", lambda: len(objects("proxyleases")) == 4)
     assert len({(visit.path, visit.address) for visit in shop.visits}) == 10
+    assert caplog.text.count("session=") == 1
+
+
+@pytest.mark.group("more-crawls")
+@pytest.mark.parametrize(("logins", "warnings"), [(0, 0), (1, 0), (2, 1), (3, 1)])
+def test_sessions_that_log_in_on_a_lease_that_they_already_share_get_one_warning(shop, caplog, logins, warnings):
+    with ExitStack() as stack:
+        sessions = [stack.enter_context(LeaseSession("one", wait=20)) for _ in range(3)]
+        for session in sessions:
+            session.get(shop.http)
+        for session in 2 * sessions[:logins]:
+            session.get(shop.http, cookies={"account": "1"})
+    assert caplog.text.count("session=") == warnings
+
+
+@pytest.mark.group("more-crawls")
+def test_a_login_that_follows_a_closed_one_gets_no_warning(shop, caplog):
+    with LeaseSession("one", wait=20) as visitor:
+        for account in "ab":
+            with LeaseSession("one", wait=20) as session:
+                session.get(shop.http, cookies={"account": account})
+                visitor.get(shop.http)
+    assert "session=" not in caplog.text
 
 
 @pytest.mark.group("more-crawls")

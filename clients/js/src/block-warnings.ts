@@ -1,6 +1,6 @@
 // Tells the user about known blocks, in the words of the forwarder's log. It works with every version of the forwarder.
 import { ADVICE, type Block } from "./block-table.js";
-import { warn } from "./crawl-log.js";
+import { crawlLog, warn } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
 const MAX_HOSTS = 4096;
@@ -8,6 +8,7 @@ const MAX_HOSTS = 4096;
 const REACH = {
   page: ", and your program gets this page",
   somePages: " for some pages, through every exit that was tried",
+  oneExit: " through {proxy}, the only exit that was tried",
   everyExit: " through every exit that was tried",
 };
 const EXTENTS = Object.keys(REACH);
@@ -26,12 +27,15 @@ export function adviceFor({ helps }: Block, inBrowser?: boolean): string {
 }
 
 /** Warns once for each host and block, and again only if the block turns out to reach further. */
-export function warnOfBlock(host: string, block: Block, extent: keyof typeof REACH, inBrowser?: boolean): void {
+export function warnOfBlock(host: string, block: Block, reach: keyof typeof REACH, inBrowser?: boolean): void {
+  const onlyProxy = crawlLog.onlyFailingProxy(host);
+  const extent = reach === "everyExit" && onlyProxy ? "oneExit" : reach;
   const { name, title } = block;
   const key = `${host} ${name}`;
   if ((warned.get(key) ?? -1) >= EXTENTS.indexOf(extent)) return;
   warned.set(key, EXTENTS.indexOf(extent));
-  warn(`${host} answers with ${title} (${name})${REACH[extent]}. ${adviceFor(block, inBrowser)}`);
+  const where = REACH[extent].replace("{proxy}", `${onlyProxy}`);
+  warn(`${host} answers with ${title} (${name})${where}. ${adviceFor(block, inBrowser)}`);
 }
 
 /** Says once how a session can get this challenge without any further request. */

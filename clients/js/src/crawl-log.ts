@@ -4,7 +4,7 @@ import { check } from "./options.js";
 import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
 import type { Failure, Limit, State } from "./site-log.js";
-import { Counts, FEW_REQUESTS, isProblem, NO_PAGES, SiteLog, STATES, stateOf, VERDICTS } from "./site-log.js";
+import { Counts, FEW_REQUESTS, isProblem, NO_PAGES, SiteLog, STATES, stateOf } from "./site-log.js";
 
 const LINE_MS = 60_000;
 /** The seconds after which a page that still waits says why. */
@@ -52,7 +52,7 @@ export class CrawlLog {
   /** The limit of the pool for which a site has last waited, and when it got its lease. */
   #line?: { limit: OwnLimit; movedAt: number };
 
-  /** `exit` is missing at a gateway. Redirects, robots.txt and control requests are no pages. */
+  /** `exit` is missing if the address may change. Redirects, robots.txt and control requests are no pages. */
   succeed(
     host: string,
     started: number,
@@ -60,17 +60,19 @@ export class CrawlLog {
     limit: Limit | undefined,
     isPage: boolean,
     status = 200,
+    proxy?: string,
   ): void {
     const [site, minute] = this.#site(host, started);
     site.succeed(exit, started, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.succeed(limit, isPage, status);
+    for (const counts of [minute, site.total, this.#minute, this.#total])
+      counts.succeed(exit, proxy, limit, isPage, status);
   }
 
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
     const [site, minute] = this.#site(host, started);
     site.fail(exit, failure, started, seconds());
-    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(failure);
-    if (site.lastingFailure()) this.#announce(site, minute);
+    for (const counts of [minute, site.total, this.#minute, this.#total]) counts.fail(exit, failure);
+    if (site.outage()) this.#announce(site, minute);
     else if (failure.kind === "ProxyError" && !this.#hasNamedProxy) {
       this.#hasNamedProxy = true;
       this.#write(`requests for ${host} fail at a proxy, such as ${failure.proxy}: ${failure.answer}`, true);
@@ -133,6 +135,17 @@ export class CrawlLog {
     return Boolean(this.#sites.get(host)?.keepsRefusing);
   }
 
+  /** A control request has failed. It does not count as a request, but its exit has been tried. */
+  noteFailedControl(host: string, exit: string | undefined): void {
+    this.#sites.get(host)?.tried.add(exit);
+  }
+
+  /** Returns the proxy if all requests since the last successful one went through its exit. */
+  onlyFailingProxy(host: string): string | undefined {
+    const site = this.#sites.get(host);
+    return site?.tried.isOne ? site.lastProxy : undefined;
+  }
+
   endMinute(): void {
     const busy = [...this.#sites.values()].filter((site) => site.minute);
     for (const { site, state } of this.#writeSites(busy, this.#minute)) {
@@ -163,7 +176,7 @@ export class CrawlLog {
 
   /** A new problem does not wait for the end of the minute. A block has a warning of its own. */
   #announce(site: SiteLog, minute: Counts): void {
-    const failure = site.lastingFailure();
+    const failure = site.outage()?.last;
     const state = failure ? stateOf(failure) : "noProxy";
     const problem = problemOf(site, state);
     if (this.#announcements >= FEW_LINES || state === "blockPages" || site.announced.has(problem)) return;
@@ -186,12 +199,15 @@ export class CrawlLog {
       const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} hosts`;
       const own = total.ownLimits.worst(until - total.since);
       const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
-      // Each host alone may have too few pages to show that most of them are errors.
-      const status = total.usualErrorStatus;
+      // Each host alone may have too few pages to show that its error pages are a problem.
+      const ofStatuses = total.judgeStatuses(this.#total);
       let verdict = `${problems || "None"} of them ${problems > 1 ? "have" : "has"} a problem.${limit}`;
-      if (status) verdict = VERDICTS.mostly4xx.replace("{status}", `${status}`);
+      if (ofStatuses) verdict = ofStatuses.verdict;
       else if (!total.pages && !problems) verdict = NO_PAGES;
-      this.#write(`${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`, Boolean(problems || status));
+      this.#write(
+        `${start}: ${total.figures(until, isSummary).join(", ")}. ${verdict}`,
+        Boolean(problems || ofStatuses),
+      );
       shown = rows.slice(0, FEW_LINES).filter(({ state }) => state !== "healthy");
     }
     for (const { state, line } of shown) this.#write(line, isProblem(state));
@@ -207,8 +223,9 @@ export class CrawlLog {
 }
 
 /** A reason whose numbers have changed is no news. */
-function problemOf({ waitsFor = "" }: SiteLog, state: State): string {
-  return `${state} ${waitsFor.replace(/\d/g, "")}`;
+function problemOf(site: SiteLog, state: State): string {
+  const reason = site.waitsFor?.replace(/\d/g, "") ?? "";
+  return `${state} ${reason} ${site.outage()?.exits.isOne ?? false}`;
 }
 
 /** All crawlers and browser contexts of the process share one log. */

@@ -1,5 +1,6 @@
 // Counts the requests to one site, and describes its state in a line for the log. Times are in seconds.
 // It is a port of `site_log.py` of the Python client, which explains the constants. Both pass testing/log-cases.json.
+import { type LoneStatus, MAX_EXITS, PagesByExit, Witnesses } from "./exit-counts.js";
 import { describeLimit, limitsExits, OwnLimits } from "./own-limits.js";
 import { Recent } from "./recent.js";
 
@@ -13,7 +14,6 @@ const MANY_FAILED = 0.25;
 const MANY_HELD_BACK = 0.2;
 const BANNED = 2;
 const MAX_NAMES = 5;
-const MAX_EXITS = 256;
 /** How far a failed request has come. */
 const RESPONSE = 2;
 const DEPTH = {
@@ -39,7 +39,7 @@ const RATE_OF_OTHERS =
   "This crawl was never refused, so the rate was learned from another crawl of this namespace, or an earlier one. If that fetches other paths, give each crawl a namespace of its own, because all paths of a host share a rate.";
 
 /** The verdict of each state. The worst comes first. */
-export const VERDICTS = {
+const VERDICTS = {
   proxiesFail:
     'The proxies are failing, so check your balance and your password at the vendor. The last one to fail was {proxy} ("{answer}").',
   noProxy: "",
@@ -53,6 +53,8 @@ export const VERDICTS = {
   manyLost: 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.',
   manyErrors: "Many requests have got no response, so check the proxies with kubectl px why.",
   manyRefusals: "The site has refused many requests{advice}",
+  loneStatus:
+    'Only {proxy} has got the status {status}, for {errors} of its {pages} pages, while other proxies have got {otherPages} without it. If that status is a ban, let a rule return "Banned" for it.',
   mostly4xx: "Most pages have the status {status}, so check your URLs, headers and keys.",
   manyExpired: "Many pages have reached their deadline, so raise it or fetch fewer pages at a time.",
   suspect:
@@ -62,6 +64,28 @@ export const VERDICTS = {
 };
 export type State = keyof typeof VERDICTS;
 export const STATES = Object.keys(VERDICTS);
+
+/** These verdicts replace the usual ones if a single exit has shown the problem. */
+const THROUGH_ONE_EXIT: Partial<typeof VERDICTS> = {
+  proxiesFail: 'The proxy {proxy} is failing ("{answer}"), so check it with kubectl px why.',
+  badCertificate:
+    'Requests through {proxy} get no page ("{answer}"), so check the certificate and the authorities that you trust.',
+  hostDown: 'Requests through {proxy} get no page ("{answer}"). The cause may be that proxy or the site.',
+  blockPages: "The site answers every request through {proxy} with {block}",
+  refusesAll: "The site refuses every request through {proxy}. The cause may be that proxy or the requests themselves.",
+  manyLost:
+    'Many pages have failed ("{answer}"), all of them through {proxy}. The cause may be that proxy or their URLs.',
+  mostly4xx:
+    "Most pages have the status {status}, and all of those came through {proxy}. The cause may be that proxy or the requests themselves.",
+};
+const NO_OTHER_EXIT = "No other proxy has been tried for these pages.";
+
+/** Fills in the verdict of a state. `isOfOneExit` says that only one of the exits in `tried` has shown the problem. */
+function verdictOf(state: State, facts: object, isOfOneExit: boolean, tried: Witnesses): string {
+  const ofOneExit = isOfOneExit && THROUGH_ONE_EXIT[state];
+  const verdict = (ofOneExit || VERDICTS[state]).replace(/\{(\w+)\}/g, (_, name) => `${Reflect.get(facts, name)}`);
+  return ofOneExit && tried.isOne ? `${verdict} ${NO_OTHER_EXIT}` : verdict;
+}
 
 export function isProblem(state: State): boolean {
   return state !== "atLimit" && state !== "healthy";
@@ -116,11 +140,23 @@ export class Counts {
   readonly ownLimits = new OwnLimits();
   lastError?: Failure;
   lastLost?: Failure;
+  /** The exits of all requests, and of those that have failed. */
+  readonly tried = new Witnesses();
+  readonly failedThrough = new Witnesses();
+  readonly #byExit = new PagesByExit();
 
   constructor(public since: number) {}
 
-  succeed(limit: Limit | undefined, isPage: boolean, status: number): void {
+  succeed(
+    exit: string | undefined,
+    proxy: string | undefined,
+    limit: Limit | undefined,
+    isPage: boolean,
+    status: number,
+  ): void {
     this.requests++;
+    this.tried.add(exit);
+    if (isPage && exit) this.#byExit.add(exit, proxy ?? exit, status);
     if (isPage) this.pages++;
     if (isPage && status >= 400) {
       this.errorPages++;
@@ -130,8 +166,10 @@ export class Counts {
     this.limit = limit ?? this.limit;
   }
 
-  fail(failure: Failure): void {
+  fail(exit: string | undefined, failure: Failure): void {
     this.requests++;
+    this.tried.add(exit);
+    this.failedThrough.add(exit);
     if (DEPTH[failure.kind] < RESPONSE) {
       this.errors++;
       this.lastError = failure;
@@ -156,6 +194,27 @@ export class Counts {
     return this.pages >= FEW_REQUESTS && 2 * this.errorPages > this.pages ? this.errorStatuses[0] : undefined;
   }
 
+  /** Returns the state and the verdict if the error pages are a problem. `total` has the whole crawl. */
+  judgeStatuses(total: Counts): { state: State; verdict: string } | undefined {
+    for (const status of this.errorStatuses) {
+      const lone = this.#loneStatus(status, total);
+      if (lone && Math.min(lone.errors, lone.otherPages) >= FEW_REQUESTS && 2 * lone.errors > lone.pages) {
+        return { state: "loneStatus", verdict: verdictOf("loneStatus", lone, true, this.tried) };
+      }
+    }
+    const status = this.usualErrorStatus;
+    if (!status) return undefined;
+    const lone = this.#loneStatus(status, total);
+    return { state: "mostly4xx", verdict: verdictOf("mostly4xx", lone ?? { status }, Boolean(lone), this.tried) };
+  }
+
+  #loneStatus(status: number, total: Counts): LoneStatus | undefined {
+    const errors = this.#statuses.get(status) ?? 0;
+    const exit = this.#byExit.exitWith(status, errors);
+    if (!exit || !total.#byExit.exitWith(status, total.#statuses.get(status) ?? 0)) return undefined;
+    return { status, proxy: exit.proxy, errors, pages: exit.pages, otherPages: this.pages - exit.pages };
+  }
+
   isMany(failed: number): boolean {
     return failed > MANY_FAILED * this.requests && (failed >= FEW_REQUESTS || !this.pages);
   }
@@ -177,6 +236,15 @@ export class Counts {
   }
 }
 
+/** Failures in a row that have all come equally far. */
+interface Streak {
+  since: number;
+  until: number;
+  length: number;
+  last: Failure;
+  exits: Witnesses;
+}
+
 export class SiteLog {
   readonly total: Counts;
   /** It is missing if the site has not been busy in this minute. */
@@ -187,7 +255,10 @@ export class SiteLog {
   /** The problems that the log has named in this minute. */
   announced = new Set<string>();
   /** The failures in a row, by how far they have come. */
-  #streaks: ({ since: number; until: number; length: number; last: Failure } | undefined)[] = [];
+  #streaks: (Streak | undefined)[] = [];
+  /** The exits that have failed since the last successful request, and the proxy of the last of them. */
+  tried = new Witnesses();
+  lastProxy = "";
   /** The refusals in a row of each exit, up to BANNED. */
   readonly #exits = new Recent<string, Failure[]>(MAX_EXITS);
   /** When the latest successful request began. */
@@ -215,6 +286,7 @@ export class SiteLog {
   succeed(exit: string | undefined, started: number, now: number): void {
     this.#endRequest(now);
     this.#streaks = [];
+    this.tried = new Witnesses();
     this.#workedFrom = Math.max(this.#workedFrom, started);
     if (!exit) return;
     this.#exits.set(exit, []);
@@ -224,6 +296,8 @@ export class SiteLog {
   /** A request that has come further ends an outage of the earlier steps, and its own streak then begins anew. */
   fail(exit: string | undefined, failure: Failure, started: number, now: number): void {
     this.#endRequest(now);
+    this.tried.add(exit);
+    this.lastProxy = failure.proxy;
     const depth = DEPTH[failure.kind];
     const endsOutage = this.#streaks.slice(0, depth).some((streak) => streak && streak.length >= IN_A_ROW);
     this.#streaks.fill(undefined, 0, endsOutage ? depth + 1 : depth);
@@ -233,8 +307,8 @@ export class SiteLog {
     // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
     const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePage);
     if (!this.total.pages || concernsSite) {
-      const { since = now, length = 0 } = this.#streaks[depth] ?? {};
-      this.#streaks[depth] = { since, until: now, length: length + 1, last: failure };
+      const { since = now, length = 0, exits = new Witnesses() } = this.#streaks[depth] ?? {};
+      this.#streaks[depth] = { since, until: now, length: length + 1, last: failure, exits: exits.add(exit) };
     }
     if (!exit || mayBePage) return;
     this.#failedAt.set(exit, failedAt);
@@ -248,24 +322,27 @@ export class SiteLog {
     return length >= IN_A_ROW && until - since >= FAILING_SECONDS;
   }
 
-  /** Returns the last failure if the site gets no page any more. `isOver` says that the crawl has ended. */
-  lastingFailure(isOver = false): Failure | undefined {
+  /** Returns the failures if the site gets no page any more. `isOver` says that the crawl has ended. */
+  outage(isOver = false): Streak | undefined {
     const { pages, lost, requests, limit } = this.total;
-    for (const { since, until, length, last } of this.#streaks.flatMap((streak) => streak ?? [])) {
+    for (const streak of this.#streaks.flatMap((it) => it ?? [])) {
+      const { since, until, length, last } = streak;
       // Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
       const seconds = (last.kind === "ProxyError" ? this.ended : until) - since;
       const isLimit = ["RateLimited", "Busy"].includes(last.kind) || last.block || (last.kind === "Forbidden" && limit);
-      if (length >= IN_A_ROW && seconds >= (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return last;
+      if (length >= IN_A_ROW && seconds >= (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return streak;
     }
-    return !pages && (isOver || (lost && requests >= IN_A_ROW)) ? this.#streaks.at(-1)?.last : undefined;
+    return !pages && (isOver || (lost && requests >= IN_A_ROW)) ? this.#streaks.at(-1) : undefined;
   }
 
   describe(counts: Counts, now: number): { state: State; line: string } {
     const isSummary = counts === this.total;
-    const failure = this.lastingFailure(isSummary);
+    const outage = this.outage(isSummary);
+    const failure = outage?.last;
     const bans = [...this.#exits.values()].flatMap((refusals) => refusals[BANNED - 1] ?? []);
     const banned = bans.length;
-    const state = failure ? stateOf(failure) : this.#state(counts, banned);
+    const ofStatuses = counts.judgeStatuses(this.total);
+    const state = failure ? stateOf(failure) : this.#state(counts, banned, ofStatuses?.state);
     const until = isSummary ? this.ended : now;
     const figures = counts.figures(until, isSummary, !failure);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
@@ -277,10 +354,11 @@ export class SiteLog {
     const facts: Record<string, unknown> = {
       ...(failure ?? counts.lastLost),
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
-      status: counts.usualErrorStatus,
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
-    let verdict = VERDICTS[state].replace(/\{(\w+)\}/g, (_, name) => `${facts[name]}`);
+    const witnesses = outage?.exits ?? counts.failedThrough;
+    const tried = outage ? this.tried : counts.tried;
+    let verdict = state === ofStatuses?.state ? ofStatuses.verdict : verdictOf(state, facts, witnesses.isOne, tried);
     const own = counts.ownLimits.worst(until - counts.since);
     const lacksExits = state === "atLimit" && own && limitsExits(own);
     const isHealthy = state === "healthy" || lacksExits;
@@ -302,7 +380,7 @@ export class SiteLog {
     return { state, line: [start, verdict, origin, suspicion, wait].filter(Boolean).join(" ") };
   }
 
-  #state(counts: Counts, banned: number): State {
+  #state(counts: Counts, banned: number, statusState?: State): State {
     const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
     if (this.waitsFor) return "noProxy";
     if (!counts.requests && !counts.expired) return "stalled";
@@ -310,7 +388,7 @@ export class SiteLog {
     if (counts.lost > MANY_LOST * counts.pages) return "manyLost";
     if (counts.isMany(counts.errors)) return "manyErrors";
     if (counts.isMany(counts.refused) && !isAtLimit) return "manyRefusals";
-    if (counts.usualErrorStatus) return "mostly4xx";
+    if (statusState) return statusState;
     if (counts.expired > MANY_LOST * counts.pages) return "manyExpired";
     return counts.isSuspect ? "suspect" : isAtLimit ? "atLimit" : "healthy";
   }

@@ -142,8 +142,10 @@ function proxyOf({ proxy, exitIP, exit }: Turn): string {
   return proxy ?? exitIP ?? exit;
 }
 
-function addressOf({ gateway, exitIP, proxy }: Turn): string | undefined {
-  return gateway ? undefined : (exitIP ?? proxy);
+/** It is missing if each request may have another address. A session has only one, even at a gateway. */
+function addressOf({ gateway, exit, exitIP, proxy }: Turn, hasSession: boolean): string | undefined {
+  if (gateway) return hasSession ? exit : undefined;
+  return exitIP ?? proxy;
 }
 
 function isBadCertificate(error: unknown): boolean {
@@ -288,9 +290,9 @@ export class Turns<R extends { url: string; method: string }> {
         if (attempt.isGood && !sent.limit?.heldBack && place?.isWanted?.())
           crawlLog.holdBack(host, started, { by: "Concurrency" });
         const { reply, report, block } = attempt;
-        const address = addressOf(sent);
+        const address = addressOf(sent, this.forwarder.hasSession);
         const countSuccess = (isPage: boolean) =>
-          crawlLog.succeed(host, started, address, sent.limit, isPage, reply?.status);
+          crawlLog.succeed(host, started, address, sent.limit, isPage, reply?.status, proxyOf(sent));
         const challenge = block && isChallenge(block) && !reply?.hasFailedChallenge;
         const isForProgram = challenge && this.forwarder.hasSession;
         if (reply && isForProgram && isRefusal(reply.status) && !browser) {
@@ -298,6 +300,7 @@ export class Turns<R extends { url: string; method: string }> {
         }
         if (control && attempt.isGood && reply?.status === 200) countSuccess(false);
         hasControlFailed = Boolean(control) && !attempt.isGood;
+        if (hasControlFailed) crawlLog.noteFailedControl(host, address);
         if (!control && !attempt.isGood) {
           let testsProxy = false;
           countFailure = (answer) => {
@@ -383,7 +386,7 @@ export class Turns<R extends { url: string; method: string }> {
           proxy: proxyOf(turn),
           answer: "no response within the deadline",
         } as const;
-        crawlLog.fail(asking.target, sendsSince, addressOf(turn), failure);
+        crawlLog.fail(asking.target, sendsSince, addressOf(turn, this.forwarder.hasSession), failure);
       }
       if (deadline.hasPassed) await Promise.race([finish(report), sleep(LAST_REPORT_MS, undefined, { ref: false })]);
       else await finish();

@@ -6,18 +6,22 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from crawling.health_cases import HEALTH_CASES
 from test_blocked_exits import warnings
-from test_verdicts import pages, simulate  # noqa: F401
+from test_verdicts import SITE, pages, simulate  # noqa: F401
 
+from crawl_leases._lease.exit import Exit
 from crawl_leases._lease.pace import Limit
 from crawl_leases._log import crawl_log
 from crawl_leases._log.block_news import EVERY_EXIT_AFTER_PAGES, BlockNews
 from crawl_leases._log.crawl_log import CrawlLog
 from crawl_leases._log.site_log import Failure
+from crawl_leases._page import news
 from crawl_leases._page.known_pages import GoodPages
+from crawl_leases._page.page import Page
 from crawl_leases._responses.outcome import Outcome, Result
 from crawl_leases._rule.attempt import Kind
 
@@ -87,7 +91,29 @@ def test_bad_pages_at_the_end_of_a_crawl_are_no_failing_site(simulate, caplog, m
 @pytest.mark.parametrize(("workers", "left"), [(1, 1), (16, 100)])
 def test_a_site_that_fails_during_a_crawl_is_named(simulate, caplog, failure, verdict, exits, workers, left):  # noqa: F811
     simulate(lambda it, *_: it.requests.total() >= 200 and failure, exits).run(pages(200 + left), workers)
-    assert verdict in caplog.text
+    assert ("No other proxy has been tried" if exits == 1 else verdict) in caplog.text
+    assert exits > 1 or not re.search("No proxy gets|would not help|check your", caplog.text)
+
+
+@pytest.mark.parametrize("session", [None, "account"])
+def test_a_gateway_counts_as_several_proxies_unless_a_session_keeps_its_address(caplog, session):
+    crawl = SimpleNamespace(log=CrawlLog())
+    gateway = Exit("http://gateway:3128", None, "uid", 1)
+    ticket = SimpleNamespace(exit=gateway, wanted=SimpleNamespace(session=session), started=0)
+    for _ in range(3):
+        news.count_cut_off(crawl, "shop", ticket)
+    crawl.log.end()
+    assert ("more proxies would not help" in caplog.text) == (session is None)
+    assert ("No other proxy has been tried" in caplog.text) == (session is not None)
+
+
+@pytest.mark.parametrize("failure", [Outcome(Result.ERROR), CAPTCHA], ids=str)
+@pytest.mark.parametrize("exits", [1, 6])
+def test_no_line_speaks_of_all_exits_if_one_was_tried(simulate, caplog, failure, exits):  # noqa: F811
+    caplog.set_level(logging.DEBUG)
+    crawl = simulate(lambda *_: failure, exits).run(pages(20))
+    log = caplog.text + Page(crawl._crawl, crawl._wanted, SITE).expire()
+    assert bool(re.search("no (exit|proxy) gets|every exit", log, re.IGNORECASE)) == (exits > 1)
 
 
 def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
@@ -106,6 +132,7 @@ def test_a_crawl_with_an_unknown_block_is_not_healthy(simulate, caplog, status, 
     simulate(lambda _, exit, __: status if exit == 4 else 200).run(pages(500)).log.end()
     warning, summary = warnings(caplog)
     assert ("session=" in warning) == names_login and "may be block pages" in summary
+    assert f"Only 4 has got the status {status}" in summary
 
 
 def test_the_warning_about_a_block_after_good_pages_says_when_its_advice_holds(caplog):

@@ -38,7 +38,7 @@ class BlockNews:
     """What has been said about the blocks of one site."""
 
     def __init__(self) -> None:
-        self._warnings: set[tuple[str, str]] = set()
+        self._warnings: set[tuple[str, str, bool]] = set()
         self._retried_challenges: set[str] = set()
         self._reported_at: dict[tuple[str, str], float] = {}
         #: When the present row of block pages began, when its last one came, and how many it has.
@@ -55,14 +55,29 @@ class BlockNews:
         self._last, self._in_a_row = now, self._in_a_row + 1
         return self._in_a_row >= IN_A_ROW and now >= self._since + BLOCKED_SECONDS
 
-    def warn(self, host: str | None, name: str, situation: str, raise_option: str | None, *, in_browser: bool) -> None:
-        """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program."""
-        if (name, situation) in self._warnings:
+    def warn(
+        self,
+        host: str | None,
+        name: str,
+        situation: str,
+        raise_option: str | None,
+        *,
+        in_browser: bool,
+        only_proxy: str | None = None,
+    ) -> None:
+        """Logs each warning only once. `raise_option` is the setting that would keep block pages from the program.
+
+        `only_proxy` is set if no other exit was tried. The warning then comes again when others have the block too.
+        """
+        key = name, situation, only_proxy is not None
+        if key in self._warnings or (name, situation, False) in self._warnings:
             return
-        self._warnings.add((name, situation))
+        self._warnings.add(key)
         title, advice = BLOCKS[name].title, advice_for(name, in_browser=in_browser)
         if situation == EVERY_EXIT_AFTER_PAGES:
             advice = f"If the block stays, {advice[0].lower()}{advice[1:]}"
+        if only_proxy:
+            situation = situation.replace(EVERY_EXIT, f"through {only_proxy}, the only exit that was tried")
         hint = f" To get PageRefused instead of the block page, set {raise_option}." if raise_option else ""
         log.warning("%s answers with %s (%s) %s. %s%s", host, title, name, situation, advice, hint)
 

@@ -15,7 +15,7 @@ from time import monotonic
 from .. import _background
 from .._lease.pace import Limit
 from .._rule.attempt import Kind
-from .site_log import FEW_REQUESTS, NO_PAGES, Counts, Failure, SiteLog, State, state_of
+from .site_log import FEW_REQUESTS, NO_PAGES, Counts, Failure, Problem, SiteLog, State, state_of
 
 log = logging.getLogger("crawl_leases")
 
@@ -39,6 +39,7 @@ class CrawlLog:
         #: The open adapters, and the number of requests before the first of them.
         self._users = self._earlier_requests = 0
         self._needs_summary = True
+        self._has_warned_of_logins = False
         self._settings: dict[str | None, str] = {}
         self._reset()
 
@@ -74,22 +75,30 @@ class CrawlLog:
                 self.end()
 
     def succeed(
-        self, host: str, started: float, exit: str | None, limit: Limit | None, *, is_page: bool, status: int = 200
+        self,
+        host: str,
+        started: float,
+        exit: str | None,
+        limit: Limit | None,
+        *,
+        is_page: bool,
+        status: int = 200,
+        proxy: str = "",
     ) -> None:
-        """`exit` is None at a gateway. Redirects, robots.txt and control requests are no pages."""
+        """`exit` is None if the address may change. Redirects, robots.txt and control requests are no pages."""
         with self._lock:
             site, minute = self._site(host, started)
             site.succeed(exit, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
-                counts.succeed(limit, is_page, status)
+                counts.succeed(exit, proxy, limit, is_page, status)
 
     def fail(self, host: str, started: float, exit: str | None, failure: Failure) -> None:
         with self._lock:
             site, minute = self._site(host, started)
             site.fail(exit, failure, started, monotonic())
             for counts in (minute, site.total, self._minute, self._total):
-                counts.fail(failure)
-            if site.lasting_failure():
+                counts.fail(exit, failure)
+            if site.outage():
                 self._announce(site, minute)
             elif failure.kind is Kind.PROXY_ERROR and not self._has_named_proxy:
                 self._has_named_proxy = True
@@ -152,7 +161,29 @@ class CrawlLog:
 
     def is_failing(self, host: str) -> bool:
         with self._lock:
-            return host in self._sites and self._sites[host].lasting_failure() is not None
+            return host in self._sites and self._sites[host].outage() is not None
+
+    def has_failed_elsewhere(self, host: str, exit: str) -> bool:
+        """Whether a request through another exit has failed since the last successful one."""
+        with self._lock:
+            return host in self._sites and self._sites[host].tried.with_exit(exit).are_several
+
+    def only_failing_proxy(self, host: str) -> str | None:
+        """Returns the proxy if all requests since the last successful one went through its exit."""
+        with self._lock:
+            site = self._sites.get(host)
+            return site.last_proxy if site and site.tried.is_one else None
+
+    def warn_of_shared_logins(self, host: str, proxy: str, remedy: str) -> None:
+        """This warning comes once, however many adapters the program opens."""
+        with self._lock:
+            if not self._has_warned_of_logins:
+                self._has_warned_of_logins = True
+                log.warning(
+                    "two crawls of %s that may have logged in share the exit of %s, because no other one was free. "
+                    "The site may link their accounts. To keep them apart, %s",
+                    *(host, proxy, remedy),
+                )
 
     def end_minute(self) -> None:
         with self._lock:
@@ -198,7 +229,7 @@ class CrawlLog:
 
     def _announce(self, site: SiteLog, minute: Counts) -> None:
         """A new problem does not wait for the end of the minute. A block has a warning of its own."""
-        state = state_of(failure) if (failure := site.lasting_failure()) else State.NO_PROXY
+        state = state_of(outage.last) if (outage := site.outage()) else State.NO_PROXY
         problem = _problem(site, state)
         if self._announcements < FEW_LINES and state is not State.BLOCK_PAGES and problem not in site.announced:
             site.announce(problem)
@@ -216,16 +247,17 @@ class CrawlLog:
             more = "at least " if len(order) == MAX_SITES else ""
             figures = ", ".join(total.figures(until, is_summary=is_summary))
             line = f"{'Summary of ' if is_summary else ''}{more}{len(order)} hosts: {figures}. "
-            if status := total.usual_error_status:
-                # Each host alone may have too few pages to show that.
-                line += State.MOSTLY_4XX.value.format(status=status)
+            # Each host alone may have too few pages to show that its error pages are a problem.
+            _, status_verdict = total.judge_statuses(self._total) or (None, "")
+            if status_verdict:
+                line += status_verdict
             elif not (total.pages or problems):
                 line += NO_PAGES
             else:
                 line += f"{problems or 'None'} of them {'have' if problems > 1 else 'has'} a problem."
                 if setting := total.own_limit(until) or setting:
                     line += f" The speed is limited by {setting}."
-            self._write(line, is_problem=bool(problems or status))
+            self._write(line, is_problem=bool(problems or status_verdict))
             order = [site for site in order[:FEW_LINES] if lines[site][0] is not State.HEALTHY]
         for state, line in map(lines.__getitem__, order):
             self._write(line, is_problem=state.is_problem)
@@ -242,9 +274,10 @@ class CrawlLog:
                 logging.lastResort.handle(record)
 
 
-def _problem(site: SiteLog, state: State) -> tuple[State, str]:
+def _problem(site: SiteLog, state: State) -> Problem:
     """A reason whose numbers have changed is no news."""
-    return state, re.sub(r"\d", "", site.waits_for or "")
+    outage = site.outage()
+    return Problem(state, re.sub(r"\d", "", site.waits_for or ""), outage is not None and outage.exits.is_one)
 
 
 @atexit.register

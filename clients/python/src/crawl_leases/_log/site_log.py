@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeVar
 from .._lease.pace import MAX_PAUSE, Limit
 from .._rule.attempt import IN_A_ROW, Kind
 from .._rule.host import MAX_EXITS
+from .exit_counts import LoneStatus, PagesByExit, Witnesses
 
 T = TypeVar("T")
 
@@ -76,6 +77,10 @@ class State(Enum):
     MANY_LOST = 'Many pages have failed ("{answer}"), so check their URLs before you fetch them again.'
     MANY_ERRORS = "Many requests have got no response, so check the proxies with kubectl px why."
     MANY_REFUSALS = "The site has refused many requests{advice}"
+    LONE_STATUS = (
+        "Only {proxy} has got the status {status}, for {errors} of its {pages} pages, while other proxies have got "
+        '{other_pages} without it. If that status is a ban, let a rule return "Banned" for it.'
+    )
     MOSTLY_4XX = "Most pages have the status {status}, so check your URLs, headers and keys."
     MANY_EXPIRED = "Many pages have reached their deadline, so raise it or fetch fewer pages at a time."
     SUSPECT = SUSPICION
@@ -85,6 +90,29 @@ class State(Enum):
     @property
     def is_problem(self) -> bool:
         return self not in (State.AT_LIMIT, State.HEALTHY)
+
+
+#: These verdicts replace the usual ones if a single exit has shown the problem.
+THROUGH_ONE_EXIT = {
+    State.PROXIES_FAIL: 'The proxy {proxy} is failing ("{answer}"), so check it with kubectl px why.',
+    State.BAD_CERTIFICATE: (
+        'Requests through {proxy} get no page ("{answer}"), so check the certificate and the authorities that you '
+        "trust."
+    ),
+    State.HOST_DOWN: 'Requests through {proxy} get no page ("{answer}"). The cause may be that proxy or the site.',
+    State.BLOCK_PAGES: "The site answers every request through {proxy} with {block}",
+    State.REFUSES_ALL: (
+        "The site refuses every request through {proxy}. The cause may be that proxy or the requests themselves."
+    ),
+    State.MANY_LOST: (
+        'Many pages have failed ("{answer}"), all of them through {proxy}. The cause may be that proxy or their URLs.'
+    ),
+    State.MOSTLY_4XX: (
+        "Most pages have the status {status}, and all of those came through {proxy}. The cause may be that proxy or "
+        "the requests themselves."
+    ),
+}
+NO_OTHER_EXIT = "No other proxy has been tried for these pages."
 
 
 class Failure(NamedTuple):
@@ -138,6 +166,10 @@ class Counts:
     limit: Limit | None = None
     last_error: Failure | None = None
     last_lost: Failure | None = None
+    #: The exits of all requests, and of those that have failed.
+    tried: Witnesses = field(default_factory=Witnesses)
+    failed_through: Witnesses = field(default_factory=Witnesses)
+    _by_exit: PagesByExit = field(default_factory=PagesByExit)
     #: For how many seconds each of our own limits has held requests back.
     _own_limits: Counter[str] = field(default_factory=Counter)
 
@@ -161,17 +193,23 @@ class Counts:
     def drop(self) -> None:
         self.dropped += 1
 
-    def succeed(self, limit: Limit | None, is_page: bool, status: int) -> None:
+    def succeed(self, exit: str | None, proxy: str, limit: Limit | None, is_page: bool, status: int) -> None:
         self.requests += 1
         self.pages += is_page
+        if not self.tried.are_several:
+            self.tried = self.tried.with_exit(exit)
+        if is_page and exit:
+            self._by_exit.add(exit, proxy or exit, status)
         if is_page and status >= 400:
             self.error_pages[status] += 1
         if limit is not None:
             self.limit = limit
             self.held_back += limit.holds_back
 
-    def fail(self, failure: Failure) -> None:
+    def fail(self, exit: str | None, failure: Failure) -> None:
         self.requests += 1
+        self.tried = self.tried.with_exit(exit)
+        self.failed_through = self.failed_through.with_exit(exit)
         if failure.kind in DEPTH:
             self.errors, self.last_error = self.errors + 1, failure
         else:
@@ -188,6 +226,26 @@ class Counts:
         """It is None unless most pages are error pages."""
         is_most = 2 * self.error_pages.total() > self.pages >= FEW_REQUESTS
         return self.error_pages.most_common(1)[0][0] if is_most else None
+
+    def judge_statuses(self, total: "Counts") -> tuple[State, str] | None:
+        """Returns the state and the verdict if the error pages are a problem. `total` has the whole crawl."""
+        for status, _ in self.error_pages.most_common(MAX_NAMES):
+            lone = self._lone_status(status, total)
+            if lone and min(lone.errors, lone.other_pages) >= FEW_REQUESTS and 2 * lone.errors > lone.pages:
+                return State.LONE_STATUS, State.LONE_STATUS.value.format(**lone._asdict())
+        if (usual := self.usual_error_status) is None:
+            return None
+        if lone := self._lone_status(usual, total):
+            verdict = THROUGH_ONE_EXIT[State.MOSTLY_4XX].format(**lone._asdict())
+            return State.MOSTLY_4XX, _through_one_exit(verdict, self.tried)
+        return State.MOSTLY_4XX, State.MOSTLY_4XX.value.format(status=usual)
+
+    def _lone_status(self, status: int, total: "Counts") -> LoneStatus | None:
+        errors = self.error_pages[status]
+        exit = self._by_exit.exit_with(status, errors)
+        if exit is None or total._by_exit.exit_with(status, total.error_pages[status]) is None:
+            return None
+        return LoneStatus(status, exit.proxy, errors, exit.pages, self.pages - exit.pages)
 
     def is_many(self, failed: int) -> bool:
         return failed > MANY_FAILED * self.requests and (failed >= FEW_REQUESTS or not self.pages)
@@ -220,6 +278,15 @@ class Streak(NamedTuple):
     until: float
     length: int
     last: Failure
+    exits: Witnesses
+
+
+class Problem(NamedTuple):
+    """What makes a line news."""
+
+    state: State
+    reason: str
+    is_of_one_exit: bool
 
 
 class SiteLog:
@@ -233,8 +300,11 @@ class SiteLog:
         self.waits_for: str | None = None
         self._waited_at = started
         #: The problems that the log has named in this minute.
-        self.announced: set[tuple[State, str]] = set()
+        self.announced: set[Problem] = set()
         self._streaks: dict[int, Streak] = {}
+        #: The exits that have failed since the last successful request, and the proxy of the last of them.
+        self.tried = Witnesses()
+        self.last_proxy = ""
         #: The refusals in a row of each exit, up to BANNED.
         self._exits: dict[str, list[Failure]] = {}
         #: When the latest successful request began.
@@ -246,11 +316,11 @@ class SiteLog:
         self.minute = Counts(max(since, self.total.since))
         return self.minute
 
-    def end_minute(self, problem: tuple[State, str]) -> None:
+    def end_minute(self, problem: Problem) -> None:
         """`problem` is what the line of that minute has named."""
         self.minute, self.announced = None, {problem}
 
-    def announce(self, problem: tuple[State, str]) -> None:
+    def announce(self, problem: Problem) -> None:
         self.announced.add(problem)
 
     def wait(self, reason: str | None, now: float) -> None:
@@ -266,6 +336,7 @@ class SiteLog:
     def succeed(self, exit: str | None, started: float, now: float) -> None:
         self._end_request(now)
         self._streaks.clear()
+        self.tried = Witnesses()
         self._worked_from = max(self._worked_from, started)
         if exit:
             _remember(self._exits, exit, [])
@@ -274,13 +345,15 @@ class SiteLog:
     def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
         """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
         self._end_request(now)
+        self.tried = self.tried.with_exit(exit)
+        self.last_proxy = failure.proxy
         depth = DEPTH.get(failure.kind, RESPONSE)
         if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
             self._streaks.pop(depth, None)
         self._streaks = {key: it for key, it in self._streaks.items() if key >= depth}
         if not self.total.pages or self._concerns_site(exit, failure, started):
-            since, _, length, _ = self._streaks.get(depth, (now, now, 0, None))
-            self._streaks[depth] = Streak(since, now, length + 1, failure)
+            streak = self._streaks.get(depth) or Streak(now, now, 0, failure, Witnesses())
+            self._streaks[depth] = Streak(streak.since, now, streak.length + 1, failure, streak.exits.with_exit(exit))
         if exit and not failure.may_be_page:
             _remember(self._failed_at, exit, self._failed_at.get(exit, now))
             if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
@@ -291,28 +364,31 @@ class SiteLog:
         is_new = min(started, self._failed_at.get(exit or "", started)) >= self._worked_from
         return failure.kind is Kind.PROXY_ERROR or (is_new and not failure.may_be_page)
 
-    def lasting_failure(self, *, is_over: bool = False) -> Failure | None:
-        """Returns the last failure if the site gets no page any more. `is_over` says that the crawl has ended."""
-        for _, (since, until, length, last) in sorted(self._streaks.items()):
+    def outage(self, *, is_over: bool = False) -> Streak | None:
+        """Returns the failures if the site gets no page any more. `is_over` says that the crawl has ended."""
+        for _, streak in sorted(self._streaks.items()):
+            since, until, length, last, _exits = streak
             # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
             seconds = (self.ended if last.kind is Kind.PROXY_ERROR else until) - since
             is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block)
             is_limit = is_limit or (last.kind is Kind.FORBIDDEN and self.total.limit is not None)
             if length >= IN_A_ROW and seconds >= (MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS):
-                return last
+                return streak
         has_lost = self.total.lost and self.total.requests >= IN_A_ROW
         if self._streaks and not self.total.pages and (is_over or has_lost):
-            return self._streaks[max(self._streaks)].last
+            return self._streaks[max(self._streaks)]
         return None
 
     def describe(self, counts: Counts, now: float, setting: str = "") -> tuple[State, str]:
         """Returns the state and the line. `setting` names a setting of the crawler that holds it back."""
         is_summary = counts is self.total
         setting = setting or counts.own_limit(self.ended if is_summary else now)
-        failure = self.lasting_failure(is_over=is_summary)
+        outage = self.outage(is_over=is_summary)
+        failure = outage.last if outage else None
         bans = [refusals[-1] for refusals in self._exits.values() if len(refusals) == BANNED]
         banned = len(bans)
-        state = state_of(failure) if failure else self._state(counts, banned, has_setting=bool(setting))
+        status_state, status_verdict = counts.judge_statuses(self.total) or (None, "")
+        state = state_of(failure) if failure else self._state(counts, banned, status_state, has_setting=bool(setting))
         figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
@@ -324,8 +400,13 @@ class SiteLog:
         usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
         block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
         advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
-        status = counts.usual_error_status
-        verdict = state.value.format(status=status, limit=limit, advice=advice, **cause._asdict() if cause else {})
+        witnesses, tried = (outage.exits, self.tried) if outage else (counts.failed_through, counts.tried)
+        if state is status_state:
+            verdict = status_verdict
+        elif cause and witnesses.is_one and state in THROUGH_ONE_EXIT:
+            verdict = _through_one_exit(THROUGH_ONE_EXIT[state].format(**cause._asdict()), tried)
+        else:
+            verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
@@ -342,7 +423,7 @@ class SiteLog:
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
         return state, " ".join(filter(None, [start, verdict, origin, suspicion, wait]))
 
-    def _state(self, counts: Counts, banned: int, *, has_setting: bool) -> State:
+    def _state(self, counts: Counts, banned: int, status_state: State | None, *, has_setting: bool) -> State:
         is_at_limit = counts.held_back > MANY_HELD_BACK * counts.pages and not has_setting
         conditions = {
             State.NO_PROXY: self.waits_for,
@@ -352,7 +433,8 @@ class SiteLog:
             State.MANY_LOST: counts.lost > MANY_LOST * counts.pages,
             State.MANY_ERRORS: counts.is_many(counts.errors),
             State.MANY_REFUSALS: counts.is_many(counts.refused) and not is_at_limit,
-            State.MOSTLY_4XX: counts.usual_error_status,
+            State.LONE_STATUS: status_state is State.LONE_STATUS,
+            State.MOSTLY_4XX: status_state is State.MOSTLY_4XX,
             State.MANY_EXPIRED: counts.expired > MANY_LOST * counts.pages,
             State.SUSPECT: counts.is_suspect,
             State.AT_LIMIT: is_at_limit,
@@ -368,6 +450,10 @@ def state_of(failure: Failure) -> State:
     if failure.block:
         return State.BLOCK_PAGES
     return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN
+
+
+def _through_one_exit(verdict: str, tried: Witnesses) -> str:
+    return f"{verdict} {NO_OTHER_EXIT}" if tried.is_one else verdict
 
 
 def _remember(exits: dict[str, T], exit: str, value: T) -> None:

@@ -6,7 +6,7 @@ import math
 from .._blocks.known import BLOCKS
 from .._log.block_news import EVERY_EXIT, EVERY_EXIT_AFTER_PAGES, KEPT_EXIT, SOME_PAGES, advice_for
 from .._log.site_log import Failure
-from .._pool import Ticket
+from .._pool import Ticket, joins_other_login
 from .._responses.outcome import BANNED_STATUS, Outcome, Result, Verdict
 from .._rule.attempt import Kind
 from .._rule.table import Decision, Owner
@@ -39,8 +39,18 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
     is_page = is_page and not (address.is_robots_txt or outcome.redirect)
     status = outcome.status or 0
     case.crawl.log.succeed(
-        address.hostname, ticket.started, _exit_of(ticket), ticket.limit, is_page=is_page, status=status
+        address.hostname,
+        ticket.started,
+        _exit_of(ticket),
+        ticket.limit,
+        is_page=is_page,
+        status=status,
+        proxy=ticket.exit.label,
     )
+    if joins_other_login(ticket, case.crawl.pool):
+        option = 'meta["lease_account"]' if case.crawl.dialect == "scrapy" else 'session="NAME"'
+        remedy = f"give each account its own {option}"
+        case.crawl.log.warn_of_shared_logins(address.hostname, ticket.exit.label, remedy)
     if is_page and 400 <= status < 500:
         case.crawl.pool.reports.count(ticket, errorPages=1, errorStatus=status)
 
@@ -78,7 +88,23 @@ def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
 
 
 def _exit_of(ticket: Ticket) -> str | None:
-    return ticket.exit.name if ticket.exit.is_fixed else None
+    """Returns None if each request may have another address. A session has only one, even at a gateway."""
+    return ticket.exit.name if ticket.exit.is_fixed or ticket.wanted.session is not None else None
+
+
+def is_only_exit(case: Case) -> bool:
+    """Whether no other exit has been tried, either for this page or since the host has last worked."""
+    exit = _exit_of(case.ticket)
+    if exit is None or any(_exit_of(failure.ticket) != exit for failure in case.progress.failures):
+        return False
+    return not case.crawl.log.has_failed_elsewhere(case.address.hostname, exit)
+
+
+def describe_outage(crawl: Crawl, host: str) -> str:
+    """Says why the pages of a failing host wait. This function needs no lock."""
+    if proxy := crawl.log.only_failing_proxy(host):
+        return f"{proxy}, the only proxy that was tried, gets no page from this host"
+    return "no proxy gets a page from this host"
 
 
 def tell_of_long_wait(crawl: Crawl, host: str, reason: str, last: Outcome | None) -> None:
@@ -142,5 +168,6 @@ def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challeng
         situation = EVERY_EXIT_AFTER_PAGES if host.has_served_page else EVERY_EXIT
     else:
         return False
-    blocks.warn(hostname, name, situation, case.crawl.raise_option, in_browser=in_browser)
+    only_proxy = case.ticket.exit.label if situation != KEPT_EXIT and is_only_exit(case) else None
+    blocks.warn(hostname, name, situation, case.crawl.raise_option, in_browser=in_browser, only_proxy=only_proxy)
     return situation not in (KEPT_EXIT, SOME_PAGES)

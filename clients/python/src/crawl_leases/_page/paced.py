@@ -216,6 +216,8 @@ def _log(case: Case, decision: Decision, *, returns_challenge: bool) -> None:
         reason = "waiting cannot mend that"
     elif not case.sent.may_repeat:
         reason = "this request may not be repeated"
+    elif decision.owner is Owner.HOST and news.is_only_exit(case):
+        reason = "this exit gets no page from the host, and no other one was tried"
     if decision.delay is None and not decision.falls_back:
         level = news.level_of_loss(case, is_common=decision.owner is Owner.HOST or returns_challenge)
         news.log_verdict(case, verdict, reason, level, gives_up=True)

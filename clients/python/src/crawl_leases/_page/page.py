@@ -145,7 +145,7 @@ class Page:
         if self.progress.failures:
             return f'its last attempt has failed ("{self.progress.failures[-1].outcome.answer}")'
         if self._memory.host.is_open:
-            return "no proxy gets a page from this host"
+            return news.describe_outage(self.crawl, self.address.hostname)
         if self.crawl.pool.is_held_back(self.wanted):
             return None
         if self.crawl.pool.is_in_moving_line(self.wanted):

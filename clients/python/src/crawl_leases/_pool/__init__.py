@@ -8,6 +8,7 @@ from .login import LOGIN_HEADERS, LoginSign
 from .pool import Pool
 from .retry_exits import HANDOVER_SECONDS, Tried
 from .rotation import Policy
+from .sharing import joins_other_login
 from .slots import FEW_SITES
 from .ticket import Load, Ticket
 
@@ -22,4 +23,5 @@ __all__ = [
     "Pool",
     "Ticket",
     "Tried",
+    "joins_other_login",
 ]

@@ -1,7 +1,8 @@
 """Finds a lease in this process for a site that gets none from the server, so that a program never waits for itself.
 
 Adapters share a lease of the same host, and a host borrows an idle lease of its domain. Both end when the exit has to
-be offered to other crawlers, unless a possible login keeps it anyway. This runs in the background loop.
+be offered to other crawlers, unless a possible login keeps it anyway. This runs in the background loop,
+except for `joins_other_login`.
 """
 
 import math
@@ -11,15 +12,22 @@ from dataclasses import replace
 from functools import cached_property
 from time import monotonic
 from typing import NamedTuple
+from weakref import WeakKeyDictionary, ref
 
+from .._lease.holding import Holding
 from .._lease.wanted import Wanted
+from .login import LoginSign
 from .member import Member
 from .site import Site
+from .ticket import Ticket, use_of
 
 #: The number of hosts whose domain is remembered.
 MAX_HOSTS = 10_000
 #: The seconds that a host waits for an idle lease before it uses the busy one of a login.
 BUSY_SECONDS = 0.5
+
+#: For each lease, the site that has last sent a possible login through it, and the ID of that site's pool.
+_last_logins: "WeakKeyDictionary[Holding, tuple[ref[Site], int]]" = WeakKeyDictionary()
 
 
 class Held(NamedTuple):
@@ -115,6 +123,29 @@ class Lenders:
                     Held(site, member)
                 )
         return found
+
+
+def joins_other_login(ticket: Ticket, pool: object) -> bool:
+    """Notes a successful request. Returns whether its crawl and another one both keep this lease for a possible login.
+
+    A crawl may log in long after it has joined a lease, so each request asks. The hosts of one pool have the same
+    cookies, and count as one login. Any thread may call this.
+    """
+    use = use_of(ticket)
+    holding = use.member.holding
+    if not _has_login_on(use.site, holding):
+        return False
+    last = _last_logins.get(holding)
+    _last_logins[holding] = ref(use.site), id(pool)
+    if last is None:
+        return False
+    reference, pool_id = last
+    return pool_id != id(pool) and (other := reference()) is not None and _has_login_on(other, holding)
+
+
+def _has_login_on(site: Site, holding: Holding) -> bool:
+    """A cookie that the crawl has only received does not count."""
+    return site.spread.login.sign is LoginSign.SENT and (kept := site.kept) is not None and kept.holding is holding
 
 
 def _can_move(member: Member, needy: Site) -> bool:

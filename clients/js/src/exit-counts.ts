@@ -1,0 +1,55 @@
+// Keeps track of the exits behind a count, so that the log says no more than they have shown.
+// It is a port of `exit_counts.py`. An exit is missing at a gateway, where it stands for several exits.
+import { Recent } from "./recent.js";
+
+export const MAX_EXITS = 256;
+
+/** The exits through which some requests went. It only tells one exit from several. */
+export class Witnesses {
+  #first?: string;
+  #areSeveral = false;
+
+  add(exit: string | undefined): this {
+    this.#first ??= exit;
+    this.#areSeveral ||= !exit || exit !== this.#first;
+    return this;
+  }
+
+  get isOne(): boolean {
+    return this.#first !== undefined && !this.#areSeveral;
+  }
+}
+
+/** The pages that have come through one exit. */
+interface ExitPages {
+  proxy: string;
+  pages: number;
+  /** How many of them had each error status. */
+  errors: Record<number, number>;
+}
+
+/** An error status that only one exit has got. */
+export interface LoneStatus {
+  status: number;
+  proxy: string;
+  /** The pages with that status, all pages of that exit, and the pages of the other exits. */
+  errors: number;
+  pages: number;
+  otherPages: number;
+}
+
+export class PagesByExit {
+  readonly #exits = new Recent<string, ExitPages>(MAX_EXITS);
+
+  add(exit: string, proxy: string, status: number): void {
+    const record = this.#exits.get(exit) ?? { proxy, pages: 0, errors: {} };
+    record.pages++;
+    if (status >= 400) record.errors[status] = (record.errors[status] ?? 0) + 1;
+    this.#exits.set(exit, record);
+  }
+
+  /** Returns the exit that has got this status `count` times. */
+  exitWith(status: number, count: number): ExitPages | undefined {
+    return [...this.#exits.values()].find(({ errors }) => errors[status] === count);
+  }
+}
