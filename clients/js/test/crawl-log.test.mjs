@@ -23,6 +23,7 @@ for (const { name, steps, lines, words } of [...cases, ...healthCases]) {
         now += every;
         if (suspect) log.suspect(host, request[1]);
         if (wait !== undefined) log.wait(host, wait);
+        else if (step.failedTest) log.noteFailedControl(host, request[2]);
         else if (step.expired) log.expire(host, request[1]);
         else if (failure) log.fail(...request, failure);
         else if (host) log.succeed(...request, limit, step.isPage ?? true, step.status);

@@ -44,6 +44,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
             exit = exits[number % len(exits)]
             if "wait" in step:
                 log.wait(host, step["wait"])
+            elif "failedTest" in step:
+                log.note_failed_test(host, exit)
             elif "expired" in step:
                 log.expire(host, started)
             elif fields := step.get("failure"):

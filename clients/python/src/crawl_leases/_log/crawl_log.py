@@ -163,6 +163,12 @@ class CrawlLog:
         with self._lock:
             return host in self._sites and self._sites[host].outage() is not None
 
+    def note_failed_test(self, host: str, exit: str | None) -> None:
+        """A test of another exit has failed. It does not count as a request, but that exit has been tried."""
+        with self._lock:
+            if site := self._sites.get(host):
+                site.note_attempt(exit)
+
     def has_failed_elsewhere(self, host: str, exit: str) -> bool:
         """Whether a request through another exit has failed since the last successful one."""
         with self._lock:

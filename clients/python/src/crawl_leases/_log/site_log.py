@@ -345,7 +345,7 @@ class SiteLog:
     def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
         """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
         self._end_request(now)
-        self.tried = self.tried.with_exit(exit)
+        self.note_attempt(exit)
         self.last_proxy = failure.proxy
         depth = DEPTH.get(failure.kind, RESPONSE)
         if any(key < depth and it.length >= IN_A_ROW for key, it in self._streaks.items()):
@@ -358,6 +358,9 @@ class SiteLog:
             _remember(self._failed_at, exit, self._failed_at.get(exit, now))
             if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
                 _remember(self._exits, exit, [*self._exits.get(exit, [failure] * BANNED), failure][-BANNED:])
+
+    def note_attempt(self, exit: str | None) -> None:
+        self.tried = self.tried.with_exit(exit)
 
     def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
         """At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site."""

@@ -87,6 +87,12 @@ def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
     crawl.log.fail(host, ticket.started, _exit_of(ticket), failure)
 
 
+def note_test(case: Case, ticket: Ticket, outcome: Outcome) -> None:
+    """The exit of this ticket was tested, to compare it with that of the case. This function needs no lock."""
+    if outcome.result != Result.OK:
+        case.crawl.log.note_failed_test(case.address.hostname, _exit_of(ticket))
+
+
 def _exit_of(ticket: Ticket) -> str | None:
     """Returns None if each request may have another address. A session has only one, even at a gateway."""
     return ticket.exit.name if ticket.exit.is_fixed or ticket.wanted.session is not None else None
