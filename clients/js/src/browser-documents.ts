@@ -26,13 +26,17 @@ export class Documents {
   latest: BrowserResponse | null = null;
   /** The last of them that the browser has read to its end. A redirect or a download is never read. */
   parsed: BrowserResponse | null = null;
+  /** The URL of the last navigation or redirect. */
+  requestedUrl?: string;
   #loadingUntil = 0;
 
   constructor(private readonly page: BrowserPage & NodeJS.EventEmitter) {
     const isOwn = (request: { isNavigationRequest(): boolean; frame(): unknown }) =>
       request.isNavigationRequest() && request.frame() === page.mainFrame();
     page.on("request", (request) => {
-      if (isOwn(request)) this.#loadingUntil = performance.now() + LOAD_MS;
+      if (!isOwn(request)) return;
+      this.#loadingUntil = performance.now() + LOAD_MS;
+      this.requestedUrl = request.url();
     });
     page.on("requestfailed", (request) => {
       if (isOwn(request)) this.#loadingUntil = 0;
@@ -47,6 +51,7 @@ export class Documents {
 
   forget(): void {
     this.latest = this.parsed = null;
+    this.requestedUrl = undefined;
   }
 
   /** The text that the site has sent. It is empty while it is still coming, and once the page has been replaced. */

@@ -6,6 +6,7 @@ import { type BrowserPage, type BrowserResponse, Documents, POLL_MS } from "./br
 import { check, type LeaseOptions } from "./options.js";
 import type { Place } from "./places.js";
 import { type Reply, type Sender, Turns } from "./turns.js";
+import { hostOf } from "./urls.js";
 
 const ERROR_PAGE_MS = 5000;
 /** A challenge that the browser does not pass may reload itself for ever. */
@@ -63,6 +64,10 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       value = next;
     }
   };
+  /** Throws if a redirect has led to a URL that cannot be leased, because no other exit would help. */
+  const checkRedirect = () => {
+    if (documents.requestedUrl?.startsWith("http")) hostOf(documents.requestedUrl);
+  };
   events.once("close", () => closed.abort(new Error("the page was closed")));
   page.goto = async (url, options) => {
     check(URL.canParse(url), "page.goto needs a whole URL, such as https://shop.example.com/");
@@ -80,10 +85,12 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
           if (page.url().startsWith("chrome-error:")) break;
           await sleep(POLL_MS);
         }
+        checkRedirect();
         const { latest } = documents;
         if (`${error}`.includes("ERR_HTTP_RESPONSE_CODE_FAILURE") && latest && latest.status() >= 400) return latest;
         throw error;
       });
+      checkRedirect();
       return follow(documents.parsed ?? value, options);
     };
     // If the document has come, a timeout is the fault of something else that the page loads.

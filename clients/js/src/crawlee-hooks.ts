@@ -1,6 +1,8 @@
 // The hooks that we put around those of the program.
 import { BLOCK_HEADER } from "./blocks.js";
 import { isNetworkError } from "./browser.js";
+import { mayHaveLogin } from "./cookies.js";
+import type { Renewals } from "./crawlee-renewal.js";
 import type { RobotsFiles } from "./crawlee-robots.js";
 import { FATAL_REASONS, type Forwarder, LeaseError } from "./forwarder.js";
 import { check } from "./options.js";
@@ -21,6 +23,7 @@ export interface Context {
     noRetry: boolean;
     retryCount: number;
     skipNavigation: boolean;
+    state?: unknown;
   };
   response?: {
     statusCode?: number;
@@ -30,7 +33,12 @@ export interface Context {
     redirected?: boolean;
     redirectUrls?: unknown[];
   };
-  session?: { id: string; isUsable(): boolean; getCookieString?(url: string): string | Promise<string> };
+  session?: {
+    id: string;
+    cookieJar?: object;
+    isUsable(): boolean;
+    getCookieString?(url: string): string | Promise<string>;
+  };
   proxyInfo?: object;
   gotoOptions?: { timeout?: unknown };
   extendTimeout?(seconds: number): void;
@@ -64,17 +72,19 @@ async function deservesRetry({ request, response, session }: Context, status: nu
   const wasRedirected = response?.redirected || response?.redirectUrls?.length;
   const mayHaveHadEffect = /^(POST|PATCH)$/.test(request.method) && (wasRedirected || ![403, 429].includes(status));
   if (mayHaveHadEffect || error instanceof LeaseError) return false;
-  return Boolean(
-    given.errorHandler || (session && !session.isUsable() && (await session.getCookieString?.(request.url))),
-  );
+  if (given.errorHandler) return true;
+  if (!session || session.isUsable()) return false;
+  return mayHaveLogin(session.cookieJar, await session.getCookieString?.(request.url));
 }
 
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from repeating our retries. */
-export function hooks(given: Hooks, timeoutMs: number, robots?: RobotsFiles): Hooks {
+export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robots?: RobotsFiles): Hooks {
   /** The requests that are navigating, with the status 0, and those that were refused. */
   const retriedByUs = new WeakMap<object, { status: number; loadedUrl?: string }>();
   const mark = ({ request }: Context, status: number) =>
     void retriedByUs.set(request, { status, loadedUrl: request.loadedUrl });
+  /** The requests whose hooks are running again. */
+  const interrupted = new WeakSet<object>();
   let hasHadResponse = false;
   const first: Hook = (context, options = "page" in context ? context.gotoOptions : undefined) => {
     const isBrowser = "page" in context;
@@ -86,7 +96,15 @@ export function hooks(given: Hooks, timeoutMs: number, robots?: RobotsFiles): Ho
     context.extendTimeout?.(UNLIMITED_MS / 1000);
     // Crawlee 4 replaces a timeout that equals its own.
     if (options) options.timeout = isBrowser ? timeoutMs + 1 : { request: timeoutMs };
-    return robots?.beforeRequest(context.request);
+    if (options) Object.assign(options, renewals.mark(context));
+    if (!renewals.isRenewal(context)) return robots?.beforeRequest(context.request);
+    // If a hook of the program fails now, Crawlee retries the page as usual.
+    if (retriedByUs.get(context.request)?.status === 0) interrupted.add(context.request);
+    return undefined;
+  };
+  const ready: Hook = (context) => {
+    if (renewals.isRenewal(context)) interrupted.delete(context.request);
+    else mark(context, 0);
   };
   const arrived: Hook = (context) => {
     const { status, isBlock } = outcomeOf(context);
@@ -100,7 +118,7 @@ export function hooks(given: Hooks, timeoutMs: number, robots?: RobotsFiles): Ho
     if (isRefusal(status) || (isBlock && status >= 400)) mark(context, status);
   };
   return {
-    preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), (context) => mark(context, 0)],
+    preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), ready],
     postNavigationHooks: [arrived, ...(given.postNavigationHooks ?? []), last],
     async errorHandler(context, error) {
       if (error === RUN_ENDED) return;
@@ -108,7 +126,7 @@ export function hooks(given: Hooks, timeoutMs: number, robots?: RobotsFiles): Ho
       // The pool or the permission is wrong. Later in a crawl, it is rather one host that is not allowed.
       if (error instanceof LeaseError && error.reason === "LeaseRefused" && !hasHadResponse) throw error;
       const { request } = context;
-      const marked = retriedByUs.get(request);
+      const marked = interrupted.delete(request) ? undefined : retriedByUs.get(request);
       retriedByUs.delete(request);
       // A browser may also have crashed, or waited too long for an image.
       const isOurs = error instanceof LeaseError || error instanceof DOMException;

@@ -2,12 +2,15 @@
 
 import { buffer } from "node:stream/consumers";
 import { needsBody } from "./blocks.js";
+import { noteCookiesOfRefusal, withCookieHeader } from "./cookies.js";
+import { ORIGIN, type Renewals, TAKEN } from "./crawlee-renewal.js";
 import { anySignal } from "./deadline.js";
 import {
   type GotError,
   type GotRequest,
   type GotResponse,
   isInvalidRequest,
+  isStreamed,
   nextRequest,
   parseBody,
   repeatable,
@@ -17,7 +20,7 @@ import type { LeaseOptions, SiteResponse } from "./options.js";
 import type { Place } from "./places.js";
 import { proxyCheck } from "./proxy-probe.js";
 import { toResponse } from "./response.js";
-import { LOGIN_HEADERS, type Reply, resultOf, Turns, withoutLoginHeaders } from "./turns.js";
+import { type Reply, resultOf, type Sender, Turns } from "./turns.js";
 
 /** Without us, `sendRequest` has this much time, whatever the timeout for navigations is. */
 const SEND_REQUEST_MS = 60_000;
@@ -25,7 +28,14 @@ const SEND_REQUEST_MS = 60_000;
 type OnRedirect = (response: GotResponse, next: object) => void;
 export type Client3 = Record<"stream" | "sendRequest", (request: object) => Promise<GotResponse>>;
 
-type Options4 = { proxyUrl?: string; signal?: AbortSignal; timeoutMillis?: number; ignoreTlsErrors?: boolean };
+type Options4 = {
+  session?: object;
+  cookieJar?: object;
+  proxyUrl?: string;
+  signal?: AbortSignal;
+  timeoutMillis?: number;
+  ignoreTlsErrors?: boolean;
+};
 export type Client4 = { sendRequest(request: Request, options?: Options4): Promise<Response> };
 
 /** What the wrappers offer besides the methods of their client. */
@@ -55,8 +65,32 @@ export interface Crawl {
   /** Whether the program has a rule for bans. */
   hasRule: boolean;
   newPlace(): Place | undefined;
+  renewals: Renewals;
   /** It aborts when the present run ends. */
   runEnd: AbortController;
+}
+
+type Jar = Sender<GotRequest, GotResponse>["jar"];
+
+/** The jars of the sessions that keep the cookies of their navigations. */
+const sessionJars = new WeakSet<object>();
+
+function sessionJarOf({ cookieJar }: GotRequest): GotRequest["cookieJar"] {
+  return cookieJar && sessionJars.has(cookieJar) ? cookieJar : undefined;
+}
+
+/** Crawlee gives got no jar, and stores only the cookies of the responses that it accepts. */
+async function keepCookies(request: GotRequest, { setCookies = [] }: Reply<unknown>): Promise<void> {
+  const jar = sessionJarOf(request);
+  if (!jar) return;
+  noteCookiesOfRefusal(jar, request.headers, setCookies);
+  // Crawlee too ignores a cookie that is not valid.
+  await Promise.allSettled(setCookies.map(async (line) => jar.setCookie(line, request.url)));
+}
+
+/** The hooks of got may add a login or a signature. */
+function isolate({ cookieJar: _jar, hooks: _hooks, [ORIGIN]: _origin, ...request }: GotRequest): GotRequest {
+  return { ...request, sessionToken: request.sessionToken ?? {} };
 }
 
 export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl) {
@@ -68,7 +102,20 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     );
   const [checkStream, checkSend] = [checkOf("stream"), checkOf("sendRequest")];
 
-  async function load({ signal, ...given }: GotRequest, isStream: boolean, onRedirect?: OnRedirect) {
+  /** The hooks of got need no help, because they run for each attempt. */
+  async function renew(request: GotRequest): Promise<GotRequest> {
+    const origin = request[ORIGIN];
+    if (origin) {
+      const renewed = await crawl.renewals.renew(origin);
+      // A stream that the first attempt has read cannot be read again.
+      return repeatable(isStreamed(renewed.body) && request.body ? { ...renewed, body: request.body } : renewed);
+    }
+    // This is how Crawlee adds its cookies to the hop of a redirect.
+    const cookie = await sessionJarOf(request)?.getCookieString(request.url);
+    return cookie ? { ...request, headers: withCookieHeader(request.headers, cookie) } : request;
+  }
+
+  async function load({ signal, ...given }: GotRequest, isStream: boolean, jar?: Jar, onRedirect?: OnRedirect) {
     // Only the streamHandler of FileDownload has no `onRedirect`. Its text is read first only if it could show a ban.
     const staysUnread = (reply: Reply<unknown>) =>
       isDownload(reply) || (!onRedirect && !crawl.hasRule && reply.status < 300 && !needsBody(reply));
@@ -96,7 +143,8 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
         httpErrors.set(error.response, error);
         return error.response;
       });
-      const reply = { url: request.url, status: value.statusCode, headers: value.headers, value };
+      const setCookies = [value.headers["set-cookie"] ?? []].flat();
+      const reply = { url: request.url, status: value.statusCode, headers: value.headers, setCookies, value };
       if (!isStream || httpErrors.has(value)) return { ...reply, body: value.body };
       if (staysUnread(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.stream.destroy() };
       return { ...reply, body: await buffer(value.stream) };
@@ -113,8 +161,19 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     await checkProxy(request);
     // Only navigations are streams. A handler keeps its place, so that no more handlers run than Crawlee allows.
     const place = isStream ? newPlace() : undefined;
-    const withoutLogin = (request: GotRequest) => ({ ...withoutLoginHeaders(request), cookieJar: undefined });
-    const sender = { send, follow, withoutLogin, signal: stop, place, isOfCrawler: true, isLocal: isInvalidRequest };
+    const sender: Sender<GotRequest, GotResponse> = {
+      send,
+      follow,
+      isolate,
+      jar,
+      renew,
+      keepCookies,
+      signsAgain: (request) => Boolean(request[ORIGIN]),
+      signal: stop,
+      place,
+      isOfCrawler: true,
+      isLocal: isInvalidRequest,
+    };
     const { value, chain, body } = await turns.load(request, sender);
     const [requestUrl, ...redirectUrls] = chain.map(({ url }) => new URL(url));
     Object.assign(value, { requestUrl, redirectUrls });
@@ -135,15 +194,21 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       });
       return { url, status: statusCode, headers, text: `${body}` };
     },
-    stream: (request: GotRequest, onRedirect?: OnRedirect) =>
-      load(request, true, onRedirect).catch((cause: GotError) => {
+    async stream(request: GotRequest, onRedirect?: OnRedirect) {
+      const take = request[ORIGIN]?.take;
+      take?.(request);
+      if (take) throw TAKEN;
+      if (request.cookieJar) sessionJars.add(request.cookieJar);
+      return load(request, true, request.cookieJar && "Library", onRedirect).catch((cause: GotError) => {
         // Crawlee would put the time of its own timer into this sentence, and we have set that to days.
         if (cause.name !== "TimeoutError" || cause.code !== "ETIMEDOUT") throw cause;
         throw new Error(`request timed out after ${(request.timeout?.request ?? timeoutMs) / 1000} seconds.`, {
           cause,
         });
-      }),
-    sendRequest: (request: GotRequest) => load(request, false),
+      });
+    },
+    // Crawlee's client for got ignores the jar of `sendRequest`, so only the program can send a cookie back.
+    sendRequest: (request: GotRequest) => load(request, false, "Program"),
   };
 }
 
@@ -153,7 +218,7 @@ export function wrapClient4(
   options: LeaseOptions,
   { timeoutMs, newPlace }: Crawl,
 ): Client4 & LeasedClient {
-  type Request4 = { url: string; method: string; request: Request; given: Options4 };
+  type Request4 = { url: string; method: string; headers: Record<string, string>; request: Request; given: Options4 };
   const turns = new Turns<Request4>(options);
   const checkProxy = proxyCheck(client, async (url, proxyUrl, signal) =>
     client.sendRequest(new Request(url), { proxyUrl, signal }),
@@ -178,21 +243,30 @@ export function wrapClient4(
           ...fixed,
           signal: anySignal(signal, deadline),
         });
-        const reply = { url: value.url, status: value.status, headers: Object.fromEntries(value.headers), value };
+        const headers = Object.fromEntries(value.headers);
+        const reply = {
+          url: value.url,
+          status: value.status,
+          headers,
+          setCookies: value.headers.getSetCookie(),
+          value,
+        };
         if (isDownload(reply) && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
         return { ...reply, body: Buffer.from(await value.arrayBuffer()) };
       };
-      const withoutLogin = (page: Request4): Request4 => {
-        const request = page.request.clone();
-        for (const name of LOGIN_HEADERS) request.headers.delete(name);
+      const isolate = (page: Request4): Request4 => {
+        const request = new Request(page.url, { method: page.method, headers: page.headers, redirect: "manual" });
         return { ...page, request, given: { ignoreTlsErrors: page.given.ignoreTlsErrors } };
       };
-      const page = { url: request.url, method: request.method, request, given };
+      const headers = Object.fromEntries(request.headers);
+      const page = { url: request.url, method: request.method, headers, request, given };
       // Only navigations have a signal, unless a handler passes its own.
       const place = signal && newPlace();
       const reply = await turns.load(page, {
         send,
-        withoutLogin,
+        isolate,
+        // The client itself stores and adds the cookies at each attempt.
+        jar: given.session || given.cookieJar ? "Library" : undefined,
         signal,
         place,
         isOfCrawler: true,

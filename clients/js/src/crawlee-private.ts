@@ -47,6 +47,12 @@ export function setOuterTimeouts(crawler: object, milliseconds: number): void {
     Object.assign(crawler, timeouts);
 }
 
+/** Returns the method of Crawlee 3 that runs the hooks, adds the cookies and calls the HTTP client. */
+export function findNavigation<Context>(crawler: object): ((context: Context) => Promise<void>) | undefined {
+  if (!has(crawler, ["_handleNavigation"], "preNavigationHooks do not run again for a retry")) return undefined;
+  return (context) => Reflect.get(crawler, "_handleNavigation").call(crawler, context);
+}
+
 /** No public hook runs for a request that skips its navigation, or at the end of every request. */
 export function aroundEachRequest<Context>(
   crawler: object,

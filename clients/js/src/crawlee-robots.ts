@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { BLOCK_HEADER } from "./blocks.js";
 import { warn } from "./crawl-log.js";
-import { LeaseError } from "./forwarder.js";
+import { BadUrlError, LeaseError } from "./forwarder.js";
 import type { LeaseOptions, SiteResponse } from "./options.js";
 import { isRefusal } from "./turns.js";
 
@@ -128,6 +128,12 @@ export class RobotsFiles {
       }
       site.file = RobotsTxtFile.from(site.url, response && response.status < 300 ? response.text : "");
     } catch (error) {
+      if (error instanceof BadUrlError) {
+        // There is no file at such a URL. If the site's own name is bad, its pages then fail at once.
+        site.file = { isAllowed: () => true };
+        site.error = undefined;
+        return;
+      }
       const details = `${site.url} cannot be read, so respectRobotsTxtFile allows no page of this site for now. ${error}`;
       site.error = error instanceof LeaseError ? error : new LeaseError("RobotsTxtUnreachable", details);
       warn(details);

@@ -18,7 +18,14 @@ import {
 } from "./crawlee-http.js";
 import { leaseLists } from "./crawlee-lists.js";
 import { crawleePlaces, type TaskCounter } from "./crawlee-places.js";
-import { aroundEachRequest, replaceRobotsFiles, setOuterTimeouts, wrapHttpClient } from "./crawlee-private.js";
+import {
+  aroundEachRequest,
+  findNavigation,
+  replaceRobotsFiles,
+  setOuterTimeouts,
+  wrapHttpClient,
+} from "./crawlee-private.js";
+import { Renewals } from "./crawlee-renewal.js";
 import { exceptRobotsTxt, RobotsFiles } from "./crawlee-robots.js";
 import { Forwarder } from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions } from "./options.js";
@@ -76,7 +83,7 @@ export function leaseCrawler<O, C, Configuration = never>(
   checkOptions(options);
   // A bundler may add to the name of a class.
   const isBrowser = "launchContext" in given || classes.some((name) => /^_?BrowserCrawler\d*$/.test(name));
-  const timeoutMs = 1000 * (given.navigationTimeoutSecs ?? (isBrowser ? 60 : 30));
+  const timeoutMs = Math.min(1000 * (given.navigationTimeoutSecs ?? (isBrowser ? 60 : 30)), UNLIMITED_MS);
   // Crawlee 4 refuses a launchContext beside a pool that the user has built.
   const launch = isBrowser &&
     !given.browserPool && { launchContext: { useIncognitoPages: true, ...given.launchContext } };
@@ -89,11 +96,19 @@ export function leaseCrawler<O, C, Configuration = never>(
   const { respectRobotsTxtFile: respect } = given;
   const userAgent = typeof respect === "object" ? respect?.userAgent : undefined;
   const robots = respect ? new RobotsFiles(get, options.rule, userAgent) : undefined;
-  const allOptions = { ...given, ...launch, ...hooks(given, timeoutMs, robots) };
+  const renewals = new Renewals();
+  const allOptions = { ...given, ...launch, ...hooks(given, timeoutMs, renewals, robots) };
   const crawler = new type(allOptions as O, configuration) as C & Crawler;
   const rule = exceptStatuses(robots ? exceptRobotsTxt(options.rule) : options.rule, given.ignoreHttpErrorStatusCodes);
   const newPlace = crawleePlaces(crawler, given.maxRequestsPerCrawl);
-  const crawl: Crawl = { timeoutMs, isBrowser, hasRule: Boolean(options.rule), newPlace, runEnd: newRunEnd() };
+  const crawl: Crawl = {
+    timeoutMs,
+    isBrowser,
+    hasRule: Boolean(options.rule),
+    newPlace,
+    renewals,
+    runEnd: newRunEnd(),
+  };
   const leased: LeasedClient = wrapHttpClient(crawler, (client: Client3 | Client4) =>
     "stream" in client
       ? wrapClient3(client, { ...options, rule }, crawl)
@@ -101,6 +116,7 @@ export function leaseCrawler<O, C, Configuration = never>(
   );
   const isCrawlee3 = "stream" in leased;
   if (isCrawlee3) setOuterTimeouts(crawler, UNLIMITED_MS);
+  if (isCrawlee3 && !crawler.browserPool) renewals.navigate = findNavigation(crawler);
   if (isBrowser || crawler.browserPool) leasePages(crawler.browserPool, new Turns(options, MAX_WAITING_TABS), newPlace);
   if (robots) replaceRobotsFiles(crawler, (url) => robots.find(url));
   const forwarder = new Forwarder(options);

@@ -3,6 +3,11 @@
 /** A timer of Node.js cannot wait any longer. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
+/** Converts seconds into the milliseconds of a timer, which would fire at once if they were too many. */
+export function timerMs(seconds: number): number {
+  return Math.min(Math.ceil(1000 * seconds), MAX_TIMER_MS);
+}
+
 export class Deadline {
   /** It aborts at the deadline, unless the page has ended before. Without a deadline, it is missing. */
   readonly signal?: AbortSignal;

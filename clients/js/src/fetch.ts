@@ -1,7 +1,7 @@
 import { type ConnectionOptions, createSecureContext } from "node:tls";
 import * as undici from "undici";
 import { warn } from "./crawl-log.js";
-import { anySignal } from "./deadline.js";
+import { anySignal, timerMs } from "./deadline.js";
 import { checkIntegrity, fetchLocally, headersOf, nextRequest } from "./fetch-standard.js";
 import { LeaseError } from "./forwarder.js";
 import { check, type LeaseOptions } from "./options.js";
@@ -35,6 +35,12 @@ export interface FetchInit extends RequestInit {
   stream?: boolean;
 }
 
+function isInvalidRequest(error: unknown): boolean {
+  const { code, message } = (error as { cause?: NodeJS.ErrnoException }).cause ?? {};
+  // The Fetch standard forbids ports such as 25, and undici has no code for that.
+  return INVALID_REQUEST.test(`${code}`) || message === "bad port";
+}
+
 /** Returns a `fetch` that sends every request through a leased proxy. It does not have to be closed. */
 export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: FetchOptions = {}) {
   check("compose" in undici.Dispatcher.prototype, "this version of undici is too old. Install undici 6.21, 7 or 8");
@@ -43,7 +49,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   const turns = new Turns<HttpRequest>(options);
   const { forwarder } = turns;
   const newPlace = hostPlaces(concurrency);
-  const timeouts = { headersTimeout: Math.ceil(1000 * timeout), bodyTimeout: Math.ceil(1000 * timeout) };
+  const timeouts = { headersTimeout: timerMs(timeout), bodyTimeout: timerMs(timeout) };
   // The forwarder's --connect-timeout may be too long to leave time for another proxy before the deadline.
   const tunnelTimeout = options.deadline ? timeouts.headersTimeout : undefined;
   const secureContext = createSecureContext(tls);
@@ -106,7 +112,8 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
       .catch((error) => {
         throw error?.cause instanceof LeaseError ? error.cause : error;
       });
-    const reply = { url, status: value.status, headers: Object.fromEntries(value.headers), value };
+    const headers = Object.fromEntries(value.headers);
+    const reply = { url, status: value.status, headers, setCookies: value.headers.getSetCookie(), value };
     const isStream = !init.integrity && (init.stream ?? ENDLESS.test(`${reply.headers["content-type"]}`));
     if (isStream && value.ok && !turns.findBlock(reply)) return { ...reply, discard: () => value.body?.cancel() };
     return { ...reply, body: await readBody(value) };
@@ -134,7 +141,8 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const sender = {
       send: (request: HttpRequest, user: string, _exit: string, deadline?: AbortSignal) =>
         send(request, user, { ...settings, signal: anySignal(source, deadline) }),
-      isLocal: (error: unknown) => INVALID_REQUEST.test(`${(error as { cause?: { code?: string } }).cause?.code}`),
+      isLocal: isInvalidRequest,
+      jar: "Program" as const,
       follow: (chain: HttpRequest[], reply: Reply<undici.Response>) => nextRequest(chain, reply, given.redirect),
       signal,
       place: newPlace(),

@@ -11,7 +11,9 @@ const DEFAULT_URL = "http://127.0.0.1:3128";
 /** The sidecar's variables name this port, on which a browser would not send its user name. */
 const URL_WITHOUT_AUTH = "http://127.0.0.1:3129";
 const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
-const TURN = { method: "POST", path: "http://px.invalid/turn" };
+/** Requests to this host are for the forwarder itself. */
+export const CONTROL_HOST = "px.invalid";
+const TURN = { method: "POST", path: `http://${CONTROL_HOST}/turn` };
 const IDLE_MS = 4000;
 /** These errors would fail every request, so they end a crawl. */
 export const FATAL_REASONS = ["NoForwarder", "ForwarderTooOld", "WrongPassword", "InvalidUserName"];
@@ -30,6 +32,28 @@ export class LeaseError extends Error {
     readonly causes: string[] = [],
   ) {
     super(`${[reason, ...causes].join(" ")}: ${details}`);
+  }
+
+  /** Programs of earlier releases catch a bad URL as a `LeaseError`. */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    // biome-ignore lint/complexity/noThisInStatic: A subclass inherits this method, and has its own instances.
+    const { prototype } = this;
+    const isBadUrl = prototype === LeaseError.prototype && value instanceof BadUrlError;
+    return isBadUrl || Object.prototype.isPrototypeOf.call(prototype, value as object);
+  }
+}
+
+/** Says that a URL cannot be leased. It has the type and the code of the errors of fetch and got for a bad URL. */
+export class BadUrlError extends TypeError {
+  readonly code = "ERR_INVALID_URL";
+  readonly reason = "InvalidRequest";
+  readonly causes: string[] = [];
+
+  constructor(problem: string) {
+    // fetch has the code in the cause.
+    super(`Invalid URL: ${problem}`, {
+      cause: Object.assign(new TypeError("Invalid URL"), { code: "ERR_INVALID_URL" }),
+    });
   }
 }
 
@@ -68,6 +92,8 @@ export interface Turn {
   anonymousControl?: boolean;
   /** The control request goes through an exit that is not the session's, so it must not show the login. */
   anonymous?: boolean;
+  /** The anonymous control request is for the front page of the failed request's origin. */
+  frontPage?: boolean;
   /** How long to wait. With 0, the wait is over. */
   seconds?: number;
   /** Why the page gets no exit, or what the proxy or the site has answered if it was given up. */
@@ -113,6 +139,10 @@ export class Forwarder {
     return this.#protocol >= 2;
   }
 
+  get knowsFrontPage(): boolean {
+    return this.#protocol >= 3;
+  }
+
   proxyUrl(user: string): string {
     return this.origin.replace("//", `//${encodeURIComponent(user)}:${encodeURIComponent(this.password)}@`);
   }
@@ -124,7 +154,7 @@ export class Forwarder {
   /** `newFields` are left out until the forwarder has shown that it knows them. */
   async turn(oldFields: object, signal?: AbortSignal, newFields: object = {}): Promise<Turn> {
     const fields = this.knowsNewFields ? { ...oldFields, ...newFields } : oldFields;
-    const headers = { ...this.authorization(this.user), host: "px.invalid", "content-type": "application/json" };
+    const headers = { ...this.authorization(this.user), host: CONTROL_HOST, "content-type": "application/json" };
     const [response] = await this.#send("response", { ...TURN, headers, signal }, JSON.stringify(fields));
     const body = await text(response).catch(() => "");
     const error = forwarderError(response.headers);

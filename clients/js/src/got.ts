@@ -2,6 +2,7 @@
 // not call it once for each attempt and each redirect.
 import { PassThrough, Readable, Stream } from "node:stream";
 import { buffer } from "node:stream/consumers";
+import { ORIGIN, type Origin } from "./crawlee-renewal.js";
 import { type HttpRequest, locationOf, MAX_REDIRECTS, redirected } from "./redirects.js";
 import type { Reply } from "./turns.js";
 
@@ -19,12 +20,17 @@ const STREAM_PROPERTIES = [
 ];
 
 export interface GotRequest extends HttpRequest {
+  /** Only the first request of a navigation has this. */
+  [ORIGIN]?: Origin;
+  cookieJar?: { getCookieString(url: string): Promise<string>; setCookie(line: string, url: string): Promise<unknown> };
   followRedirect?: boolean | ((response: GotResponse) => boolean);
   hooks?: { beforeRedirect?: OnRedirect[] };
   maxRedirects?: number;
   methodRewriting?: boolean;
   parseJson?(text: string): unknown;
   responseType?: string;
+  /** Requests with the same token get the same browser headers. */
+  sessionToken?: object;
   signal?: AbortSignal;
   timeout?: { request?: number };
 }
@@ -39,6 +45,12 @@ export interface GotResponse {
 
 export type GotError = Error & { code?: string; response?: GotResponse };
 type OnRedirect = (next: object, response: GotResponse) => unknown;
+
+/** Whether an upload can be read only once. */
+export function isStreamed(upload: unknown): boolean {
+  const body = Object(upload);
+  return Boolean(body[Symbol.asyncIterator] || body.next) || body instanceof Stream;
+}
 
 /** Reads an upload that is a stream into memory, so that a retry can send it again. */
 export async function repeatable(given: GotRequest): Promise<GotRequest> {
@@ -81,7 +93,7 @@ export async function nextRequest(chain: GotRequest[], reply: Reply<GotResponse>
   if (!isDowngrade)
     next.headers.referer = from.origin + (url.origin === from.origin ? from.pathname + from.search : "");
   for (const hook of [...(hooks?.beforeRedirect ?? []), onRedirect]) await hook(next, response);
-  return { ...next, url: `${next.url}`, headers: inLowerCase(next.headers) };
+  return { ...next, url: `${next.url}`, headers: inLowerCase(next.headers), [ORIGIN]: undefined };
 }
 
 function inLowerCase(headers: HttpRequest["headers"]): HttpRequest["headers"] {

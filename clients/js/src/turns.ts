@@ -3,19 +3,33 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Block } from "./block-table.js";
 import { adviceFor, warnOfBlock, warnOfRetriedChallenge } from "./block-warnings.js";
 import { BLOCK_HEADER, findBlock, type Head, isChallenge } from "./blocks.js";
+import { HostCookies, newCookies, withNewValues } from "./cookies.js";
 import { crawlLog, LONG_WAIT, seconds } from "./crawl-log.js";
+import { frontPageOf, isSigned, type PageRequest, withoutLogin } from "./credentials.js";
 import { anySignal, Deadline } from "./deadline.js";
-import { FATAL_REASONS, Forwarder, forwarderError, LeaseError, parseError, type Turn } from "./forwarder.js";
+import {
+  BadUrlError,
+  FATAL_REASONS,
+  Forwarder,
+  forwarderError,
+  LeaseError,
+  parseError,
+  type Turn,
+} from "./forwarder.js";
 import { check, checkOptions, type LeaseOptions, RESULTS, type Result, type SiteResponse } from "./options.js";
 import { limitOf } from "./own-limits.js";
 import type { Place } from "./places.js";
 import { Recent } from "./recent.js";
 import type { Failure } from "./site-log.js";
 import { UnknownBlocks } from "./unknown-blocks.js";
+import { hostOf } from "./urls.js";
 
 const SAFE_METHODS = ["GET", "HEAD"];
 const IDEMPOTENT_METHODS = [...SAFE_METHODS, "OPTIONS", "PUT", "DELETE"];
-export const LOGIN_HEADERS = ["cookie", "authorization"];
+/** The statuses with which a site rejects a signature that it has seen before. */
+const REPLAY_STATUSES = [401, 403];
+/** The longest `Retry-After` for which a page keeps its turn, in order to send a new cookie back. */
+const MAX_COOKIE_PAUSE_SECONDS = 5;
 /** Errors that waiting can remove, unless all their causes are permanent. */
 const TEMPORARY_REASON = /^(NoProxyAvailable|NoForwarder|LeaseAPIUnavailable|ProxyUnreachable|\w+Exceeded|TooMany\w+)$/;
 const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "SessionExitGone", "RotatingExit"];
@@ -44,6 +58,8 @@ const MAX_HOSTS = 500;
 export interface Reply<T> extends Omit<SiteResponse, "text"> {
   /** It is missing for a download that is still running. */
   body?: Buffer | string;
+  /** The lines of `Set-Cookie`. A browser handles them itself. */
+  setCookies?: string[];
   /** What a browser shows. The rule gets this in place of the body. */
   rendered?: string;
   /** A browser has followed redirects to `url`, which may be that of a block page. */
@@ -68,8 +84,16 @@ export interface Sender<R, T> {
   isOfCrawler?: boolean;
   /** Returns the request that follows a redirect. `chain` has the requests so far, and ends with that of the reply. */
   follow?(chain: R[], reply: Reply<T>): Promise<R | undefined> | R | undefined;
-  /** Returns a copy of the request that sends and stores no cookie, if it takes more than to remove headers. */
-  withoutLogin?(request: R): R;
+  /** Completes an anonymous request, if it takes more than its URL and headers to send no login and store no cookie. */
+  isolate?(request: R): R;
+  /** Who can send back the cookies of a refusal: the library at our next attempt, or only the program above us. */
+  jar?: "Library" | "Program";
+  /** Stores the cookies of a response that the library does not get. */
+  keepCookies?(request: R, reply: Reply<T>): Promise<void>;
+  /** Returns the request that the library would send now in place of one that was sent before. */
+  renew?(request: R): Promise<R> | R;
+  /** Whether `renew` runs the hooks that have signed this request. */
+  signsAgain?(request: R): boolean;
   /** If `send` follows redirects, a refusal does not show that a POST has had no effect. */
   followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
@@ -95,6 +119,7 @@ interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place"> {
   /** Whether that request may be sent twice. If not, the forwarder gives it no exit that is being tested. */
   idempotent?: boolean;
   deadline: Deadline;
+  beganAt: number;
   fallbackDeadline: number;
   /** These say why the page takes long. */
   sendsSince?: number;
@@ -118,20 +143,21 @@ function marked<R, T>(reply: Reply<T>, chain: R[], block?: Block): Loaded<R, T> 
   return { ...reply, chain, block: block?.name };
 }
 
-export function withoutLoginHeaders<R extends { url: string; headers?: Record<string, string> }>(request: R): R {
-  const kept = Object.entries(request.headers ?? {}).filter(([name]) => !LOGIN_HEADERS.includes(name.toLowerCase()));
-  return { ...request, headers: Object.fromEntries(kept) };
-}
-
 function parseRetryAfter(header: string): number | undefined {
   const seconds = /^\d+(\.\d+)?$/.test(header) ? Number(header) : (Date.parse(header) - Date.now()) / 1000;
   return seconds >= 0 && seconds < 2 ** 31 ? Math.ceil(seconds) : undefined;
 }
 
-function hostOf(url: string): string {
-  const { hostname, protocol } = new URL(url);
-  check(/^https?:$/.test(protocol), `a URL must begin with http: or https:, not with ${protocol}`);
-  return hostname;
+/** Returns the cookies that a refusal may ask for. A known block page sets its cookies for other reasons. */
+function askedCookies(request: PageRequest, { reply, isGood, block }: Attempt<unknown>) {
+  return reply && !isGood && !block && isRefusal(reply.status) ? newCookies(request.headers, reply.setCookies) : [];
+}
+
+/** Whether the site seems to reject a retry only because it has seen its signature in the attempt before. */
+function isRejectedReplay(request: PageRequest, earlier: Attempt<unknown>, { reply }: Attempt<unknown>): boolean {
+  const mayHaveArrived = Boolean(earlier.reply) || !earlier.hadNoEffect;
+  const isNewAnswer = reply?.status !== earlier.reply?.status;
+  return mayHaveArrived && isNewAnswer && REPLAY_STATUSES.includes(reply?.status ?? 0) && isSigned(request);
 }
 
 function isRobotsTxt({ url }: { url: string }): boolean {
@@ -186,11 +212,12 @@ function pause(milliseconds: number, signal?: AbortSignal): Promise<void> {
   return sleep(milliseconds, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
 
-export class Turns<R extends { url: string; method: string }> {
+export class Turns<R extends PageRequest> {
   readonly forwarder: Forwarder;
   /** Recent good requests for each host. */
   readonly #controls = new Recent<string, R[]>(MAX_HOSTS);
   readonly #unknownBlocks = new Recent<string, UnknownBlocks>(MAX_HOSTS);
+  readonly #cookies = new Recent<string, HostCookies>(MAX_HOSTS);
   #waitingPages = 0;
 
   constructor(
@@ -218,9 +245,17 @@ export class Turns<R extends { url: string; method: string }> {
 
   async load<T>(first: R, sender: Sender<R, T>): Promise<Loaded<R, T>> {
     const [target, started] = [hostOf(first.url), seconds()];
+    this.#cookies.get(target)?.noteCall(first.headers, started);
     const deadline = new Deadline(target, this.options.deadline);
     const signal = anySignal(sender.signal, deadline.signal);
-    const asking: Asking = { target, signal, place: sender.place, deadline, fallbackDeadline: Infinity };
+    const asking: Asking = {
+      target,
+      signal,
+      place: sender.place,
+      deadline,
+      beganAt: started,
+      fallbackDeadline: Infinity,
+    };
     const notice = setTimeout(() => this.#tellOfLongWait(asking), 1000 * LONG_WAIT).unref();
     try {
       return await this.#load(first, { ...sender, signal }, asking);
@@ -270,6 +305,9 @@ export class Turns<R extends { url: string; method: string }> {
     /** Whether a POST has been sent again since that refusal, which then no longer says what has happened. */
     let isRefusalStale = false;
     let blockPages = 0;
+    let attempts = 0;
+    const usedRequests = new WeakSet<R>();
+    const anonymousRequests = new Map<string, R>();
     let hasControlFailed = false;
     // The forwarder's answer to the report, or to that of the control request, says whether the page has failed.
     let countFailure: ((answer: Partial<Turn>) => void) | undefined;
@@ -277,16 +315,42 @@ export class Turns<R extends { url: string; method: string }> {
       do {
         if (turn.action === "Fetch") start = next;
         if (turn.action === "Follow" && next === start && refused) next = refused.chain;
-        const chain = turn.action === "Control" ? (refused?.chain ?? next) : next;
-        const request = chain.at(-1) as R;
+        let chain = turn.action === "Control" ? (refused?.chain ?? next) : next;
+        let request = chain.at(-1) as R;
         const host = hostOf(request.url);
-        let control = turn.action === "Control" ? this.#nextControl(host) : undefined;
-        if (turn.anonymous) control = (sender.withoutLogin ?? withoutLoginHeaders<R>)(control ?? request);
+        let control: R | undefined;
+        if (turn.anonymous) control = this.#anonymousRequest(request, turn, sender, anonymousRequests);
+        else if (turn.action === "Control") control = await asking.deadline.race(this.#renewControl(host, sender));
+        const isRepetition = !control && usedRequests.has(request);
+        usedRequests.add(request);
+        if (isRepetition) request = await this.#renew(request, sender, asking);
         const [sent, started, hasFailed] = [turn, seconds(), Boolean(refused)];
         asking.sendsSince = started;
         isRefusalStale ||= !control && !IDEMPOTENT_METHODS.includes(request.method);
-        const attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
+        let attempt = await this.#attempt(control ?? request, turn, sender, asking.deadline, behind?.block);
         asking.sendsSince = undefined;
+        if (!control && this.#repeatsWithCookie(request, attempt, sender)) {
+          // The forwarder hears only of the second response, so that it does not blame the exit for the first.
+          await pause(1000 * (attempt.report.retryAfterSeconds ?? 0), signal);
+          request = await this.#renew(request, sender, asking);
+          asking.sendsSince = seconds();
+          attempt = await this.#attempt(request, turn, sender, asking.deadline, behind?.block);
+          asking.sendsSince = undefined;
+          this.#cookiesOf(host).noteRepeat(Boolean(attempt.isGood));
+        }
+        chain = [...chain.slice(0, -1), request];
+        usedRequests.add(request);
+        if (!control) attempts++;
+        const isReplay = isRepetition && !sender.signsAgain?.(request);
+        if (isReplay && refused && isRejectedReplay(request, refused, attempt)) {
+          // Only the program can sign the request again, so it gets the failure that it would have got without us.
+          await finish();
+          break;
+        }
+        if (attempt.reply && !control && this.#offersCookie(request, attempt, turn, sender, asking, attempts)) {
+          await finish();
+          return marked(attempt.reply, chain);
+        }
         if (attempt.isGood && !sent.limit?.heldBack && place?.isWanted?.())
           crawlLog.holdBack(host, started, { by: "Concurrency" });
         const { reply, report, block } = attempt;
@@ -320,7 +384,9 @@ export class Turns<R extends { url: string; method: string }> {
         }
         if (!control && attempt.isGood && reply) {
           const canRepeat = request.method === "GET" && reply.status === 200 && reply.body !== undefined;
-          if (canRepeat && !turn.fallback && !isRobotsTxt(request)) this.#remember(host, request);
+          const worksOnce = isSigned(request) && !sender.signsAgain?.(request);
+          if (canRepeat && !worksOnce && !turn.fallback && !isRobotsTxt(request)) this.#remember(host, request);
+          if (sender.jar === "Program") this.#followProgramsJar(request, reply, turn);
           if (!turn.fallback) this.#compare(request, turn, reply, browser);
           const hop = await sender.follow?.(chain, reply);
           // If a redirect stays on its host, only its end shows whether that host serves this exit.
@@ -363,7 +429,11 @@ export class Turns<R extends { url: string; method: string }> {
           impatient,
           badCertificate: isBadCertificate(attempt.error),
         };
-        const offered = { hop: turn.hop, ...newest };
+        const offered = {
+          hop: turn.hop,
+          ...newest,
+          frontPage: (this.forwarder.knowsFrontPage && !browser) || undefined,
+        };
         const newFields = { idempotent, robotsTxt: isRobotsTxt(request), block: block?.name, challenge, ...offered };
         turn = await this.#ask(asking, fields, newFields, countFailure).catch((error) => {
           if (!(error instanceof LeaseError) || error.reason === "InvalidRequest") throw error;
@@ -451,12 +521,13 @@ export class Turns<R extends { url: string; method: string }> {
       const error = reply.url.startsWith("http:") && forwarderError(reply.headers);
       if (error && !FATAL_REASONS.includes(error.reason)) throw error;
     } catch (error) {
-      if (sender.signal?.aborted || sender.isLocal?.(error)) throw error;
+      if (sender.signal?.aborted || error instanceof BadUrlError || sender.isLocal?.(error)) throw error;
       const hadNoEffect = error instanceof LeaseError && error.reason !== "NoResponse";
       return { error, hadNoEffect, report: { result: "Error" } };
     }
     const { status, headers } = reply;
     const { isGood, result, block } = this.judge(reply, behind);
+    if (!isGood || turn.action === "Control") await sender.keepCookies?.(request, reply);
     const retryAfterSeconds = block ? undefined : parseRetryAfter(`${headers["retry-after"]}`);
     // A block page with a status such as 200 does not show that the site has left a POST undone.
     const hadNoEffect = block ? status === 403 || status === 429 : (result ?? resultOf(status)) !== "Error";
@@ -469,6 +540,9 @@ export class Turns<R extends { url: string; method: string }> {
     let askedAt = Infinity;
     for (const start = performance.now(); ; ) {
       if (error) {
+        // Of all that we send, only the host comes from outside.
+        const isBadHost = error instanceof LeaseError && error.reason === "InvalidRequest";
+        if (isBadHost) throw new BadUrlError(`the forwarder refuses ${target} (${(error as LeaseError).message})`);
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
         const patience = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
@@ -541,6 +615,74 @@ export class Turns<R extends { url: string; method: string }> {
     const now = performance.now();
     asking.fallbackDeadline = Math.min(asking.fallbackDeadline, now + 1000 * (this.options.wait ?? Infinity));
     if (now >= asking.fallbackDeadline) throw error;
+  }
+
+  async #renew<T>(request: R, sender: Sender<R, T>, { deadline }: Asking): Promise<R> {
+    return sender.renew ? deadline.race(Promise.resolve(sender.renew(request))) : request;
+  }
+
+  async #renewControl<T>(host: string, sender: Sender<R, T>): Promise<R | undefined> {
+    const request = this.#nextControl(host);
+    try {
+      return request && sender.renew ? await sender.renew(request) : request;
+    } catch {
+      // A hook may refuse a page that is done already. That must not fail the page that is being tested.
+      return request;
+    }
+  }
+
+  /** All anonymous turns of a page send the same request, which `chosen` keeps, so that exits can be compared. */
+  #anonymousRequest<T>(failed: R, { frontPage }: Turn, sender: Sender<R, T>, chosen: Map<string, R>): R {
+    const key = `${new URL(failed.url).origin} ${Boolean(frontPage)}`;
+    let request = chosen.get(key);
+    if (!request) {
+      const page = frontPage ? undefined : (this.#nextControl(hostOf(failed.url)) ?? failed);
+      const anonymous = page && SAFE_METHODS.includes(page.method) ? withoutLogin(page) : frontPageOf(failed);
+      request = sender.isolate?.(anonymous) ?? anonymous;
+      chosen.set(key, request);
+    }
+    return request;
+  }
+
+  #cookiesOf(host: string): HostCookies {
+    const cookies = this.#cookies.get(host) ?? new HostCookies();
+    this.#cookies.set(host, cookies);
+    return cookies;
+  }
+
+  /** Whether a refused request goes through its exit once more, because the library's jar has got a new cookie. */
+  #repeatsWithCookie<T>(request: R, attempt: Attempt<T>, sender: Sender<R, T>): boolean {
+    if (sender.jar !== "Library" || !askedCookies(request, attempt).length) return false;
+    const isSafe = IDEMPOTENT_METHODS.includes(request.method) || (attempt.hadNoEffect && !sender.followsRedirects);
+    const isSoon = (attempt.report.retryAfterSeconds ?? 0) <= MAX_COOKIE_PAUSE_SECONDS;
+    return isSafe && isSoon && this.#cookiesOf(hostOf(request.url)).mayRepeat();
+  }
+
+  /** Whether the program gets a refusal at once, so that its own jar can store the new cookies. */
+  #offersCookie<T>(
+    request: R,
+    attempt: Attempt<T>,
+    turn: Turn,
+    sender: Sender<R, T>,
+    asking: Asking,
+    attempts: number,
+  ) {
+    const cookies = sender.jar === "Program" ? askedCookies(request, attempt) : [];
+    if (!cookies.length) return false;
+    const host = hostOf(request.url);
+    const page = { pageBeganAt: asking.beganAt, attempts, hasHostServed: this.#controls.has(host) };
+    return this.#cookiesOf(host).offer({ cookies, exit: proxyOf(turn), ...page });
+  }
+
+  /** We cannot read the program's jar, but we see what a good page puts into it. */
+  #followProgramsJar({ url, headers }: R, reply: Reply<unknown>, turn: Turn): void {
+    const host = hostOf(url);
+    const cookies = newCookies(headers, reply.setCookies);
+    this.#cookiesOf(host).noteSuccess(headers, proxyOf(turn), cookies);
+    const controls = this.#controls.get(host);
+    if (!controls || !cookies.length) return;
+    const update = (control: R) => ({ ...control, headers: withNewValues(control.headers ?? {}, headers, cookies) });
+    this.#controls.set(host, controls.map(update));
   }
 
   #remember(host: string, request: R): void {

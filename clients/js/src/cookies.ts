@@ -1,0 +1,154 @@
+// Some sites refuse a request, set a cookie, and serve whoever sends it back. Such a refusal is not the exit's fault.
+// But many defences also set a cookie when they ban an exit, so each remedy here is bounded. Times are in seconds.
+import { seconds } from "./crawl-log.js";
+import { Recent } from "./recent.js";
+
+/** The number of repetitions in a row that may fail despite a new cookie. */
+const MAX_FAILED_REPEATS = 3;
+/** The time after which a remedy that has not helped is tried again. */
+const TRY_AGAIN_SECONDS = 60;
+/** The attempts that a page gets while it is unknown whether the program has a jar. */
+const ATTEMPTS_WITHOUT_JAR = 3;
+/** The number of names or values that we remember for one host. */
+const MAX_COOKIES = 100;
+
+type Headers = Record<string, string>;
+export interface Cookie {
+  name: string;
+  value: string;
+}
+
+function parse(pair: string): Cookie {
+  const [name = "", ...value] = pair.split("=");
+  return { name: name.trim(), value: value.join("=").trim() };
+}
+
+function format({ name, value }: Cookie): string {
+  return `${name}=${value}`;
+}
+
+function isCookieHeader(name: string): boolean {
+  return name.toLowerCase() === "cookie";
+}
+
+function parseHeader(header = ""): Cookie[] {
+  return `${header}`.split(";").flatMap((pair) => (pair.trim() ? [parse(pair)] : []));
+}
+
+function cookiesOf(headers: Headers = {}): Cookie[] {
+  return Object.entries(headers).flatMap(([name, value]) => (isCookieHeader(name) ? parseHeader(value) : []));
+}
+
+function isDeletion(line: string): boolean {
+  const [, maxAge] = /;\s*max-age=(-?\d+)/i.exec(line) ?? [];
+  const [, expires = ""] = /;\s*expires=([^;]+)/i.exec(line) ?? [];
+  return maxAge ? Number(maxAge) <= 0 : Date.parse(expires) <= Date.now();
+}
+
+/** Returns the cookies that these lines of `Set-Cookie` set, and that the request has lacked or had with another value. */
+export function newCookies(headers: Headers | undefined, lines: string[] = []): Cookie[] {
+  if (!lines.length) return [];
+  const sent = cookiesOf(headers).map(format);
+  return lines
+    .filter((line) => !isDeletion(line))
+    .map((line) => parse(line.split(";")[0] ?? ""))
+    .filter((cookie) => cookie.name && !sent.includes(format(cookie)));
+}
+
+export function withCookieHeader(headers: Headers, cookie: string): Headers {
+  const name = Object.keys(headers).find(isCookieHeader) ?? "cookie";
+  return { ...headers, [name]: cookie };
+}
+
+/** Gives the headers of an earlier request the new values of the cookies that it shares with the request `sent`. */
+export function withNewValues(headers: Headers, sent: Headers | undefined, cookies: Cookie[]): Headers {
+  const shared = cookiesOf(sent).map(format);
+  const own = cookiesOf(headers);
+  const successorOf = (old: Cookie) => shared.includes(format(old)) && cookies.find(({ name }) => name === old.name);
+  if (!own.some(successorOf)) return headers;
+  return withCookieHeader(headers, own.map((old) => format(successorOf(old) || old)).join("; "));
+}
+
+/** The names of the cookies that each jar has from refusals alone. They are no sign of a login. */
+const namesFromRefusals = new WeakMap<object, Set<string>>();
+
+export function noteCookiesOfRefusal(jar: object, sent: Headers, lines: string[]): void {
+  const names = namesFromRefusals.get(jar) ?? new Set();
+  namesFromRefusals.set(jar, names);
+  const known = cookiesOf(sent).map(({ name }) => name);
+  for (const { name } of newCookies(sent, lines)) if (!known.includes(name)) names.add(name);
+}
+
+/** Whether this header, which comes from this jar, has a cookie that is not from a refusal. */
+export function mayHaveLogin(jar: object | undefined, header: string | undefined): boolean {
+  return parseHeader(header).some(({ name }) => !(jar && namesFromRefusals.get(jar)?.has(name)));
+}
+
+/** A refusal that the program has got because of its cookies. */
+interface Offer {
+  at: number;
+  exit: string;
+  cookies: Recent<string, true>;
+  /** When the program first sent one of these cookies back, which shows that it has a jar. */
+  returnedAt?: number;
+  /** Whether the exit that was refused has since been served with the cookie. */
+  hasHelped?: boolean;
+}
+
+/** A refusal with new cookies, and what is known about its page. */
+interface Refusal {
+  cookies: Cookie[];
+  exit: string;
+  pageBeganAt: number;
+  /** The attempts at the page, including this one. */
+  attempts: number;
+  hasHostServed: boolean;
+}
+
+/** What one host has shown about the cookies of its refusals. */
+export class HostCookies {
+  /** The cookies that good pages set too, so that the site cannot insist on them. */
+  readonly #routineNames = new Recent<string, true>(MAX_COOKIES);
+  #offer?: Offer;
+  #failedRepeats = 0;
+  #repeatFailedAt = -Infinity;
+
+  noteCall(headers: Headers | undefined, at: number): void {
+    if (this.#offer && this.#hasOfferedCookie(headers)) this.#offer.returnedAt ??= at;
+  }
+
+  noteSuccess(headers: Headers | undefined, exit: string, cookies: Cookie[]): void {
+    for (const { name } of cookies) this.#routineNames.set(name, true);
+    if (this.#offer?.exit === exit && this.#hasOfferedCookie(headers)) this.#offer.hasHelped = true;
+  }
+
+  /** Whether a request should be repeated through the same exit, once the library's jar has the new cookies. */
+  mayRepeat(): boolean {
+    return this.#failedRepeats < MAX_FAILED_REPEATS || seconds() > this.#repeatFailedAt + TRY_AGAIN_SECONDS;
+  }
+
+  noteRepeat(hasWorked: boolean): void {
+    this.#failedRepeats = hasWorked ? 0 : this.#failedRepeats + 1;
+    if (!hasWorked) this.#repeatFailedAt = seconds();
+  }
+
+  /** Decides whether the program gets this refusal, because only it can store the cookies and send them. */
+  offer({ cookies, exit, pageBeganAt, attempts, hasHostServed }: Refusal): boolean {
+    const last = this.#offer;
+    if (last && pageBeganAt < (last.returnedAt ?? last.at)) {
+      // This page was called before the program had the cookie, so our retries would never send it.
+      const isHopeless = !hasHostServed && attempts >= ATTEMPTS_WITHOUT_JAR;
+      if (last.returnedAt === undefined && !isHopeless) return false;
+    } else {
+      const isDue = !last || (last.returnedAt && (last.hasHelped || seconds() > last.at + TRY_AGAIN_SECONDS));
+      if (!isDue || cookies.every(({ name }) => this.#routineNames.has(name))) return false;
+      this.#offer = { at: seconds(), exit, cookies: new Recent(MAX_COOKIES) };
+    }
+    for (const cookie of cookies) this.#offer?.cookies.set(format(cookie), true);
+    return true;
+  }
+
+  #hasOfferedCookie(headers: Headers | undefined): boolean {
+    return cookiesOf(headers).some((cookie) => this.#offer?.cookies.has(format(cookie)));
+  }
+}

@@ -1,0 +1,56 @@
+// Crawlee 3 runs the program's hooks and adds the session's cookies before it calls its HTTP client. To repeat a
+// navigation, we let it do that again, and take the request that it would send.
+import type { Context } from "./crawlee-hooks.js";
+import type { GotRequest } from "./got.js";
+
+/** Our first hook adds this key to got's options, and Crawlee passes it on to the HTTP client. */
+export const ORIGIN = Symbol("origin");
+
+/** Where a navigation comes from. A control page is kept for long, so it must not hold on to its parsed document. */
+export interface Origin extends Pick<Context, "request" | "session"> {
+  context: WeakRef<Context>;
+  /** It is set if the request must not be sent, but only be passed to this function. */
+  take?(request: GotRequest): void;
+}
+
+/** The HTTP client ends a navigation with this error after it has passed the request to `take`. */
+export const TAKEN = new Error("this navigation has only built a request");
+
+export class Renewals {
+  /** Runs a navigation. It is missing if this version of Crawlee has no such method. */
+  navigate?: (context: Context) => Promise<void>;
+  readonly #takers = new WeakMap<Context, Origin["take"]>();
+  #latest?: Context;
+
+  /** Returns what our first hook adds to got's options. */
+  mark(context: Context): { [ORIGIN]?: Origin } {
+    if (!this.navigate) return {};
+    const { request, session } = context;
+    const take = this.#takers.get(context);
+    if (!take) this.#latest = context;
+    return { [ORIGIN]: { request, session, context: new WeakRef(context), take } };
+  }
+
+  isRenewal(context: Context): boolean {
+    return this.#takers.has(context);
+  }
+
+  /** Returns the request that Crawlee would now send for this navigation. */
+  async renew(origin: Origin): Promise<GotRequest> {
+    const context = { ...(origin.context.deref() ?? this.#latest), request: origin.request, session: origin.session };
+    const { state } = origin.request;
+    let taken: GotRequest | undefined;
+    this.#takers.set(context, (request) => {
+      taken = request;
+    });
+    try {
+      await this.navigate?.(context);
+    } catch (error) {
+      if (!taken) throw error;
+    } finally {
+      origin.request.state = state;
+    }
+    if (!taken) throw new Error("crawl-leases: this crawler has navigated without its HTTP client");
+    return { ...taken, [ORIGIN]: origin };
+  }
+}
