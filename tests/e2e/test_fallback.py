@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -222,3 +223,19 @@ def test_fetch_falls_back_in_node(shop, pool, section):
         assert paid_paths(shop) == pages("", 12, "search") and closed_pools(shop) == []
     assert usage(shop)["cost"] == pytest.approx(true_cost(shop), rel=0.15)
     assert usage(shop)["refusals"] == sum(visit.was_refused for visit in shop.visits)
+
+
+@pytest.mark.group("node")
+@pytest.mark.needs("npm")
+def test_a_page_waits_out_a_429_in_a_rotating_fallback_pool_in_node(web, shop):
+    paid_at = []
+
+    def policy(visit):
+        if visit.address in CHEAP:
+            return FORBIDDEN
+        paid_at.append(time.monotonic())
+        return (429, {"Retry-After": "5"}, "Later") if paid_at[-1] < paid_at[0] + 25 else None
+
+    shop.policy = policy
+    with two_pools(web, gateway=True) as pool, connect(pool.cheap) as forwarder:
+        run(forwarder, FETCH + "assert.equal((await leaseFetch({ tls })(url)).status, 200);", url=shop.https)

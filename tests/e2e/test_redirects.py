@@ -9,6 +9,7 @@ from crawling.run import crawl, pages
 from crawling.system import cooldowns
 from test_adapters import client, each_library
 
+from crawl_leases._rule.hops import HOP_RETRIES
 from crawl_leases.aiohttp import LeaseMiddleware, lease_session
 from crawl_leases.curl_cffi import LeaseSession as CurlSession
 from crawl_leases.httpx import LeaseTransport
@@ -208,7 +209,7 @@ def test_a_restart_follows_the_new_query_of_a_redirect(shop):
     shop.policy = policy
     with LeaseSession("six") as session:
         assert session.get(f"{shop.https}/file", verify=False).ok
-    assert [visit.path for visit in shop.visits].count("/download?token=1") == 1
+    assert [visit.path for visit in shop.visits].count("/download?token=1") == 1 + HOP_RETRIES
 
 
 def test_a_post_is_not_taken_for_the_hop_of_a_redirect(shop):

@@ -1,6 +1,6 @@
 //! Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect.
 
-use super::attempt::{Attempt, Kind, MAX_PAUSE};
+use super::attempt::{Attempt, MAX_PAUSE};
 use super::backoff::backoff;
 use super::table::{Owner, Row};
 
@@ -43,7 +43,7 @@ impl Hops {
             self.retries = HOP_RETRIES; // The redirect itself is the refusal.
             return Restart::FirstUrl;
         }
-        if attempt.kind != Kind::Forbidden {
+        if !attempt.is_block {
             return if row.pauses_exit {
                 Restart::Hop
             } else {
@@ -53,7 +53,7 @@ impl Hops {
         // A session would only meet this block again, and a control request will show whether the redirect is at fault.
         let may_be_page =
             row.owner == Owner::Unknown && attempt.has_control_page && self.retries < HOP_RETRIES;
-        if attempt.is_block && attempt.has_session && may_be_page {
+        if attempt.has_session && may_be_page {
             return Restart::Hop;
         }
         if attempt.has_session || attempt.exit != *redirected_exit {

@@ -5,6 +5,7 @@
 mod attempt;
 mod backoff;
 mod breaker;
+mod fallback_retries;
 mod fallbacks;
 mod hops;
 mod host;
@@ -19,9 +20,9 @@ mod tests;
 pub(crate) use self::attempt::{
     Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind, OtherLeases, RETRY_DEADLINE, Tie,
 };
-pub(crate) use self::backoff::{LeaseBackoff, backoff};
+pub(crate) use self::backoff::LeaseBackoff;
 pub(crate) use self::breaker::Success;
+pub(crate) use self::fallback_retries::FallbackRetries;
 pub(crate) use self::host::Host;
 pub(crate) use self::retries::Retries;
-pub(crate) use self::strikes::RATE_LIMITED_STRIKES;
 pub(crate) use self::table::{Decision, Owner};

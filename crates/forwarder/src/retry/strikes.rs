@@ -7,7 +7,7 @@ use super::host::Host;
 const STRIKES: u32 = 3;
 const BAD_STATUS_STRIKES: u32 = 2;
 /// The strikes of a page that is told to wait. They use none of its retries.
-pub(crate) const RATE_LIMITED_STRIKES: u32 = 11;
+const RATE_LIMITED_STRIKES: u32 = 11;
 /// All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and if it is told to wait.
 const ROBOTS_TXT_STRIKES: u32 = 2;
 const ROBOTS_TXT_RATE_LIMITED_STRIKES: u32 = 3;

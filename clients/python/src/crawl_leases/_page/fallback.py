@@ -6,16 +6,17 @@ take a case need the lock of the crawl.
 
 import logging
 import math
+import random
 from time import monotonic
 
 from .._lease.pace import Refusal
 from .._pool import Tried
 from .._responses.outcome import Result
-from .._rule.attempt import RETRY_DEADLINE
+from .._rule.attempt import Attempt, Kind
 from .._rule.backoff import NO_BACKOFF
-from .._rule.strikes import RATE_LIMITED_STRIKES
+from .._rule.fallback_retries import FallbackRetries
 from . import news
-from .case import Case, FailedAttempt, Ruling
+from .case import Case, FailedAttempt, Ruling, kind_of
 from .host_memory import HostMemory
 from .judge import FallbackOffer, Judge
 
@@ -37,7 +38,8 @@ class Fallback:
         self._causes: list[FailedAttempt] = []
         #: Whether the page is given up if these pools fail, and whether it has tried them before.
         self._is_last = self._was_tried = False
-        self._failing_since = math.inf
+        #: It exists once an attempt has failed in the present pool.
+        self._retries: FallbackRetries | None = None
         #: The exit of each failed attempt in the present pool.
         self._exits: list[str] = []
         self._waits_since = math.inf
@@ -59,7 +61,8 @@ class Fallback:
         """Returns the ruling with an immediate attempt in the first fallback pool."""
         self.pools, self._exits = self._next_pools(), []
         self._is_last, self._was_tried = not ruling.tries_again, True
-        self._waits_since = self._failing_since = math.inf
+        self._retries = None
+        self._waits_since = math.inf
         return ruling._replace(progress=ruling.progress._replace(is_urgent=True, waits_until=0), tries_again=True)
 
     def take_over(self, hop: "Fallback") -> None:
@@ -111,21 +114,27 @@ class Fallback:
             case.crawl.pool.reports.send_fallback_worked(case.wanted, cause.ticket.exit.pool)
 
     def _fail(self, case: Case, judge: Judge) -> Ruling:
-        ticket, outcome, pool, now = case.ticket, case.outcome, self.pools[0], monotonic()
-        progress = case.progress._replace(failed_at=now)
-        self._waits_since, self.waited, self._failing_since = math.inf, 0.0, min(self._failing_since, now)
-        may_wait = judge.waits_for_proxies and case.sent.may_repeat and now < self._failing_since + RETRY_DEADLINE
-        if outcome.is_proxy_at_fault and may_wait:
-            case.crawl.pool.feedback.set_backoff(ticket, ticket.backoff.after_failure(now))
+        ticket = case.ticket
+        outcome = case.outcome
+        pool = self.pools[0]
+        now = monotonic()
+        self._waits_since = math.inf
+        self.waited = 0.0
+        if self._retries is None:
+            cause = kind_of(self._cause.ticket, self._cause.outcome)
+            self._retries = FallbackRetries(case.memory.host.breaker.patience, cause)
+        ration = judge.fallback_attempts(case, is_pool_silent=self._is_pool_silent(case))
+        decision = self._retries.fail(_attempt_of(case, judge), ration)
+        if outcome.is_proxy_at_fault and judge.waits_for_proxies:
+            case.crawl.pool.feedback.set_backoff(ticket, decision.backoff)
             case.memory.warn("%s waits for fallback pool %s: %s", self._hostname, pool, outcome.answer)
-            return Ruling(progress._replace(waits_until=ticket.backoff.until), tries_again=True)
-        self._exits.append(ticket.exit.name)
-        attempts = judge.fallback_attempts(case, is_pool_silent=self._is_pool_silent(case))
-        if outcome.is_rate_limit and ticket.can_pause and not self._cause.outcome.is_rate_limit:
+        else:
+            self._exits.append(ticket.exit.name)
+        if decision.pauses_exit:
             refusal = Refusal(ticket.started, now, outcome.status, outcome.retry_after, is_unexplained=False)
             case.crawl.pool.reports.pause(ticket, refusal)
-            attempts = RATE_LIMITED_STRIKES
-        if len(self._exits) >= attempts:
+        progress = case.progress._replace(failed_at=now, waits_until=now + (decision.delay or 0))
+        if decision.delay is None:
             self._leave_pool()
         if not self.pools:
             judge.end_fallback(case, has_come=False)
@@ -144,8 +153,27 @@ class Fallback:
         return [pool for pool in self._cause.ticket.exit.next_pools if pool not in self._unusable]
 
     def _leave_pool(self) -> str:
-        self._exits, self._waits_since = [], math.inf
+        self._exits = []
+        self._retries = None
+        self._waits_since = math.inf
         return self.pools.pop(0)
 
     def _is_pool_silent(self, case: Case) -> bool:
         return case.memory.pools.is_silent(self._cause.ticket.exit.pool)
+
+
+def _attempt_of(case: Case, judge: Judge) -> Attempt:
+    """It leaves out logins and control requests, because no lease moves for a failure in a fallback pool."""
+    kind = kind_of(case.ticket, case.outcome)
+    return Attempt(
+        case.ticket.exit.name,
+        Kind.NO_TUNNEL if kind is Kind.PROXY_ERROR and not judge.waits_for_proxies else kind,
+        case.ticket.started,
+        case.ended,
+        case.outcome.status,
+        case.outcome.retry_after or 0,
+        is_gateway=not case.ticket.can_pause,
+        backoff=case.ticket.backoff,
+        may_repeat=case.sent.may_repeat,
+        jitter=random.random(),
+    )

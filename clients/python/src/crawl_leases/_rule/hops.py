@@ -7,7 +7,7 @@ that refuses everybody, other exits would be blamed for it.
 from enum import Enum, auto
 
 from .._lease.pace import MAX_PAUSE
-from .attempt import Attempt, Kind
+from .attempt import Attempt
 from .backoff import backoff
 from .table import Owner, Row
 
@@ -35,11 +35,11 @@ class Hops:
         if is_control_redirected or attempt.retry_after > MAX_PAUSE:
             self._retries = HOP_RETRIES  # The redirect itself is the refusal.
             return Restart.FIRST_URL
-        if attempt.kind is not Kind.FORBIDDEN:
+        if not attempt.is_block:
             return Restart.HOP if row.pauses_exit else self._take_retry(self._limit)
         # A session would only meet this block again, and a control request will show whether the redirect is at fault.
         may_be_page = row.owner is Owner.UNKNOWN and attempt.has_control_page and self._retries < HOP_RETRIES
-        if attempt.is_block and attempt.has_session and may_be_page:
+        if attempt.has_session and may_be_page:
             return Restart.HOP
         if attempt.has_session or attempt.exit != attempt.redirected_exit:
             return self._take_retry(1)

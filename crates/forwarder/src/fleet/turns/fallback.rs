@@ -8,9 +8,8 @@ use serde_json::json;
 
 use super::{Attempts, Reported};
 use crate::fleet::leases::await_replacement;
-use crate::fleet::pace::PATIENCE;
 use crate::refusal::{self, Refusal};
-use crate::retry::{IN_A_ROW, Kind, LeaseBackoff, RATE_LIMITED_STRIKES, backoff};
+use crate::retry::{FallbackRetries, IN_A_ROW, Kind, LeaseBackoff};
 
 /// Tells the client that its page is waiting for a fallback pool, so that it never gives the page up for this error.
 const WAIT_CAUSE: &str = "FallbackPool";
@@ -82,7 +81,8 @@ impl Attempts {
     }
 
     async fn try_pool(&mut self, pool: &str, cause: &Reported) -> Option<End> {
-        let (mut paid, mut failing_since, mut waits_since) = (0, None, self.fleet.clock.elapsed());
+        let mut retries = FallbackRetries::new(cause.attempt.kind);
+        let mut waits_since = self.fleet.clock.elapsed();
         loop {
             let last = match self.load(Some(pool)).await? {
                 Ok((_, last)) => last,
@@ -110,31 +110,25 @@ impl Attempts {
             if !last.attempt.may_repeat {
                 return None;
             }
-            if kind == Kind::ProxyError
-                && last.at < *failing_since.get_or_insert(last.at) + PATIENCE
-            {
-                self.back_off(&last).await;
-                continue;
+            let ration = cause.host.lock().rule.fallback_attempts(self.now());
+            let decision = self.fleet.with_backoff(last.lease, |lease| {
+                retries.fail(lease, &last.attempt, ration)
+            });
+            if kind == Kind::ProxyError {
+                self.report_broken_proxy(&last).await;
             }
-            paid += 1;
-            let mut most = cause.host.lock().rule.fallback_attempts(self.now());
-            if kind == Kind::RateLimited && cause.attempt.kind != kind && last.pacer().is_some() {
+            if decision.pauses_exit {
                 self.blame(&last, &last, false).await;
-                most = RATE_LIMITED_STRIKES;
             }
-            if paid >= most {
+            let Some(delay) = decision.delay else {
                 return Some(End::Failed);
-            }
+            };
+            self.not_before = last.at + Duration::from_secs_f64(delay);
         }
     }
 
-    /// A failure that is certainly the proxy's uses up no paid attempt.
-    async fn back_off(&mut self, last: &Reported) {
-        let failures = self.fleet.with_backoff(last.lease, |lease| {
-            lease.fail(last.attempt.ended);
-            lease.failures
-        });
-        self.not_before = last.at + Duration::from_secs_f64(backoff(failures));
+    async fn report_broken_proxy(&mut self, last: &Reported) {
+        let failures = self.fleet.with_backoff(last.lease, |lease| lease.failures);
         let failure = self.tell_of_proxy(last, failures);
         self.report(
             last,
