@@ -200,3 +200,23 @@ def test_kube_apiserver_sees_the_same_user(server: str) -> None:
     seen = python("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", b"{}")["status"]
     assert seen == kubectl("auth", "whoami", "-ojson")["status"]
     assert seen["userInfo"]["username"] == IMPERSONATION["as"]
+
+
+@pytest.mark.parametrize(
+    "cluster",
+    [{"certificate-authority": None}, {"certificate-authority": "bob.crt"}, {"tls-server-name": "other"}, "no TLS"],
+    ids=["no authority", "other authority", "other name", "no TLS"],
+)
+def test_the_plugins_do_not_retry_if_tls_fails(server: str, cluster: Fields | str) -> None:
+    with identity_server(None) as plain:
+        if isinstance(cluster, str):
+            configure(plain.replace("http:", "https:"), TOKEN, {})
+        else:
+            configure(server, TOKEN, cluster)
+        for command in (["kubectl-create-lease"], ["kubectl-px", "lease", "hold"]):
+            flags = ["--kubeconfig=config", "--pool=eu", "--site=shop.example.com"]
+            child = ["--", "true"] if "hold" in command else []
+            done = subprocess.run([*command, *flags, *child], capture_output=True, text=True, check=False)
+            # A retry would have printed a notice first.
+            assert done.stderr.startswith("Unable to connect to the server"), done.stderr
+            assert (done.returncode, len(done.stderr.splitlines())) == (1, 1), done.stderr

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crawl_api::lease::denial::LeaseDenial;
 use kube::core::Status;
-use runtime_kit::chain;
+use runtime_kit::{chain, tls};
 
 /// No error contains the password of a proxy.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +75,7 @@ impl Error {
             Self::Request {
                 error: error @ (kube::Error::Service(_) | kube::Error::HyperError(_)),
                 ..
-            } => !is_connection_refused(error),
+            } => !is_connection_refused(error) && !is_misconfigured(error),
             Self::Request { .. } => self
                 .status()
                 .is_some_and(|status| matches!(status.code, 429 | 500 | 502 | 503 | 504)),
@@ -134,6 +134,9 @@ impl Error {
         let text = self.to_string().replacen("ServiceError: ", "", 1);
         let error = match self.status() {
             Some(status) => kube::Error::Api(Box::new(status.clone())),
+            None if matches!(self, Self::Request { error, .. } if is_misconfigured(error)) => {
+                kube::Error::Service(Misconfigured(text).into())
+            },
             None => kube::Error::Service(io::Error::new(kind, text).into()),
         };
         Self::Request {
@@ -148,6 +151,36 @@ impl Error {
             problem: problem.into(),
         }
     }
+}
+
+/// The copy of an error for which [`is_misconfigured`] holds.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Misconfigured(String);
+
+/// Whether the request has not reached the server for a reason that waiting cannot mend: TLS fails, the kubeconfig's
+/// plugin gives no credentials, or the server's name does not exist.
+fn is_misconfigured(error: &kube::Error) -> bool {
+    let mut sources = std::iter::successors(std::error::Error::source(error), |it| it.source());
+    sources.any(|source| {
+        tls::is_mismatch(source)
+            || source.is::<kube::client::AuthError>()
+            || source.is::<Misconfigured>()
+            || source.downcast_ref().is_some_and(is_unknown_name)
+    })
+}
+
+/// The standard library passes on only the resolver's text. These are the texts of glibc, musl, macOS and Windows.
+fn is_unknown_name(error: &io::Error) -> bool {
+    let text = error.to_string();
+    [
+        "Name or service not known",
+        "Name does not resolve",
+        "nodename nor servname provided",
+        "No such host is known",
+    ]
+    .iter()
+    .any(|it| text.contains(it))
 }
 
 /// If true, the server has not received the request.

@@ -99,7 +99,7 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     }
 }
 
-fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+pub(crate) fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     // kube blames the private key for every problem of a client certificate.
     if let Some(RustlsTlsError::InvalidPrivateKey(cause)) = error.downcast_ref() {
         return Some(cause);

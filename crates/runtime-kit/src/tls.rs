@@ -33,6 +33,33 @@ pub fn install_default_provider() {
 pub(crate) const OLD_VERSION_REMEDY: &str = "the certificate is not of X.509 version 3: sign it again with an \
     extension, for example by adding -extfile <(echo basicConstraints=CA:FALSE) to openssl x509 -req; its key can stay";
 
+/// Whether this error says that the settings of a client and its server do not fit. For example, one of them does not
+/// accept the other's certificate, or the server speaks no TLS.
+pub fn is_mismatch(error: &(dyn std::error::Error + 'static)) -> bool {
+    use rustls::{AlertDescription as Alert, Error as Tls, InvalidMessage};
+
+    matches!(
+        crate::error_text::tls_error(error),
+        Some(
+            Tls::InvalidCertificate(_)
+                | Tls::InvalidMessage(InvalidMessage::InvalidContentType)
+                | Tls::PeerIncompatible(_)
+                | Tls::AlertReceived(
+                    Alert::BadCertificate
+                        | Alert::CertificateExpired
+                        | Alert::CertificateRequired
+                        | Alert::CertificateRevoked
+                        | Alert::CertificateUnknown
+                        | Alert::HandshakeFailure
+                        | Alert::ProtocolVersion
+                        | Alert::UnknownCA
+                        | Alert::UnrecognisedName
+                        | Alert::UnsupportedCertificate
+                )
+        )
+    )
+}
+
 /// Whether rustls has refused a certificate because it is of X.509 version 1 or 2.
 pub fn is_old_certificate_version(error: &rustls::Error) -> bool {
     // rustls does not export the type of this cause.
