@@ -11,8 +11,8 @@ if [ "${1:-}" = --optional ]; then
     shift
     [ "${CI:-}" = true ] || is_optional=true
 fi
-packages=(curl dante-server haproxy iproute2 jq libnss-wrapper microsocks nftables nginx openssl prometheus prometheus-redis-exporter
-    redis-server squid tinyproxy victoria-metrics)
+packages=(curl dante-server gallery-dl haproxy iproute2 jq libnss-wrapper microsocks nftables nginx openssl prometheus
+    prometheus-redis-exporter redis-server squid tinyproxy victoria-metrics wget)
 # Ubuntu has Chromium only as a snap.
 grep -qsx ID=ubuntu /etc/os-release || packages+=(chromium)
 [ "$#" -eq 0 ] || packages=("$@")

@@ -3,6 +3,8 @@
 //! Turns have their own path, because an older forwarder takes a `/report` without a result for a ban. A client can
 //! poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
 
+use std::time::Duration;
+
 use lease_client::{BlockName, RateRefusal, ReportResult};
 
 use crate::destination::Destination;
@@ -18,6 +20,8 @@ pub(crate) struct TurnRequest {
     pub(crate) redirect: Option<String>,
     /// Whether the client understands the action `Wait`.
     pub(crate) can_wait: bool,
+    /// It is set if the forwarder takes the turns itself. No attempt begins after this time.
+    pub(crate) own_deadline: Option<Duration>,
 }
 
 /// What a client reports about its turn.

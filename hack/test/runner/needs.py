@@ -99,6 +99,7 @@ def namespaces() -> str | None:
 NEEDS: dict[str, Need] = {
     "chromium": debian("chromium"),
     "dante": debian("dante-server", program("danted")),
+    "gallery-dl": debian("gallery-dl"),
     "go": program("go"),
     "haproxy": debian("haproxy"),
     "ipv6": ipv6,
@@ -123,6 +124,7 @@ NEEDS: dict[str, Need] = {
     "squid": debian("squid"),
     "tinyproxy": debian("tinyproxy"),
     "victoria-metrics": debian("victoria-metrics"),
+    "wget": debian("wget"),
 }
 
 

@@ -3,7 +3,6 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::extract::ConnectInfo;
 use axum::response::IntoResponse;
@@ -20,27 +19,38 @@ use crate::support::{TIMEOUT, wait_for};
 
 const ALLOWED_RATE: f64 = 4.0;
 
+struct LimitedSite {
+    address: SocketAddr,
+    /// The requests that it has accepted since its last refusal. The forwarder hides most refusals from its client.
+    in_a_row: Arc<Mutex<Option<usize>>>,
+}
+
 /// Starts a web server that allows each address [`ALLOWED_RATE`] requests a second, and as many at once.
-async fn limited_site(number: u8) -> SocketAddr {
+async fn limited_site(number: u8) -> LimitedSite {
     let listener = TcpListener::bind((Ipv4Addr::new(127, 0, 9, number), 0));
     let listener = listener.await.unwrap();
     let address = listener.local_addr().unwrap();
     let clock = SystemClock::shared();
     let buckets = Arc::new(Mutex::new(HashMap::<IpAddr, (f64, f64)>::new()));
+    let in_a_row = Arc::new(Mutex::new(None::<usize>));
+    let counted = Arc::clone(&in_a_row);
     let respond = async move |ConnectInfo(client): ConnectInfo<SocketAddr>| {
         let (now, mut buckets) = (clock.elapsed().as_secs_f64(), buckets.lock());
         let (tokens, at) = buckets.entry(client.ip()).or_insert((ALLOWED_RATE, now));
         (*tokens, *at) = (ALLOWED_RATE.min(*tokens + (now - *at) * ALLOWED_RATE), now);
+        let mut counted = counted.lock();
         if *tokens < 1.0 {
+            *counted = Some(0);
             return (StatusCode::TOO_MANY_REQUESTS, [("Retry-After", "1")]).into_response();
         }
         *tokens -= 1.0;
+        *counted = counted.map(|it| it + 1);
         StatusCode::OK.into_response()
     };
     let router = axum::Router::new().fallback(respond);
     let service = router.into_make_service_with_connect_info::<SocketAddr>();
     tokio::spawn(async move { axum::serve(listener, service).await });
-    address
+    LimitedSite { address, in_a_row }
 }
 
 /// Crawls with six requests at a time until the site has refused some, and then accepts 40 in a row, and until the crawl
@@ -48,24 +58,18 @@ async fn limited_site(number: u8) -> SocketAddr {
 async fn crawl_until_it_fits(
     forwarder: &Forwarder,
     user: &str,
-    site: SocketAddr,
+    site: &LimitedSite,
     wanted_exits: usize,
 ) {
-    let (refusals, in_a_row) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let exits = Mutex::new(HashSet::new());
     let work = async || {
-        while refusals.load(Ordering::Relaxed) == 0
-            || in_a_row.load(Ordering::Relaxed) < 40
-            || exits.lock().len() < wanted_exits
-        {
-            let head = forwarder.get(user, site).await;
-            if head.starts_with("HTTP/1.1 429") {
-                refusals.fetch_add(1, Ordering::Relaxed);
-                in_a_row.store(0, Ordering::Relaxed);
-            } else {
-                assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-                in_a_row.fetch_add(1, Ordering::Relaxed);
-            }
+        let fits = || site.in_a_row.lock().is_some_and(|it| it >= 40);
+        while !fits() || exits.lock().len() < wanted_exits {
+            let head = forwarder.get(user, site.address).await;
+            assert!(
+                head.starts_with("HTTP/1.1 200") || head.starts_with("HTTP/1.1 429"),
+                "{head}"
+            );
             let mut lines = head.lines();
             let exit = lines.find_map(|line| line.strip_prefix("Px-Exit-Ip: "));
             exits.lock().insert(exit.unwrap().to_owned());
@@ -82,14 +86,15 @@ async fn crawl_until_it_fits(
 async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_stays() {
     let fleet = Fleet::start("forwarder-pace", |pool| pool.replicas = 5).await;
     let forwarder = fleet.forwarder(&[]).await;
-    let (shop, other) = (limited_site(1).await, limited_site(2).await);
-    let account = format!("session=a,site={}", other.ip());
+    let shop = limited_site(1).await;
+    let other = limited_site(2).await;
+    let account = format!("session=a,site={}", other.address.ip());
     tokio::join!(
-        crawl_until_it_fits(&forwarder, "-", shop, 5),
-        crawl_until_it_fits(&forwarder, &account, other, 1)
+        crawl_until_it_fits(&forwarder, "-", &shop, 5),
+        crawl_until_it_fits(&forwarder, &account, &other, 1)
     );
     assert_eq!(fleet.cooldowns(), "");
-    let learned = wait_for("a learned rate", async || fleet.learned_rate(shop)).await;
+    let learned = wait_for("a learned rate", async || fleet.learned_rate(shop.address)).await;
     assert!(learned < 2.0 * ALLOWED_RATE, "{learned}");
 }
 

@@ -88,7 +88,12 @@ impl LeaseStrategy {
             .and_then(|it| it.block.as_ref());
         let block = report.spec.block.as_ref().or(of_failure);
         let is_refusal = matches!(report.event, Event::Refusal { .. } | Event::Ban { .. });
-        let status = report.spec.http_status.filter(|_| is_refusal);
+        // A report that is about no request has a status only to name the refusals among the counts.
+        let names_status = report.event == Event::Routine && report.spec.in_traffic == Some(true);
+        let status = report
+            .spec
+            .http_status
+            .filter(|it| is_refusal || (names_status && *it >= 400));
         if let Some(status) = status {
             self.traffic
                 .add_refusal_status(&binding.proxy_uid, site, status);

@@ -1,4 +1,4 @@
-//! Tells the user and the server about block pages.
+//! Tells the user and the server about block pages, and the server about the statuses of refusals.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::hosts::Extent;
 use super::shared::Fleet;
 use crate::blocks::describe_block;
 
-/// The server hears of the same block of an exit again after this time.
+/// The server hears of the same block or status of an exit again after this time.
 const NOTICE_INTERVAL: Duration = Duration::from_mins(1);
 
 impl Fleet {
@@ -38,24 +38,42 @@ impl Fleet {
         self.log.warn(&text, text.trim_end());
     }
 
-    /// Lets the server show the name of a block. This report counts as no request, and neither pauses nor bans the exit.
+    /// Lets the server show the name of a block.
     pub(super) fn name_block(&self, exit: &Exit, host: &str, block: BlockName) {
-        let (grant, now) = (exit.grant(), self.clock.elapsed());
-        let mut named = exit.named_blocks.lock();
+        let spec = LeaseReportSpec {
+            block: Some(block.to_string()),
+            ..LeaseReportSpec::default()
+        };
+        self.name_refusal(exit, host, block.to_string(), spec);
+    }
+
+    /// Lets the server show the status of a refusal. Otherwise it would know only those that have paused an exit.
+    pub(super) fn name_status(&self, exit: &Exit, host: &str, status: u16) {
+        let spec = LeaseReportSpec {
+            http_status: Some(status),
+            ..LeaseReportSpec::default()
+        };
+        self.name_refusal(exit, host, status.to_string(), spec);
+    }
+
+    /// This report counts as no request, and neither pauses nor bans the exit.
+    fn name_refusal(&self, exit: &Exit, host: &str, name: String, spec: LeaseReportSpec) {
+        let grant = exit.grant();
+        let now = self.clock.elapsed();
+        let mut named = exit.named_refusals.lock();
         named.retain(|_, at| now < *at + NOTICE_INTERVAL);
-        let key = (host.to_owned(), block);
+        let key = (host.to_owned(), name);
         // Servers before 0.4.0 name no pool in a lease, and would count this report as a success.
         if grant.pool.is_none() || named.contains_key(&key) {
             return;
         }
         named.insert(key, now);
         let spec = LeaseReportSpec {
-            block: Some(block.to_string()),
             target: Some(host.to_owned()),
             in_traffic: Some(true),
-            ..LeaseReportSpec::default()
+            ..spec
         };
-        // If this report is lost, a later block page causes another one.
+        // If this report is lost, a later refusal causes another one.
         exit.lease.report_later(&grant, spec);
     }
 }

@@ -322,7 +322,7 @@ async fn judge(
         } => {
             let is_dead = suspects_proxy && !is_alive(&usage.fleet, grant).await;
             let blame = if is_dead { Blame::Proxy } else { Blame::Nobody };
-            let problem = format!("the request was sent, and is not repeated: {problem}");
+            let problem = format!("the request was sent, but got no response: {problem}");
             (Kind::NoResponse, blame, problem)
         },
         AttemptError::Dial(error) => {

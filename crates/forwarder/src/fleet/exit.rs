@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crawl_api::target;
-use lease_client::{BlockName, Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts, Traffic};
+use lease_client::{Grant, HeldLease, Pacer, ProxyLeaseSpec, RequestCounts, Traffic};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -140,8 +140,8 @@ pub(crate) struct Exit {
     pub(super) peer: Mutex<PeerRecord>,
     /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
     pub(super) sees_refusals: AtomicBool,
-    /// When the server last heard that a host has sent this exit a block page.
-    pub(super) named_blocks: Mutex<HashMap<(String, BlockName), Duration>>,
+    /// When the server last heard that a host has sent this exit a certain block page or status.
+    pub(super) named_refusals: Mutex<HashMap<(String, String), Duration>>,
     view: watch::Sender<View>,
 }
 
@@ -172,7 +172,7 @@ impl Exit {
             turns: Mutex::default(),
             peer: Mutex::default(),
             sees_refusals: AtomicBool::new(false),
-            named_blocks: Mutex::default(),
+            named_refusals: Mutex::default(),
             view: watch::Sender::new(view),
         }
     }

@@ -41,8 +41,6 @@ pub(super) struct Hosts {
     records: HashMap<(Selection, String), SharedHost>,
     /// When hosts were given up that had served no page, the oldest first.
     given_up: VecDeque<(String, f64)>,
-    /// When each host last sent a block page to a client of plain HTTP.
-    blocked_at: HashMap<String, f64>,
     /// By proxy: when its latest successful request to any host began.
     worked_from: HashMap<String, f64>,
     /// The blocks of which the user has been warned.
@@ -85,17 +83,6 @@ impl Hosts {
 
     pub(super) fn has_worked_since(&self, proxy: &str, time: f64) -> bool {
         self.worked_from.get(proxy).is_some_and(|at| *at > time)
-    }
-
-    pub(super) fn record_block(&mut self, host: &str, now: f64) {
-        if self.blocked_at.insert(host.to_owned(), now).is_none() {
-            self.blocked_at.retain(|_, at| now < *at + RETRY_DEADLINE);
-        }
-    }
-
-    pub(super) fn sends_blocks(&self, host: &str, now: f64) -> bool {
-        let at = self.blocked_at.get(host);
-        at.is_some_and(|at| now < at + RETRY_DEADLINE)
     }
 
     /// Whether the user does not know yet that a block reaches so far. From now on, they count as warned.

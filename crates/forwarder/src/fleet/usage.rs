@@ -208,6 +208,22 @@ impl Usage {
         })
     }
 
+    /// Turns this request into the connection of a turn, and returns that turn, which now keeps the lease busy.
+    pub(super) fn split_off_turn(&mut self) -> Self {
+        self.is_pinned = true;
+        Self {
+            exit: Arc::clone(&self.exit),
+            fleet: Arc::clone(&self.fleet),
+            visit: Arc::clone(&self.visit),
+            turn: self.turn.take(),
+            is_pinned: false,
+            moved_from: None,
+            has_response: AtomicBool::new(false),
+            record: None,
+            ..*self
+        }
+    }
+
     /// From now on the connection counts in the log and the metrics.
     pub(super) fn set_open(&mut self, to: &Destination, client_port: u16) {
         self.record = self
@@ -231,6 +247,10 @@ impl Usage {
             (ReportResult::RateLimited | ReportResult::Banned | ReportResult::Error, None) => {
                 self.exit.count_refusal();
             },
+        }
+        if block.is_none() && !self.has_error_page && result_of(status) != ReportResult::Ok {
+            self.fleet
+                .name_status(&self.exit, &self.visit.to.host, status);
         }
         if let Some(record) = &mut self.record {
             (record.status, record.block) = (Some(status), block);

@@ -25,7 +25,7 @@ use super::{Client, control, headers, run_tunnel};
 use crate::block_table::MAX_BODY_BYTES;
 use crate::blocks::{BLOCK_HEADER, is_challenge};
 use crate::destination::Destination;
-use crate::fleet::{self, Attempt, OwnTurns, Usage, read_retry_after};
+use crate::fleet::{self, OwnTurns, Usage, read_retry_after};
 use crate::refusal::{Kind, Refusal};
 use crate::relay::Stream;
 use crate::turn_request::{self, result_of};
@@ -49,6 +49,13 @@ enum NoSiteResponse {
     Stale,
 }
 
+impl NoSiteResponse {
+    /// Whether the site may have cut the connection. After other errors, further exits have been tried already.
+    fn may_be_cut(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.kind == Kind::NoResponse)
+    }
+}
+
 impl From<Refusal> for NoSiteResponse {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
@@ -60,6 +67,24 @@ struct Answer {
     usage: Usage,
     response: Response<ReadAhead>,
     upstream: Upstream,
+}
+
+impl Answer {
+    /// Counts the request, which has `sent` bytes, and the head of the response.
+    fn count_head(&mut self, sent: usize) {
+        let response = &self.response;
+        self.usage
+            .set_status(response.status().as_u16(), response.body().block);
+        self.usage
+            .count(sent, headers::count_bytes(response.headers()).max(1));
+    }
+
+    /// Counts the part of the body that has probably arrived.
+    fn discard(self) {
+        let unread = usize::try_from(self.response.body().size_hint().lower());
+        self.usage
+            .count(0, unread.unwrap_or_default().min(MAX_BODY_BYTES));
+    }
 }
 
 /// The body of a response keeps its lease and its turn until its end.
@@ -220,11 +245,14 @@ impl Requests<'_> {
         let client_upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut request));
         let body_bytes = usize::try_from(request.body().size_hint().lower());
         let sent = headers::count_bytes(request.headers()) + body_bytes.unwrap_or_default();
+        let has_login = [header::COOKIE, header::AUTHORIZATION]
+            .iter()
+            .any(|name| request.headers().contains_key(name));
         let idle = self.upstream.lock().take();
         let (fleet, exchange) = (&self.client.fleet, Arc::clone(&self.exchange));
         let mut forwarding =
             Forwarding::new(request, idle, exchange, fleet.config.finds_known_blocks);
-        let mut turns = OwnTurns::new(fleet, self.client.caller(selection.clone()), to)
+        let mut turns = OwnTurns::new(fleet, self.client.caller(selection.clone()), to, has_login)
             .filter(|_| forwarding.is_safe() && !is_upgrade);
         let Answer {
             usage,
@@ -257,52 +285,49 @@ impl Requests<'_> {
         Ok(response.map(|body| body.map_frame(count).boxed_unsync()))
     }
 
-    /// Sends a request that has `sent` bytes. With `turns`, a block page is retried through other exits.
+    /// Sends a request that has `sent` bytes. With `turns`, a failure is retried through other exits. If that does not help,
+    /// the client gets the first response, because a repeated request may be refused for a used signature.
     async fn load(
         &self,
-        mut selection: Selection,
+        selection: Selection,
         to: &Destination,
         forwarding: &mut Forwarding,
         sent: usize,
-        turns: Option<&mut OwnTurns>,
+        mut turns: Option<&mut OwnTurns>,
     ) -> Result<Answer, NoSiteResponse> {
-        let Some(turns) = turns else {
-            return self.send(selection, to, forwarding, sent).await;
+        let mut kept = self.send(selection, to, forwarding).await;
+        let mut report = self.describe(&kept);
+        let may_be_of_site = kept.as_ref().err().is_none_or(NoSiteResponse::may_be_cut);
+        let usage = kept.as_mut().ok().map(|it| &mut it.usage);
+        let is_retried = match &mut turns {
+            Some(turns) if may_be_of_site => turns.begin(report, usage).await,
+            Some(_) | None => false,
         };
-        selection = turns.begin().await.unwrap_or(selection);
-        loop {
-            let result = self.send(selection, to, forwarding, sent).await;
-            let mut report = turn_request::Response {
-                is_last_attempt: !forwarding.may_repeat(),
-                ..Default::default()
-            };
-            match &result {
-                Ok(Answer { response, .. }) => {
-                    let status = response.status().as_u16();
-                    (report.result, report.status) = (Some(result_of(status)), Some(status));
-                    report.retry_after =
-                        read_retry_after(response.headers(), self.client.fleet.clock.now());
-                    if let Some(block) = response.body().block {
-                        report.set_block(block, is_challenge(block));
-                        report.is_last_attempt = false;
-                    }
-                },
-                Err(NoSiteResponse::Refused(_)) => report.result = Some(ReportResult::Error),
-                Err(NoSiteResponse::Stale) => return result,
-            }
-            let Some(next) = turns.retry(report).await else {
-                return result;
-            };
-            selection = next;
+        if let Ok(answer) = &mut kept {
+            answer.count_head(sent);
+        }
+        let Some(turns) = turns.filter(|_| is_retried) else {
+            return kept;
+        };
+        if let Ok(answer) = &mut kept {
+            // Its connection closes if the lease leaves this exit.
+            answer.response.body_mut().read_if_small().await;
+        }
+        while let Some(selection) = turns.retry(report).await {
             self.client.fleet.monitor.count_retry();
-            if let Ok(Answer {
-                usage, response, ..
-            }) = result
-            {
-                let unread = usize::try_from(response.body().size_hint().lower());
-                usage.count(0, unread.unwrap_or_default().min(MAX_BODY_BYTES));
+            let mut result = self.send(selection, to, forwarding).await;
+            report = self.describe(&result);
+            if let Ok(answer) = &mut result {
+                answer.count_head(sent);
+                if kept.is_err() || report.result == Some(ReportResult::Ok) {
+                    std::mem::swap(&mut kept, &mut result);
+                }
+            }
+            if let Ok(answer) = result {
+                answer.discard();
             }
         }
+        kept
     }
 
     async fn send(
@@ -310,21 +335,41 @@ impl Requests<'_> {
         selection: Selection,
         to: &Destination,
         forwarding: &mut Forwarding,
-        sent: usize,
     ) -> Result<Answer, NoSiteResponse> {
         let (fleet, caller) = (&self.client.fleet, self.client.caller(selection));
-        let (mut usage, outcome) = fleet::connect(fleet, caller, to, forwarding).await?;
+        let (usage, outcome) = fleet::connect(fleet, caller, to, forwarding).await?;
         let Outcome::Response(response) = outcome else {
             return Err(NoSiteResponse::Stale);
         };
         let (response, upstream) = *response;
-        usage.set_status(response.status().as_u16(), response.body().block);
-        usage.count(sent, headers::count_bytes(response.headers()).max(1));
         Ok(Answer {
             usage,
             response,
             upstream,
         })
+    }
+
+    /// Returns what a client that takes turns would report.
+    fn describe(&self, result: &Result<Answer, NoSiteResponse>) -> turn_request::Response {
+        let Ok(Answer { response, .. }) = result else {
+            return turn_request::Response {
+                result: Some(ReportResult::Error),
+                ..Default::default()
+            };
+        };
+        let status = response.status().as_u16();
+        let mut report = turn_request::Response {
+            result: Some(result_of(status)),
+            status: Some(status),
+            retry_after: read_retry_after(response.headers(), self.client.fleet.clock.now()),
+            ..Default::default()
+        };
+        if let Some(block) = response.body().block {
+            report.set_block(block, is_challenge(block));
+        }
+        // The client's next request may be one that cannot be retried, so its lease must get no exit on trial.
+        report.is_last_attempt = report.result == Some(ReportResult::Ok);
+        report
     }
 }
 

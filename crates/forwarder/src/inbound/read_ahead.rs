@@ -49,7 +49,10 @@ impl ReadAhead {
     }
 
     /// Returns the whole body, unless it is large, slow or broken.
-    async fn read_if_small(&mut self) -> Option<Vec<u8>> {
+    pub(super) async fn read_if_small(&mut self) -> Option<Vec<u8>> {
+        if self.error.is_some() {
+            return None;
+        }
         let limit = match self.size_hint().exact().map(usize::try_from) {
             None => STREAM_TIMEOUT,
             Some(Ok(1..=MAX_BODY_BYTES)) => SMALL_BODY_TIMEOUT,

@@ -120,6 +120,9 @@ pub(super) fn choose_for_retry<'a>(
         Some(Choice { id, lease, fitness })
     });
     let spreads = state.settings.spreads(&route.key);
+    // Retries add leases to a route. A client that sends one request at a time must not alternate between them, because
+    // it may have logged in. So it stays on the oldest one.
+    let stays = route.is_reported_crawl() && connection.tried.is_none() && !state.settings.rotates;
     choices.min_by_key(|Choice { id, lease, fitness }| {
         if !spreads {
             let is_main = usize::from(!lease.is_detour);
@@ -146,12 +149,12 @@ pub(super) fn choose_for_retry<'a>(
         } else {
             5
         };
-        let is_in_doubt = lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
+        let is_in_doubt = !stays && lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         Some((
             *fitness,
             lease.wait_for_turn(to, now) + RETRY_PATIENCE * doubts,
             (is_in_doubt, load),
-            lease.last_turn,
+            if stays { id.0 } else { lease.last_turn },
         ))
     })
 }

@@ -76,7 +76,7 @@ async fn after_the_error_page_of_a_proxy_only_a_safe_request_without_a_session_t
         ("GET", "flaky", "", "204", 2),
         ("POST", "flaky", "", "503 No\r\n", 1),
         ("GET", "flaky", ACCOUNT, "503 No\r\n", 1),
-        ("GET", "busy", "", "503 Busy", 1),
+        ("GET", "busy", "Cookie: login=1\r\n", "503 Busy", 1),
     ] {
         let forwarder = Forwarder::start("http", &[]).await;
         let request = format!("{method} http://a.example/{path} HTTP/1.1\r\n{login}\r\n");

@@ -14,6 +14,8 @@ use crate::turn_request::TurnRequest;
 
 /// A turn keeps its lease busy for at most this long, because its client may have died.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(2);
+/// The same for a turn of the forwarder itself, which lasts until the end of its download.
+const OWN_REPORT_TIMEOUT: Duration = Duration::from_hours(6);
 /// A client that waits comes back after this time, and later for each other open turn, so that thousands of pages can wait.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_DELAY_PER_TURN: Duration = Duration::from_millis(5);
@@ -23,6 +25,8 @@ pub(super) struct Client {
     fleet: Arc<Fleet>,
     reply: Option<TurnReply>,
     pub(super) can_wait: bool,
+    /// See [`TurnRequest::own_deadline`].
+    pub(super) own_deadline: Option<Duration>,
     /// Whether it has been told to wait, and has let another page take its place.
     is_aside: bool,
     /// Whether its last request asks for a turn at another page if this one has ended.
@@ -32,11 +36,17 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(fleet: Arc<Fleet>, reply: TurnReply, can_wait: bool) -> Self {
+    pub(super) fn new(
+        fleet: Arc<Fleet>,
+        reply: TurnReply,
+        can_wait: bool,
+        own_deadline: Option<Duration>,
+    ) -> Self {
         Self {
             fleet,
             reply: Some(reply),
             can_wait,
+            own_deadline,
             is_aside: false,
             has_next_page: false,
             failure: None,
@@ -53,9 +63,10 @@ impl Client {
         answer["id"] = id.clone().into();
         answer["failure"] = self.failure.take().into();
         self.fleet.table.lock().turns.insert(id.clone(), sender);
-        let limit = reply
-            .send(Ok(answer))
-            .map_or(Duration::ZERO, |()| REPORT_TIMEOUT);
+        let timeout = self
+            .own_deadline
+            .map_or(REPORT_TIMEOUT, |_| OWN_REPORT_TIMEOUT);
+        let limit = reply.send(Ok(answer)).map_or(Duration::ZERO, |()| timeout);
         let next = tokio::time::timeout(limit, next).await;
         self.fleet.table.lock().turns.remove(&id);
         let (request, reply) = next.ok()?.ok()?;

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use crawl_api::pace::MAX_PAUSE;
-use lease_client::{AfterReport, LeaseReportSpec};
+use lease_client::{AfterReport, Grant, LeaseReportSpec};
 use serde_json::json;
 
 use super::{Attempts, Reported};
+use crate::destination::Destination;
 use crate::fleet::leases::await_replacement;
+use crate::fleet::shared::Fleet;
 use crate::refusal::{self, Refusal};
 use crate::retry::{FallbackRetries, IN_A_ROW, Kind, LeaseBackoff};
 
@@ -23,20 +25,24 @@ enum End {
     NoLease,
 }
 
-impl Attempts {
-    /// Remembers that a page of the host has come through the pool of this exit.
-    pub(super) fn record_page(&self, page: &Reported) {
-        let (grant, now) = (page.exit.grant(), page.at);
-        let Some(pool) = grant
-            .pool
-            .clone()
-            .filter(|_| page.is_of_fallback || page.attempt.has_fallback)
-        else {
+impl Fleet {
+    /// Remembers that a page of the host has come through the pool of this grant.
+    pub(super) fn record_page_of_pool(&self, grant: &Grant, to: &Destination, now: Duration) {
+        let Some(pool) = grant.pool.clone() else {
             return;
         };
-        let pages = &mut self.fleet.table.lock().last_pages;
-        if pages.insert((pool, self.to.target.clone()), now).is_none() {
+        let pages = &mut self.table.lock().last_pages;
+        if pages.insert((pool, to.target.clone()), now).is_none() {
             pages.retain(|_, at| now < *at + MAX_PAUSE);
+        }
+    }
+}
+
+impl Attempts {
+    pub(super) fn record_page(&self, page: &Reported) {
+        if page.is_of_fallback || page.attempt.has_fallback {
+            self.fleet
+                .record_page_of_pool(&page.exit.grant(), &self.to, page.at);
         }
     }
 

@@ -43,7 +43,7 @@ pub(crate) async fn next_turn(
     caller: Caller,
     request: TurnRequest,
 ) -> Result<Value, Refusal> {
-    let mut answer = find_answer(fleet, caller, request).await?;
+    let mut answer = find_answer(fleet, caller, request, None).await?;
     answer["protocol"] = PROTOCOL.into();
     if let Some(fields) = answer.as_object_mut() {
         fields.retain(|name, value| !value.is_null() || name == "exitIP");
@@ -51,10 +51,12 @@ pub(crate) async fn next_turn(
     Ok(answer)
 }
 
+/// `first_turn` is that of a request which the forwarder has sent already.
 async fn find_answer(
     fleet: &Arc<Fleet>,
     caller: Caller,
     request: TurnRequest,
+    first_turn: Option<Usage>,
 ) -> Result<Value, Refusal> {
     if caller.selection.exit.is_some() {
         return Err(Kind::InvalidUserName
@@ -92,7 +94,13 @@ async fn find_answer(
     let host = fleet.hosts.lock().find(&selection, &to.host);
     let attempts = Attempts {
         fleet: Arc::clone(fleet),
-        client: Client::new(Arc::clone(fleet), reply, request.can_wait),
+        client: Client::new(
+            Arc::clone(fleet),
+            reply,
+            request.can_wait,
+            request.own_deadline,
+        ),
+        first_turn,
         client_port: caller.port,
         selection,
         first: to.clone(),
@@ -130,6 +138,7 @@ enum Restart {
 struct Attempts {
     fleet: Arc<Fleet>,
     client: Client,
+    first_turn: Option<Usage>,
     client_port: u16,
     selection: Selection,
     /// Where the page begins, and whether a request that must not be repeated was redirected there.

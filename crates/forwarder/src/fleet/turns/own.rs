@@ -1,18 +1,26 @@
-//! The forwarder takes turns itself for a client of plain HTTP whose host sends block pages. So the rule for failures retries
-//! them, and finds the exits that are blocked.
+//! The forwarder takes turns itself for a client of plain HTTP. So the rule for failures retries its requests, and finds the
+//! exits that are refused.
+//!
+//! A request becomes a turn only when it has failed. Until then, no circuit breaker or backoff holds it back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crawl_api::target;
 use tokio::sync::oneshot;
 
-use super::next_turn;
+use super::find_answer;
 use crate::destination::Destination;
 use crate::fleet::pace::MIN_WAIT;
 use crate::fleet::shared::Fleet;
-use crate::fleet::usage::Caller;
+use crate::fleet::usage::{Caller, Usage};
+use crate::retry::{Attempt, Kind, Retries};
 use crate::turn_request::{Response, TurnRequest};
 use crate::user::Selection;
+
+/// The time in which retries may begin. It is short, because the client has its own timeout and may have its own retries.
+/// A block page gets `--wait` instead, because the client would take it for the page.
+const RETRY_TIME: Duration = Duration::from_secs(3);
 
 /// The turns of one request. When this is dropped, the last response is reported.
 pub(crate) struct OwnTurns {
@@ -20,16 +28,28 @@ pub(crate) struct OwnTurns {
     selection: Selection,
     port: u16,
     to: Destination,
-    /// The client knows nothing of turns, so they end after `--wait`.
-    deadline: Option<Duration>,
+    /// Whether the site may have tied the request's cookie or login to an exit, so that another one would get a login form.
+    may_be_tied: bool,
+    began_at: Duration,
+    /// No retry begins after this time.
+    deadline: Duration,
     /// It has an ID while a turn is open.
     report: TurnRequest,
 }
 
 impl OwnTurns {
     /// Returns `None` for a client that keeps its exit or takes turns itself.
-    pub(crate) fn new(fleet: &Arc<Fleet>, caller: Caller, to: &Destination) -> Option<Self> {
-        let Caller { selection, port } = caller;
+    pub(crate) fn new(
+        fleet: &Arc<Fleet>,
+        caller: Caller,
+        to: &Destination,
+        has_login: bool,
+    ) -> Option<Self> {
+        let Caller {
+            mut selection,
+            port,
+        } = caller;
+        fleet.settings.normalize(&mut selection.pool);
         let names = [&selection.session, &selection.site, &selection.exit];
         let may_move = names.iter().all(|it| it.is_none()) && !fleet.config.keeps_one_exit();
         may_move.then(|| Self {
@@ -37,53 +57,101 @@ impl OwnTurns {
             selection,
             port,
             to: to.clone(),
-            deadline: None,
+            may_be_tied: has_login && !fleet.config.rotates,
+            began_at: fleet.clock.elapsed(),
+            deadline: Duration::ZERO,
             report: TurnRequest::default(),
         })
     }
 
-    /// Returns the user name for the first attempt, if the host has recently sent a block page.
-    pub(crate) async fn begin(&mut self) -> Option<Selection> {
-        let now = self.fleet.clock.elapsed().as_secs_f64();
-        if !self.fleet.hosts.lock().sends_blocks(&self.to.host, now) {
-            return None;
+    /// Tells the rule about the first attempt, which has a `usage` if a response has come. Returns whether it is retried.
+    pub(crate) async fn begin(&mut self, response: Response, usage: Option<&mut Usage>) -> bool {
+        // Other exits have been tried already after the error page of a proxy.
+        if usage.as_ref().is_some_and(|it| it.has_error_page) {
+            return false;
         }
-        Box::pin(self.ask()).await
+        if response.kind() == Kind::Ok {
+            if let Some(usage) = usage {
+                self.record_success(usage);
+            }
+            return false;
+        }
+        let time = match response.block {
+            Some(_) => self.fleet.settings.wait.max(MIN_WAIT),
+            None if self.may_be_tied => return false,
+            None => RETRY_TIME,
+        };
+        self.deadline = self.fleet.clock.elapsed() + time;
+        // The rule must not pause a lease that was borrowed from another site.
+        if let Some(usage) = usage.filter(|it| self.is_for_site(it)) {
+            Box::pin(self.ask(Some(usage.split_off_turn()))).await;
+        }
+        true
     }
 
-    /// Returns the user name for the next attempt, or `None` if the client gets this response.
+    /// Returns the user name for the next attempt, or `None` if there is none.
     pub(crate) async fn retry(&mut self, response: Response) -> Option<Selection> {
-        if response.block.is_some() {
-            let now = self.fleet.clock.elapsed().as_secs_f64();
-            self.fleet.hosts.lock().record_block(&self.to.host, now);
-        }
         if self.report.id.is_some() {
             self.report.response = response;
-        } else if response.block.is_none() || self.deadline.is_some() {
+        }
+        if response.kind() == Kind::Ok {
             return None;
         }
-        if response.is_last_attempt {
-            return None;
-        }
-        Box::pin(self.ask()).await
+        Box::pin(self.ask(None)).await
     }
 
-    async fn ask(&mut self) -> Option<Selection> {
-        let (fleet, now) = (&self.fleet, self.fleet.clock.elapsed());
-        let deadline = *self
-            .deadline
-            .get_or_insert_with(|| now + fleet.settings.wait.max(MIN_WAIT));
+    fn is_for_site(&self, usage: &Usage) -> bool {
+        let site = usage.exit.spec.target.as_deref().map(target::domain_of);
+        site == Some(&self.to.domain)
+    }
+
+    /// Without its successes, the rule would take a host with some forbidden pages for one that is closed.
+    fn record_success(&self, usage: &Usage) {
+        let fleet = &self.fleet;
+        let visit = &usage.visit;
+        let now = fleet.clock.elapsed();
+        let can_pause = usage.exit.pacer.as_ref().is_some_and(|it| it.can_pause());
+        let attempt = Attempt {
+            exit: if can_pause {
+                visit.exit.address().to_owned()
+            } else {
+                visit.exit.name()
+            },
+            started: self.began_at.as_secs_f64(),
+            ended: now.as_secs_f64(),
+            ..Attempt::default()
+        };
+        let host = fleet.hosts.lock().find(&self.selection, &self.to.host);
+        let rule = &mut host.lock().rule;
+        fleet.with_backoff(visit.lease, |lease| {
+            Retries::default().succeed(rule, lease, &attempt);
+        });
+        if !self.is_for_site(usage) {
+            return;
+        }
+        fleet.table.lock().state.record_response(visit.lease, None);
+        let grant = usage.exit.grant();
+        if !grant.fallback_pools.is_empty() {
+            fleet.record_page_of_pool(&grant, &self.to, now);
+        }
+        let mut turns = usage.exit.turns.lock();
+        turns.worked_from = turns.worked_from.max(Some(self.began_at));
+    }
+
+    async fn ask(&mut self, first_turn: Option<Usage>) -> Option<Selection> {
+        let fleet = &self.fleet;
         let mut request = std::mem::take(&mut self.report);
         request.next = request.id.is_none().then(|| self.to.clone());
+        request.own_deadline = Some(self.deadline);
         let caller = Caller {
             selection: self.selection.clone(),
             port: self.port,
         };
-        // Without a turn, the client gets the last response, or its request is sent as usual and meets the same error.
+        let time_left = self.deadline.saturating_sub(fleet.clock.elapsed());
         let answer = tokio::select! {
             biased;
-            answer = next_turn(fleet, caller, request) => answer.ok()?,
-            () = fleet.clock.sleep(deadline.saturating_sub(now)) => return None,
+            answer = find_answer(fleet, caller, request, first_turn) => answer.ok()?,
+            () = fleet.clock.sleep(time_left) => return None,
         };
         let text = |name: &str| Some(answer.get(name)?.as_str()?.to_owned());
         self.report.id = text("id");

@@ -81,6 +81,16 @@ impl Attempts {
 
     /// Returns when the next request may start.
     pub(super) async fn take_turn(&mut self, pool: Option<&str>) -> Option<Result<Usage, Refusal>> {
+        if let Some(usage) = self.first_turn.take() {
+            return Some(Ok(usage));
+        }
+        if self
+            .client
+            .own_deadline
+            .is_some_and(|it| it < self.not_before)
+        {
+            return None;
+        }
         loop {
             let backoff = self.not_before.saturating_sub(self.fleet.clock.elapsed());
             if !backoff.is_zero() {
