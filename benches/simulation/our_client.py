@@ -96,6 +96,12 @@ class _Library(Library[Request, Response, Transport]):
     def follows(self, request: Request, first: Request, redirect: Response) -> bool:
         return request.call is first.call
 
+    def keep_cookies(self, request: Request, response: Response) -> None:
+        response.keep_cookie()
+
+    def renew(self, request: Request) -> Request:
+        return request.renewed()
+
     def without_login(self, request: Request) -> Request:
         return replace(request, headers={})
 

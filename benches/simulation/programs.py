@@ -5,7 +5,7 @@ from typing import Protocol
 from urllib.parse import urljoin
 
 from . import clock
-from .world.messages import Request, Response
+from .world.messages import Request, Response, Sender
 from .world.sites import LOGIN_FORM, LOGIN_PATH, PASS_PATH, TOKEN_PATH
 
 
@@ -16,23 +16,23 @@ class HttpClient(Protocol):
     async def close(self) -> None: ...
 
 
-class Session:
+class Session(Sender):
     """Follows redirects and keeps the latest cookie."""
 
     def __init__(self, client: HttpClient, timeout: float, record_call: Callable[[float], None]) -> None:
+        super().__init__()
         self._client, self._timeout, self._record_call = client, timeout, record_call
-        self.headers: dict[str, str] = {}
 
-    async def request(self, method: str, url: str) -> Response:
+    async def request(self, method: str, url: str, *, is_signed: bool = False) -> Response:
         started = clock.elapsed()
+        headers = self.headers | (self.sign() if is_signed else {})
         try:
-            response = await self._client.send(Request(method, url, self.headers.copy(), self._timeout))
+            response = await self._client.send(Request(method, url, headers, self._timeout, sender=self))
             while hop := response.next_hop():
                 response = await self._client.send(hop)
         finally:
             self._record_call(clock.elapsed() - started)
-        if cookie := response.headers.get("set-cookie"):
-            self.headers["cookie"] = cookie
+        response.keep_cookie()
         return response
 
 
@@ -41,6 +41,10 @@ Program = Callable[[Session, str], Awaitable[Response]]
 
 async def get(session: Session, url: str) -> Response:
     return await session.request("GET", url)
+
+
+async def get_signed(session: Session, url: str) -> Response:
+    return await session.request("GET", url, is_signed=True)
 
 
 async def post(session: Session, url: str) -> Response:

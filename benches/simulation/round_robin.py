@@ -20,6 +20,8 @@ class RoundRobin:
                 response = await next(self._turns).send(request)
                 if response.status != 429 and response.status < 500:
                     return response
+                response.keep_cookie()
+            request = request.renewed()
         return await next(self._turns).send(request)
 
     async def close(self) -> None:

@@ -25,7 +25,7 @@ from test_docs import code_blocks
 from test_forwarder import installed_chromium, with_installed_chromium
 from test_nodejs import CRAWLEE, launch_options, requests_for, run
 
-from crawl_leases import ConfigurationError, PageRefused, lease
+from crawl_leases import ApiError, ConfigurationError, PageRefused, lease
 from crawl_leases._pool import slots
 from crawl_leases.playwright import alease_context, lease_context
 
@@ -169,6 +169,15 @@ def test_a_browser_gives_up_if_every_exit_is_redirected_to_a_block_page(browser,
     with lease_context(browser, pool, retries=3) as context, pytest.raises(PageRefused, match="google"):
         context.new_page().goto(shop.https)
     assert cooldowns(shop) == set()
+
+
+@pytest.mark.needs("chromium")
+def test_a_host_that_cannot_be_leased_raises_the_error_of_playwright(browser, shop):
+    with lease_context(browser, "six") as context:
+        page = context.new_page()
+        with pytest.raises(Error, match=r"spec\.target") as raised:
+            page.goto("https://a-.shop.test/")
+        assert isinstance(raised.value, ApiError) and page.goto(shop.https).ok
 
 
 @pytest.mark.needs("chromium")

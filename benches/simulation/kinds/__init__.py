@@ -1,5 +1,13 @@
 """All kinds of case. Each is a function that draws a scenario from a seed."""
 
-from . import bad_luck, benchmarks, combinations, gateways, ordinary, special
+from . import bad_luck, benchmarks, combinations, gateways, ordinary, repetitions, special
 
-KINDS = benchmarks.KINDS | ordinary.KINDS | combinations.KINDS | special.KINDS | bad_luck.KINDS | gateways.KINDS
+KINDS = (
+    benchmarks.KINDS
+    | ordinary.KINDS
+    | combinations.KINDS
+    | special.KINDS
+    | bad_luck.KINDS
+    | gateways.KINDS
+    | repetitions.KINDS
+)

@@ -2,11 +2,25 @@
 
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
+from itertools import count
 from urllib.parse import urljoin, urlsplit
 
 from crawling.failures.answers import Answer
 
 MAX_REDIRECTS = 10
+#: The header that has a request's signature.
+NONCE = "x-nonce"
+
+
+class Sender:
+    """The state of a library's session. Its jar keeps only the latest cookie."""
+
+    def __init__(self) -> None:
+        self.headers: dict[str, str] = {}
+        self._nonces = count()
+
+    def sign(self) -> dict[str, str]:
+        return {NONCE: str(next(self._nonces))}
 
 
 @dataclass(frozen=True)
@@ -19,6 +33,13 @@ class Request:
     call: object = field(default_factory=object)
     redirects: int = 0
     follows_redirects: bool = True
+    sender: Sender = field(default_factory=Sender)
+
+    def renewed(self) -> "Request":
+        """Returns what the library would send now."""
+        cookie = {name: value for name, value in self.sender.headers.items() if name == "cookie"}
+        signature = self.sender.sign() if NONCE in self.headers and not self.redirects else {}
+        return replace(self, headers=self.headers | cookie | signature)
 
     @property
     def host(self) -> str:
@@ -51,6 +72,10 @@ class Response:
     @classmethod
     def redirect(cls, request: Request, location: str) -> "Response":
         return cls(request, HTTPStatus.FOUND.value, "", {"location": location})
+
+    def keep_cookie(self) -> None:
+        if cookie := self.headers.get("set-cookie"):
+            self.request.sender.headers["cookie"] = cookie
 
     def next_hop(self) -> Request | None:
         request = self.request

@@ -21,7 +21,7 @@ from crawlee.http_clients import HttpClient
 from yarl import URL
 
 from ._private import crawlee as private
-from .errors import LeaseError, PageRefused
+from .errors import LeaseError, PageRefused, UnusableUrl
 
 log = logging.getLogger("crawl_leases")
 
@@ -103,6 +103,7 @@ class _Files:
                     site.pause = min(2 * site.pause, MAX_PAUSE)
                     await self._read(site)
             if site.error:
+                request.no_retry |= isinstance(site.error, UnusableUrl)
                 raise site.error.with_traceback(None)
             if not (site.file or site.has_worked) and site.refusals >= REFUSALS_BEFORE_TRIAL:
                 return

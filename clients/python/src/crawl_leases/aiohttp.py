@@ -22,7 +22,7 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from ._adapter import front_page
+from ._adapter import front_page, renewal
 from ._adapter.adapter import Adapter, Options
 from ._adapter.library import Library
 from ._blocks.known import MAX_BODY_BYTES
@@ -34,15 +34,20 @@ from ._private import aiohttp as private
 from ._responses.meter import Meter, content_length
 from ._responses.outcome import REDIRECTS
 from ._responses.proxy_errors import TunnelFailure, record_failure
-from .errors import ConfigurationError
+from .errors import ApiError, ConfigurationError, UnusableUrl
 
 #: A total timeout would include the wait for a proxy. Only `connect` ends a CONNECT that hangs.
 TIMEOUT = aiohttp.ClientTimeout(total=None, connect=180, sock_connect=30, sock_read=180)
 #: A body that has not ended so many seconds after its headers counts as a stream, and not as a possible block page.
 BODY_SECONDS = 2.0
 
-_Request = tuple[ClientRequest, ClientHandlerType]
+#: The list has the cookies that the request has besides those of the jar.
+_Request = tuple[ClientRequest, ClientHandlerType, list[str]]
 _Transport = tuple[URL, Exit, WeakSet[Any]]
+
+
+class _InvalidURL(UnusableUrl, aiohttp.InvalidUrlClientError):
+    pass
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
@@ -64,7 +69,7 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
                 protocol.close()
 
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> ClientResponse:
-        (url, exit, protocols), (original, handler) = transport, request
+        (url, exit, protocols), (original, handler, _) = transport, request
         # aiohttp adds the login to the headers, where the next proxy must not find it.
         attempt = copy(original)
         attempt.headers = original.headers.copy()
@@ -109,15 +114,29 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
     def follows(self, request: _Request, first: _Request, redirect: ClientResponse) -> bool:
         return private.is_same_call(request[0], first[0], redirect)
 
+    def set_cookie(self, response: ClientResponse) -> str:
+        return ", ".join(response.headers.getall("Set-Cookie", ()))
+
+    def keep_cookies(self, request: _Request, response: ClientResponse) -> None:
+        request[0].session.cookie_jar.update_cookies(response.cookies, response.url)
+
+    def renew(self, request: _Request) -> _Request:
+        """The middlewares after ours run again anyway. Those before it cannot."""
+        original, handler, own_cookies = request
+        renewed = copy(original)
+        renewed.headers = original.headers.copy()
+        renewal.set_cookies(renewed.headers, own_cookies, _cookies_for(original))
+        return renewed, handler, own_cookies
+
     def without_login(self, request: _Request) -> _Request:
         anonymous = copy(request[0])
         anonymous.headers = anonymous.headers.copy()
         for name in LOGIN_HEADERS:
             anonymous.headers.popall(name, None)
-        return anonymous, request[1]
+        return anonymous, request[1], []
 
     def front_page(self, request: _Request) -> _Request:
-        page, handler = request
+        page, handler, _ = request
         front = type(page)(
             "GET",
             page.url.origin().with_path("/"),
@@ -130,7 +149,7 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             ssl=page.ssl,
             server_hostname=page.server_hostname,
         )
-        return front, handler
+        return front, handler, []
 
     def replace_request(self, hop: _Request, earlier: _Request, response: ClientResponse) -> None:
         """The session would take a relative Location for one of the hop."""
@@ -146,10 +165,20 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         """It is both a TimeoutError and a ClientError."""
         return aiohttp.ServerTimeoutError(message)
 
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        error = _InvalidURL.of(refusal)
+        aiohttp.InvalidURL.__init__(error, url, str(refusal))
+        return error
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(
             error, aiohttp.ClientConnectorError | aiohttp.ClientHttpProxyError | aiohttp.ConnectionTimeoutError
         )
+
+
+def _cookies_for(request: ClientRequest) -> str:
+    morsels = request.session.cookie_jar.filter_cookies(request.url)
+    return "; ".join(f"{name}={morsel.coded_value}" for name, morsel in morsels.items())
 
 
 def _end_body_at_deadline(response: ClientResponse) -> None:
@@ -208,7 +237,9 @@ class LeaseMiddleware:
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
         # A GET may become a control request when its files are closed.
         can_resend = _can_resend(request.body, from_files=request.method not in SAFE_METHODS)
-        return await self._adapter.fetch((request, handler), request.method, str(request.url), can_resend=can_resend)
+        header = request.headers.get("Cookie")
+        sent = request, handler, renewal.own_cookies(header, _cookies_for(request)) if header else []
+        return await self._adapter.fetch(sent, request.method, str(request.url), can_resend=can_resend)
 
     async def close(self) -> None:
         """Releases the leases."""
@@ -226,11 +257,15 @@ class _ProxiedRequest(ClientRequest):
 
 @asynccontextmanager
 async def lease_session(leases: LeaseMiddleware, **arguments: Any) -> AsyncIterator[aiohttp.ClientSession]:
-    """A `ClientSession` with these arguments that uses the leases, and releases them in the end."""
+    """A `ClientSession` with these arguments that uses the leases, and releases them in the end.
+
+    They come after all `middlewares`, unless these include them. A middleware after them runs for each attempt.
+    """
     arguments = {"timeout": TIMEOUT, **arguments}
     request_class = arguments.get("request_class", ClientRequest)
     arguments["request_class"] = type(request_class.__name__, (_ProxiedRequest, request_class), {})
-    arguments["middlewares"] = (*arguments.get("middlewares", ()), leases)
+    middlewares = tuple(arguments.get("middlewares", ()))
+    arguments["middlewares"] = middlewares if leases in middlewares else (*middlewares, leases)
     try:
         async with aiohttp.ClientSession(**arguments) as session:
             yield session

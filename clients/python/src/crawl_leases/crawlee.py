@@ -30,7 +30,7 @@ from ._lease.exit import Secret
 from ._page.case import IDEMPOTENT
 from ._pool import Ticket
 from ._responses.meter import Meter, content_length
-from .errors import ConfigurationError
+from .errors import ApiError, ConfigurationError, UnusableUrl
 
 C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])
 
@@ -42,6 +42,10 @@ USUAL_COMPRESSION = 4
 MAX_REDIRECTS = 20
 
 _Transport = tuple[HttpClient, ProxyInfo]
+
+
+class _InvalidURL(UnusableUrl, impit.InvalidURL):
+    pass
 
 
 class _Crawlee(Library[Hop, HttpResponse, _Transport]):
@@ -116,6 +120,9 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
 
     def is_streaming(self, response: HttpResponse) -> bool:
         return hasattr(response, "lease_stream")
+
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        return _InvalidURL.of(refusal)
 
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error.__cause__ or error, impit.ConnectError | impit.ProxyError)

@@ -12,7 +12,7 @@ from . import _versions
 
 _versions.require("curl_cffi")
 
-from curl_cffi import AsyncSession, CurlInfo, Response, Session
+from curl_cffi import AsyncSession, Response, Session
 from curl_cffi.requests.exceptions import SessionClosed
 from curl_cffi.requests.session import BaseSession
 
@@ -42,9 +42,7 @@ class _Leases:
             response: Any = await self._adapter.fetch(
                 request, request.method, request.url, can_resend=request.can_resend, is_stream=is_stream
             )
-            # The cookies of refused attempts never get here.
-            if not (session.discard_cookies or arguments.get("discard_cookies")):
-                session.cookies.update_cookies_from_curl_changes(response.infos[CurlInfo.COOKIECHANGES])
+            request.keep_cookies(response)
             if not request.target_of(response):
                 break
             await self._library.discard(response)

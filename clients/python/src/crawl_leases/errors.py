@@ -1,7 +1,7 @@
 """Exceptions of this package. All of them are a `LeaseError`."""
 
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, Self, TypeGuard
 
 
 class LeaseError(Exception):
@@ -13,7 +13,10 @@ class LeaseError(Exception):
 
 
 def _restore(kind: type[LeaseError], args: tuple[Any, ...]) -> LeaseError:
-    return kind.__new__(kind, *args)
+    error = kind.__new__(kind, *args)
+    # An OSError leaves this to its constructor.
+    error.args = args
+    return error
 
 
 class ConfigurationError(LeaseError):
@@ -48,6 +51,18 @@ class ApiError(LeaseError):
         self.fields = frozenset(fields)
         #: Seconds after which another attempt may succeed, or 0 if the server has not said so.
         self.retry_after = retry_after
+
+
+class UnusableUrl(ApiError):
+    """No lease can have the host of a URL as its target. Each adapter mixes in its library's error for a bad URL."""
+
+    @classmethod
+    def of(cls, refusal: ApiError) -> Self:
+        return cls(refusal.status, refusal.reason, str(refusal), causes=refusal.causes, fields=refusal.fields)
+
+    @staticmethod
+    def is_cause_of(error: BaseException) -> TypeGuard[ApiError]:
+        return isinstance(error, ApiError) and "spec.target" in error.fields
 
 
 class NoProxyAvailable(ApiError):

@@ -23,6 +23,7 @@ from ._adapter.adapter import Adapter, Options, run_blocking
 from ._adapter.library import Library, twin_of
 from ._adapter.uploads import position_in
 from ._blocks.known import decompress
+from ._httpx_caller import Caller
 from ._httpx_deadline import ShrinkingTimeouts, read_until_deadline
 from ._page.case import SAFE_METHODS
 from ._page.deadline import running_deadline
@@ -30,12 +31,18 @@ from ._pool import LOGIN_HEADERS, Ticket
 from ._private import httpx as private
 from ._responses.meter import Meter
 from ._responses.proxy_errors import TunnelFailure, record_failure
-from .errors import ConfigurationError
+from .errors import ApiError, ConfigurationError, UnusableUrl
 
 T = TypeVar("T")
 
 #: The files of each upload, and where its body begins in them.
 _positions: WeakKeyDictionary[httpx.Request, list[tuple[Any, int]]] = WeakKeyDictionary()
+#: The client that has sent each request.
+_callers: WeakKeyDictionary[httpx.Request, Caller] = WeakKeyDictionary()
+
+
+class _InvalidURL(UnusableUrl, httpx.InvalidURL, httpx.TransportError):
+    """It is also a TransportError, which httpx raises for such a host, and for a bad URL in a redirect."""
 
 
 class _MeteredStream(httpx.SyncByteStream, httpx.AsyncByteStream):
@@ -174,12 +181,32 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
     def timeout_error(self, message: str, request: httpx.Request) -> Exception:
         return httpx.ReadTimeout(message, request=request)
 
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        return _InvalidURL.of(refusal)
+
     def was_not_sent(self, error: Exception) -> bool:
         return isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError)
 
     def follows(self, request: httpx.Request, first: httpx.Request, redirect: httpx.Response) -> bool:
         """The requests of one call share their timeouts. A client sets `next_request` only if it does not follow."""
         return request.extensions.get("timeout") is first.extensions.get("timeout") and redirect.next_request is None
+
+    def reaches_jar(self, request: httpx.Request) -> bool:
+        return request in _callers
+
+    def keep_cookies(self, request: httpx.Request, response: httpx.Response) -> None:
+        if caller := _callers.get(request):
+            caller.keep_cookies(response)
+
+    def renew(self, request: httpx.Request) -> httpx.Request:
+        if (caller := _callers.get(request)) is None:
+            return request
+        renewed = caller.renew(request)
+        _positions[renewed] = _positions.get(request, [])
+        return renewed
+
+    def has_lasting_signature(self, request: httpx.Request) -> bool:
+        return request in _callers and _callers[request].has_lasting_signature
 
     def without_login(self, request: httpx.Request) -> httpx.Request:
         anonymous = twin_of(request)
@@ -308,4 +335,6 @@ async def _fetch(adapter: Adapter[httpx.Request, httpx.Response, Any], request: 
         raise ConfigurationError(
             f"crawl_leases.httpx does not support a client of {library}: use httpx.Client or httpx.AsyncClient"
         )
+    if caller := Caller.of(request):
+        _callers[request] = caller
     return await adapter.fetch(request, request.method, str(request.url), can_resend=_prepare_resending(request))

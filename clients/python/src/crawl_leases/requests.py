@@ -26,16 +26,21 @@ from ._adapter.uploads import position_in
 from ._lease.exit import Exit
 from ._page.case import SAFE_METHODS
 from ._pool import LOGIN_HEADERS, Ticket
+from ._requests_caller import Caller
 from ._requests_connections import ExitAdapter
 from ._responses.meter import Meter
-from .errors import ConfigurationError
+from .errors import ApiError, ConfigurationError, UnusableUrl
 
 #: Seconds for a request without a timeout. Otherwise a proxy that never responds would stop the crawl.
 TIMEOUT = 180
 
 #: The dictionary has the arguments of `send`, and as `position` where the body begins in its file.
-_Request = tuple[PreparedRequest, dict[str, Any]]
+_Request = tuple[PreparedRequest, dict[str, Any], Caller | None]
 _Transport = tuple[ExitAdapter, Exit]
+
+
+class _InvalidURL(UnusableUrl, exceptions.InvalidURL):
+    pass
 
 
 class _MeteredFile:
@@ -102,7 +107,7 @@ class _Requests(Library[_Request, Response, _Transport]):
         transport[0].close()
 
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> Response:
-        (adapter, exit), (prepared, arguments) = transport, request
+        (adapter, exit), (prepared, arguments, _) = transport, request
         sent: Any = prepared
         arguments = arguments | {"proxies": exit.requests}
         if (position := arguments.pop("position", None)) is not None:
@@ -144,17 +149,34 @@ class _Requests(Library[_Request, Response, _Transport]):
         """The requests of one call share their hooks. A session sets `next` only if it does not follow redirects."""
         return request[0].hooks is first[0].hooks and redirect.next is None
 
+    def reaches_jar(self, request: _Request) -> bool:
+        return request[2] is not None
+
+    def keep_cookies(self, request: _Request, response: Response) -> None:
+        if caller := request[2]:
+            caller.keep_cookies(response)
+
+    def renew(self, request: _Request) -> _Request:
+        prepared, arguments, caller = request
+        if (position := arguments["position"]) is not None:
+            # `auth` may read the file, or note its position.
+            prepared.body.seek(position)  # type: ignore[union-attr]
+        return (caller.renew(prepared), arguments, caller) if caller else request
+
+    def has_lasting_signature(self, request: _Request) -> bool:
+        return request[2] is not None and request[2].has_lasting_signature
+
     def without_login(self, request: _Request) -> _Request:
         anonymous = request[0].copy()
         for name in LOGIN_HEADERS:
             anonymous.headers.pop(name, None)
-        return anonymous, request[1]
+        return anonymous, request[1], None
 
     def front_page(self, request: _Request) -> _Request:
         headers = {name: value for name, value in request[0].headers.items() if front_page.keeps_header(name)}
         front = PreparedRequest()
         front.prepare("GET", front_page.url_of(request[0].url or ""), headers)
-        return front, request[1] | {"position": None, "stream": False}
+        return front, request[1] | {"position": None, "stream": False}, None
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
         vars(hop[0]).update(vars(earlier[0].copy()))
@@ -164,6 +186,9 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     def timeout_error(self, message: str, request: _Request) -> Exception:
         return exceptions.ReadTimeout(message, request=request[0])
+
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        return _InvalidURL.of(refusal)
 
     def was_not_sent(self, error: Exception) -> bool:
         # ProxyError also stands for a proxy that closes the connection after it has got the request.
@@ -203,7 +228,8 @@ class LeaseAdapter(BaseAdapter):
         # A GET may become a control request when its file is closed.
         arguments["position"] = None if method in SAFE_METHODS else position_in(request.body)
         can_resend = isinstance(request.body, bytes | bytearray | str | None) or arguments["position"] is not None
-        response = run_blocking(self._adapter.fetch((request, arguments), method, url, can_resend=can_resend))
+        sent = request, arguments, Caller.of(request)
+        response = run_blocking(self._adapter.fetch(sent, method, url, can_resend=can_resend))
         # Digest authentication sends its second request here. The inner adapter would send it without a proxy.
         response.connection = self  # type: ignore[assignment]
         return response

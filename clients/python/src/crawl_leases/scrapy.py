@@ -58,12 +58,13 @@ from ._page.steps import (
     Send,
     Wait,
 )
-from ._pool import LoginSign, Policy, Pool, Ticket
+from ._pool import Policy, Pool, Ticket
 from ._private import scrapy as private
 from ._responses.outcome import REFUSALS, Outcome, Result
 from ._scrapy import scheduling
 from ._scrapy.advice import Advice
 from ._scrapy.browser import is_navigation_error, without_actions
+from ._scrapy.cookies import Cookies
 from ._scrapy.download import EXIT_IP, REFRESH, Download, Downloads
 from ._scrapy.redirects import Redirects
 from ._scrapy.refused import OWN_BANS_SETTING, SETTING, RefusedPages
@@ -74,7 +75,7 @@ from ._scrapy.slots import Place
 from ._scrapy.stop import Stop
 from ._scrapy.targets import Targets, UnusableProxies
 from ._scrapy.waiting import Waiting
-from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused
+from .errors import ApiError, ConfigurationError, LeaseError, NoProxyAvailable, PageRefused, UnusableUrl
 
 log = logging.getLogger("crawl_leases")
 
@@ -98,6 +99,10 @@ _TimeoutError: type[Exception] = getattr(exceptions, "DownloadTimeoutError", Twi
 
 class _IgnoredPage(PageRefused, IgnoreRequest):
     """Scrapy calls the errback, and logs no traceback."""
+
+
+class _InvalidURL(UnusableUrl, ValueError):
+    """Scrapy raises a ValueError for a bad URL."""
 
 
 class LeaseMiddleware:
@@ -140,6 +145,7 @@ class LeaseMiddleware:
         self._refused_pages = RefusedPages(crawler)
         self._scheduled: OrderedDict[str, Page] = OrderedDict()
         self._built_in_retries = BuiltInRetries(crawler)
+        self._cookies = Cookies(crawler)
         scheduling.connect(crawler)
         crawler.signals.connect(self._add_steps, signal=signals.spider_opened)
         # It wraps the downloader last, so that its retries pass all other steps.
@@ -192,6 +198,8 @@ class LeaseMiddleware:
                 self._advice.observe(request, ticket)
                 return None
         except BaseException as error:
+            if UnusableUrl.is_cause_of(error):
+                raise _InvalidURL.of(error) from None
             if not isinstance(error, LeaseError) or source != self._source or _is_about_one_request(error):
                 raise
             self._close_spider(error)
@@ -400,6 +408,7 @@ class LeaseMiddleware:
         """Sends a control request if the verdict on this response needs one."""
         download = self._downloads.active.get(request)
         if download is not None and isinstance(download.outcome, Outcome):
+            self._cookies.note_response(request, response, download.ticket, download.outcome)
             await self._investigate(request, download, download.outcome)
         return response
 
@@ -511,7 +520,7 @@ class LeaseMiddleware:
         checked, changed = cursor.expect(Confirm).outcome, None
         if outcome is not checked and outcome != checked:
             changed = self._sent(request, download, outcome, may_repeat=may_repeat)
-        sign = LoginSign.of(request.method, request.headers, download.response.headers if download.response else {})
+        sign = self._cookies.sign_of(request, download.response, outcome)
         cursor.answer(Final(sign, partial(_control_request, request), changed))
         outcome, control, tries_again, returns_challenge = cursor.expect(Done)
         # Without an error status to pass on, the retry raises the timeout, where other middlewares can see it.
@@ -626,7 +635,7 @@ def _is_about_one_request(error: LeaseError) -> bool:
         return True
     if isinstance(error, NoProxyAvailable):
         return error.causes.keys() != {"SchemeMismatch"}
-    return isinstance(error, ApiError) and not error.fields.isdisjoint({"spec.target", "spec.session"})
+    return isinstance(error, ApiError) and "spec.session" in error.fields
 
 
 def _control_request(request: Request) -> Request:

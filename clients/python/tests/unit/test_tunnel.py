@@ -62,7 +62,7 @@ async def send(library, exit, url, seconds):
         match library:
             case "requests":
                 inner = _Requests()
-                request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}
+                request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}, None
             case "httpx" | "async httpx":
                 inner = (_Blocking if library == "httpx" else _Async)(False, False, {})
                 request = httpx.Request("GET", url, extensions={"timeout": httpx.Timeout(seconds).as_dict()})
@@ -75,7 +75,9 @@ async def send(library, exit, url, seconds):
                 inner = _Aiohttp({})
                 session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
                 await stack.enter_async_context(session)
-                await session.get(url, middlewares=[lambda *request: inner.send(inner.open(use), request, meter)])
+                await session.get(
+                    url, middlewares=[lambda *request: inner.send(inner.open(use), (*request, []), meter)]
+                )
         stack.push_async_callback(inner.close, transport := inner.open(use))
         await inner.send(transport, request, meter)
 

@@ -19,7 +19,7 @@ from .. import _background
 from .._lease.exit import hide_password
 from .._lease.holding import MIN_REPLACE_SECONDS
 from .._lease.lease import Client
-from .._lease.wanted import at_least, session_name, source_of, switch, wanted_for, whole_seconds
+from .._lease.wanted import LARGEST_NUMBER, at_least, session_name, source_of, switch, wanted_for, whole_seconds
 from .._log.crawl_log import CrawlLog
 from .._page.acquire import Acquire
 from .._page.case import IDEMPOTENT, SAFE_METHODS, Sent
@@ -28,11 +28,12 @@ from .._page.deadline import Deadline, deadline_seconds, running_deadline
 from .._page.page import Page
 from .._page.redirects import RedirectChain
 from .._page.steps import AnonymousControl, Check, CloseIdleConnections, Control, Cursor, Done, Final, Wait
-from .._pool import LoginSign, Policy, Pool, Ticket
+from .._pool import Policy, Pool, RefusalCookies, Ticket
 from .._responses.meter import Meter
 from .._responses.outcome import Outcome, Result, StatusCodes
 from .._responses.tunnel import NetworkError
-from ..errors import ConfigurationError, NoProxyAvailable, PageRefused
+from .._rule.attempt import IN_A_ROW
+from ..errors import ApiError, ConfigurationError, NoProxyAvailable, PageRefused, UnusableUrl
 from . import front_page
 from .library import Library, Request, Response, Transport
 from .routes import Routes
@@ -138,7 +139,7 @@ class Adapter(Generic[Request, Response, Transport]):
         policy = Policy(from_start=bool(rotate), skips_waits=max_leases is None, takes_extras=max_leases is None)
         self._rotation = None if rotate is False else policy
         self._pace = pace
-        self._wait = math.inf if wait is None else whole_seconds("wait", wait)
+        self._wait = math.inf if wait is None else min(whole_seconds("wait", wait), LARGEST_NUMBER)
         self._deadline = deadline_seconds("deadline", deadline)
         self._ttl = whole_seconds("ttl", ttl)
         self._client = client or Client()
@@ -147,6 +148,7 @@ class Adapter(Generic[Request, Response, Transport]):
         self._crawls: dict[int, Crawl] = {}
         self._closed_in_process: int | None = None
         self._routes = Routes(library)
+        self._refusal_cookies = RefusalCookies()
 
     async def fetch(
         self,
@@ -173,12 +175,20 @@ class Adapter(Generic[Request, Response, Transport]):
         kept: tuple[Page, _Call, Attempted] | None = None
         response: Response | Exception
         resumed = None
+        is_repeated = False
         while True:
             attempted = None
             if not page.is_out_of_time:
                 if call.method not in IDEMPOTENT:
                     kept = None  # The site may carry this attempt out, so its earlier refusal would mislead.
-                attempted = await self._attempt(page, call, resumed)
+                try:
+                    attempted = await self._attempt(page, call, resumed, is_repeated=is_repeated)
+                except ApiError as error:
+                    if not UnusableUrl.is_cause_of(error):
+                        raise
+                    on_give_up()
+                    raise self._library.url_error(error, page.address.url) from None
+                is_repeated = True
             if attempted is None:
                 message = page.expire()
                 if kept is None:
@@ -249,7 +259,9 @@ class Adapter(Generic[Request, Response, Transport]):
     def _location(self, call: _Call, response: Any) -> str:
         return urljoin(call.url, self._library.head(response)[1]["location"])
 
-    async def _attempt(self, page: Page, call: _Call, resumed: Request | None) -> Attempted | None:
+    async def _attempt(
+        self, page: Page, call: _Call, resumed: Request | None, *, is_repeated: bool
+    ) -> Attempted | None:
         """Drives the steps of one attempt, which sends `resumed` if that is set. Returns None at the deadline."""
         cursor = Cursor(page.attempt(can_retry=call.can_resend and call.method in IDEMPOTENT))
         if (ticket := await self._acquire(page, cursor.expect(Acquire))) is None:
@@ -260,13 +272,19 @@ class Adapter(Generic[Request, Response, Transport]):
         token = running_deadline.set(page.deadline._replace(on_late_body=page.expire))
         try:
             async with self._time_limit(page.deadline):
+                sent = self._library.renew(request) if is_repeated else request
                 response, outcome = await self._send(
-                    page.crawl, ticket, request, call.url, route, has_body=not call.is_stream
+                    page.crawl, ticket, sent, call.url, route, has_body=not call.is_stream
                 )
+                is_refusal = outcome.result != Result.OK
+                may_stay_unseen = is_refusal or bool(outcome.redirect)
+                set_cookie = self._note_cookies(page, ticket, request, response, outcome, stores=may_stay_unseen)
                 hop, last_method = self._library.last_hop(response) or (None, call.method)
-                if hop is not request:
+                if hop is not sent:
                     page.note_own_redirect(None if hop is None else ticket)
                 may_repeat = call.can_resend and self._may_repeat(last_method, response, outcome)
+                if may_repeat and is_refusal and self._hands_over_cookie(page, request, set_cookie, outcome):
+                    may_repeat = False
                 may_be_ban = page.redirects_to_refusal(call.method, outcome)
                 in_browser = self._library.dialect == "playwright"
                 cursor.answer(Sent(call.request, call.method, outcome, may_repeat, in_browser))
@@ -286,14 +304,44 @@ class Adapter(Generic[Request, Response, Transport]):
         if page.progress.failures and outcome.result != Result.OK:
             page.tell_of_long_wait()
         self._routes.give_back(route, ticket, has_worked=outcome.result == Result.OK and not may_be_ban)
-        headers = {} if isinstance(response, Exception) else self._library.head(response)[1]
-        sign = LoginSign.of(call.method, self._library.request_headers(call.request), headers)
+        headers = self._library.request_headers(sent if resumed is None else call.request)
+        sign = self._refusal_cookies.sign_of(
+            page.address.hostname, call.method, headers, set_cookie, is_refusal=is_refusal
+        )
         # A control request must not repeat a redirect, whose hop would have no turn.
         last = call.request if hop is None else hop
-        cursor.answer(Final(sign, (lambda: last) if call.can_resend and not call.is_stream else None))
+        can_repeat = call.can_resend and not (call.is_stream or self._library.has_lasting_signature(last))
+        cursor.answer(Final(sign, (lambda: last) if can_repeat else None))
         done = cursor.expect(Done)
         resumes = hop is not None and self._resumes_at_hop(page, call, outcome)
         return Attempted(ticket, response, done.outcome, done.tries_again, hop if resumes else None)
+
+    def _note_cookies(
+        self,
+        page: Page,
+        ticket: Ticket,
+        request: Request,
+        response: Response | Exception,
+        outcome: Outcome,
+        *,
+        stores: bool,
+    ) -> str:
+        """Returns the response's Set-Cookie headers. `stores` says that the library may never get this response."""
+        if isinstance(response, Exception) or not (set_cookie := self._library.set_cookie(response)):
+            return ""
+        self._refusal_cookies.note_response(page.address.hostname, set_cookie, is_refusal=outcome.result != Result.OK)
+        # What the site says to another exit must not replace the cookie of a login. The cookie of a known block
+        # marks the visitor, and would carry the ban to other exits.
+        if stores and not (ticket.has_login_elsewhere or outcome.block):
+            self._library.keep_cookies(request, response)
+        return set_cookie
+
+    def _hands_over_cookie(self, page: Page, request: Request, set_cookie: str, outcome: Outcome) -> bool:
+        """Whether the program gets this refusal for its cookie. Other exits come first, since bans set cookies too."""
+        if self._library.reaches_jar(request) or outcome.block or len(page.progress.failures) + 1 < IN_A_ROW:
+            return False
+        headers = self._library.request_headers(request)
+        return self._refusal_cookies.hand_over(page.address.hostname, headers, set_cookie)
 
     def _time_limit(self, deadline: Deadline) -> AbstractAsyncContextManager[object]:
         """A library that blocks cannot be interrupted, so it shortens its own timeouts."""
@@ -309,7 +357,8 @@ class Adapter(Generic[Request, Response, Transport]):
             case Control(ticket, request):
                 if not await self._result(page.crawl.pool.wait_turn(ticket), page.deadline.shorten()):
                     return None
-                response, outcome = await self._send(page.crawl, ticket, request, url, route)
+                response, outcome = await self._send(page.crawl, ticket, self._library.renew(request), url, route)
+                self._note_cookies(page, ticket, request, response, outcome, stores=True)
                 hop, _ = self._library.last_hop(response) or (request, None)
                 if was_redirected and outcome.result != Result.OK and hop is not request:
                     # The redirect itself is the refusal.

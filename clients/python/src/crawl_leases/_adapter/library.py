@@ -6,6 +6,7 @@ from typing import ClassVar, Generic, TypeVar
 
 from .._pool import Ticket
 from .._responses.meter import Meter
+from ..errors import ApiError
 
 T = TypeVar("T")
 Request = TypeVar("Request")
@@ -54,6 +55,29 @@ class Library(ABC, Generic[Request, Response, Transport]):
     def timeout_error(self, message: str, request: Request) -> Exception:
         """Returns an error that the program's handler for the library's timeouts catches."""
         return TimeoutError(message)
+
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        """Returns an `UnusableUrl` that the program's handler for the library's bad URLs catches."""
+        return refusal
+
+    def set_cookie(self, response: Response) -> str:
+        """Returns all Set-Cookie headers, joined with commas."""
+        return self.head(response)[1].get("set-cookie") or ""
+
+    def reaches_jar(self, request: Request) -> bool:
+        """Whether a repetition of the request can have the cookies that its refusal has set."""
+        return True
+
+    def keep_cookies(self, request: Request, response: Response) -> None:
+        """Gives the jar the cookies of a response that the library may never see, unless `send` has done that."""
+
+    def renew(self, request: Request) -> Request:
+        """Returns what the library would send now, with the jar's cookies and a new signature, unless `send` does."""
+        return request
+
+    def has_lasting_signature(self, request: Request) -> bool:
+        """Whether `auth` may have signed it, and `renew` cannot do that again. A site may refuse such a replay."""
+        return False
 
     async def body(self, response: Response) -> bytes | None:
         """Returns the whole decompressed body, which may be a block page, unless the program streams it."""

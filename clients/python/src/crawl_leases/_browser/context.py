@@ -120,9 +120,11 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
                         await result_of(goto("about:blank"))
         return response.original
 
-    async def _attempt(self, page: Page, call: Any, resumed: Navigation | None) -> Attempted | None:
+    async def _attempt(
+        self, page: Page, call: Any, resumed: Navigation | None, *, is_repeated: bool
+    ) -> Attempted | None:
         """The rule for failures would let a session wait two minutes for a broken proxy."""
-        if (attempted := await super()._attempt(page, call, resumed)) is None:
+        if (attempted := await super()._attempt(page, call, resumed, is_repeated=is_repeated)) is None:
             return None
         self._may_search &= attempted.outcome.result != Result.OK
         if self._may_search and attempted.outcome.is_proxy_at_fault:

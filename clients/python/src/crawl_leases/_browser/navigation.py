@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import cache
 from importlib import import_module
 from time import monotonic
 from typing import Any
@@ -19,7 +20,7 @@ from .._blocks.known import needs_body
 from .._page.deadline import running_deadline
 from .._pool import Ticket
 from .._responses.meter import Meter
-from ..errors import ConfigurationError, LeaseError
+from ..errors import ApiError, ConfigurationError, LeaseError, UnusableUrl
 from .documents import POLL_MILLISECONDS, Documents, result_of
 
 #: Chromium shows its error page a moment after an error, which would interrupt the next navigation.
@@ -83,6 +84,17 @@ class Tab:
 
 
 running_tab: ContextVar[Tab] = ContextVar("running_tab")
+
+
+def _running_api() -> Any:
+    """A fork of Playwright has its own classes of errors."""
+    package = type(running_tab.get().page).__module__.partition(".")[0]
+    return import_module(f"{package}.async_api")
+
+
+@cache
+def _url_error_class(library_error: type[Exception]) -> type[UnusableUrl]:
+    return type("InvalidURL", (UnusableUrl, library_error), {})
 
 
 def _in_time(options: dict[str, Any]) -> dict[str, Any]:
@@ -174,10 +186,11 @@ class Browser(Library[Navigation, SiteResponse, None]):
         pass
 
     def timeout_error(self, message: str, request: Navigation) -> Exception:
-        """A fork of Playwright has its own class."""
-        package = type(running_tab.get().page).__module__.partition(".")[0]
-        error: Exception = import_module(f"{package}.async_api").TimeoutError(message)
+        error: Exception = _running_api().TimeoutError(message)
         return error
+
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        return _url_error_class(_running_api().Error).of(refusal)
 
     def was_not_sent(self, error: Exception) -> bool:
         return False

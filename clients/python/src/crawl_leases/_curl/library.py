@@ -19,10 +19,15 @@ from .._page.deadline import running_deadline
 from .._pool import Ticket
 from .._responses.meter import FRAMING_BYTES, HANDSHAKE_BYTES, Meter
 from .._responses.proxy_errors import is_unsent_by_curl
+from ..errors import ApiError, UnusableUrl
 from .request import Request
 
 T = TypeVar("T")
 INFOS = (CurlInfo.COOKIECHANGES, CurlInfo.NUM_CONNECTS, CurlInfo.OS_ERRNO)
+
+
+class _InvalidURL(UnusableUrl, exceptions.InvalidURL):
+    pass
 
 
 class _Handle(Curl):
@@ -116,6 +121,12 @@ class CurlLibrary(Library[Request, Response, T]):
     def follows(self, request: Request, first: Request, redirect: Response) -> bool:
         return bool(request.history)
 
+    def keep_cookies(self, request: Request, response: Response) -> None:
+        request.keep_cookies(response)
+
+    def renew(self, request: Request) -> Request:
+        return request.renew()
+
     def without_login(self, request: Request) -> Request:
         return request.without_login()
 
@@ -134,6 +145,11 @@ class CurlLibrary(Library[Request, Response, T]):
 
     def timeout_error(self, message: str, request: Request) -> Exception:
         return exceptions.Timeout(message, CurlECode.OPERATION_TIMEDOUT)
+
+    def url_error(self, refusal: ApiError, url: str) -> Exception:
+        error = _InvalidURL.of(refusal)
+        error.code = CurlECode.URL_MALFORMAT
+        return error
 
     def was_not_sent(self, error: Exception) -> bool:
         return is_unsent_by_curl(error)

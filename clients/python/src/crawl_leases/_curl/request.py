@@ -62,6 +62,8 @@ class Request:
     position: int | None = None
     #: The redirects that have led here.
     history: tuple[Response, ...] = ()
+    #: The session's cookies, unless it discards new ones. A hop has a copy in its settings.
+    jar: Cookies | None = None
 
     @classmethod
     def of(cls, session: BaseSession[Any], method: str, url: str, arguments: dict[str, Any]) -> Self:
@@ -80,6 +82,7 @@ class Request:
                 arguments["multipart"].addpart(name=name, data=value.encode() if isinstance(value, str) else value)
         request = cls(method.upper(), url, settings | {"params": None, "base_url": None}, arguments)
         request.position = position_in(request._body)
+        request.jar = None if session.discard_cookies or arguments.get("discard_cookies") else session.cookies
         return request
 
     def option(self, name: str) -> Any:
@@ -101,18 +104,36 @@ class Request:
 
     @property
     def headers(self) -> Headers:
-        """It has placeholders for the cookies and the login, for which curl makes the headers later."""
+        """It has the cookies for the host and a placeholder for the login. curl makes those headers later."""
         headers, url = Headers(self.settings["headers"]), urlsplit(self.url)
         headers.update(self.arguments.get("headers"))
         # curl_cffi gives a cookie without a domain the host of the request, and adds ".local" to one without a dot.
         morsels = self.settings["cookies"].get_cookies_for_curl(CurlRequest(self.url, headers, self.method))
-        domains = {morsel.hostname.lstrip(".") for morsel in morsels}
         hosts = (f".{url.hostname}", f".{url.hostname}.local")
-        if self.arguments.get("cookies") or any(host.endswith(f".{it}") for it in domains for host in hosts):
-            headers["cookie"] = "sent"
+        matching = [it for it in morsels if any(host.endswith(f".{it.hostname.lstrip('.')}") for host in hosts)]
+        cookies = [f"{it.name}={it.value}" for it in matching]
+        if self.arguments.get("cookies") or headers.get("cookie"):
+            cookies.append("own=sent")
+        if cookies:
+            headers["cookie"] = "; ".join(cookies)
         if self.option("auth") or url.username:
             headers["authorization"] = "sent"
         return headers
+
+    def keep_cookies(self, response: Any) -> None:
+        changes = response.infos[CurlInfo.COOKIECHANGES]
+        if self.jar is not None:
+            self.jar.update_cookies_from_curl_changes(changes)
+        if self.history:
+            self.settings["cookies"].update_cookies_from_curl_changes(changes)
+
+    def renew(self) -> Self:
+        """Only a hop needs this, because the first request reads the session's cookies when it is sent."""
+        if self.history and self.jar is not None:
+            for cookie in list(self.jar.jar):
+                if cookie.domain:
+                    self.settings["cookies"].jar.set_cookie(cookie)
+        return self
 
     def complete(self, response: Response) -> None:
         """Makes the last response look as if curl had followed the redirects."""

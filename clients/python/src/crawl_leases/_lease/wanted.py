@@ -9,6 +9,9 @@ from uuid import UUID
 
 from ..errors import ConfigurationError
 
+#: The largest count or wait that we work with. Programs pass larger ones, such as `sys.maxsize`, to say "no limit".
+LARGEST_NUMBER = 2**31 - 1
+
 #: The keys and values of a selector, sorted.
 Labels = tuple[tuple[str, str], ...]
 #: Where proxies come from: a pool, the proxies with some labels, or all proxies of the namespace.
@@ -130,4 +133,4 @@ def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: b
 def at_least(minimum: int, name: str, value: int) -> int:
     if not isinstance(value, int) or value < minimum:
         raise ConfigurationError(f"{name} must be an integer of at least {minimum}, not {value!r}")
-    return value
+    return min(value, LARGEST_NUMBER)

@@ -1,6 +1,7 @@
 """The time by which a page ends, with all its waits, retries and redirects."""
 
 import math
+import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from time import monotonic
@@ -10,6 +11,8 @@ from ..errors import ConfigurationError
 
 #: A timeout ends this number of seconds after the deadline, so that a timer's rounding cannot hide its cause.
 MARGIN = 0.02
+#: The longest timeout in seconds. Sockets, curl and browsers count milliseconds in 32 bits.
+LONGEST_TIMEOUT = 2_000_000.0
 
 
 class Deadline(NamedTuple):
@@ -34,7 +37,7 @@ class Deadline(NamedTuple):
         """Returns a timeout that ends by the deadline. None stands for no limit."""
         if not self.is_set:
             return timeout
-        left = max(0.0, self.end - monotonic()) + MARGIN
+        left = min(max(0.0, self.end - monotonic()) + MARGIN, LONGEST_TIMEOUT)
         return left if timeout is None else min(timeout, left)
 
 
@@ -48,4 +51,5 @@ def deadline_seconds(name: str, seconds: object) -> float:
         return math.inf
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds > 0:
         raise ConfigurationError(f"{name} must be a number of seconds above 0, or None for no limit, not {seconds!r}")
-    return seconds
+    # A larger integer may not fit into a float.
+    return seconds if seconds <= sys.maxsize else math.inf

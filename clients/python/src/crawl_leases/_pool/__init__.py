@@ -4,6 +4,7 @@ A request acquires a `Ticket` from the `Pool`, and the pool learns its result th
 """
 
 from .capacity import MAX_PACED
+from .cookies import RefusalCookies, name_and_value, sent_cookies
 from .login import LOGIN_HEADERS, LoginSign
 from .pool import Pool
 from .retry_exits import HANDOVER_SECONDS, Tried
@@ -21,7 +22,10 @@ __all__ = [
     "LoginSign",
     "Policy",
     "Pool",
+    "RefusalCookies",
     "Ticket",
     "Tried",
     "joins_other_login",
+    "name_and_value",
+    "sent_cookies",
 ]

@@ -1,14 +1,15 @@
 """The private names of httpx that we use."""
 
-import inspect
 import io
-from typing import Any
+from typing import Any, NamedTuple
 
 import httpx
 
 from . import Feature
+from .frames import calling_frame
 
 READING_BODIES = Feature("httpx", "block pages are recognised only by their status and headers, unless you have a rule")
+RENEWING = Feature("httpx", "a retry has the cookies and the signature of the first attempt")
 REPEATING_UPLOADS = Feature("httpx", "an upload of a file is not retried")
 
 
@@ -27,12 +28,34 @@ def check() -> None:
 
 def is_streamed() -> bool:
     """httpx does not tell its transport whether the program wants a stream. Only the argument of `send` shows it."""
-    frame = inspect.currentframe() if READING_BODIES.is_on else None
-    while frame and (frame.f_code.co_name, frame.f_globals.get("__name__")) != ("send", "httpx._client"):
-        frame = frame.f_back
+    frame = calling_frame("httpx._client", "send") if READING_BODIES.is_on else None
     if frame and "stream" not in frame.f_locals:
         READING_BODIES.turn_off("the argument stream of Client.send")
     return frame is None or bool(frame.f_locals.get("stream", True))
+
+
+class Call(NamedTuple):
+    client: Any
+    #: The first request, which a redirect or `auth` may follow with others.
+    request: httpx.Request
+    auth: httpx.Auth
+    #: Whether the program has passed the argument `cookies`.
+    has_own_cookies: bool
+    #: Whether the program has called `send` itself, perhaps with a request that avoids the jar.
+    is_built_by_program: bool
+
+
+def running_call() -> Call | None:
+    """httpx tells its transport neither which client calls it, nor with which `auth`."""
+    if not RENEWING.is_on or (frame := calling_frame("httpx._client", "send")) is None:
+        return None
+    names = frame.f_locals
+    if not (names.keys() >= {"self", "request"} and isinstance(names.get("auth"), httpx.Auth)):
+        RENEWING.turn_off("the arguments request and auth of Client.send")
+        return None
+    outer = calling_frame("httpx._client", "request", frame) or calling_frame("httpx._client", "stream", frame)
+    has_own_cookies = bool(outer and outer.f_locals.get("cookies"))
+    return Call(names["self"], names["request"], names["auth"], has_own_cookies, is_built_by_program=outer is None)
 
 
 def sources_of(body: Any) -> list[Any] | None:

@@ -1,0 +1,66 @@
+"""Sites that refuse a request if it is repeated as it was, without the refusal's cookie or with a used signature."""
+
+from itertools import count
+from random import Random
+
+from crawling.failures import answers
+from crawling.failures.answers import Answer
+
+from .. import programs
+from ..scenario import Scenario
+from ..world.messages import NONCE, Request
+from .drawing import healthy_case, seeded
+
+POOLS = ["4", "10", "rotating"]
+
+
+def _cookie_of_refusal(chance: Random) -> Scenario:
+    refusal = Answer(429, "Too Many Requests", {"Set-Cookie": "key=1", "Retry-After": "0"}, "with a cookie")
+    case = healthy_case(chance, "answers 429 until a request has its cookie", chance.choice(POOLS), pages=40)
+    scenario = Scenario.of(case, threads=chance.choice([1, 16]))
+    scenario.website.override = lambda request, exit: None if request.headers.get("cookie") == "key=1" else refusal
+    return scenario
+
+
+def _cookie_of_ban(chance: Random) -> Scenario:
+    case = healthy_case(chance, "bans two exits, with a new cookie each time", chance.choice(POOLS), pages=40)
+    scenario = Scenario.of(case, threads=chance.choice([1, 16]))
+    exits: dict[str, int] = {}
+    values = count()
+
+    def override(request: Request, exit: str) -> Answer | None:
+        is_banned = exits.setdefault(exit, len(exits)) < 2
+        return Answer(403, "Forbidden", {"Set-Cookie": f"bot={next(values)}"}) if is_banned else None
+
+    scenario.website.override = override
+    return scenario
+
+
+def _nonces(chance: Random) -> Scenario:
+    case = healthy_case(
+        chance, "accepts each signature once, and fails four pages once", chance.choice(POOLS), pages=40
+    )
+    scenario = Scenario.of(case, threads=chance.choice([1, 16]), program=programs.get_signed)
+    crashing = set(chance.sample(scenario.urls, 4))
+    used: set[str | None] = set()
+
+    def override(request: Request, exit: str) -> Answer | None:
+        if (nonce := request.headers.get(NONCE)) in used:
+            return answers.FORBIDDEN
+        used.add(nonce)
+        if request.url not in crashing:
+            return None
+        crashing.remove(request.url)
+        return answers.CRASH
+
+    scenario.website.override = override
+    return scenario
+
+
+KINDS = seeded(
+    {
+        "repetitions/cookie-of-refusal": _cookie_of_refusal,
+        "repetitions/cookie-of-ban": _cookie_of_ban,
+        "repetitions/nonces": _nonces,
+    }
+)

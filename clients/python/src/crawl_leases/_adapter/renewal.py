@@ -1,0 +1,52 @@
+"""Gives a request that is repeated the present cookies of its jar, and a new signature."""
+
+from collections import Counter
+from collections.abc import Callable, MutableMapping
+from typing import TypeVar
+from urllib.parse import urlsplit
+
+from .._pool import name_and_value, sent_cookies
+
+Request = TypeVar("Request")
+
+
+def own_cookies(header: str, from_jar: str) -> list[str]:
+    """Returns the cookies in a request's header that have not come from its jar."""
+    in_jar = set(map(name_and_value, sent_cookies(from_jar)))
+    return [cookie for cookie in sent_cookies(header) if name_and_value(cookie) not in in_jar]
+
+
+def set_cookies(headers: MutableMapping[str, str], own: list[str], from_jar: str) -> None:
+    """The request's own cookies win over those of the jar."""
+    own_names = {name_and_value(cookie)[0] for cookie in own}
+    cookies = [cookie for cookie in sent_cookies(from_jar) if name_and_value(cookie)[0] not in own_names] + own
+    if cookies:
+        headers["Cookie"] = "; ".join(cookies)
+    else:
+        headers.pop("Cookie", None)
+
+
+def sign_again(url: str, sign: Callable[[str], tuple[Request, str] | None]) -> Request | None:
+    """Returns None if the request cannot be signed twice.
+
+    `sign` runs `auth` on a copy of the request with this URL, and returns the result and its URL. The libraries keep no
+    unsigned request. So if `auth` adds parameters that the URL already has, it runs again without the old ones.
+    """
+    if (signed := sign(url)) is None or not is_same_page(signed[1], url):
+        return None
+    old_names = _parameter_names(url)
+    if not (doubled := (_parameter_names(signed[1]) - old_names).keys() & old_names.keys()):
+        return signed[0]
+    parts = urlsplit(url)
+    query = "&".join(it for it in parts.query.split("&") if it.partition("=")[0] not in doubled)
+    signed = sign(parts._replace(query=query).geturl())
+    return None if signed is None else signed[0]
+
+
+def is_same_page(url: str, other: str) -> bool:
+    """Whether the URLs have the same origin and path."""
+    return urlsplit(url)[:3] == urlsplit(other)[:3]
+
+
+def _parameter_names(url: str) -> Counter[str]:
+    return Counter(parameter.partition("=")[0] for parameter in urlsplit(url).query.split("&") if parameter)

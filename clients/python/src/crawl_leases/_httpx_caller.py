@@ -1,0 +1,85 @@
+"""The client that has sent a request of httpx. It has the cookies and the `auth` for a repetition."""
+
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any, Self
+from weakref import ref
+
+import httpx
+
+from ._adapter import renewal
+from ._adapter.library import twin_of
+from ._private import httpx as private
+
+
+@dataclass(frozen=True)
+class Caller:
+    #: A control request must not keep the client alive, whose end releases the leases.
+    client: "ref[Any]"
+    #: The cookies that the request has besides those of the jar. It is None if the program has set the header.
+    own_cookies: list[str] | None
+    #: It is None for the hop of a redirect, which httpx does not sign.
+    auth: httpx.Auth | None
+    #: Whether the request may have a signature that we cannot renew.
+    has_lasting_signature: bool
+
+    @classmethod
+    def of(cls, sent: httpx.Request) -> Self | None:
+        """Call it while the client sends the request. Returns None if something else has called the transport."""
+        if (call := private.running_call()) is None:
+            return None
+        header = sent.headers.get("cookie")
+        own = renewal.own_cookies(header, _cookies_for(sent, call.client)) if header else []
+        lacks_jar = call.is_built_by_program and not header and _cookies_for(sent, call.client)
+        own_or_none = None if lacks_jar or (own and not call.has_own_cookies) else own
+        is_signer = type(call.auth) not in (httpx.Auth, httpx.BasicAuth, httpx.NetRCAuth)
+        is_first = is_signer and sent.method == call.request.method and _is_same_page(sent, call.request)
+        can_sign = is_first and _can_run_twice(call.auth)
+        return cls(ref(call.client), own_or_none, call.auth if can_sign else None, is_first and not can_sign)
+
+    def keep_cookies(self, response: httpx.Response) -> None:
+        if (client := self.client()) is not None:
+            client.cookies.extract_cookies(response)
+
+    def renew(self, sent: httpx.Request) -> httpx.Request:
+        request = _copy(sent)
+        if (client := self.client()) is not None and self.own_cookies is not None:
+            renewal.set_cookies(request.headers, self.own_cookies, _cookies_for(sent, client))
+        return renewal.sign_again(str(request.url), lambda url: self._sign(request, url)) or request
+
+    def _sign(self, request: httpx.Request, url: str) -> tuple[httpx.Request, str] | None:
+        """Only the first step of the flow runs. The client's own flow still gets the last response."""
+        if self.auth is None:
+            return None
+        unsigned = _copy(request)
+        unsigned.url = httpx.URL(url)
+        with closing(self.auth.auth_flow(unsigned)) as flow:
+            signed = next(flow)
+        signed.extensions = request.extensions | signed.extensions
+        # A body that grows now has both signatures.
+        has_same_size = signed.headers.get("content-length") == request.headers.get("content-length")
+        return (signed, str(signed.url)) if has_same_size and signed.method == request.method else None
+
+
+def _can_run_twice(auth: httpx.Auth) -> bool:
+    """The client's own flow is still running, and may hold a lock that a second one would wait for."""
+    kind = type(auth)
+    has_own_flow = any(getattr(kind, it) is not getattr(httpx.Auth, it) for it in ("sync_auth_flow", "async_auth_flow"))
+    return not has_own_flow and not any(hasattr(it, "acquire") for it in (*vars(auth).values(), *vars(kind).values()))
+
+
+def _is_same_page(request: httpx.Request, other: httpx.Request) -> bool:
+    return request is other or renewal.is_same_page(str(request.url), str(other.url))
+
+
+def _copy(request: httpx.Request) -> httpx.Request:
+    copy = twin_of(request)
+    copy.headers = request.headers.copy()
+    return copy
+
+
+def _cookies_for(request: httpx.Request, client: Any) -> str:
+    """A client sends the cookies through a copy of its jar, which has the default policy."""
+    if not client.cookies:
+        return ""
+    return str(httpx.Request("GET", request.url, cookies=client.cookies).headers.get("cookie", ""))
