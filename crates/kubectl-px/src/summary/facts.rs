@@ -41,11 +41,13 @@ impl Evidence<'_> {
             };
             let failing = status.failing_hosts.iter();
             let failing = failing.filter(|it| quoted.is_none_or(|quoted| quoted.host != it.host));
-            facts.extend(
-                failing.map(|it| {
-                    format!("No exit gets a page from {}. {}", it.host, quote_answer(it))
-                }),
-            );
+            facts.extend(failing.map(|it| {
+                format!(
+                    "No proxy that was tried gets a page from {}. {}",
+                    it.host,
+                    quote_answer(it)
+                )
+            }));
             facts.extend(
                 status
                     .closed_pools

@@ -3,7 +3,7 @@
 //! The logs of the Python client and the npm package have the same thresholds. All three pass testing/health-cases.json.
 //!
 //! The server has less evidence than the crawler's log. If only bad pages are left, one broken or banned proxy can
-//! briefly cause `ProxiesFail` or `RefusesAll`.
+//! briefly cause `ProxiesFail` or `RefusesAll`. A reported failure does not say how many exits were tried.
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_report::ReportedFailure;
@@ -251,7 +251,7 @@ impl Evidence<'_> {
         let sentence = match state {
             State::ProxiesFail => match &it.proxy_failure {
                 Some(failure) => format!(
-                    "The proxies for {site} fail{}, so check your balance and your password at the vendor.",
+                    "The proxies that were tried for {site} fail{}, so if others fail too, check your balance and your password at the vendor.",
                     quote(failure)
                 ),
                 None => format!(
@@ -263,7 +263,7 @@ impl Evidence<'_> {
             ),
             State::NoProxy => self.explain_wait(),
             State::HostDown => format!(
-                "No proxy gets a page from {host}{}, so check the host's name and whether it is up; more proxies would not help.",
+                "No proxy that was tried gets a page from {host}{}, so check the host's name, whether it is up, and whether another proxy reaches it.",
                 it.host_failure.as_ref().map(quote).unwrap_or_default()
             ),
             State::BlockPages => {
