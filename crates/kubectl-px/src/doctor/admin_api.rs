@@ -9,7 +9,7 @@ use runtime_kit::chain;
 use serde::de::DeserializeOwned;
 
 use super::finding::{Finding, Level};
-use super::remedies::provisioning_remedy;
+use super::remedies::{failure_cause, provisioning_remedy};
 
 pub(super) struct AdminApi(Client);
 
@@ -65,7 +65,7 @@ fn check_account(view: &ProviderView) -> Finding {
         let remedy = if error.reason == crawl_api::conditions::REASON_INVALID_SPEC {
             "change the provider's settings or its account as the message says"
         } else {
-            provisioning_remedy(&error.reason)
+            provisioning_remedy(failure_cause(&error.reason, &error.message))
         };
         return Finding::new(Level::Fail, subject, message).remedy(remedy);
     }

@@ -10,33 +10,33 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use runtime_kit::plural::count;
 
+use super::deletion::{check_pool_deletion, is_deleting, present_phase};
 use super::finding::{Finding, Level, Remedy, Topic};
 use super::next_step::{next_proxy_step, refuses_proven_login};
 use super::remedies::{
-    FALLBACK_REMEDY, REQUESTS_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, list_remedy,
-    logins_remedy, open_remedy, placements_remedy, provisioning_remedy, withheld_remedy,
+    FALLBACK_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, UNPAUSE, ban_remedy, instance_remedy,
+    list_remedy, logins_remedy, open_remedy, placements_remedy, provisioning_cause,
+    requests_remedy, unpause_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 use super::surge::check_surges;
 
 pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
+    // The conditions of a pool are no longer updated once it is being deleted.
+    let (deleted, pools): (Vec<_>, Vec<_>) = pools.iter().cloned().partition(is_deleting);
     let mut findings = check_providers(proxies);
     findings.extend(check_proxies(proxies));
     findings.extend(check_placeholders(proxies));
     findings.extend(check_access(proxies));
-    findings.extend(check_pools(pools));
-    findings.extend(check_surges(pools));
-    findings.extend(check_fallback_budgets(pools, |_| true));
-    findings.extend(check_withheld(proxies, pools));
-    findings
-}
-
-/// Finds what keeps the operator from provisioning these proxies.
-pub(super) fn check_provisioning(proxies: &[Proxy]) -> Vec<Finding> {
-    let mut findings = check_providers(proxies);
-    findings.extend(check_proxies(proxies));
-    findings.extend(check_withheld(proxies, &[]));
-    findings.retain(|finding| finding.topic <= Topic::Withheld);
+    findings.extend(
+        deleted
+            .iter()
+            .map(|pool| check_pool_deletion(pool, proxies)),
+    );
+    findings.extend(check_pools(&pools));
+    findings.extend(check_surges(&pools));
+    findings.extend(check_fallback_budgets(&pools, |_| true));
+    findings.extend(check_withheld(proxies, &pools));
     findings
 }
 
@@ -44,6 +44,8 @@ pub(super) fn check_provisioning(proxies: &[Proxy]) -> Vec<Finding> {
 struct Cases<'a> {
     first: Scope,
     reason: &'a str,
+    /// The reason by which the remedy for the condition Provisioned is chosen.
+    cause: &'a str,
     message: &'a str,
     all: Vec<Scope>,
 }
@@ -73,6 +75,7 @@ fn group<'a, K: Ord>(items: impl Iterator<Item = (K, Scope, &'a Condition)>) -> 
         let cases = cases.or_insert_with(|| Cases {
             first: scope.clone(),
             reason: &condition.reason,
+            cause: provisioning_cause(condition),
             message: &condition.message,
             all: Vec::new(),
         });
@@ -96,6 +99,10 @@ fn account_level(reason: &str) -> Option<Level> {
     reasons.find_map(|(known, level)| (known == reason).then_some(level))
 }
 
+pub(super) fn is_account_reason(reason: &str) -> bool {
+    account_level(reason).is_some()
+}
+
 /// The reason with which the provider of a proxy refuses all calls until somebody acts.
 pub(crate) fn account_failure(proxy: &Proxy) -> Option<&str> {
     let reason = proxy.condition(c::PROVISIONED)?.reason.as_str();
@@ -116,7 +123,11 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
         let problems = group(members.iter().filter_map(|proxy| {
             let provisioned = proxy.condition(c::PROVISIONED)?;
             account_level(&provisioned.reason)?;
-            Some(((), Scope::of_proxy(proxy), provisioned))
+            Some((
+                provisioning_cause(provisioned),
+                Scope::of_proxy(proxy),
+                provisioned,
+            ))
         }));
         if problems.is_empty() {
             let message = format!(
@@ -133,10 +144,10 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
             };
             let mut finding = cases.finding(level, &subject, "", topic);
             // The operator notices a cloud that is down proxy by proxy, but it concerns all of them.
-            if cases.reason == c::REASON_PROVIDER_ERROR {
+            if cases.cause == c::REASON_PROVIDER_ERROR {
                 finding.affected = members.iter().copied().map(Scope::of_proxy).collect();
             }
-            findings.push(finding.remedy(provisioning_remedy(cases.reason)));
+            findings.push(finding.remedy(instance_remedy(cases.cause, &cases.first)));
         }
     }
     findings
@@ -147,7 +158,7 @@ fn check_readiness(proxies: &[Proxy]) -> Finding {
     let proxies: Vec<_> = proxies.iter().filter(|proxy| !proxy.is_surplus()).collect();
     let not_ready = || {
         let all = proxies.iter().copied();
-        all.filter(|proxy| proxy.phase() != Phase::Ready)
+        all.filter(|proxy| present_phase(proxy) != Phase::Ready)
     };
     let ready = proxies.len() - not_ready().count();
     let is_unwanted = |proxy: &&Proxy| !proxy.spec.cordoned && !proxy.is_marked_for_drain();
@@ -199,7 +210,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
             _ => Level::Warn,
         };
         let finding = cases.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
-        findings.push(finding.remedy(provisioning_remedy(cases.reason)));
+        findings.push(finding.remedy(instance_remedy(cases.cause, &cases.first)));
     }
     for cases in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
         let first = proxies
@@ -220,7 +231,7 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
+fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
     let invalid = group(proxies.iter().filter_map(|proxy| {
         let condition = proxy.condition(c::PLACEHOLDERS_VALID)?;
         Some((&condition.message, Scope::of_proxy(proxy), condition))
@@ -296,8 +307,7 @@ pub(super) fn check_fallback_budgets(
             "{scope} is a fallback of pool {} and has no budget, so nothing limits what a site's refusals can cost",
             cheaper.name_any()
         );
-        let edit = format!("kubectl edit proxypool {name} -n {}", scope.namespace);
-        let remedy = Remedy::run("set its pricePerGB and budgetPerDay", edit);
+        let remedy = Remedy::run("set its pricePerGB and budgetPerDay", scope.kubectl_command("edit"));
         let finding = Finding::new(Level::Warn, "pools", message).remedy(remedy);
         Some(finding.about(Topic::UnlimitedFallback, [scope]))
     });
@@ -347,7 +357,7 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     }
     for cases in failing(c::REQUESTS_VALID) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
-        findings.push(finding.remedy(REQUESTS_REMEDY));
+        findings.push(finding.remedy(requests_remedy(&cases.first)));
     }
     for cases in failing(c::PASSWORDS_ROTATED) {
         let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
@@ -396,9 +406,12 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
         of_proxies.chain(of_pools)
     };
     let mut findings = Vec::new();
-    // Objects share a finding if they share its remedy, which may name their pool.
-    let withheld = having(c::WITHHELD)
-        .map(|(scope, condition)| (withheld_remedy(&condition.reason, &scope), scope, condition));
+    // Objects share a finding if they share its remedy, which may name their pool. Paused proxies always share one.
+    let withheld = having(c::WITHHELD).map(|(scope, condition)| {
+        let is_paused = condition.reason == c::REASON_PAUSED;
+        let key = (!is_paused).then(|| withheld_remedy(&condition.reason, &scope));
+        (key, scope, condition)
+    });
     for cases in group(withheld) {
         let topic = match cases.reason {
             c::REASON_DISRUPTION_BUDGET
@@ -408,7 +421,10 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
             _ => Topic::Withheld,
         };
         let finding = cases.finding(Level::Warn, "withheld", "", topic);
-        findings.push(finding.remedy(withheld_remedy(cases.reason, &cases.first)));
+        let paused = awaited_member(&cases.first, cases.message, proxies)
+            .filter(|_| cases.reason == c::REASON_MEMBERS_PAUSED);
+        let scope = paused.as_ref().unwrap_or(&cases.first);
+        findings.push(finding.remedy(withheld_remedy(cases.reason, scope)));
     }
     for cases in group(having(c::CORRELATED).map(|(scope, condition)| ((), scope, condition))) {
         let finding = cases.finding(Level::Warn, "correlated", "", Topic::Correlated);
@@ -434,6 +450,21 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     findings
 }
 
+/// The first paused member of a pool that the message of its condition Withheld names.
+pub(super) fn awaited_member(pool: &Scope, message: &str, proxies: &[Proxy]) -> Option<Scope> {
+    let is_named = |proxy: &Proxy| {
+        message
+            .split([' ', ','])
+            .any(|word| word == proxy.name_any())
+    };
+    let named = proxies
+        .iter()
+        .filter(|proxy| proxy.spec.paused && is_named(proxy));
+    named
+        .map(Scope::of_proxy)
+        .find(|proxy| proxy.group() == *pool)
+}
+
 /// Notes the proxies that somebody has paused, cordoned or drained.
 fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
     let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> Remedy| {
@@ -442,21 +473,23 @@ fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
         let cases = Cases {
             first: all.first()?.clone(),
             reason: "",
+            cause: "",
             message: field,
             all,
         };
         Some(Finding::new(Level::Note, subject, cases.summary()).remedy(remedy(&cases.first)))
     };
-    let resume = |_: &Scope| Remedy::from("unset spec.paused to let the operator continue");
+    let resume = |proxy: &Scope| unpause_remedy(UNPAUSE, proxy);
     let uncordon = |proxy: &Scope| {
         let command = proxy.command("uncordon").unwrap_or_default();
         Remedy::run("to lease it again", command)
     };
-    let is_drained = |proxy: &Proxy| proxy.spec.drain && !proxy.is_unlisted();
+    let is_drained =
+        |proxy: &Proxy| proxy.spec.drain && !proxy.is_unlisted() && !is_deleting(proxy);
     let notes = [
         note(|proxy| proxy.spec.paused, "paused", "spec.paused", resume),
         note(
-            |proxy| proxy.spec.cordoned,
+            |proxy| proxy.spec.cordoned && !is_deleting(proxy),
             "cordoned",
             "spec.cordoned",
             uncordon,

@@ -1,9 +1,12 @@
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::proxy::{ProxySpec, ProxyStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
+use crate::doctor::finding::worst_level;
+use crate::doctor::pool::PoolState;
 
 fn proxy(name: &str, phase: Phase, updates: &[(&'static str, bool, &str)]) -> Proxy {
     let mut proxy = Proxy::new(name, ProxySpec::managed("gcp"));
@@ -269,4 +272,187 @@ fn outdated_logins_and_two_proxies_for_one_machine_are_found() {
     let twice = find(&findings, "crawlers/a and crawlers/b both have");
     assert_eq!(twice.level, Level::Fail);
     assert_eq!(check_access(&[vm("b", &[])]), []);
+}
+
+type Update = (&'static str, bool, &'static str);
+
+const LACKING: Update = (c::READY, false, c::REASON_MEMBERS_NOT_READY);
+const IS_READY: Update = (c::READY, true, c::REASON_ALL_MEMBERS_READY);
+const MISTYPED: Update = (c::REQUESTS_VALID, false, c::REASON_UNKNOWN_FIELD);
+const UNPAUSE_A: &str =
+    r#"kubectl patch proxy a -n crawlers --type merge -p '{"spec":{"paused":false}}'"#;
+
+/// A member of the pool `eu`.
+fn member(name: &str, phase: Phase, updates: &[Update]) -> Proxy {
+    let mut member = proxy(name, phase, updates);
+    let owner = json!([{"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu", "uid": "u",
+        "controller": true}]);
+    member.metadata.owner_references = serde_json::from_value(owner).expect("an owner");
+    member
+}
+
+fn deleted<T: kube::Resource>(mut object: T) -> T {
+    object.meta_mut().deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+    object
+}
+
+fn examine(mut pool: ProxyPool, members: &[Proxy]) -> PoolState {
+    pool.status.as_mut().unwrap().observed_generation = Some(1);
+    PoolState::new(pool, members.to_vec(), Vec::new(), Vec::new())
+}
+
+#[track_caller]
+fn assert_shows(state: &PoolState, parts: &[&str]) {
+    let text = state.render();
+    for part in parts {
+        assert!(text.contains(part), "{part:?} not in {text}");
+    }
+}
+
+#[test]
+fn a_deleted_pool_says_what_its_deletion_waits_for() {
+    let eu = deleted(pool("eu", &[IS_READY, MISTYPED]));
+    let mut last = deleted(member(
+        "a",
+        Phase::Draining,
+        &[(c::DRAINED, false, c::REASON_DRAINING)],
+    ));
+    last.spec.drain = true;
+    let state = examine(eu.clone(), std::slice::from_ref(&last));
+    assert_shows(
+        &state,
+        &[
+            "eu, being deleted, 1 member left",
+            "NEXT\nthe deletion waits for the leases of 1 member",
+        ],
+    );
+    for stale in ["uncordon", "Ready", "replaceRequests"] {
+        assert!(!state.render().contains(stale), "{}", state.render());
+    }
+    last.spec.paused = true;
+    assert_shows(
+        &examine(eu, &[last]),
+        &[
+            "NEXT\nthe deletion waits for the paused member crawlers/a",
+            UNPAUSE_A,
+        ],
+    );
+}
+
+#[test]
+fn the_doctor_of_a_pool_fails_for_a_halted_update_that_lacks_members() {
+    let halted = (c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED);
+    let state = examine(pool("eu", &[halted, LACKING]), &[]);
+    assert_eq!(worst_level(&state.findings()), Level::Fail);
+    assert_shows(
+        &state,
+        &["FAIL  pools  RolloutHalted", "NEXT\ncorrect the template"],
+    );
+}
+
+#[test]
+fn a_cloud_that_does_not_answer_is_no_rate_limit_and_holds_up_a_deletion() {
+    let limited = member(
+        "a",
+        Phase::Ready,
+        &[(c::PROVISIONED, true, c::REASON_RATE_LIMITED), IS_READY],
+    );
+    let mut silent = limited.clone();
+    for condition in &mut silent.status.as_mut().unwrap().conditions {
+        condition.message =
+            "gcp: the provider does not answer; one call every 30 s tries again".into();
+    }
+    let eu = || pool("eu", &[IS_READY]);
+    assert_shows(
+        &examine(eu(), &[limited]),
+        &["1 of 8 members", "NEXT\nwait until the cloud allows"],
+    );
+    assert_shows(
+        &examine(eu(), &[silent.clone()]),
+        &["NEXT\ncheck that the cloud is up", "network"],
+    );
+    assert_shows(
+        &examine(eu(), &[deleted(silent)]),
+        &[
+            "0 of 8 members",
+            "MEMBERS\n1 Deleting\n",
+            "cannot be deleted while calls to its cloud fail; check that",
+        ],
+    );
+}
+
+#[test]
+fn a_paused_member_stays_although_its_line_was_removed() {
+    let mut unlisted = member(
+        "a",
+        Phase::Drained,
+        &[(c::DRAINED, true, c::REASON_NO_LEASES)],
+    );
+    unlisted.spec.mode = crawl_api::proxy::Mode::External;
+    unlisted.spec.paused = true;
+    unlisted
+        .annotations_mut()
+        .insert(crawl_api::names::ANNOTATION_UNLISTED.into(), "true".into());
+    let next = next_proxy_step(&unlisted).action;
+    assert!(next.advice.contains("only after you unset"), "{next}");
+    assert_eq!(next.command.as_deref(), Some(UNPAUSE_A));
+}
+
+#[test]
+fn an_overdue_password_gets_the_remedy_of_its_cause() {
+    let overdue = (c::PASSWORDS_ROTATED, false, c::REASON_PASSWORD_OVERDUE);
+    let waiting = [
+        (c::PROVISIONED, false, c::REASON_PENDING),
+        (c::READY, false, c::REASON_PENDING),
+        (c::WITHHELD, true, c::REASON_CREATE_LIMIT),
+    ];
+    let state = examine(
+        pool("eu", &[IS_READY, overdue]),
+        &[member("a", Phase::Pending, &waiting)],
+    );
+    assert_shows(
+        &state,
+        &[
+            "\na CreateLimit: ",
+            "NEXT\nwait up to an hour, or raise limits.createsPerHour",
+        ],
+    );
+}
+
+#[test]
+fn missing_members_come_before_a_pause_or_a_mistyped_request() {
+    let mut paused = member(
+        "a",
+        Phase::Ready,
+        &[IS_READY, (c::WITHHELD, true, c::REASON_PAUSED)],
+    );
+    paused.spec.paused = true;
+    let pause = (c::WITHHELD, true, c::REASON_MEMBERS_PAUSED);
+    let refused = member(
+        "b",
+        Phase::Pending,
+        &[(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED)],
+    );
+    let state = examine(
+        pool("eu", &[LACKING, MISTYPED, pause]),
+        &[paused.clone(), refused],
+    );
+    assert_shows(&state, &["NEXT\nraise the quota"]);
+    let mut held = pool("eu", &[pause]);
+    held.status.as_mut().unwrap().conditions[0].message =
+        "the pool neither replaces nor deletes a until".into();
+    assert_shows(
+        &examine(held, &[paused]),
+        &[
+            "NEXT\nunset spec.paused",
+            &format!("its machine: {UNPAUSE_A}"),
+        ],
+    );
+    assert_shows(
+        &examine(pool("eu", &[IS_READY, MISTYPED]), &[]),
+        &[
+            "NEXT\na request cannot be changed, so remove it",
+            "kubectl edit proxypool eu -n crawlers",
+        ],
+    );
 }

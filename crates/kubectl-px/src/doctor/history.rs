@@ -39,7 +39,10 @@ pub(super) fn render_history(
     events: &[Event],
     next: &NextStep,
 ) -> String {
-    let mut lines = vec![String::new(), "CONDITIONS".to_owned()];
+    let mut lines = Vec::new();
+    if !conditions.is_empty() {
+        lines.extend([String::new(), "CONDITIONS".to_owned()]);
+    }
     for condition in conditions.iter().filter(|found| !is_summary(found)) {
         let since = condition.last_transition_time.0;
         lines.push(format!(

@@ -2,6 +2,7 @@
 
 mod admin_api;
 mod admission;
+mod deletion;
 mod dry_run;
 mod finding;
 mod fleet;
@@ -10,6 +11,7 @@ mod installation;
 mod leasing;
 mod next_step;
 mod pool;
+mod pool_step;
 mod proxy;
 mod remedies;
 mod scope;
@@ -125,7 +127,7 @@ impl Doctor {
             Ok(state) => Ok(Report {
                 text: state.render(),
                 json: state.to_json(),
-                level: finding::worst_level(state.findings()),
+                level: finding::worst_level(&state.findings()),
             }),
             Err(error) if error.is_forbidden() => {
                 Box::pin(session.require_pool(pool)).await?;

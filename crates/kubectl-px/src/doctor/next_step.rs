@@ -1,18 +1,17 @@
-//! Derives from the conditions of a Proxy or ProxyPool what happens next, and what the user can do.
+//! Derives from the conditions of a Proxy what happens next, and what the user can do.
 
 use crawl_api::conditions::{self as c, find};
 use crawl_api::lease::denial::Reason;
 use crawl_api::logins::LoginKind;
-use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::{Proxy, generated_secret_name};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
+use super::deletion::{is_deleting, proxy_deletion_remedy};
 use super::finding::{Finding, Level, Remedy};
 use super::remedies::{
-    FALLBACK_REMEDY, REQUESTS_REMEDY, ROLLOUT_REMEDY, ROTATION_REMEDY, ban_remedy, denial_remedy,
-    list_remedy, placements_remedy, provisioning_remedy, withheld_remedy,
+    denial_remedy, instance_remedy, provisioning_cause, unpause_remedy, withheld_remedy,
 };
 use super::scope::Scope;
 
@@ -45,9 +44,16 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         .status
         .as_ref()
         .map_or(&empty, |status| &status.conditions);
-    let deleting = proxy.metadata.deletion_timestamp.is_some();
+    let deleting = is_deleting(proxy);
     if spec.paused && proxy.is_managed() {
-        return next("nothing, until you unset spec.paused", None);
+        return next(
+            unpause_remedy("nothing, until you unset spec.paused", &scope),
+            None,
+        );
+    }
+    if spec.paused && proxy.is_unlisted() && !deleting {
+        let advice = "its line was removed from the list, but its pool deletes it only after you unset spec.paused";
+        return next(unpause_remedy(advice, &scope), None);
     }
     if let Some(drained) = find(conditions, c::DRAINED) {
         if drained.status != "True" {
@@ -58,7 +64,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
             };
             return next(then, after(drained, spec.drain_timeout_seconds));
         }
-        if proxy.is_unlisted() {
+        if proxy.is_unlisted() && !deleting {
             return next(
                 "its pool deletes it, because its line was removed from the list",
                 None,
@@ -74,7 +80,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
         }
     }
     if deleting {
-        return next("the operator deletes the instance, then the object", None);
+        return next(proxy_deletion_remedy(proxy), None);
     }
     if proxy.is_surplus() {
         let action = "its pool deletes it when its leases have ended, or uses it again if the pool grows first";
@@ -91,7 +97,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
             let at = (provisioned.reason == c::REASON_PROVISIONING)
                 .then(|| after(provisioned, spec.provisioning_timeout_seconds))
                 .flatten();
-            next(provisioning_remedy(&provisioned.reason), at)
+            next(instance_remedy(provisioning_cause(provisioned), &scope), at)
         },
         Some(_) => next_health_step(proxy, conditions),
         None => next("the operator creates the instance", None),
@@ -123,37 +129,8 @@ impl NextStep {
         }
     }
 
-    /// Waiting for the members of a pool does not help if they cannot be provisioned. The next step is then the remedy for that.
-    pub(crate) fn unless_stuck_on(self, causes: &[Finding]) -> Self {
-        match causes.iter().find_map(|cause| cause.remedy.clone()) {
-            Some(remedy)
-                if [POOL_GROWS, POOL_IS_STALLED].contains(&self.action.advice.as_str())
-                    || self.is_nothing() =>
-            {
-                next(remedy, None)
-            },
-            Some(_) | None => self,
-        }
-    }
-
-    /// A pool does not make up for a member that somebody has drained.
-    pub(crate) fn unless_drained(self, members: &[Proxy]) -> Self {
-        let mut members = members
-            .iter()
-            .filter(|it| it.is_managed() && it.metadata.deletion_timestamp.is_none());
-        let drained = members.find(|member| member.spec.drain);
-        match drained.and_then(|member| Scope::of_proxy(member).command("replace")) {
-            Some(command) if self.action.advice == POOL_GROWS => {
-                let advice =
-                    "the pool starts no machine for a drained member, so uncordon it or replace it";
-                next(Remedy::run(advice, command), None)
-            },
-            Some(_) | None => self,
-        }
-    }
-
     fn is_nothing(&self) -> bool {
-        [PROXY_WORKS, POOL_WORKS, POOL_ROLLS, POOL_SHRINKS].contains(&self.action.advice.as_str())
+        self.action.advice == PROXY_WORKS
     }
 }
 
@@ -251,77 +228,8 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     )
 }
 
-pub(crate) fn next_pool_step(pool: &ProxyPool) -> NextStep {
-    if let Some(withheld) = pool.condition(c::WITHHELD) {
-        let is_about_deletion = withheld.reason == c::REASON_MEMBERS_PAUSED;
-        if is_about_deletion || pool.metadata.deletion_timestamp.is_none() {
-            return next(
-                withheld_remedy(&withheld.reason, &Scope::of_pool(pool)),
-                None,
-            );
-        }
-    }
-    if pool.metadata.deletion_timestamp.is_some() {
-        return next("its members are deleted", None);
-    }
-    if !pool.has_status() {
-        return next(NO_STATUS, None);
-    }
-    let is_false = |type_| {
-        let condition = pool.condition(type_);
-        condition.is_some_and(|condition| condition.status == "False")
-    };
-    if is_false(c::PROGRESSING) {
-        return next(ROLLOUT_REMEDY, None);
-    }
-    if is_false(c::REQUESTS_VALID) {
-        return next(REQUESTS_REMEDY, None);
-    }
-    if is_false(c::PASSWORDS_ROTATED) {
-        return next(ROTATION_REMEDY, None);
-    }
-    if let Some(list) = pool
-        .condition(c::LIST_VALID)
-        .filter(|_| is_false(c::LIST_VALID))
-    {
-        return next(list_remedy(&list.reason), None);
-    }
-    if is_false(c::READY) && pool.spec.replicas > 0 {
-        let stalled = pool
-            .condition(crawl_api::progress::STALLED)
-            .filter(|it| it.status == "True");
-        return next(stalled.map_or(POOL_GROWS, |_| POOL_IS_STALLED), None);
-    }
-    let bans = pool.condition(c::BAN_REPLACEMENT);
-    if let Some(stop) = bans.filter(|bans| bans.status == "False") {
-        return next(ban_remedy(&stop.reason, &Scope::of_pool(pool)), None);
-    }
-    if is_false(c::FALLBACK_POOLS_FOUND) {
-        return next(FALLBACK_REMEDY, None);
-    }
-    let progressing = pool.condition(c::PROGRESSING);
-    let is_rolling = progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE);
-    if is_rolling {
-        return next(POOL_ROLLS, None);
-    }
-    if is_false(c::PLACEMENTS_MET) {
-        return next(placements_remedy(&Scope::of_pool(pool)), None);
-    }
-    if pool.condition(c::SHRINKING).is_some() {
-        return next(POOL_SHRINKS, None);
-    }
-    next(POOL_WORKS, None)
-}
-
-const POOL_GROWS: &str = "the operator continues until all members are ready";
-const POOL_IS_STALLED: &str =
-    "the pool is stalled, so waiting will not help: remove the cause that is shown above";
-const POOL_SHRINKS: &str = "the pool deletes its surplus members when their leases have ended";
-const POOL_ROLLS: &str = "the pool continues its rolling update. It waits until new members are ready, and up to \
-    drainTimeoutSeconds for the leases of old ones";
-const POOL_WORKS: &str = "nothing";
 const PROXY_WORKS: &str = "nothing: the proxy works";
-const NO_STATUS: &str =
+pub(super) const NO_STATUS: &str =
     "the operator examines it. If nothing happens, check that proxy-operator runs";
 
 #[cfg(test)]

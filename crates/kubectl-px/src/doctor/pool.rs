@@ -1,4 +1,4 @@
-//! `kubectl px doctor POOL`: the members that are not ready, whether the pool grants leases, its conditions, and the next step.
+//! `kubectl px doctor POOL`: the members that are not ready, its findings, whether the pool grants leases, its conditions, and the next step.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,17 @@ use crawl_api::text::single_line;
 use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
 use kube::api::ListParams;
+use runtime_kit::plural::count;
 use serde_json::{Value, json};
 
+use super::deletion::{is_deleting, present_phase};
 use super::dry_run::{self, Outcome};
 use super::finding::{self, Finding};
-use super::fleet::{check_access, check_fallback_budgets, check_placeholders, check_provisioning};
+use super::fleet::check_fallback_budgets;
 use super::history::{read_events, render_history};
 use super::leasing;
-use super::next_step::{NextStep, next_pool_step};
+use super::next_step::{NextStep, next_proxy_step};
+use super::pool_step::{check_pool, next_pool_step};
 use super::scope::Scope;
 use crate::error::Error;
 use crate::probe_cost::check_probe_costs;
@@ -29,6 +32,8 @@ use crate::session::Session;
 pub(crate) struct PoolState {
     pool: ProxyPool,
     members: Vec<Proxy>,
+    /// What the plain doctor finds for the pool and its members.
+    problems: Vec<Finding>,
     leases: Vec<Finding>,
     events: Vec<Event>,
     next: NextStep,
@@ -45,27 +50,21 @@ pub(crate) async fn read(
 ) -> Result<PoolState, Error> {
     let pool: ProxyPool = session.get(name).await?;
     let members: Vec<Proxy> = session.list(&members_of(name)).await?.skip_unreadable();
-    let mut leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
-    match session.list::<ProxyPool>(&ListParams::default()).await {
-        Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
-            other == name || pool.spec.fallback_pools.iter().any(|it| it == other)
-        })),
-        Err(error) if error.is_forbidden() => {},
-        Err(error) => return Err(error),
+    // Nobody expects leases from a pool that is being deleted.
+    let mut leases = Vec::new();
+    if !is_deleting(&pool) {
+        leases = Box::pin(check_leases(session, name, lease_namespaces)).await;
+        match session.list::<ProxyPool>(&ListParams::default()).await {
+            Ok(pools) => leases.extend(check_fallback_budgets(&pools.readable, |other| {
+                other == name || pool.spec.fallback_pools.iter().any(|it| it == other)
+            })),
+            Err(error) if error.is_forbidden() => {},
+            Err(error) => return Err(error),
+        }
+        leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
     }
-    leases.extend(check_placeholders(&members));
-    leases.extend(check_access(&members));
-    leases.extend(check_probe_costs(std::slice::from_ref(&pool), &members));
-    let next = next_pool_step(&pool).or_remedy_of(&leases);
-    let next = next.unless_stuck_on(&check_provisioning(&members));
-    let next = next.unless_drained(&members);
-    Ok(PoolState {
-        members,
-        events: read_events(session, &pool).await,
-        next,
-        leases,
-        pool,
-    })
+    let events = read_events(session, &pool).await;
+    Ok(PoolState::new(pool, members, leases, events))
 }
 
 /// Tries a dry run in the first of the namespaces in which the user may create leases. A crawler may do all of this.
@@ -90,32 +89,59 @@ pub(super) async fn check_leases(
 }
 
 impl PoolState {
-    pub(crate) fn findings(&self) -> &[Finding] {
-        &self.leases
+    pub(super) fn new(
+        pool: ProxyPool,
+        members: Vec<Proxy>,
+        leases: Vec<Finding>,
+        events: Vec<Event>,
+    ) -> Self {
+        let action = next_pool_step(&pool, &members, &leases);
+        Self {
+            problems: check_pool(&pool, &members),
+            next: NextStep { action, at: None },
+            pool,
+            members,
+            leases,
+            events,
+        }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        self.leases.iter().chain(&self.problems).cloned().collect()
+    }
+
+    /// Counts the members that were listed, because the status of the pool may be older.
+    fn headline(&self) -> String {
+        let Self { pool, members, .. } = self;
+        if is_deleting(pool) {
+            return format!("being deleted, {} left", count(members.len(), "member"));
+        }
+        let ready = members.iter().filter(|it| is_ready(it) && !it.is_surplus());
+        let desired = match (pool.list_secret(), &pool.status) {
+            (Some(_), Some(status)) => status.desired_replicas,
+            _ => pool.spec.replicas,
+        };
+        format!("{} of {desired} members are ready", ready.count())
     }
 
     pub(crate) fn render(&self) -> String {
         let Self {
             pool,
             members,
+            problems,
             leases,
             events,
             next,
         } = self;
-        let status = pool.status.clone().unwrap_or_default();
         let mut text = format!(
-            "proxypool.{}/{}, {} of {} members are ready\n\nMEMBERS\n",
+            "proxypool.{}/{}, {}\n\nMEMBERS\n",
             names::GROUP,
             pool.name_any(),
-            status.ready_replicas,
-            match pool.list_secret() {
-                Some(_) => status.desired_replicas,
-                None => pool.spec.replicas,
-            }
+            self.headline()
         );
         let mut phases: BTreeMap<_, usize> = BTreeMap::new();
         for member in members {
-            *phases.entry(member.phase()).or_default() += 1;
+            *phases.entry(present_phase(member)).or_default() += 1;
         }
         let phases = phases.iter();
         let phases: Vec<_> = phases
@@ -128,8 +154,15 @@ impl PoolState {
         if more > 0 {
             text.extend([format!("and {more} more\n")]);
         }
-        text.extend(["\nLEASES\n".to_owned(), finding::render(leases)]);
-        text.push_str(&render_history(&status.conditions, events, next));
+        for (title, findings) in [("FINDINGS", problems), ("LEASES", leases)] {
+            if !findings.is_empty() {
+                text.extend([format!("\n{title}\n"), finding::render(findings)]);
+            }
+        }
+        // The conditions of a pool are no longer updated once it is being deleted.
+        let status = pool.status.as_ref().filter(|_| !is_deleting(pool));
+        let conditions = status.map_or(&[][..], |status| &status.conditions);
+        text.push_str(&render_history(conditions, events, next));
         text
     }
 
@@ -137,23 +170,37 @@ impl PoolState {
         json!({
             "pool": self.pool,
             "members": self.members,
-            "findings": finding::to_json(&self.leases)["findings"],
+            "findings": finding::to_json(&self.findings())["findings"],
             "events": self.events,
             "next": {"action": self.next.action.to_string(), "at": self.next.at},
         })
     }
 }
 
+fn is_ready(member: &Proxy) -> bool {
+    !is_deleting(member)
+        && member
+            .condition(c::READY)
+            .is_some_and(|it| it.status == "True")
+}
+
 /// Returns `None` for members that can be leased.
 fn describe_problem(member: &Proxy) -> Option<String> {
-    let ready = member.condition(c::READY);
-    let is_closed = member.spec.cordoned || member.is_surplus();
-    if ready.is_some_and(|ready| ready.status == "True") && !is_closed {
+    if is_ready(member) && !member.spec.cordoned && !member.is_surplus() {
         return None;
     }
     let name = member.name_any();
-    Some(match ready {
-        Some(ready) => single_line(&format!("{name} {}: {}", ready.reason, ready.message)) + "\n",
+    if is_deleting(member) {
+        let next = next_proxy_step(member).action;
+        return Some(single_line(&format!("{name} is being deleted. Next: {next}")) + "\n");
+    }
+    // For a member that waits for its first instance, Ready does not say what holds it back.
+    let is_pending = member
+        .condition(c::PROVISIONED)
+        .is_none_or(|it| it.reason == c::REASON_PENDING);
+    let withheld = member.condition(c::WITHHELD).filter(|_| is_pending);
+    Some(match withheld.or_else(|| member.condition(c::READY)) {
+        Some(cause) => single_line(&format!("{name} {}: {}", cause.reason, cause.message)) + "\n",
         None => format!("{name} has no condition Ready yet\n"),
     })
 }

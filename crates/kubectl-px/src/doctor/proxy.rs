@@ -12,6 +12,7 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::admin_api::{self, AdminApi};
+use super::deletion::present_phase;
 use super::finding::{self, Finding};
 use super::fleet::check_access;
 use super::history::{read_events, render_history};
@@ -88,7 +89,7 @@ impl ProxyState {
         let mut text = format!(
             "{}, {}\n\n",
             qualified_name(&self.proxy),
-            self.proxy.phase().as_str()
+            present_phase(&self.proxy).as_str()
         );
         let columns = self.columns();
         let widths = columns.each_ref().map(|(_, lines)| {

@@ -4,6 +4,7 @@ use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
 use crawl_api::logins::LoginKind;
 use crawl_api::proxy::Proxy;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use runtime_kit::shell;
 
 use super::finding::Remedy;
@@ -54,12 +55,25 @@ pub(crate) fn logins_remedy(reason: &str) -> &'static str {
 }
 
 /// The remedy for `RequestsValid=False`.
-pub(crate) const REQUESTS_REMEDY: &str =
-    "correct spec.replaceRequests of the pool, or use kubectl px replace";
+pub(crate) fn requests_remedy(pool: &Scope) -> Remedy {
+    Remedy::run(
+        "a request cannot be changed, so remove it from spec.replaceRequests, and make a new one if you still need it",
+        pool.kubectl_command("edit"),
+    )
+}
 
-/// The remedy for `PasswordsRotated=False`.
-pub(crate) const ROTATION_REMEDY: &str =
-    "unpause the member or a placement, or let the pool start new machines again";
+/// The remedy for `PasswordsRotated=False`. Its cause has a finding of its own.
+pub(crate) const ROTATION_REMEDY: &str = "remove what keeps the pool from replacing the member, such as a limit, a pause or an error of the cloud";
+
+/// Adds the command that unsets `spec.paused` of a proxy to the advice.
+pub(crate) fn unpause_remedy(advice: &str, proxy: &Scope) -> Remedy {
+    let patch = shell::word(r#"{"spec":{"paused":false}}"#);
+    let command = proxy.kubectl_command("patch");
+    Remedy::run(advice, format!("{command} --type merge -p {patch}"))
+}
+
+/// The advice for a proxy whose pause holds back the operator.
+pub(crate) const UNPAUSE: &str = "unset spec.paused to let the operator continue";
 
 /// The remedy for `FallbackPoolsFound=False`.
 pub(crate) const FALLBACK_REMEDY: &str = "create the missing pool, or correct spec.fallbackPools";
@@ -126,7 +140,11 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         c::REASON_CREATES_FAILING => "find out why other creates failed. The operator tries again",
         c::REASON_MEMBER_UNREADABLE => "correct the field of the member that the message names",
         c::REASON_PAUSED | c::REASON_MEMBERS_PAUSED => {
-            "unset spec.paused of the Proxy when you no longer need its machine"
+            let advice = "unset spec.paused of the Proxy when you no longer need its machine";
+            if scope.proxy.is_some() {
+                return unpause_remedy(advice, scope);
+            }
+            advice
         },
         c::REASON_REPLICA_LIMIT => "raise limits.replicas, or lower replicas",
         c::REASON_PRICE_LIMIT => "raise limits.pricePerHour, or add cheaper placements",
@@ -135,6 +153,31 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
         _ => "read the message of the condition Withheld",
     };
     remedy.into()
+}
+
+/// The operator stops calling a cloud that is down, and reports that as `RateLimited`. Only these words tell it from a real limit.
+const NO_ANSWER: &str = "the provider does not answer";
+
+/// The reason of a failed call, or `ProviderError` if its message says that the cloud does not answer.
+pub(crate) fn failure_cause<'a>(reason: &'a str, message: &str) -> &'a str {
+    if message.contains(NO_ANSWER) {
+        c::REASON_PROVIDER_ERROR
+    } else {
+        reason
+    }
+}
+
+/// The [`failure_cause`] of the condition Provisioned.
+pub(crate) fn provisioning_cause(provisioned: &Condition) -> &str {
+    failure_cause(&provisioned.reason, &provisioned.message)
+}
+
+/// The remedy for a cause that [`provisioning_cause`] has found for this proxy.
+pub(crate) fn instance_remedy(cause: &str, proxy: &Scope) -> Remedy {
+    if cause == c::REASON_PAUSED {
+        return unpause_remedy(UNPAUSE, proxy);
+    }
+    provisioning_remedy(cause).into()
 }
 
 /// The remedy for a reason of Provisioned.
@@ -146,8 +189,8 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
         },
         c::REASON_RATE_LIMITED => "wait until the cloud allows more requests",
         c::REASON_PROVIDER_ERROR => {
-            "check that the cloud is up, and that the operator can reach its API. The operator keeps trying, and \
-             continues by itself when the cloud answers"
+            "check that the cloud is up on its status page, and that the network lets the operator reach its API. The \
+             operator keeps trying, and continues by itself when the cloud answers"
         },
         c::REASON_CREDENTIALS_REJECTED => {
             "renew the token or key that the operator's providers file names. With the chart, it is in the Secret of \
@@ -174,7 +217,6 @@ pub(crate) fn provisioning_remedy(reason: &str) -> &'static str {
         | c::REASON_PROVISIONING_TIMED_OUT
         | c::REASON_PREEMPTED
         | c::REASON_INSTANCE_LOST => "the operator creates another instance",
-        c::REASON_PAUSED => "unset spec.paused",
         _ => "the operator tries again. If this lasts, look at its log",
     }
 }

@@ -78,6 +78,18 @@ impl Scope {
         }
     }
 
+    /// A command of kubectl itself for the Proxy or the ProxyPool.
+    pub(crate) fn kubectl_command(&self, verb: &str) -> String {
+        let object = match &self.proxy {
+            Some(proxy) => format!("proxy {}", shell::word(proxy)),
+            None => format!(
+                "proxypool {}",
+                shell::word(self.pool.as_deref().unwrap_or_default())
+            ),
+        };
+        format!("kubectl {verb} {object} {}", self.namespace_flag())
+    }
+
     pub(crate) fn doctor_command(&self) -> String {
         self.command("doctor")
             .unwrap_or_else(|| format!("kubectl px doctor {}", self.namespace_flag()))

@@ -1,0 +1,144 @@
+//! Chooses the next step for a pool among the remedies of its findings. Pure.
+
+use crawl_api::conditions as c;
+use crawl_api::pool::ProxyPool;
+use crawl_api::progress::STALLED;
+use crawl_api::proxy::{Phase, Proxy};
+
+use super::deletion::{check_pool_deletion, is_deleting};
+use super::finding::{Finding, Level, Remedy, Topic};
+use super::fleet::{awaited_member, check_fleet};
+use super::next_step::NO_STATUS;
+use super::remedies::{UNPAUSE, unpause_remedy, withheld_remedy};
+use super::scope::Scope;
+
+const POOL_GROWS: &str = "the operator continues until all members are ready";
+const POOL_IS_STALLED: &str =
+    "the pool is stalled, so waiting will not help: remove the cause that is shown above";
+const POOL_SHRINKS: &str = "the pool deletes its surplus members when their leases have ended";
+const POOL_ROLLS: &str = "the pool continues its rolling update. It waits until new members are ready, and up to \
+    drainTimeoutSeconds for the leases of old ones";
+const POOL_WORKS: &str = "nothing";
+
+/// What the plain doctor finds for a pool and its members, without the counts of ready members, which only lead here.
+pub(super) fn check_pool(pool: &ProxyPool, members: &[Proxy]) -> Vec<Finding> {
+    let mut findings = check_fleet(members, std::slice::from_ref(pool));
+    findings.retain(|it| {
+        it.level > Level::Ok && !matches!(it.topic, Topic::MissingMembers | Topic::Readiness)
+    });
+    findings
+}
+
+/// The remedy of the first problem with one of these topics, in the order of the topics.
+fn remedy_for(topics: &[Topic], findings: &[Finding]) -> Option<Remedy> {
+    topics
+        .iter()
+        .find_map(|topic| first_remedy(findings.iter().filter(|it| it.topic == *topic)))
+}
+
+fn first_remedy<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Option<Remedy> {
+    let mut problems = findings.into_iter().filter(|it| it.level >= Level::Warn);
+    problems.find_map(|problem| problem.remedy.clone())
+}
+
+/// What keeps the operator from creating machines comes first, then missing members, and then all other problems.
+/// `leases` are the findings that do not come from [`check_pool`].
+pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Finding]) -> Remedy {
+    if is_deleting(pool) {
+        return check_pool_deletion(pool, members)
+            .remedy
+            .unwrap_or_default();
+    }
+    let scope = Scope::of_pool(pool);
+    let withheld = pool.condition(c::WITHHELD);
+    if let Some(limit) = withheld.filter(|it| it.reason != c::REASON_MEMBERS_PAUSED) {
+        return withheld_remedy(&limit.reason, &scope);
+    }
+    if !pool.has_status() {
+        return NO_STATUS.into();
+    }
+    let findings = check_pool(pool, members);
+    if let Some(remedy) = remedy_for(&[Topic::Rollout, Topic::List], &findings)
+        .or_else(|| provisioning_remedy(members))
+    {
+        return remedy;
+    }
+    if pool.spec.replicas > 0
+        && pool
+            .condition(c::READY)
+            .is_some_and(|it| it.status == "False")
+    {
+        return missing_members_remedy(pool, members, &findings);
+    }
+    if let Some(pause) = withheld {
+        let member = awaited_member(&scope, &pause.message, members);
+        return withheld_remedy(&pause.reason, &member.unwrap_or(scope));
+    }
+    let topics = [
+        Topic::PausedPool,
+        Topic::BanReplacement,
+        Topic::MissingFallback,
+    ];
+    let failures = leases.iter().filter(|it| it.level == Level::Fail);
+    first_remedy(failures)
+        .or_else(|| remedy_for(&topics, &findings))
+        .or_else(|| first_remedy(&findings))
+        .or_else(|| first_remedy(leases))
+        .unwrap_or_else(|| describe_progress(pool).into())
+}
+
+/// The remedy for what keeps the operator from provisioning members that nobody has paused.
+fn provisioning_remedy(members: &[Proxy]) -> Option<Remedy> {
+    let unpaused: Vec<_> = members
+        .iter()
+        .filter(|it| !it.spec.paused)
+        .cloned()
+        .collect();
+    let topics = [
+        Topic::RejectedCredentials,
+        Topic::Provider,
+        Topic::NotProvisioned,
+        Topic::Withheld,
+    ];
+    remedy_for(&topics, &check_fleet(&unpaused, &[]))
+}
+
+fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Finding]) -> Remedy {
+    let staying = || {
+        members
+            .iter()
+            .filter(|it| it.is_managed() && !is_deleting(*it))
+    };
+    let drained = staying().find(|it| it.spec.drain);
+    if let Some(command) = drained.and_then(|it| Scope::of_proxy(it).command("replace")) {
+        let advice =
+            "the pool starts no machine for a drained member, so uncordon it or replace it";
+        return Remedy::run(advice, command);
+    }
+    if let Some(paused) = staying().find(|it| it.spec.paused && it.phase() != Phase::Ready) {
+        return unpause_remedy(UNPAUSE, &Scope::of_proxy(paused));
+    }
+    let stalled = pool.condition(STALLED);
+    let is_stalled =
+        stalled.is_some_and(|it| it.status == "True" && it.reason != c::REASON_MEMBERS_PAUSED);
+    let topics = [Topic::PausedPool, Topic::Correlated, Topic::Unhealthy];
+    remedy_for(&topics, findings).unwrap_or_else(|| {
+        if is_stalled {
+            POOL_IS_STALLED
+        } else {
+            POOL_GROWS
+        }
+        .into()
+    })
+}
+
+fn describe_progress(pool: &ProxyPool) -> &'static str {
+    let progressing = pool.condition(c::PROGRESSING);
+    if progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE) {
+        POOL_ROLLS
+    } else if pool.condition(c::SHRINKING).is_some() {
+        POOL_SHRINKS
+    } else {
+        POOL_WORKS
+    }
+}
