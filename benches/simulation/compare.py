@@ -4,10 +4,8 @@ import sys
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .results import Figures, Result, by_kind, read_results, total
+from .results import GATES, Figures, Result, by_kind, read_results, total
 
-#: No kind of case may have more of these.
-GATES = ("lost", "wrong", "repeated_actions", "lost_logins")
 #: These should grow by no more than the tolerance.
 GOALS, TOLERANCE = ("seconds", "requests", "paid_requests", "api_requests"), 0.05
 #: The crawls before and after a change, by their seed.

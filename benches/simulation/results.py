@@ -6,6 +6,9 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+#: The figures that count what has gone wrong for the program. After a change, no kind of case may have more of them.
+GATES = ("lost", "wrong", "repeated_actions", "lost_logins")
+
 
 @dataclass(frozen=True)
 class Figures:
@@ -71,11 +74,30 @@ def total(figure: str, crawls: Iterable[Figures]) -> float:
 
 
 def summary(results: list[Result]) -> str:
-    figures = ("lost", "wrong", "requests", "api_requests", "seconds", "longest_call")
-    lines = ["Each cell has our figure, and that of round robin in brackets.", ""]
-    lines += [f"| kind | {' | '.join(figures)} |".replace("_", " "), "|---|" + "--:|" * len(figures)]
-    for kind, cases in (by_kind(results) | {"all": results}).items():
-        ours, peer = [case.ours for case in cases], [case.round_robin for case in cases]
-        cells = [f"{total(figure, ours):.0f} ({total(figure, peer):.0f})" for figure in figures]
+    kinds = by_kind(results)
+    worse = {kind: cases for kind, cases in kinds.items() if _is_worse_than_round_robin(cases)}
+    parts = [
+        "Each cell has our figure, and that of round robin in brackets.",
+        _table(kinds | {"all": results}, ("lost", "wrong", "requests", "api_requests", "seconds", "longest_call")),
+        f"We do worse than round robin in {len(worse)} of {len(kinds)} kinds.",
+    ]
+    if worse:
+        parts.append(_table(worse, GATES))
+    return "\n\n".join(parts)
+
+
+def _is_worse_than_round_robin(cases: list[Result]) -> bool:
+    return any(ours > peer for ours, peer in (_totals(figure, cases) for figure in GATES))
+
+
+def _totals(figure: str, cases: list[Result]) -> tuple[float, float]:
+    """Returns our figure and that of round robin."""
+    return total(figure, (case.ours for case in cases)), total(figure, (case.round_robin for case in cases))
+
+
+def _table(kinds: dict[str, list[Result]], figures: tuple[str, ...]) -> str:
+    lines = [f"| kind | {' | '.join(figures)} |".replace("_", " "), "|---|" + "--:|" * len(figures)]
+    for kind, cases in kinds.items():
+        cells = [f"{ours:.0f} ({peer:.0f})" for ours, peer in (_totals(figure, cases) for figure in figures)]
         lines.append(f"| {kind} | {' | '.join(cells)} |")
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""The peer. It takes the next proxy for each attempt, and at once retries a GET after an error, a 429 or a 5xx."""
+"""The peer. It takes the next proxy for each attempt, and retries a GET after an error, a 403, a 429 or a 5xx."""
 
 import itertools
 from contextlib import suppress
@@ -18,7 +18,7 @@ class RoundRobin:
         for _ in range(RETRIES if request.method == "GET" else 0):
             with suppress(NoResponse):
                 response = await next(self._turns).send(request)
-                if response.status != 429 and response.status < 500:
+                if response.status not in (403, 429) and response.status < 500:
                     return response
                 response.keep_cookie()
             request = request.renewed()

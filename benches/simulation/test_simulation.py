@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from .compare import compare
-from .results import Figures, Result, read_results
+from .results import Figures, Result, read_results, summary
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 FOLDERS = [REPOSITORY / name for name in ("clients/python/src", "testing", "benches")]
@@ -116,8 +116,8 @@ def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
 def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice):
     monkeypatch.setenv("LOG", "1")
     simulate(tmp_path, [kind])
-    *_, summary = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
-    assert advice in summary and "have a problem" not in summary
+    *_, last = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
+    assert advice in last and "have a problem" not in last
 
 
 @pytest.mark.parametrize(
@@ -144,6 +144,13 @@ def test_a_gain_in_one_kind_does_not_excuse_a_loss_in_another(figure):
     comparison = compare([result("a", **{figure: 9}), result("b")], [result("a"), result("b", **{figure: 1})])
     assert [finding[0] for finding in comparison.gains] == ["a"]
     assert [finding[0] for finding in comparison.failed_gates] == ["b"]
+
+
+def test_the_summary_ends_with_the_kinds_that_do_worse_than_round_robin():
+    better = Result("better", 0, "a case", Figures(lost=1), Figures(lost=2))
+    _, end = summary([better, result("same"), result("worse", lost_logins=1)]).split("We do worse")
+    assert "in 1 of 3 kinds" in end
+    assert end.endswith("|\n| worse | 0 (0) | 0 (0) | 0 (0) | 1 (0) |")
 
 
 def test_the_seeds_of_a_kind_count_together():

@@ -1,6 +1,6 @@
 """All kinds of case. Each is a function that draws a scenario from a seed."""
 
-from . import bad_luck, benchmarks, combinations, gateways, ordinary, repetitions, special
+from . import bad_luck, benchmarks, combinations, gateways, kept_exit, ordinary, repetitions, special
 
 KINDS = (
     benchmarks.KINDS
@@ -9,5 +9,6 @@ KINDS = (
     | special.KINDS
     | bad_luck.KINDS
     | gateways.KINDS
+    | kept_exit.KINDS
     | repetitions.KINDS
 )

@@ -10,7 +10,7 @@ from crawling.failures.cases import GATEWAYS, Share
 from ..scenario import Scenario
 from ..world.messages import Request
 from ..world.sites import VisitorCookies
-from .drawing import healthy_case, seeded
+from .drawing import healthy_case, refuse_first_exit, seeded
 
 
 def _random_refusals(chance: Random) -> Scenario:
@@ -47,26 +47,15 @@ def _wave_of_bans(chance: Random) -> Scenario:
     return scenario
 
 
-def _refuse_first_exit(scenario: Scenario, answer: Answer, after: int) -> Scenario:
-    exits: list[str] = []
-
-    def override(request: Request, exit: str) -> Answer | None:
-        exits.append(exit)
-        return answer if len(exits) > after and exit == exits[0] else None
-
-    scenario.website.override = override
-    return scenario
-
-
 def _no_retries(chance: Random) -> Scenario:
     case = healthy_case(chance, "bans the first exit of a crawl without retries", pages=30)
-    return _refuse_first_exit(Scenario.of(case, threads=1, options={"retries": 0}), answers.FORBIDDEN, 0)
+    return refuse_first_exit(Scenario.of(case, threads=1, options={"retries": 0}), answers.FORBIDDEN, 0)
 
 
 def _impatient_visitor(chance: Random) -> Scenario:
     answer = chance.choice([answers.UNAVAILABLE, answers.CUT])
     case = healthy_case(chance, f"{answer} for the exit of a visitor who waits for 20 seconds", pages=30)
-    return _refuse_first_exit(Scenario.of(case, VisitorCookies, threads=1, options={"wait": 20}), answer, 10)
+    return refuse_first_exit(Scenario.of(case, VisitorCookies, threads=1, options={"wait": 20}), answer, 10)
 
 
 def _refusing_neighbours(chance: Random) -> Scenario:

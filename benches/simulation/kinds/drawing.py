@@ -4,9 +4,11 @@ from collections.abc import Callable, Mapping
 from random import Random
 
 from crawling.failures import answers
+from crawling.failures.answers import Answer
 from crawling.failures.cases import Case
 
 from ..scenario import Scenario
+from ..world.messages import Request
 
 Kinds = dict[str, Callable[[int], Scenario]]
 Draw = Callable[[Random], Scenario]
@@ -27,3 +29,15 @@ def healthy_case(chance: Random, site: str, pool: str = "10", pages: int = PAGES
     """Neither its site nor its proxies refuse anything. `site` describes what the caller is going to add."""
     seconds, software = page_seconds * chance.uniform(0.95, 1.05), chance.choice(answers.SOFTWARE)
     return Case(chance.getrandbits(32), "adapter", pool, "https", seconds, software, False, pages, [site])
+
+
+def refuse_first_exit(scenario: Scenario, answer: Answer, after: int = 0) -> Scenario:
+    """The exit that comes first gets this answer once the site has had so many requests."""
+    exits: list[str] = []
+
+    def override(request: Request, exit: str) -> Answer | None:
+        exits.append(exit)
+        return answer if len(exits) > after and exit == exits[0] else None
+
+    scenario.website.override = override
+    return scenario
