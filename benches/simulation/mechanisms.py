@@ -24,11 +24,13 @@ _never = _always(False)
 MECHANISMS: dict[str, dict[str, object]] = {
     "control-connect": {"retry.Retries.needs_control_connect": _never},
     "leave-proxy": {"moves.leaves_broken_proxy": _never},
+    "comparison": {"moves._is_stuck": _never},
+    "patience": {"moves._patience": _always(0)},
     "breaker": {"breaker.Breaker._should_open": _never},
     "start-time": {"breaker.START_SECONDS": 0, "breaker.SHORTEST_START": 0},
     "dead-hosts": {"attempt.Attempt.dead_hosts": property(_always(0), lambda *_: None)},
     "search": {"retry.BREAKER_FAILURES": 0, "moves.SEARCH_FAILURES": ()},
-    "leave-address": {"moves.crawl_leaves": _never, "moves.session_leaves": _never},
+    "leave-address": {"moves.spare_lease_leaves": _never, "moves.leaves_without_comparison": _never},
     "blame-at-once": {"retry.Retries._blames_exit_at_once": lambda _, host, attempt: attempt.is_pausing},
     "early-control": {"host.ExitRecord.needs_control": False, "retry.GATEWAY_IN_A_ROW": math.inf},
     "cuts": {"host.Host.has_caused": lambda _, failed, now: failed.has_response},
@@ -40,7 +42,6 @@ MECHANISMS: dict[str, dict[str, object]] = {
         f"{name}._is_robots_txt": property(_never, lambda *_: None) for name in ("retry.Retries", "strikes.Strikes")
     },
     "hops": {"hops.Hops.choose": _state("hops.Restart.FIRST_URL")},
-    "logins": {"logins.step_before_retry": _state("table.LoginStep.NONE")},
     "challenges": {"attempt.Attempt.returns_challenge": False},
     "early-fallback": {"fallbacks.Fallbacks.admit_early": _never},
     "fallback-ration": {"fallbacks._Ration.take": _always(True)},

@@ -1,4 +1,4 @@
-"""Crawls that keep one exit. They should leave it if it is bad, and stay if the trouble is the site's or passes soon."""
+"""Crawls that keep one exit. They should leave a bad one, and stay if the trouble is the site's or passes soon."""
 
 from collections.abc import Callable
 from contextlib import suppress

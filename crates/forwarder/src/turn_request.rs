@@ -37,6 +37,8 @@ pub(crate) struct Response {
     pub(crate) has_control_page: bool,
     /// Whether the client can send a control request through another exit, without its cookies and its login.
     pub(crate) can_omit_login: bool,
+    /// Whether that request can be one for the front page of the host.
+    pub(crate) can_ask_for_front_page: bool,
     /// Whether the client can request the hop of a redirect again, without the requests that have led to it.
     pub(crate) can_repeat_hop: bool,
     pub(crate) is_last_attempt: bool,
@@ -64,6 +66,12 @@ impl Response {
     pub(crate) fn set_block(&mut self, block: BlockName, is_challenge: bool) {
         (self.block, self.is_challenge) = (Some(block), is_challenge);
         (self.result, self.retry_after) = (Some(ReportResult::Banned), None);
+    }
+
+    /// Whether the client has a request that it may send through other exits without its login.
+    pub(crate) fn can_compare_exits(self) -> bool {
+        let has_request = self.can_ask_for_front_page || self.has_control_page || !self.is_post;
+        self.can_omit_login && !self.is_of_browser && has_request
     }
 
     /// Classifies a response that has come from the site.

@@ -5,21 +5,22 @@ import json
 import re
 import sys
 from collections import defaultdict
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
 import pytest
 
-from crawl_leases._rule import attempt, breaker, fallbacks, hops, host, logins, moves, retry, slowdown, strikes
+from crawl_leases._rule import attempt, breaker, fallbacks, hops, host, moves, retry, slowdown, strikes
 from crawl_leases._rule.backoff import LeaseBackoff
 
 CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read_text())["cases"]
 #: Each module comes after those that it imports.
-MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, logins, retry)
+MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, retry)
 RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in vars(module).items()})
 FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
 FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost")
-FACTS += ("hasStayed", "isOverload", "isBadCertificate", "isImpatient", "exitServesOthers")
+FACTS += ("canOmitLogin", "mayBeAnswered", "isOverload", "isBadCertificate", "isImpatient", "exitServesOthers")
 STATUS = {"Ok": 200, "Forbidden": 403, "RateLimited": 429, "ServerError": 500, "Busy": 503}
 
 
@@ -31,14 +32,25 @@ def run(case, rule=RULE):
     site, now = rule.Host(case.get("patience", rule.RETRY_DEADLINE)), 0.0
     if case.get("hostHasWorked"):
         site.breaker.note_success(rule.Success.ELSEWHERE)
-    pages, of_page, leases = {}, {}, defaultdict(LeaseBackoff)
+    pages, of_page, leases, rows = {}, {}, defaultdict(LeaseBackoff), defaultdict(rule.FailureRow)
 
     def request(step, exit, kind, started, ended, status):
         facts = {snake(name): step[name] for name in (*FACTS, "retryAfter", "deadHosts", "jitter") if name in step}
-        states = {"tie": rule.Tie, "otherLeases": rule.OtherLeases, "answerExit": rule.AnswerExit}
+        states = {"tie": rule.Tie, "otherLeases": rule.OtherLeases}
         facts |= {snake(name): state(step[name]) for name, state in states.items() if name in step}
         facts["backoff"] = leases[step.get("lease", exit)]
         return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
+
+    def compare(step, sent):
+        is_good = sent.kind is rule.Kind.OK and not sent.is_error_page
+        rows[sent.exit] = rule.FailureRow() if is_good else rows[sent.exit].after_failure(sent.started)
+        sent = replace(sent, row=rows[sent.exit])
+        if not rule.needs_comparison(site, sent):
+            return sent, False
+        rows[sent.exit] = sent.row.after_comparison(sent.ended)
+        other = request(step, "other", step.get("otherExit", step["kind"]), now, now, step.get("otherStatus"))
+        own = request(step, sent.exit, step["ownExit"], now, now, None) if "ownExit" in step else sent
+        return replace(sent, has_better_exit=rule.does_better(other, own)), True
 
     for number, given in enumerate(case["steps"]):
         step = case.get("defaults", {}) | given
@@ -58,7 +70,9 @@ def run(case, rule=RULE):
             else:
                 started, now = now, now + step.get("seconds", 0.125)
                 sent = request(step, exit, step["kind"], started, now, step.get("status"))
+                sent, seen["compares"] = compare(step, sent)
                 if step["kind"] == "Ok":
+                    seen["leavesExit"] = sent.has_better_exit
                     seen["blamed"] = [strike.exit for strike in page.succeed(site, sent)]
                     del leases[lease]
                 else:
@@ -68,10 +82,12 @@ def run(case, rule=RULE):
                     if seen["needsControl"] and step.get("control"):
                         control = request(step, exit, step["control"], now + 0.125, now + 0.25, None)
                         now += 0.25
+                        if step["control"] == "Ok":
+                            del rows[exit]
                     decision = page.fail(site, sent, control)
                     leases[lease] = decision.backoff
-                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack", "login")}
-                    seen["repeatsHop"] = decision.repeats_hop
+                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
+                    seen |= {"repeatsHop": decision.repeats_hop, "awaitsAnswer": decision.awaits_answer}
                     seen |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
                     seen["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
             seen |= {"isOpen": site.is_open, "fallbackAttempts": site.fallbacks.attempts(now)}

@@ -8,13 +8,18 @@ use crate::destination::Destination;
 
 /// Whether the proxy opens a tunnel to the target of its health check. If it has no such target, that counts as a success.
 pub(super) async fn control_connect(config: &Config, grant: &Grant) -> bool {
-    let target = grant
-        .probe_target
-        .as_ref()
-        .and_then(|it| Destination::parse(it, None).ok());
-    let Some(to) = target.filter(|to| grant.allows(&to.host)) else {
-        return true;
-    };
+    match probe_target(grant) {
+        Some(to) => opens_tunnel(config, grant, &to).await,
+        None => true,
+    }
+}
+
+pub(super) fn probe_target(grant: &Grant) -> Option<Destination> {
+    let to = Destination::parse(grant.probe_target.as_ref()?, None).ok()?;
+    grant.allows(&to.host).then_some(to)
+}
+
+pub(super) async fn opens_tunnel(config: &Config, grant: &Grant, to: &Destination) -> bool {
     let open = async {
         let mut connection = config.dialer.connect(&grant.endpoint).await?;
         let credentials = grant.credentials.as_ref();

@@ -13,9 +13,9 @@ use nix::errno::Errno;
 use proxy_dial::{Connection, Fault};
 use tokio::time::timeout;
 
-use super::dead_peer::KEPT_PEER;
 use super::pace::take_turn;
 use super::shared::Fleet;
+use super::tunnel_comparison::KEPT_BAD_EXIT;
 use super::usage::{Caller, Usage, lease_has_ended, pin};
 use crate::destination::Destination;
 use crate::plan::{self, Retry, RouteKey};
@@ -95,7 +95,7 @@ impl Attempt for Tunnel {
     ) -> Result<Connection, AttemptError> {
         let tunnel = dial_proxy(usage, grant, Some(to)).await?;
         usage.record_tunnel();
-        usage.watch_peer(false);
+        usage.watch_tunnels(false);
         Ok(tunnel)
     }
 
@@ -230,7 +230,7 @@ async fn try_exit<A: Attempt>(
                 retry::Kind::ProxyError
             },
         };
-        usage.watch_peer(true);
+        usage.watch_tunnels(true);
         usage.note_failure(
             to,
             kind,
@@ -335,8 +335,8 @@ async fn judge(
             (kind, blame, error.to_string())
         },
     };
-    if usage.exit.peer.lock().is_kept {
-        problem = format!("the session waits: {KEPT_PEER} ({problem})");
+    if usage.exit.tunnels.lock().keeps_bad_exit {
+        problem = format!("the session waits: {KEPT_BAD_EXIT} ({problem})");
     }
     let text = format!(
         "{} through proxy {}: {problem}",

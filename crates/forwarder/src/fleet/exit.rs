@@ -12,7 +12,7 @@ use tokio::sync::{Notify, watch};
 
 use super::cooldowns::Cooldown;
 use crate::plan::{ExitIdentity, LimitedSites, Visit};
-use crate::retry::Kind;
+use crate::retry::{Attempt, FailureRow, Kind};
 use crate::turn_request::Response;
 
 /// These name the exit in responses. A report can name it by either.
@@ -24,7 +24,7 @@ pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 pub(super) const GENERATION_MARK: char = '_';
 /// The user name of a turn ends with this if its client is to get a 402. It begins with [`GENERATION_MARK`].
 pub(super) const PAID_PAGE_MARK: &str = "_paid";
-/// An exit remembers so many failed connections for the reports of its turns.
+/// An exit remembers so many failed connections for the reports of its turns, and the rows of so many failing sites.
 const MAX_FAILURES: usize = 256;
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -65,7 +65,10 @@ pub(super) struct TurnRecord {
     pub(super) generation: u32,
     /// Wakes their connections that are not open yet, when the last open turn has ended without a response.
     pub(super) given_up: Arc<Notify>,
+    /// Whether they compare exits for us, as their last failure has shown.
+    pub(super) can_omit_login: bool,
     failures: VecDeque<SeenFailure>,
+    rows: HashMap<String, FailureRow>,
 }
 
 /// The forwarder has seen a connection of a turn fail, so it knows more than the client can report.
@@ -86,6 +89,24 @@ impl TurnRecord {
         (self.visit, self.open) = (Some(Arc::clone(visit)), self.open + 1);
         self.free_connections = self.open.min(self.free_connections + 1);
         self.generation
+    }
+
+    pub(super) fn row_mut(&mut self, domain: &str) -> &mut FailureRow {
+        if self.rows.len() > MAX_FAILURES {
+            self.rows.clear();
+        }
+        self.rows.entry(domain.to_owned()).or_default()
+    }
+
+    /// Counts a failure or a success, and returns the row after it.
+    pub(super) fn update_row(&mut self, domain: &str, attempt: &Attempt) -> FailureRow {
+        if attempt.kind == Kind::Ok && !attempt.is_error_page() {
+            self.rows.remove(domain);
+            return FailureRow::default();
+        }
+        let row = self.row_mut(domain);
+        row.add(attempt.started);
+        *row
     }
 
     pub(super) fn add_failure(&mut self, failure: SeenFailure) {
@@ -120,13 +141,12 @@ impl TurnRecord {
     }
 }
 
-/// What is known about the peer behind the ID of a session, while all connections through it fail.
+/// What is known about the exit of a session, while all connections through it fail.
 #[derive(Default)]
-pub(super) struct PeerRecord {
-    pub(super) failing_since: Option<Duration>,
-    pub(super) tested_at: Duration,
-    /// Whether it is dead, and the session may not leave it.
-    pub(super) is_kept: bool,
+pub(super) struct TunnelRecord {
+    pub(super) row: FailureRow,
+    /// Whether another exit works, and the session may not move.
+    pub(super) keeps_bad_exit: bool,
 }
 
 pub(crate) struct Exit {
@@ -137,7 +157,7 @@ pub(crate) struct Exit {
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) pacer: Option<Arc<Pacer>>,
     pub(super) turns: Mutex<TurnRecord>,
-    pub(super) peer: Mutex<PeerRecord>,
+    pub(super) tunnels: Mutex<TunnelRecord>,
     /// Whether the forwarder has seen refusals itself, so that those which a client reports are counted already.
     pub(super) sees_refusals: AtomicBool,
     /// When the server last heard that a host has sent this exit a certain block page or status.
@@ -170,7 +190,7 @@ impl Exit {
             headers,
             pacer,
             turns: Mutex::default(),
-            peer: Mutex::default(),
+            tunnels: Mutex::default(),
             sees_refusals: AtomicBool::new(false),
             named_refusals: Mutex::default(),
             view: watch::Sender::new(view),

@@ -14,7 +14,7 @@
 //! | [`leases`] | creates leases, and follows them until they end |
 //! | [`task`] | runs the plan, and carries out its effects |
 //! | [`control_connect`] | tests whether a proxy opens any tunnel |
-//! | [`dead_peer`] | gives a session a new ID at a gateway |
+//! | [`tunnel_comparison`] | moves a session whose exit opens no tunnel |
 //! | [`usage`] | gives a connection its exit |
 //! | [`pace`] | lets a connection wait for its turn, and pauses exits |
 //! | [`dial`] | connects, assigns the blame for a failure, and tries another exit |
@@ -24,7 +24,6 @@
 mod blocks;
 mod control_connect;
 mod cooldowns;
-mod dead_peer;
 mod dial;
 mod exit;
 mod hosts;
@@ -34,6 +33,7 @@ mod pace;
 mod report;
 mod shared;
 mod task;
+mod tunnel_comparison;
 mod turns;
 mod usage;
 mod waiters;

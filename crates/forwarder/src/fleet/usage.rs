@@ -9,12 +9,12 @@ use std::time::Duration;
 use lease_client::{BlockName, ReportResult, RequestCounts, Traffic, Turn};
 use tokio::sync::oneshot;
 
-use super::dead_peer::watch_peer;
 use super::exit::{
     Exit, GENERATION_MARK, MOVED_HEADER, PAID_PAGE_MARK, SeenFailure, is_header_value,
 };
 use super::hosts::Extent;
 use super::shared::{Fleet, Reply};
+use super::tunnel_comparison::watch_tunnels;
 use crate::destination::Destination;
 use crate::monitor::ConnectionRecord;
 use crate::plan::{
@@ -235,7 +235,7 @@ impl Usage {
     /// Notes the status of a response of plain HTTP for the log, and counts it as a success or a refusal.
     pub(crate) fn set_status(&mut self, status: u16, block: Option<BlockName>) {
         *self.has_response.get_mut() = true;
-        self.watch_peer(status >= 500);
+        self.watch_tunnels(status >= 500);
         match (result_of(status), block) {
             _ if self.is_reported() || self.has_error_page => {},
             (_, Some(block)) => {
@@ -331,9 +331,9 @@ impl Usage {
         }
     }
 
-    pub(super) fn watch_peer(&self, has_failed: bool) {
+    pub(super) fn watch_tunnels(&self, has_failed: bool) {
         let failed_from = has_failed.then_some(self.admitted_at);
-        watch_peer(&self.fleet, self.visit.lease, &self.exit, failed_from);
+        watch_tunnels(&self.fleet, &self.visit, &self.exit, failed_from);
     }
 
     pub(super) fn count_error(&self) {

@@ -17,7 +17,7 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
-const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
+const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
 
 pub(super) enum Command {
     Turn(TurnRequest),
@@ -155,6 +155,7 @@ fn parse_turn(query: &str, body: &[u8]) -> Result<TurnRequest, String> {
             "challenge" => challenge = Some(flag()?),
             "control" => response.has_control_page = flag()?,
             "anonymousControl" => response.can_omit_login = flag()?,
+            "frontPage" => response.can_ask_for_front_page = flag()?,
             "retry" => response.is_last_attempt = !flag()?,
             "idempotent" => response.is_post = !flag()?,
             "robotsTxt" => response.is_robots_txt = flag()?,

@@ -8,6 +8,10 @@ const LONGEST_GAP: f64 = 20.0;
 pub(super) const MAX_PAUSE: f64 = crawl_api::pace::MAX_PAUSE.as_secs_f64();
 /// The consecutive failures that are worth a control request, or another exit.
 pub(crate) const IN_A_ROW: u32 = 3;
+/// A login is worth this many seconds of waiting for a proxy that may only be restarting.
+pub(crate) const PATIENCE: f64 = 15.0;
+/// These statuses say nothing against an exit: the page is missing, or the program has asked to get them itself.
+const ORDINARY_ERRORS: [u16; 4] = [403, 404, 410, 429];
 /// The time of something that has not happened.
 pub(super) const NEVER: f64 = f64::NEG_INFINITY;
 
@@ -29,13 +33,14 @@ pub(crate) enum Kind {
     Busy,
 }
 
-/// How firmly a session keeps its exit.
+/// What a crawl that keeps its exit would lose with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Tie {
+    /// It is a session that has had neither a response nor a connection without a turn.
     #[default]
     Loose,
-    /// It has had a response or a connection without a turn, so it may have logged in.
-    UntilBanned,
+    MayHaveLoggedIn,
+    /// It is a session with that policy.
     Required,
 }
 
@@ -47,6 +52,45 @@ pub(crate) enum OtherLeases {
     AllTried,
     /// Under a limit for all exits together, the crawl has only one lease.
     None,
+}
+
+/// Counts the failures of any kind since a lease last got a page through its present exit.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct FailureRow {
+    failures: u32,
+    since: f64,
+    next_comparison: f64,
+}
+
+impl Default for FailureRow {
+    fn default() -> Self {
+        Self {
+            failures: 0,
+            since: f64::INFINITY,
+            next_comparison: NEVER,
+        }
+    }
+}
+
+impl FailureRow {
+    pub(crate) fn add(&mut self, started: f64) {
+        self.failures += 1;
+        self.since = self.since.min(started);
+    }
+
+    /// The next one follows when the row has lasted twice as long.
+    pub(crate) fn note_comparison(&mut self, now: f64) {
+        self.next_comparison = now + PATIENCE.max(now - self.since);
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.failures >= IN_A_ROW
+    }
+
+    /// Whether it has lasted for `patience` seconds, and has had no recent comparison.
+    pub(crate) fn is_due(&self, now: f64, patience: f64) -> bool {
+        self.is_failing() && now >= self.next_comparison.max(self.since + patience)
+    }
 }
 
 /// One request, and what the client knows when it has ended.
@@ -76,6 +120,11 @@ pub(crate) struct Attempt {
     pub(crate) has_login: bool,
     pub(crate) tie: Tie,
     pub(crate) other_leases: OtherLeases,
+    /// Whether the client can send a request without its login, and whether a comparison has found a better exit.
+    pub(crate) can_omit_login: bool,
+    pub(crate) has_better_exit: bool,
+    /// The failures of this exit, including this one.
+    pub(crate) row: FailureRow,
     /// Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     pub(crate) is_pausing: bool,
     pub(crate) has_rate: bool,
@@ -114,6 +163,17 @@ impl Attempt {
 
     pub(crate) fn keeps_exit(&self) -> bool {
         self.has_session || self.has_login
+    }
+
+    /// Whether the program gets a status, such as 451, that may be the site's way to refuse an exit.
+    pub(crate) fn is_error_page(&self) -> bool {
+        let is_odd = |status| (400..500).contains(&status) && !ORDINARY_ERRORS.contains(&status);
+        self.kind == Kind::Ok && self.status.is_some_and(is_odd)
+    }
+
+    /// Whether no retry will take the crawl to another exit.
+    pub(super) fn needs_same_exit(&self) -> bool {
+        self.keeps_exit() || self.is_error_page() || !self.may_repeat
     }
 
     /// Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address.

@@ -12,15 +12,13 @@ pub(crate) fn backoff(failures: u32) -> f64 {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseBackoff {
     pub(crate) failures: u32,
-    pub(super) failing_since: f64,
-    pub(super) failed_at: f64,
+    failed_at: f64,
 }
 
 impl Default for LeaseBackoff {
     fn default() -> Self {
         Self {
             failures: 0,
-            failing_since: f64::INFINITY,
             failed_at: f64::INFINITY,
         }
     }
@@ -37,7 +35,7 @@ impl LeaseBackoff {
 
     pub(crate) fn fail(&mut self, now: f64) {
         self.failures += 1;
-        (self.failing_since, self.failed_at) = (self.failing_since.min(now), now);
+        self.failed_at = now;
     }
 
     pub(crate) fn reset(&mut self) {

@@ -249,6 +249,11 @@ impl Host {
         self.worked_from = self.worked_from.max(attempt.started);
     }
 
+    /// The failures so far were those of one exit, and say nothing about the host.
+    pub(super) fn note_better_exit(&mut self) {
+        self.end_streak();
+    }
+
     fn end_streak(&mut self) {
         self.breaker.close();
         self.fallbacks.end_streak();

@@ -18,11 +18,13 @@ mod table;
 mod tests;
 
 pub(crate) use self::attempt::{
-    Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind, OtherLeases, RETRY_DEADLINE, Tie,
+    Attempt, DEFAULT_RETRIES, FailureRow, IN_A_ROW, Kind, OtherLeases, PATIENCE, RETRY_DEADLINE,
+    Tie,
 };
 pub(crate) use self::backoff::LeaseBackoff;
 pub(crate) use self::breaker::Success;
 pub(crate) use self::fallback_retries::FallbackRetries;
 pub(crate) use self::host::Host;
+pub(crate) use self::moves::{does_better, needs_comparison};
 pub(crate) use self::retries::Retries;
 pub(crate) use self::table::{Decision, Owner};

@@ -1,6 +1,9 @@
 //! Decides whether a lease leaves an exit for which neither a pause nor another lease would find a better one.
+//!
+//! A crawl that keeps its exit moves on evidence: after a row of failures, the same anonymous request fails through that exit
+//! and works through another one. We call that test a comparison.
 
-use super::attempt::{Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind, MAX_PAUSE, OtherLeases, Tie};
+use super::attempt::{Attempt, IN_A_ROW, Kind, MAX_PAUSE, OtherLeases, PATIENCE, Tie};
 use super::backoff::LeaseBackoff;
 use super::host::Host;
 use super::table::Owner;
@@ -9,51 +12,44 @@ use super::table::Owner;
 /// range, a lease leaves an exit at its first refusals.
 const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
 
-/// `earlier` does not include this failure.
-pub(super) fn leaves_broken_proxy(host: &Host, attempt: &Attempt, earlier: LeaseBackoff) -> bool {
-    if attempt.has_login || attempt.tie == Tie::Required {
-        return false;
-    }
-    if !attempt.has_session {
-        return earlier.failures + 1 >= IN_A_ROW;
-    }
-    let others_work = host.worked_from > earlier.failed_at;
-    others_work && attempt.ended >= earlier.failing_since + MAX_PAUSE
+pub(crate) fn needs_comparison(host: &Host, attempt: &Attempt) -> bool {
+    is_stuck(attempt) && !may_skip_comparison(host, attempt)
 }
 
-pub(super) fn session_leaves(
-    host: &Host,
-    attempt: &Attempt,
-    owner: Owner,
-    is_first_try: bool,
-) -> bool {
-    let is_refused = owner == Owner::Exit && is_bad_address(host, attempt);
-    match attempt.tie {
-        Tie::Required => false,
-        Tie::UntilBanned => is_refused && attempt.kind == Kind::Forbidden,
-        Tie::Loose => {
-            let may_search = is_first_try || host.streak().failures <= DEFAULT_RETRIES;
-            is_refused || (may_search && is_forbidden_from_start(attempt))
-        },
+/// Whether the same request has got further through another exit.
+pub(crate) fn does_better(other: &Attempt, own: &Attempt) -> bool {
+    if other.kind == Kind::Forbidden {
+        return !own.has_response(); // Without its login, the request may well be forbidden.
     }
-}
-
-/// This is for a lease without a session.
-pub(super) fn crawl_leaves(host: &Host, attempt: &Attempt, is_only_try: bool) -> bool {
-    if is_only_try && is_forbidden_from_start(attempt) && !host.is_open() {
-        return true; // No retry will bring the crawl another exit.
-    }
-    if attempt.has_login {
+    if other.kind != Kind::Ok {
         return false;
     }
+    own.kind != Kind::Ok || (own.is_error_page() && !other.is_error_page())
+}
+
+pub(super) fn leaves_without_comparison(host: &Host, attempt: &Attempt) -> bool {
+    let leaves_at_once =
+        is_visitor_refused(attempt) && attempt.needs_same_exit() && !attempt.has_control_page;
+    (is_stuck(attempt) || leaves_at_once) && may_skip_comparison(host, attempt)
+}
+
+/// `lease` includes this failure.
+pub(super) fn leaves_broken_proxy(attempt: &Attempt, lease: LeaseBackoff) -> bool {
+    lease.failures >= IN_A_ROW && !attempt.keeps_exit()
+}
+
+/// This is for a crawl that keeps no exit, so that its pages are retried through other leases anyway.
+pub(super) fn spare_lease_leaves(host: &Host, attempt: &Attempt) -> bool {
     if attempt.is_bad_certificate {
         // This proxy may replace certificates.
         return host.worked_from > host.exit(&attempt.exit).worked_from;
     }
+    if host.exit(&attempt.exit).failures >= IN_A_ROW {
+        // A gateway cannot pause, so the server would never replace its address.
+        return attempt.is_gateway && matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited);
+    }
     let is_searching = !host.has_served() && SEARCH_FAILURES.contains(&host.streak().failures);
-    let is_new_refusal =
-        attempt.kind == Kind::Forbidden && host.exit(&attempt.exit).failures < IN_A_ROW;
-    (is_searching && is_new_refusal) || is_bad_address(host, attempt)
+    is_searching && attempt.kind == Kind::Forbidden
 }
 
 /// Whether the retry can reach another exit only if this lease moves.
@@ -73,12 +69,38 @@ pub(super) fn retry_lacks_exit(
     }
 }
 
-fn is_forbidden_from_start(attempt: &Attempt) -> bool {
-    attempt.kind == Kind::Forbidden && !attempt.has_control_page
+/// Whether the exit has failed for long enough, and nothing else will take the crawl away from it.
+fn is_stuck(attempt: &Attempt) -> bool {
+    let must_stay = attempt.tie == Tie::Required || attempt.returns_challenge();
+    !must_stay && attempt.needs_same_exit() && attempt.row.is_due(attempt.ended, patience(attempt))
 }
 
-/// A gateway cannot pause, so the server would never replace its address.
-fn is_bad_address(host: &Host, attempt: &Attempt) -> bool {
-    let is_refusal = matches!(attempt.kind, Kind::Forbidden | Kind::RateLimited);
-    attempt.is_gateway && is_refusal && host.exit(&attempt.exit).failures >= IN_A_ROW
+/// The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login.
+fn patience(attempt: &Attempt) -> f64 {
+    if attempt.asks_to_wait() {
+        return MAX_PAUSE;
+    }
+    if is_visitor_refused(attempt) || !(attempt.keeps_exit() && attempt.has_control_page) {
+        return 0.0;
+    }
+    // Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
+    if attempt.has_response() && !attempt.is_gateway {
+        MAX_PAUSE
+    } else {
+        PATIENCE
+    }
+}
+
+fn is_visitor_refused(attempt: &Attempt) -> bool {
+    attempt.kind == Kind::Forbidden && attempt.tie == Tie::Loose
+}
+
+fn may_skip_comparison(host: &Host, attempt: &Attempt) -> bool {
+    if !attempt.keeps_exit() {
+        // It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
+        return !(attempt.is_error_page() || host.is_open());
+    }
+    // A browser can compare only CONNECTs, which show no refusal.
+    let has_no_test = attempt.is_refusal() && !attempt.can_omit_login;
+    has_no_test && (attempt.tie == Tie::Loose || attempt.is_gateway)
 }

@@ -99,7 +99,7 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Decision {
-        if attempt.has_response() {
+        if attempt.has_response() || attempt.has_better_exit {
             lease.reset();
         }
         if attempt.returns_challenge() {
@@ -124,11 +124,10 @@ impl Retries {
             None => self.last_resort(host, attempt, owner),
         };
         let leaves_exit = if row.owner == Owner::Proxy {
-            let earlier = *lease;
             lease.fail(attempt.ended);
-            moves::leaves_broken_proxy(host, attempt, earlier)
+            moves::leaves_broken_proxy(attempt, *lease)
         } else {
-            self.leaves_exit(host, attempt, owner, delay)
+            leaves_exit(host, attempt, owner, delay)
         };
         Decision {
             owner,
@@ -169,10 +168,9 @@ impl Retries {
 
     /// Whether to request a page that has worked before through the same exit.
     pub(crate) fn needs_control(&self, host: &Host, attempt: &Attempt) -> bool {
-        if matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel)
-            || attempt.is_bad_certificate
-            || !attempt.has_control_page
-        {
+        let has_no_tunnel = matches!(attempt.kind, Kind::ProxyError | Kind::NoTunnel);
+        let is_explained = has_no_tunnel || attempt.is_bad_certificate || attempt.has_better_exit;
+        if is_explained || !attempt.has_control_page {
             return false;
         }
         if attempt.is_robots_txt || attempt.returns_challenge() || host.is_down() {
@@ -202,6 +200,13 @@ impl Retries {
         attempt: &Attempt,
         control: Option<&Attempt>,
     ) -> Finding {
+        if attempt.has_better_exit {
+            self.record(host, attempt, None);
+            self.strikes.pardon();
+            self.tries = 0;
+            host.note_better_exit();
+            return Finding::WorseExit;
+        }
         if attempt.is_bad_certificate {
             let is_repeated = std::mem::replace(&mut self.has_had_bad_certificate, true);
             return if is_repeated {
@@ -450,23 +455,17 @@ impl Retries {
             ..Next::default()
         }
     }
+}
 
-    fn leaves_exit(
-        &self,
-        host: &Host,
-        attempt: &Attempt,
-        owner: Owner,
-        delay: Option<f64>,
-    ) -> bool {
-        if moves::retry_lacks_exit(host, attempt, owner, delay) {
-            return true;
-        }
-        if attempt.is_robots_txt {
-            return false;
-        }
-        if attempt.has_session {
-            return moves::session_leaves(host, attempt, owner, self.tries == 1);
-        }
-        moves::crawl_leaves(host, attempt, self.tries == 1 && delay.is_none())
+fn leaves_exit(host: &Host, attempt: &Attempt, owner: Owner, delay: Option<f64>) -> bool {
+    if attempt.has_better_exit || moves::retry_lacks_exit(host, attempt, owner, delay) {
+        return true;
     }
+    if attempt.is_robots_txt {
+        return false;
+    }
+    if moves::leaves_without_comparison(host, attempt) {
+        return true;
+    }
+    !attempt.keeps_exit() && moves::spare_lease_leaves(host, attempt)
 }

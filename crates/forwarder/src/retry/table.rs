@@ -14,6 +14,8 @@ pub(crate) enum Owner {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
+    /// A comparison has found a better exit, so the crawl moves and the page begins anew. moves.rs has that rule.
+    WorseExit,
     /// The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
     DoubtfulCertificate,
     BadCertificate,
@@ -90,6 +92,7 @@ impl Finding {
     pub(super) fn row(self) -> Row {
         #[expect(clippy::match_same_arms, reason = "each finding has its own row")]
         let (owner, retry) = match self {
+            Self::WorseExit => (Owner::Exit, Retry::AtOnce),
             Self::DoubtfulCertificate => (Owner::Unknown, Retry::AtOnce),
             Self::BadCertificate => (Owner::Page, Retry::Never),
             Self::BrokenProxy => (Owner::Proxy, Retry::AfterBackoff),

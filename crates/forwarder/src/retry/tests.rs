@@ -47,11 +47,12 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
         is_gateway: step["isGateway"] == true,
         has_session: step["hasSession"] == true,
         has_login: step["hasLogin"] == true,
-        tie: named([Tie::UntilBanned, Tie::Required], &step["tie"]),
+        tie: named([Tie::MayHaveLoggedIn, Tie::Required], &step["tie"]),
         other_leases: named(
             [OtherLeases::AllTried, OtherLeases::None],
             &step["otherLeases"],
         ),
+        can_omit_login: step["canOmitLogin"] != false,
         is_robots_txt: step["page"] == "robots.txt",
         is_bad_certificate: step["isBadCertificate"] == true,
         is_impatient: step["isImpatient"] == true,
@@ -67,6 +68,17 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
     }
 }
 
+fn is_other_better(step: &Value, failed: &Attempt) -> bool {
+    let times = (failed.ended, failed.ended);
+    let kind = step.get("otherExit").unwrap_or(&step["kind"]);
+    let mut other = request(step, "other", kind, times);
+    other.status = number(&step["otherStatus"]).or(other.status);
+    let own = step
+        .get("ownExit")
+        .map(|kind| request(step, &failed.exit, kind, times));
+    does_better(&other, own.as_ref().unwrap_or(failed))
+}
+
 struct Run {
     host: Host,
     now: f64,
@@ -74,6 +86,7 @@ struct Run {
     pages: HashMap<String, Retries>,
     first_steps: HashMap<String, Value>,
     leases: HashMap<String, LeaseBackoff>,
+    rows: HashMap<String, FailureRow>,
 }
 
 impl Run {
@@ -110,13 +123,25 @@ impl Run {
         sent.status = number(&step["status"]).or(sent.status);
         sent.was_redirected = first["wasRedirected"] == true;
         sent.is_post = first["isPost"] == true;
+        let row = self.rows.entry(exit.clone()).or_default();
+        if sent.kind == Kind::Ok && !sent.is_error_page() {
+            *row = FailureRow::default();
+        } else {
+            row.add(started);
+        }
+        sent.row = *row;
+        let compares = needs_comparison(host, &sent);
+        if compares {
+            row.note_comparison(self.now);
+            sent.has_better_exit = is_other_better(step, &sent);
+        }
         if sent.kind == Kind::Ok {
             let blamed: Vec<_> = page
                 .succeed(host, lease, &sent)
                 .iter()
                 .map(|it| &it.exit)
                 .collect();
-            return json!({"blamed": blamed});
+            return json!({"blamed": blamed, "compares": compares, "leavesExit": sent.has_better_exit});
         }
         let needs = (
             Retries::needs_control_connect(host, &sent),
@@ -126,8 +151,12 @@ impl Run {
             self.now += 0.25;
             request(step, &exit, &step["control"], (self.now - 0.125, self.now))
         });
+        if control.as_ref().is_some_and(|it| it.kind == Kind::Ok) {
+            *row = FailureRow::default();
+        }
         let decision = page.fail(host, lease, &sent, control.as_ref());
         json!({
+            "compares": compares,
             "needsControlConnect": needs.0,
             "needsControl": needs.1,
             "owner": format!("{:?}", decision.owner),
@@ -156,6 +185,7 @@ fn the_rule_passes_the_shared_cases() {
             pages: HashMap::new(),
             first_steps: HashMap::new(),
             leases: HashMap::new(),
+            rows: HashMap::new(),
         };
         if case["hostHasWorked"] == true {
             run.host.breaker.note_success(Success::Elsewhere);

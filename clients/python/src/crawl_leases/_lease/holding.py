@@ -241,6 +241,14 @@ class Holding:
             if (pacer := self.pacer) is None or await pacer.wait_turn():
                 return self.exit
 
+    async def is_draining(self) -> bool:
+        """Asks the server whether it has given up the proxy. A renewal does not show an unhealthy one."""
+        try:
+            lease = await self._api.get(self._name)
+        except LeaseError:
+            return False
+        return lease.condition("Draining").get("status") == "True"
+
     def start_replace(self, used: Exit, report: Spec) -> Message | None:
         """Reports on `used`, and replaces it unless that has happened."""
         sender, spec = self._sender_of(used), dict(report)

@@ -92,7 +92,8 @@ class Acquire:
             for failure in progress.failures
             if failure.outcome.result == Result.ERROR and not failure.outcome.is_from_site
         }
-        return Tried(exits, with_error, progress.failed_at, progress.not_before, progress.may_stay, preferred)
+        may_stay = all(failure.ticket.is_paced for failure in progress.failures)
+        return Tried(exits, with_error, progress.failed_at, progress.not_before, may_stay, preferred)
 
 
 class _LongWait:

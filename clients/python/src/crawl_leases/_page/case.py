@@ -1,5 +1,6 @@
 """The immutable values that a page passes to its judge, and those that it gets back."""
 
+import random
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -7,7 +8,7 @@ from urllib.parse import urlsplit
 from .._lease.wanted import Wanted
 from .._pool import Ticket
 from .._responses.outcome import Outcome, Result
-from .._rule.attempt import Kind
+from .._rule.attempt import Attempt, Kind, Tie
 from .crawl import Crawl
 from .host_memory import HostMemory
 
@@ -76,14 +77,10 @@ class Progress(NamedTuple):
     not_before: float = 0.0
     #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
     is_urgent: bool = False
-    #: Whether its next attempt goes through the same exit, because the crawl may have logged in there.
-    may_stay: bool = False
     #: Whether its next attempt does not wait for an exit that it has not tried.
     takes_any_exit: bool = False
     #: Whether its next attempt repeats only the hop of a redirect, through the exit that got the redirect.
     repeats_hop: bool = False
-    #: Whether other exits were challenged too, so that it fetches the challenge of the kept exit for the program.
-    is_back_for_challenge: bool = False
 
 
 class Case(NamedTuple):
@@ -108,6 +105,8 @@ class Case(NamedTuple):
     retries_challenge: bool = False
     #: Whether it has needed a control request that the library could not send.
     lacks_control: bool = False
+    #: Whether a comparison has shown that the crawl should move.
+    has_better_exit: bool = False
 
     @property
     def control_key(self) -> object:
@@ -150,3 +149,62 @@ def kind_of(ticket: Ticket, outcome: Outcome) -> Kind:
     # Without TLS, an error page may be that of a broken proxy.
     may_be_proxy = outcome.status > 500 and not (outcome.is_overload or ticket.standing.has_worked)
     return Kind.NO_TUNNEL if may_be_proxy else Kind.SERVER_ERROR
+
+
+def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> Attempt:
+    ticket = case.ticket
+    return Attempt(
+        ticket.exit.name,
+        kind_of(ticket, outcome),
+        ticket.started,
+        case.ended,
+        outcome.status,
+        outcome.retry_after or 0,
+        is_block=outcome.block is not None,
+        is_challenge=outcome.is_challenge and not case.retries_challenge,
+        is_bad_certificate=outcome.is_bad_certificate,
+        was_redirected=case.is_hop,
+        redirected_exit=case.redirected.exit.name if case.redirected and outcome.has_passed_proxy else None,
+        is_gateway=not ticket.exit.is_fixed,
+        has_session=case.wanted.session is not None,
+        has_login=ticket.has_login,
+        tie=_tie_of(case),
+        can_omit_login=not case.sent.in_browser,
+        has_better_exit=case.has_better_exit,
+        row=ticket.row.after_failure(ticket.started),
+        may_be_answered=_may_be_answered(case, outcome),
+        is_overload=outcome.is_overload,
+        is_pausing=ticket.is_pausing,
+        has_rate=ticket.has_learned_rate,
+        backoff=ticket.backoff,
+        has_control_page=case.has_control_page,
+        has_fallback=has_fallback,
+        may_repeat=case.sent.may_repeat,
+        is_post=case.sent.method not in IDEMPOTENT,
+        is_impatient=case.crawl.is_impatient,
+        exit_serves_others=any(
+            case.crawl.pool.has_worked_since(it.ticket, it.at) for it in case.progress.failures if it.outcome.no_tunnel
+        ),
+        dead_hosts=case.crawl.dead_hosts,
+        jitter=random.random(),
+    )
+
+
+def _tie_of(case: Case) -> Tie:
+    if case.wanted.session is not None:
+        may_have_logged_in = case.ticket.standing.has_worked
+    else:
+        may_have_logged_in = case.ticket.has_login and case.ticket.has_posted
+    return Tie.MAY_HAVE_LOGGED_IN if may_have_logged_in else Tie.LOOSE
+
+
+def _may_be_answered(case: Case, outcome: Outcome) -> bool:
+    if not outcome.is_challenge:
+        return False
+    ticket = case.ticket
+    keeps_exit = ticket.has_login or case.wanted.session is not None
+    if keeps_exit and not case.retries_challenge:
+        # For other challenges, the login counts those that the program ignores.
+        return ticket.has_login and outcome.is_refusing_challenge
+    gets_response = case.crawl.raise_option is not None
+    return gets_response and not (case.address.is_robots_txt or ticket.has_login_elsewhere)

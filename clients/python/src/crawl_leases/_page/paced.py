@@ -1,7 +1,6 @@
 """The judge for a crawl with pacing, which is the default. It carries out the decisions of the rule for failures."""
 
 import logging
-import random
 from dataclasses import replace
 from functools import partial
 from time import monotonic
@@ -9,12 +8,12 @@ from time import monotonic
 from .._lease.pace import Refusal
 from .._pool import FEW_SITES, Ticket
 from .._responses.outcome import REFUSALS, Outcome, Result, Verdict
-from .._rule.attempt import IN_A_ROW, AnswerExit, Attempt
+from .._rule.attempt import IN_A_ROW, Attempt
 from .._rule.breaker import Success
 from .._rule.retry import Retries
-from .._rule.table import Decision, LoginStep, Owner
+from .._rule.table import Decision, Owner
 from . import news
-from .case import IDEMPOTENT, Case, FailedAttempt, Progress, Ruling, kind_of
+from .case import Case, FailedAttempt, Progress, Ruling, attempt_of, kind_of
 from .crawl import Crawl
 from .host_memory import HostMemory
 from .judge import FallbackOffer, Judge
@@ -43,13 +42,13 @@ class PacedJudge(Judge):
 
     def needs_control_connect(self, case: Case) -> bool:
         _adopt_knowledge_of_server(case)
-        return self._retries.needs_control_connect(case.memory.host, _attempt_of(case, case.outcome))
+        return self._retries.needs_control_connect(case.memory.host, attempt_of(case, case.outcome))
 
     def observe(self, case: Case) -> bool:
         if case.outcome.result == Result.OK:
             return False
         _adopt_knowledge_of_server(case)
-        return self._retries.needs_control(case.memory.host, _attempt_of(case, case.outcome))
+        return self._retries.needs_control(case.memory.host, attempt_of(case, case.outcome))
 
     def shows_state_of_page(self, case: Case) -> bool:
         """A rate limit or an error says nothing about a page, unless requests are redirected there."""
@@ -85,13 +84,11 @@ class PacedJudge(Judge):
         ticket, host, pool = case.ticket, case.memory.host, case.crawl.pool
         failure = case.failure(control, monotonic())
         _adopt_knowledge_of_server(case)
-        attempt = _attempt_of(case, case.outcome, has_fallback=fallback is not None)
+        attempt = attempt_of(case, case.outcome, has_fallback=fallback is not None)
         self._failures[attempt] = failure
         decision = self._retries.fail(host, attempt, _control_attempt_of(case, control) if control else None)
         pool.feedback.set_backoff(ticket, decision.backoff)
-        if decision.login is LoginStep.GIVE_UP:
-            pool.feedback.give_up_login(ticket)
-        elif decision.login is LoginStep.AWAIT_ANSWER:
+        if decision.awaits_answer:
             pool.feedback.await_answer(ticket)
         if decision.pauses_exit:
             _pause(case.crawl, case.memory, failure)
@@ -109,7 +106,7 @@ class PacedJudge(Judge):
         )
 
     def _advance(self, case: Case, failure: FailedAttempt, decision: Decision) -> Progress:
-        progress, goes_back = case.progress, decision.login is LoginStep.FETCH_CHALLENGE
+        progress = case.progress
         host, failures, delay = case.memory.host, (*progress.failures, failure), decision.delay or 0
         # In a full pool, dead hosts would keep their leases while they wait for each other's exits.
         may_be_dead = decision.owner is Owner.HOST and not (host.streak.has_responded or host.is_open)
@@ -124,8 +121,6 @@ class PacedJudge(Judge):
             is_urgent=is_open_case and delay <= URGENT_SECONDS,
             takes_any_exit=may_be_dead and has_tried_enough and case.crawl.hosts > FEW_SITES,
             repeats_hop=decision.repeats_hop,
-            may_stay=goes_back or decision.login is LoginStep.STAY,
-            is_back_for_challenge=goes_back or progress.is_back_for_challenge,
         )
 
 
@@ -134,62 +129,10 @@ def _adopt_knowledge_of_server(case: Case) -> None:
         case.memory.host.breaker.note_success(Success.ELSEWHERE)
 
 
-def _attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> Attempt:
-    ticket = case.ticket
-    return Attempt(
-        ticket.exit.name,
-        kind_of(ticket, outcome),
-        ticket.started,
-        case.ended,
-        outcome.status,
-        outcome.retry_after or 0,
-        is_block=outcome.block is not None,
-        is_challenge=outcome.is_challenge and not case.retries_challenge,
-        is_bad_certificate=outcome.is_bad_certificate,
-        was_redirected=case.is_hop,
-        redirected_exit=case.redirected.exit.name if case.redirected and outcome.has_passed_proxy else None,
-        is_gateway=not ticket.exit.is_fixed,
-        has_session=case.wanted.session is not None,
-        has_login=ticket.has_login,
-        answer_exit=_answer_exit(case, outcome),
-        has_stayed=case.progress.may_stay,
-        is_overload=outcome.is_overload,
-        is_pausing=ticket.is_pausing,
-        has_rate=ticket.has_learned_rate,
-        backoff=ticket.backoff,
-        has_control_page=case.has_control_page,
-        has_fallback=has_fallback,
-        may_repeat=case.sent.may_repeat,
-        is_post=case.sent.method not in IDEMPOTENT,
-        is_impatient=case.crawl.is_impatient,
-        exit_serves_others=any(
-            case.crawl.pool.has_worked_since(it.ticket, it.at) for it in case.progress.failures if it.outcome.no_tunnel
-        ),
-        dead_hosts=case.crawl.dead_hosts,
-        jitter=random.random(),
-    )
-
-
 def _control_attempt_of(case: Case, control: Outcome) -> Attempt:
     """The control request began after the attempt had ended."""
-    attempt = _attempt_of(case, control)
+    attempt = attempt_of(case, control)
     return replace(attempt, started=case.ended + 1e-6, ended=monotonic(), is_redirected_too=bool(control.redirect))
-
-
-def _answer_exit(case: Case, outcome: Outcome) -> AnswerExit:
-    if not outcome.is_challenge:
-        return AnswerExit.NONE
-    ticket = case.ticket
-    keeps_exit = ticket.has_login or case.wanted.session is not None
-    if keeps_exit and not case.retries_challenge:
-        # For other challenges, the login counts those that the program ignores.
-        return AnswerExit.THIS if ticket.has_login and outcome.is_refusing_challenge else AnswerExit.NONE
-    if case.crawl.raise_option is None or case.address.is_robots_txt:
-        return AnswerExit.NONE
-    if not ticket.has_login_elsewhere:
-        return AnswerExit.THIS
-    can_go_back = outcome.is_refusing_challenge and case.sent.may_repeat and not case.progress.is_back_for_challenge
-    return AnswerExit.KEPT if can_go_back else AnswerExit.NONE
 
 
 def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:
@@ -210,7 +153,9 @@ def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:
 
 def _log(case: Case, decision: Decision, *, returns_challenge: bool) -> None:
     verdict, reason = _VERDICTS[decision.owner]
-    if returns_challenge:
+    if case.has_better_exit:
+        verdict, reason = Verdict.BROKEN_PROXY, "another exit works, so the crawl moves"
+    elif returns_challenge:
         reason = "the crawl keeps this exit"
     elif case.outcome.is_bad_certificate:
         reason = "waiting cannot mend that"
@@ -240,7 +185,7 @@ def _report(case: Case, decision: Decision, *, returns_challenge: bool) -> None:
             lasts = memory.host.is_open and memory.host.streak.failures >= REPORTED_FAILURES
         is_due = lasts and memory.may_tell("failing host", REPORT_SECONDS)
     report = {"result": "OK"} | ({"failure": failure} if is_due and case.ticket.exit.has_full_counts else {})
-    if decision.leaves_exit:
+    if decision.leaves_exit and not case.has_better_exit:  # After a comparison, the page itself moves the crawl.
         reports.replace_exit(case.ticket, report)
     elif "failure" in report:
         reports.send(case.ticket, report)

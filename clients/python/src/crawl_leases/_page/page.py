@@ -15,12 +15,13 @@ from .._log.crawl_log import LONG_WAIT
 from .._pool import HANDOVER_SECONDS, Ticket
 from .._responses.outcome import Outcome, Result
 from .._responses.tunnel import CONTROL_SECONDS, control_connect
-from .._rule.attempt import DEFAULT_RETRIES
+from .._rule.attempt import DEFAULT_RETRIES, is_odd_status
+from .._rule.moves import needs_comparison
 from .._rule.retry import Retries
 from .._rule.table import Owner
-from . import challenges, news
+from . import challenges, comparison, news
 from .acquire import Acquire
-from .case import IDEMPOTENT, SAFE_METHODS, Address, Case, Progress, Ruling, Sent
+from .case import IDEMPOTENT, SAFE_METHODS, Address, Case, Progress, Ruling, Sent, attempt_of
 from .crawl import Crawl
 from .deadline import Deadline
 from .fallback import Fallback
@@ -61,14 +62,19 @@ class Page:
             case = self._open_case(ticket, sent)
             if sent.outcome.result != Result.OK:
                 case = yield from self._check_failure(case, judge)
+            if sent.outcome.result != Result.OK or is_odd_status(sent.outcome.status):
+                case = yield from self._compare_exits(case)
             case, control_page = self._observe(case, judge)
             if control_page is not None:
                 control = yield Control(ticket, control_page.request())
 
         final: Final = yield Confirm(sent.outcome if sent else None)
         if final.changed is not None:
-            retries_challenge = case is not None and case.retries_challenge
-            case = self._open_case(ticket, final.changed)._replace(retries_challenge=retries_challenge)
+            checked, case = case, self._open_case(ticket, final.changed)
+            if checked is not None:
+                case = case._replace(
+                    retries_challenge=checked.retries_challenge, has_better_exit=checked.has_better_exit
+                )
             case, control_page = self._observe(case, judge)
             case, control = _without_control(case) if control_page else (case, None)
         assert case is not None
@@ -177,7 +183,6 @@ class Page:
             failures=(),
             failed_at=monotonic(),
             avoided_exits=self.progress.avoided_exits | ({exit} if exit else set()),
-            may_stay=False,
         )
         self._was_retried, self._fallback = True, Fallback(self.address.hostname)
         if refused is not None:
@@ -209,6 +214,14 @@ class Page:
         if outcome.is_refusing_challenge and not self.is_in_fallback:
             retries_challenge = yield from challenges.is_retried(case, self._paced_host)
         return case._replace(outcome=outcome, ended=monotonic(), retries_challenge=retries_challenge)
+
+    def _compare_exits(self, case: Case) -> Steps[Case]:
+        with self.crawl.lock:
+            is_due = needs_comparison(case.memory.host, attempt_of(case, case.outcome))
+        if self.is_in_fallback or not is_due:
+            return case
+        has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host, self.deadline)
+        return case._replace(has_better_exit=has_better_exit)
 
     def _observe(self, case: Case, judge: Judge) -> tuple[Case, GoodPage | None]:
         """Also returns the page for a control request, if one is needed and possible."""
@@ -279,6 +292,8 @@ class Page:
             ruling = judge.fail(case, control, self._fallback.note_failure(case))
             if ruling.falls_back:
                 ruling = self._fallback.start(ruling)
+        if case.has_better_exit:
+            comparison.leave_exit(case)
         self._keep_tried_leases(ruling)
         return ruling
 

@@ -64,7 +64,7 @@ class RedirectChain(Generic[R]):
         """Whether the retry after this outcome begins at the first URL."""
         if self.is_at_start or outcome.result == Result.OK or not outcome.has_passed_proxy:
             return False
-        if (hop := self._pages.get(self._path)) and (hop.progress.repeats_hop or hop.progress.is_back_for_challenge):
+        if (hop := self._pages.get(self._path)) and hop.progress.repeats_hop:
             return False
         return len(self._refused_hops | {self._path}) <= self._restarts
 
@@ -72,7 +72,7 @@ class RedirectChain(Generic[R]):
         self._refused_hops.add(self._path)
         for step in self._followed:
             # Another exit would get the login form.
-            stays = step.ticket is not None and step.ticket.has_login and refusal.result != Result.BANNED
+            stays = step.ticket is not None and step.ticket.has_login
             step.page.reopen(step.ticket.exit.name if step.ticket and not stays else None, self._pages.get(self._path))
             self._suspects.append((step, refusal))
         self._followed = []

@@ -8,15 +8,15 @@ from contextlib import AbstractContextManager
 from time import monotonic
 
 from .._responses.outcome import REFUSALS, Outcome, Result
+from .._rule.attempt import is_odd_status
 from .._rule.backoff import LeaseBackoff
-from .dead_peer import PeerWatch
 from .login import LoginSign
 from .ticket import Ticket, use_of
 
 
 class Feedback:
-    def __init__(self, lock: AbstractContextManager[object], peers: PeerWatch) -> None:
-        self._lock, self._peers = lock, peers
+    def __init__(self, lock: AbstractContextManager[object]) -> None:
+        self._lock = lock
 
     # --- The course of a request ---------------------------------------------------------------
 
@@ -48,9 +48,11 @@ class Feedback:
                 visit.succeed()
             else:
                 visit.fail(was_refused=last.result in REFUSALS)
-            if ticket.wanted.session is not None:
-                self._peers.observe(ticket, last)
-            elif outcome.result != Result.OK and ticket.exit.exit_ip is None:
+            if last.result != Result.OK or is_odd_status(last.status):
+                visit.extend_row(ticket.started)
+            else:
+                visit.end_row()
+            if outcome.result != Result.OK and ticket.wanted.session is None and ticket.exit.exit_ip is None:
                 # A rotating gateway changes the exit only with the connection.
                 visit.retire_connections()
 
@@ -58,6 +60,10 @@ class Feedback:
 
     def set_backoff(self, ticket: Ticket, backoff: LeaseBackoff) -> None:
         use_of(ticket).member.set_backoff(backoff)
+
+    def note_comparison(self, ticket: Ticket, now: float) -> None:
+        with self._lock:
+            use_of(ticket).visit.note_comparison(now)
 
     def suspect(self, ticket: Ticket) -> None:
         """A response that looked good has turned out to be a failure."""
@@ -93,13 +99,7 @@ class Feedback:
         with self._lock:
             if last.result == Result.OK:
                 login.succeed(use.member, use.exit, sign)
-            elif not ticket.has_login:
-                return
-            elif not last.is_challenge:
-                # A vendor that is used up refuses its other proxies too.
-                is_vendor_refusal = last.is_proxy_at_fault and not last.is_unreachable
-                login.fail(use.started, concerns_all_exits=last.is_overload or is_vendor_refusal)
-            elif not (use.visit.standing.has_worked and has_page):
+            elif ticket.has_login and last.is_challenge and not (use.visit.standing.has_worked and has_page):
                 # This exit has never had a pass, so the crawl loses nothing if it tries others.
                 login.forget_exit()
 

@@ -1,8 +1,7 @@
 """Recognises a crawl that may have logged in, and remembers its exit. Many sites tie a login to the address.
 
-This misses a login in an unusual header or in the URL, and, except in Scrapy, one on another host. After a 403, the
-page still tries other exits, where it may get the login form. Such crawls never give way, so they can occupy every
-exit.
+This misses a login in an unusual header or in the URL, and, except in Scrapy, one on another host. Such crawls never
+give way, so they can occupy every exit.
 """
 
 import logging
@@ -13,14 +12,10 @@ from time import monotonic
 from typing import Any
 
 from .._lease.exit import Exit
-from .._lease.pace import MAX_PAUSE
 from .member import Member
 
 log = logging.getLogger("crawl_leases")
 
-#: The crawl gives its exit up if that still fails after so many seconds, or after the longer time if another exit
-#: would fail too. The longer time is that after which the server moves a session.
-PATIENCE, LONG_PATIENCE = 5.0, MAX_PAUSE
 #: A program that has got a challenge has so many seconds to answer it through the same exit.
 ANSWER_SECONDS = 120.0
 #: A program that has sent no POST, and has got so many challenges without a success, does not answer them.
@@ -53,7 +48,6 @@ class Login:
         #: Whether it has sent a POST. Otherwise its cookies are probably just those that every visitor gets.
         self.has_posted = False
         self._own: tuple[Member, Exit] | None = None
-        self._failing_since = math.inf
         self._answers_until = -math.inf
         self._challenges = 0
 
@@ -67,7 +61,8 @@ class Login:
 
     def succeed(self, member: Member, exit: Exit, sign: LoginSign) -> None:
         if self.member in (None, member):
-            self._own, self._failing_since, self._challenges = (member, exit), math.inf, 0
+            self._own = member, exit
+            self._challenges = 0
         if self.sign is not LoginSign.SENT:
             self._was_ignored |= self.sign is LoginSign.POSSIBLE
             self.sign = LoginSign.NONE if sign is LoginSign.POSSIBLE and self._was_ignored else sign
@@ -82,13 +77,8 @@ class Login:
 
     def await_answer(self, member: Member, exit: Exit) -> None:
         """The program gets the challenge of this exit. A pass works like a login, but has no cookie yet."""
-        self._own, self._failing_since, self._answers_until = (member, exit), math.inf, monotonic() + ANSWER_SECONDS
-
-    def fail(self, started: float, *, concerns_all_exits: bool) -> None:
-        """A request through the exit of the login has failed."""
-        self._failing_since = min(self._failing_since, started)
-        if started > self._failing_since + (LONG_PATIENCE if concerns_all_exits else PATIENCE):
-            self.give_up()
+        self._own = member, exit
+        self._answers_until = monotonic() + ANSWER_SECONDS
 
     def give_up(self) -> None:
         """The crawl keeps the exit of its next good page instead."""

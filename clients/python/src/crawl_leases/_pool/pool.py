@@ -22,7 +22,6 @@ from .._lease.wanted import Wanted
 from .._workers import at_worker_exit
 from ..errors import LeaseError
 from .capacity import MAX_PACED, Capacity
-from .dead_peer import PeerWatch
 from .feedback import Feedback
 from .leasing import Leasing
 from .obstacles import (
@@ -87,7 +86,7 @@ class Pool:
         self._domains = Domains()
         self._leasing = Leasing(api, self._slots, self._update_soon)
         self.reports = Reports(self._sites, self._leasing, self._slots)
-        self.feedback = Feedback(self._lock, PeerWatch(self._leasing, self.reports))
+        self.feedback = Feedback(self._lock)
         self._has_waiters = False
         self._ticker: asyncio.Task[Any] | None = None
         #: The next update. It is due at once, or at the next turn for which a request waits.
@@ -150,6 +149,9 @@ class Pool:
     def wait_turn(self, ticket: Ticket, gives_up: Callable[[], bool] = lambda: False) -> "Future[bool]":
         """Waits until the lease of a ticket may start a control request. The result is False if it pauses instead."""
         return _background.submit(_wait_turn(use_of(ticket), gives_up))
+
+    def is_draining(self, ticket: Ticket) -> "Future[bool]":
+        return _background.submit(use_of(ticket).member.holding.is_draining())
 
     def close(self) -> "_background.Future[None]":
         """A second call only waits for the releases of the first."""

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from .._lease.exit import Exit
 from .._lease.pace import Limit, Pace
 from .._lease.wanted import Wanted
+from .._rule.attempt import FailureRow
 from .._rule.backoff import LeaseBackoff
 from .site import Use
 from .visit import Standing
@@ -45,6 +46,10 @@ class Ticket:
     def was_refused(self) -> bool:
         """Whether the site has refused the last request that has ended on this exit."""
         return self._use.visit.was_refused
+
+    @property
+    def row(self) -> FailureRow:
+        return self._use.visit.row
 
     @property
     def backoff(self) -> LeaseBackoff:

@@ -6,6 +6,7 @@ from enum import Enum
 from time import monotonic
 
 from .._lease.exit import Exit
+from .._rule.attempt import NO_FAILURES
 from .speed import VisitTimes
 
 #: The seconds for which a lease keeps its exit before it offers it to other crawlers.
@@ -33,6 +34,7 @@ class Visit:
         self.standing = Standing.NEW
         #: Whether its last request was refused, as opposed to a success or an error.
         self.was_refused = False
+        self.row = NO_FAILURES
         #: The pages that had an error here and then came through another exit, since the last success.
         self.proven_errors = 0
         #: It changes when the open connections must not be used again.
@@ -61,6 +63,15 @@ class Visit:
     def fail(self, *, was_refused: bool) -> None:
         self.standing = Standing.SUSPECT if self.standing.has_worked else Standing.FAILING
         self.was_refused = was_refused
+
+    def extend_row(self, started: float) -> None:
+        self.row = self.row.after_failure(started)
+
+    def end_row(self) -> None:
+        self.row = NO_FAILURES
+
+    def note_comparison(self, now: float) -> None:
+        self.row = self.row.after_comparison(now)
 
     def prove_error(self) -> int:
         self.proven_errors += 1

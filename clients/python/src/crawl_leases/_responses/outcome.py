@@ -57,8 +57,6 @@ class Outcome:
     no_tunnel: bool = False
     #: Whether the site cannot be the reason for that: the proxy was unreachable, or has said 402, 407 or 429.
     is_proxy_at_fault: bool = False
-    #: Whether the proxy was unreachable, so that this is no answer of the vendor.
-    is_unreachable: bool = False
     is_bad_certificate: bool = False
     #: The name of the known block that the response shows. The result is then BANNED.
     block: str | None = None
@@ -235,7 +233,7 @@ class StatusCodes:
         if not self.paces or error.head is None:
             return outcome
         is_at_fault = error.is_unreachable or error.status in PROXY_FAULTS
-        return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault, is_unreachable=error.is_unreachable)
+        return replace(outcome, no_tunnel=True, is_proxy_at_fault=is_at_fault)
 
     def _may_be_block(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
         if not self.known_blocks or ruling or status in self.explicit or status == 407:

@@ -1,5 +1,6 @@
 """What the rule for failures gets to know about one request."""
 
+import math
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -12,6 +13,15 @@ DEFAULT_RETRIES, RETRY_DEADLINE = 5, 300.0
 LONGEST_GAP = 20.0
 #: The consecutive failures that are worth a control request, or another exit.
 IN_A_ROW = 3
+#: A login is worth this many seconds of waiting for a proxy that may only be restarting.
+PATIENCE = 15.0
+#: These statuses say nothing against an exit: the page is missing, or the program has asked to get them itself.
+ORDINARY_ERRORS = (403, 404, 410, 429)
+
+
+def is_odd_status(status: int | None) -> bool:
+    """Whether a status that the program gets, such as 451, may be the site's way to refuse an exit."""
+    return status in range(400, 500) and status not in ORDINARY_ERRORS
 
 
 class Kind(StrEnum):
@@ -32,11 +42,12 @@ class Kind(StrEnum):
 
 
 class Tie(StrEnum):
-    """How firmly a session keeps its exit. Only the forwarder has sessions that are not LOOSE."""
+    """What a crawl that keeps its exit would lose with it."""
 
+    #: It is a session that has had no response here, or another crawl that has sent no POST.
     LOOSE = "Loose"
-    #: It has had a response or a connection without a turn, so it may have logged in.
-    UNTIL_BANNED = "UntilBanned"
+    MAY_HAVE_LOGGED_IN = "MayHaveLoggedIn"
+    #: It is a session with that policy, which only the forwarder has.
     REQUIRED = "Required"
 
 
@@ -49,13 +60,27 @@ class OtherLeases(StrEnum):
     NONE = "None"
 
 
-class AnswerExit(StrEnum):
-    """The exit through which the program would answer a challenge, if that is the last response of its page."""
+@dataclass(frozen=True)
+class FailureRow:
+    """Counts the failures of any kind since a lease last got a page through its present exit."""
 
-    NONE = "None"
-    THIS = "This"
-    #: Another exit, which has the crawl's login.
-    KEPT = "Kept"
+    failures: int = 0
+    since: float = math.inf
+    next_comparison: float = -math.inf
+
+    def after_failure(self, started: float) -> "FailureRow":
+        return FailureRow(self.failures + 1, min(self.since, started), self.next_comparison)
+
+    def after_comparison(self, now: float) -> "FailureRow":
+        """The next one follows when the row has lasted twice as long."""
+        return FailureRow(self.failures, self.since, now + max(PATIENCE, now - self.since))
+
+    def is_due(self, now: float, patience: float) -> bool:
+        """Whether it has lasted for `patience` seconds, and has had no recent comparison."""
+        return self.failures >= IN_A_ROW and now >= max(self.since + patience, self.next_comparison)
+
+
+NO_FAILURES = FailureRow()
 
 
 @dataclass(frozen=True, eq=False)
@@ -86,9 +111,13 @@ class Attempt:
     has_login: bool = False
     tie: Tie = Tie.LOOSE
     other_leases: OtherLeases = OtherLeases.AVAILABLE
-    answer_exit: AnswerExit = AnswerExit.NONE
-    #: Whether the last decision has kept this attempt on the exit of the login.
-    has_stayed: bool = False
+    #: Whether the client can send a request without its login, and whether a comparison has found a better exit.
+    can_omit_login: bool = True
+    has_better_exit: bool = False
+    #: The failures of this exit, including this one.
+    row: FailureRow = NO_FAILURES
+    #: Whether the program would answer this challenge through this exit, if it is the last response of its page.
+    may_be_answered: bool = False
     #: Whether the site itself has failed or asks for a pause, so that the same exit will probably work again.
     is_overload: bool = False
     #: Whether the exit is pausing by now, and whether the server has learned a rate for the host.
@@ -125,6 +154,15 @@ class Attempt:
     @property
     def keeps_exit(self) -> bool:
         return self.has_session or self.has_login
+
+    @property
+    def is_error_page(self) -> bool:
+        return self.kind is Kind.OK and is_odd_status(self.status)
+
+    @property
+    def needs_same_exit(self) -> bool:
+        """Whether no retry will take the crawl to another exit."""
+        return self.keeps_exit or self.is_error_page or not self.may_repeat
 
     @property
     def returns_challenge(self) -> bool:

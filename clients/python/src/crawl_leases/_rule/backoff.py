@@ -16,7 +16,6 @@ class LeaseBackoff:
     """Counts a lease's proxy failures in a row. A new exit does not reset it, because a vendor may refuse all."""
 
     failures: int = 0
-    failing_since: float = math.inf
     failed_at: float = math.inf
 
     @property
@@ -29,7 +28,7 @@ class LeaseBackoff:
         return backoff(self.failures) > 0
 
     def after_failure(self, now: float) -> "LeaseBackoff":
-        return LeaseBackoff(self.failures + 1, min(self.failing_since, now), now)
+        return LeaseBackoff(self.failures + 1, now)
 
 
 NO_BACKOFF = LeaseBackoff()

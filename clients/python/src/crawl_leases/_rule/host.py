@@ -149,6 +149,10 @@ class Host:
         if not is_robots_txt:
             self.breaker.note_success(Success.PAGE)
 
+    def note_better_exit(self) -> None:
+        """The failures so far were those of one exit, and say nothing about the host."""
+        self._end_streak()
+
     def note_bad_page(self, status: int | None) -> None:
         self.bad_status = status
 

@@ -1,7 +1,11 @@
-"""Decides whether a lease leaves an exit for which neither a pause nor another lease would find a better one."""
+"""Decides whether a lease leaves an exit for which neither a pause nor another lease would find a better one.
+
+A crawl that keeps its exit moves on evidence: after a row of failures, the same anonymous request fails through that
+exit and works through another one. We call that test a comparison.
+"""
 
 from .._lease.pace import MAX_PAUSE
-from .attempt import DEFAULT_RETRIES, IN_A_ROW, Attempt, Kind, OtherLeases, Tie
+from .attempt import IN_A_ROW, PATIENCE, Attempt, Kind, OtherLeases, Tie
 from .backoff import LeaseBackoff
 from .host import Host
 from .table import Owner
@@ -11,39 +15,38 @@ from .table import Owner
 SEARCH_FAILURES = range(17, 257)
 
 
-def leaves_broken_proxy(host: Host, attempt: Attempt, lease: LeaseBackoff) -> bool:
+def needs_comparison(host: Host, attempt: Attempt) -> bool:
+    return _is_stuck(attempt) and not _may_skip_comparison(host, attempt)
+
+
+def does_better(other: Attempt, own: Attempt) -> bool:
+    """Whether the same request has got further through another exit."""
+    if other.kind is Kind.FORBIDDEN:
+        return not own.has_response  # Without its login, the request may well be forbidden.
+    if other.kind is not Kind.OK:
+        return False
+    return own.kind is not Kind.OK or (own.is_error_page and not other.is_error_page)
+
+
+def leaves_without_comparison(host: Host, attempt: Attempt) -> bool:
+    leaves_at_once = _is_visitor_refused(attempt) and attempt.needs_same_exit and not attempt.has_control_page
+    return (_is_stuck(attempt) or leaves_at_once) and _may_skip_comparison(host, attempt)
+
+
+def leaves_broken_proxy(attempt: Attempt, lease: LeaseBackoff) -> bool:
     """`lease` includes this failure."""
-    if attempt.has_login or attempt.tie is Tie.REQUIRED:
-        return False
-    if not attempt.has_session:
-        return lease.failures >= IN_A_ROW
-    others_work = host.worked_from > attempt.remaining_backoff.failed_at
-    return others_work and attempt.ended >= lease.failing_since + MAX_PAUSE
+    return lease.failures >= IN_A_ROW and not attempt.keeps_exit
 
 
-def session_leaves(host: Host, attempt: Attempt, owner: Owner, *, is_first_try: bool) -> bool:
-    is_refused = owner is Owner.EXIT and _is_bad_address(host, attempt)
-    match attempt.tie:
-        case Tie.REQUIRED:
-            return False
-        case Tie.UNTIL_BANNED:
-            return is_refused and attempt.kind is Kind.FORBIDDEN
-        case Tie.LOOSE:
-            may_search = is_first_try or host.streak.failures <= DEFAULT_RETRIES
-            return is_refused or (may_search and _is_forbidden_from_start(attempt))
-
-
-def crawl_leaves(host: Host, attempt: Attempt, *, is_only_try: bool) -> bool:
-    """This is for a lease without a session."""
-    if is_only_try and _is_forbidden_from_start(attempt) and not host.is_open:
-        return True  # No retry will bring the crawl another exit.
-    if attempt.has_login:
-        return False
+def spare_lease_leaves(host: Host, attempt: Attempt) -> bool:
+    """This is for a crawl that keeps no exit, so that its pages are retried through other leases anyway."""
     if attempt.is_bad_certificate:
         return host.worked_from > host.exit(attempt.exit).worked_from  # This proxy may replace certificates.
+    if host.exit(attempt.exit).failures >= IN_A_ROW:
+        # A gateway cannot pause, so the server would never replace its address.
+        return attempt.is_gateway and attempt.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED)
     is_searching = not host.has_served and host.streak.failures in SEARCH_FAILURES
-    is_new_refusal = attempt.kind is Kind.FORBIDDEN and host.exit(attempt.exit).failures < IN_A_ROW
-    return (is_searching and is_new_refusal) or _is_bad_address(host, attempt)
+    return is_searching and attempt.kind is Kind.FORBIDDEN
 
 
 def retry_lacks_exit(host: Host, attempt: Attempt, owner: Owner, delay: float | None) -> bool:
@@ -59,11 +62,30 @@ def retry_lacks_exit(host: Host, attempt: Attempt, owner: Owner, delay: float | 
             return not host.has_served_page
 
 
-def _is_forbidden_from_start(attempt: Attempt) -> bool:
-    return attempt.kind is Kind.FORBIDDEN and not attempt.has_control_page
+def _is_stuck(attempt: Attempt) -> bool:
+    """Whether the exit has failed for long enough, and nothing else will take the crawl away from it."""
+    must_stay = attempt.tie is Tie.REQUIRED or attempt.returns_challenge
+    return not must_stay and attempt.needs_same_exit and attempt.row.is_due(attempt.ended, _patience(attempt))
 
 
-def _is_bad_address(host: Host, attempt: Attempt) -> bool:
-    """A gateway cannot pause, so the server would never replace its address."""
-    is_refusal = attempt.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED)
-    return attempt.is_gateway and is_refusal and host.exit(attempt.exit).failures >= IN_A_ROW
+def _patience(attempt: Attempt) -> float:
+    """The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login."""
+    if attempt.asks_to_wait:
+        return MAX_PAUSE
+    if _is_visitor_refused(attempt) or not (attempt.keeps_exit and attempt.has_control_page):
+        return 0
+    # Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
+    return MAX_PAUSE if attempt.has_response and not attempt.is_gateway else PATIENCE
+
+
+def _is_visitor_refused(attempt: Attempt) -> bool:
+    return attempt.kind is Kind.FORBIDDEN and attempt.tie is Tie.LOOSE
+
+
+def _may_skip_comparison(host: Host, attempt: Attempt) -> bool:
+    if not attempt.keeps_exit:
+        # It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
+        return not (attempt.is_error_page or host.is_open)
+    # A browser can compare only CONNECTs, which show no refusal.
+    has_no_test = attempt.is_refusal and not attempt.can_omit_login
+    return has_no_test and (attempt.tie is Tie.LOOSE or attempt.is_gateway)

@@ -3,14 +3,14 @@
 from typing import NamedTuple
 
 from .._lease.pace import MAX_PAUSE
-from . import logins, moves
+from . import moves
 from .attempt import DEFAULT_RETRIES, IN_A_ROW, RETRY_DEADLINE, Attempt, Kind, Stopwatch
 from .backoff import NO_BACKOFF, backoff
 from .breaker import BREAKER_FAILURES
 from .hops import Hops, Restart
 from .host import Host
 from .strikes import Strikes
-from .table import TABLE, Decision, Finding, LoginStep, Owner, Retry, Row
+from .table import TABLE, Decision, Finding, Owner, Retry, Row
 
 #: In a crawl with dead hosts, an attempt counts twice if it has had no response for this number of seconds.
 SLOW_SECONDS = 5.0
@@ -30,7 +30,6 @@ class _Next(NamedTuple):
     """Where and when the page goes on."""
 
     delay: float | None
-    login: LoginStep
     falls_back: bool = False
     repeats_hop: bool = False
 
@@ -66,7 +65,7 @@ class Retries:
     def fail(self, host: Host, attempt: Attempt, control: Attempt | None = None) -> Decision:
         if attempt.returns_challenge:
             # The program may answer it through this exit. If the host counted it, its breaker would hold that back.
-            return Decision(Owner.UNKNOWN, None, NO_BACKOFF, login=logins.LAST_STEPS[attempt.answer_exit])
+            return Decision(Owner.UNKNOWN, None, NO_BACKOFF, awaits_answer=attempt.may_be_answered)
         row = TABLE[self._examine(host, attempt, control)]
         host.breaker.plan_probe(attempt, pauses_exit=row.pauses_exit)
         is_outage = host.is_open and attempt.kind is not Kind.PROXY_ERROR
@@ -76,21 +75,22 @@ class Retries:
             then = self._last_resort(host, attempt, owner)
         else:
             then = self._retry(host, attempt, control, row._replace(owner=owner), delay)
-        lease = attempt.remaining_backoff
+        awaits_answer = attempt.may_be_answered and then.delay is None and not then.falls_back
+        lease = NO_BACKOFF if attempt.has_better_exit else attempt.remaining_backoff
         if row.owner is Owner.PROXY:
             lease = lease.after_failure(attempt.ended)
-            leaves_exit = moves.leaves_broken_proxy(host, attempt, lease)
+            leaves_exit = moves.leaves_broken_proxy(attempt, lease)
         else:
-            leaves_exit = self._leaves_exit(host, attempt, owner, delay, then.login)
+            leaves_exit = self._leaves_exit(host, attempt, owner, delay, awaits_answer=awaits_answer)
         return Decision(
-            Owner.UNKNOWN if then.login is LoginStep.FETCH_CHALLENGE else owner,
+            owner,
             then.delay,
             lease,
             pauses_exit=row.pauses_exit,
             leaves_exit=leaves_exit,
             falls_back=then.falls_back,
             repeats_hop=then.repeats_hop,
-            login=then.login,
+            awaits_answer=awaits_answer,
         )
 
     def end_fallback(self, host: Host, now: float, *, has_come: bool) -> None:
@@ -111,7 +111,7 @@ class Retries:
 
     def needs_control(self, host: Host, attempt: Attempt) -> bool:
         """Whether to request a page that has worked before through the same exit."""
-        if attempt.is_bad_certificate or not attempt.has_control_page:
+        if attempt.is_bad_certificate or attempt.has_better_exit or not attempt.has_control_page:
             return False
         if attempt.kind in (Kind.PROXY_ERROR, Kind.NO_TUNNEL):
             # Without TLS, a 402 may be the site's. If the control request works, the kind becomes SERVER_ERROR.
@@ -132,6 +132,12 @@ class Retries:
 
     def _examine(self, host: Host, attempt: Attempt, control: Attempt | None) -> Finding:
         """Adds the attempt to the records of the page and of the host, and returns what it shows."""
+        if attempt.has_better_exit:
+            self._record(host, attempt, None)
+            self._strikes.pardon()
+            self._tries = 0
+            host.note_better_exit()
+            return Finding.WORSE_EXIT
         if attempt.is_bad_certificate:
             is_repeated, self._has_had_bad_certificate = self._has_had_bad_certificate, True
             return Finding.BAD_CERTIFICATE if is_repeated else Finding.DOUBTFUL_CERTIFICATE
@@ -249,34 +255,31 @@ class Retries:
         }[retry]
 
     def _retry(self, host: Host, attempt: Attempt, control: Attempt | None, row: Row, delay: float) -> _Next:
-        login = logins.step_before_retry(attempt, row.owner, has_failed_before=self._failures > 1)
         may_fall_back = attempt.has_fallback and not self._has_fallen_back
         if may_fall_back and host.fallbacks.admit_early(row.owner, attempt.ended):
-            return _Next(delay, login, falls_back=True)
+            return _Next(delay, falls_back=True)
         restart = self._hops.choose(attempt, control, row)
         if restart is Restart.FREE_HOP:
             self._strikes.pardon()
-            return _Next(max(delay, self._hops.free_delay(attempt)), login, repeats_hop=True)
-        return _Next(delay, login, repeats_hop=restart is Restart.HOP)
+            return _Next(max(delay, self._hops.free_delay(attempt)), repeats_hop=True)
+        return _Next(delay, repeats_hop=restart is Restart.HOP)
 
     def _last_resort(self, host: Host, attempt: Attempt, owner: Owner) -> _Next:
         """The page has no ordinary retry left."""
-        if logins.must_try_other_exit(attempt, owner):
-            return _Next(0.0, LoginStep.GIVE_UP)
         may_fall_back = attempt.has_fallback and attempt.may_repeat and not attempt.is_bad_certificate
-        if may_fall_back and host.fallbacks.admit_last(owner, attempt, is_second_time=self._has_fallen_back):
-            return _Next(None, LoginStep.NONE, falls_back=True)
-        login = logins.LAST_STEPS[attempt.answer_exit]
-        return _Next(0.0 if login is LoginStep.FETCH_CHALLENGE else None, login)
+        falls_back = may_fall_back and host.fallbacks.admit_last(owner, attempt, is_second_time=self._has_fallen_back)
+        return _Next(None, falls_back=falls_back)
 
-    def _leaves_exit(self, host: Host, attempt: Attempt, owner: Owner, delay: float | None, login: LoginStep) -> bool:
-        if moves.retry_lacks_exit(host, attempt, owner, delay):
+    def _leaves_exit(
+        self, host: Host, attempt: Attempt, owner: Owner, delay: float | None, *, awaits_answer: bool
+    ) -> bool:
+        if attempt.has_better_exit or moves.retry_lacks_exit(host, attempt, owner, delay):
             return True
-        if self._is_robots_txt or login in (LoginStep.AWAIT_ANSWER, LoginStep.FETCH_CHALLENGE):
+        if self._is_robots_txt or awaits_answer:
             return False
-        if attempt.has_session:
-            return moves.session_leaves(host, attempt, owner, is_first_try=self._tries == 1)
-        return moves.crawl_leaves(host, attempt, is_only_try=self._tries == 1 and delay is None)
+        if moves.leaves_without_comparison(host, attempt):
+            return True
+        return not attempt.keeps_exit and moves.spare_lease_leaves(host, attempt)
 
 
 def _is_unreachable(host: Host, attempt: Attempt) -> bool:

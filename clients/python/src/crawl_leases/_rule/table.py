@@ -20,6 +20,8 @@ class Owner(StrEnum):
 
 
 class Finding(Enum):
+    #: A comparison has found a better exit, so the crawl moves and the page begins anew. moves.py has that rule.
+    WORSE_EXIT = auto()
     #: The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
     DOUBTFUL_CERTIFICATE = auto()
     BAD_CERTIFICATE = auto()
@@ -96,6 +98,7 @@ class Row(NamedTuple):
 
 
 TABLE = {
+    Finding.WORSE_EXIT: Row(Owner.EXIT, Retry.AT_ONCE),
     Finding.DOUBTFUL_CERTIFICATE: Row(Owner.UNKNOWN, Retry.AT_ONCE),
     Finding.BAD_CERTIFICATE: Row(Owner.PAGE, Retry.NEVER),
     Finding.BROKEN_PROXY: Row(Owner.PROXY, Retry.AFTER_BACKOFF),
@@ -117,20 +120,6 @@ TABLE = {
 }
 
 
-class LoginStep(StrEnum):
-    """What follows for a crawl without a session that may have logged in."""
-
-    NONE = "None"
-    #: The next attempt goes through the exit of the login.
-    STAY = "Stay"
-    #: The crawl gives that exit up, and the page gets another attempt.
-    GIVE_UP = "GiveUp"
-    #: The program gets this exit's challenge, so its next requests go there.
-    AWAIT_ANSWER = "AwaitAnswer"
-    #: The program will answer through the exit of the login, so the page fetches the challenge of that one.
-    FETCH_CHALLENGE = "FetchChallenge"
-
-
 @dataclass(frozen=True)
 class Decision:
     """It is final. The caller only carries it out."""
@@ -147,4 +136,5 @@ class Decision:
     falls_back: bool = False
     #: Whether the next attempt repeats only the hop of a redirect, through the exit that got the redirect.
     repeats_hop: bool = False
-    login: LoginStep = LoginStep.NONE
+    #: Whether the program gets this exit's challenge, so that its next requests must go there.
+    awaits_answer: bool = False

@@ -2,21 +2,13 @@
 //!
 //! The Python client does the same in `_page/challenges.py`, where it also tests the fallback pools.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use lease_client::ReportResult;
 
-use super::{Attempts, Purpose, Reported};
-use crate::fleet::pace::take_turn;
+use super::comparison::TestPage;
+use super::{Attempts, Reported};
 use crate::fleet::usage::Usage;
-use crate::plan::{Connection, RouteKey};
-use crate::retry::{DEFAULT_RETRIES, IN_A_ROW, Kind};
+use crate::retry::{Attempt, DEFAULT_RETRIES, IN_A_ROW, Kind};
 use crate::turn_request::result_of;
-
-/// The number of other exits that are tested, and the longest wait for each of them.
-const TESTED_EXITS: usize = 5;
-const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
 
 /// How the site answers a control request through other exits.
 enum OtherExits {
@@ -61,44 +53,19 @@ impl Attempts {
     }
 
     async fn test_other_exits(&mut self, own: &Usage) -> Option<OtherExits> {
-        let (fleet, to, mut selection) = (
-            Arc::clone(&self.fleet),
-            self.to.clone(),
-            self.selection.clone(),
-        );
-        (selection.session, selection.site) = (None, None);
-        let key = RouteKey::new(selection, &to.domain);
-        let (mut tried, mut found) = (Vec::new(), OtherExits::Unavailable);
-        for _ in 0..TESTED_EXITS {
-            let connection = Connection {
-                tried: Some(&tried),
-                ..Connection::new(&to, self.client_port)
-            };
-            let turn = tokio::time::timeout(WAIT_FOR_EXIT, take_turn(&fleet, &key, connection));
-            let Ok(Ok(other)) = self.client.unless_gone(Box::pin(turn)).await? else {
-                break;
-            };
-            let (lease, exit) = (other.visit.lease, &other.visit.exit);
-            let is_own =
-                lease == own.visit.lease || (exit.ip.is_some() && exit.ip == own.visit.exit.ip);
-            let is_new = !is_own && !tried.contains(&lease);
-            tried.push(lease);
-            if !is_new {
-                continue;
-            }
-            let answer = self
-                .hand_over(&other, Purpose::AnonymousControl)
-                .await?
-                .attempt;
-            if answer.kind == Kind::Ok {
-                return Some(OtherExits::NotChallenged);
-            } else if answer.is_challenge {
-                found = OtherExits::Challenged;
-            } else if answer.status.is_some() && matches!(found, OtherExits::Unavailable) {
-                // Without its login, the request may well be forbidden.
-                found = OtherExits::NotChallenged;
-            }
-        }
-        Some(found)
+        let is_good = |answer: &Attempt| answer.kind == Kind::Ok;
+        let answers = self
+            .ask_other_exits(own, TestPage::OfCrawl, is_good)
+            .await?;
+        Some(if answers.iter().any(is_good) {
+            OtherExits::NotChallenged
+        } else if answers.iter().any(|answer| answer.is_challenge) {
+            OtherExits::Challenged
+        } else if answers.iter().any(|answer| answer.status.is_some()) {
+            // Without its login, the request may well be forbidden.
+            OtherExits::NotChallenged
+        } else {
+            OtherExits::Unavailable
+        })
     }
 }

@@ -108,6 +108,9 @@ impl Attempts {
             last.attempt.kind = Kind::ProxyError;
             self.client.failure = last.describe_failure();
         }
+        last.attempt.tie = self.tie(&usage);
+        last.exit.turns.lock().can_omit_login = last.attempt.can_omit_login;
+        last.attempt.has_better_exit = self.finds_better_exit(&mut usage, last).await?;
         let needs_control = self
             .retries
             .needs_control(&self.host.lock().rule, &last.attempt);
@@ -118,9 +121,10 @@ impl Attempts {
             None
         };
         self.note_failure(last);
-        if last.attempt.has_session {
-            last.attempt.tie = self.tie(&usage);
-        } else {
+        if let Some(control) = &control {
+            last.attempt.row = control.attempt.row;
+        }
+        if !last.attempt.has_session {
             last.attempt.other_leases = self.other_leases(last);
         }
         let (decision, proxy_failures) = {
@@ -261,17 +265,13 @@ impl Attempts {
         (failures >= IN_A_ROW).then(|| Failure::new(FailureOwner::Proxy, name, answer))
     }
 
-    fn tie(&self, usage: &Usage) -> Tie {
+    pub(super) fn tie(&self, usage: &Usage) -> Tie {
         if self.requires_own_exit() {
-            Tie::Required
-        } else if self
-            .fleet
-            .table
-            .lock()
-            .state
-            .may_have_logged_in(&usage.visit)
-        {
-            Tie::UntilBanned
+            return Tie::Required;
+        }
+        let state = &self.fleet.table.lock().state;
+        if self.selection.session.is_some() && state.may_have_logged_in(&usage.visit) {
+            Tie::MayHaveLoggedIn
         } else {
             Tie::Loose
         }

@@ -4,6 +4,7 @@
 
 mod challenge;
 mod client;
+mod comparison;
 mod fallback;
 mod judge;
 mod own;
@@ -32,8 +33,9 @@ use crate::retry::{self, DEFAULT_RETRIES, Retries};
 use crate::turn_request::TurnRequest;
 use crate::user::Selection;
 
-/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`.
-const PROTOCOL: u32 = 2;
+/// Tells clients that they may send the fields `wait`, `redirect`, `idempotent`, `robotsTxt`, `block` and `challenge`. Version
+/// 3 has added `frontPage`.
+const PROTOCOL: u32 = 3;
 /// After so many redirects, the next request counts as a new page.
 const MAX_REDIRECTS: usize = 32;
 
@@ -186,6 +188,9 @@ impl Attempts {
         };
         if last.attempt.kind == retry::Kind::Ok {
             self.succeed(&last).await;
+            if last.attempt.is_error_page() {
+                Box::pin(self.judge_error_page(usage, &mut last)).await?;
+            }
             return None;
         }
         if Box::pin(self.confirms_402(&mut usage, &last)).await? {

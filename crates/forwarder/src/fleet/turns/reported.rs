@@ -8,6 +8,7 @@ use lease_client::{Pacer, Traffic, Turn};
 use serde_json::{Value, json};
 
 use super::Attempts;
+use super::comparison::TestPage;
 use crate::destination::Destination;
 use crate::fleet::exit::{Exit, GENERATION_MARK, PAID_PAGE_MARK};
 use crate::fleet::hosts::SharedHost;
@@ -25,8 +26,8 @@ pub(super) enum Purpose<'a> {
     Follow,
     /// A control request about this failure.
     Control(&'a Reported),
-    /// A control request through an exit that is not the session's, which must not show the session's login.
-    AnonymousControl,
+    /// A request that compares exits, and so must not show the session's login.
+    AnonymousControl(TestPage),
 }
 
 /// A request whose response the client has reported.
@@ -106,7 +107,7 @@ impl Attempts {
             Purpose::Retry => ("Retry", None),
             Purpose::Follow => ("Follow", None),
             Purpose::Control(tested) => ("Control", Some(tested)),
-            Purpose::AnonymousControl => ("Control", None),
+            Purpose::AnonymousControl(_) => ("Control", None),
         };
         let (exit, visit, began_at) = (&usage.exit, &usage.visit, self.fleet.clock.elapsed());
         let name = visit.exit.name();
@@ -130,7 +131,8 @@ impl Attempts {
             "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, Purpose::Follow).then_some(true),
             "anonymousControl": matches!(purpose, Purpose::Fetch | Purpose::Retry | Purpose::Follow).then_some(true),
-            "anonymous": matches!(purpose, Purpose::AnonymousControl).then_some(true),
+            "anonymous": matches!(purpose, Purpose::AnonymousControl(_)).then_some(true),
+            "frontPage": matches!(purpose, Purpose::AnonymousControl(TestPage::Front)).then_some(true),
         });
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
@@ -166,7 +168,7 @@ impl Attempts {
             .redirects
             .last()
             .filter(|_| response.can_repeat_hop && has_response);
-        let attempt = Attempt {
+        let mut attempt = Attempt {
             exit: if is_gateway {
                 name
             } else {
@@ -189,6 +191,7 @@ impl Attempts {
             is_gateway,
             has_session: self.selection.session.is_some(),
             has_login: response.is_challenge && self.fleet.config.keeps_one_exit(),
+            can_omit_login: response.can_compare_exits(),
             has_rate,
             has_control_page: response.has_control_page,
             has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
@@ -197,6 +200,9 @@ impl Attempts {
             jitter: f64::from(random) / 1000.0,
             ..Attempt::default()
         };
+        if !matches!(purpose, Purpose::AnonymousControl(_)) {
+            attempt.row = exit.turns.lock().update_row(&self.to.domain, &attempt);
+        }
         let reported = Reported {
             report: report?,
             attempt,

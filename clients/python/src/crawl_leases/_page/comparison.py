@@ -1,0 +1,188 @@
+"""Compares the exit of a crawl with others, to find out whether a move would help. The forwarder does the same.
+
+The crawl stays where it is meanwhile, because moving it would cost its login. The requests leave out cookies and
+`Authorization`, but not a login in another header, in the URL or in Crawlee's `impit` arguments. The other exits come
+first, so that the end of an outage cannot make them look better.
+"""
+
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from time import monotonic
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from .. import _background
+from .._kube.api import exceeds_quota
+from .._lease.wanted import Wanted
+from .._pool import HANDOVER_SECONDS, Pool, Ticket, Tried
+from .._responses.outcome import Outcome, Result
+from .._responses.tunnel import CONTROL_SECONDS, control_connect
+from .._rule.attempt import Attempt, Kind
+from .._rule.moves import does_better
+from ..errors import LeaseError
+from .case import SAFE_METHODS, Case, attempt_of, kind_of
+from .deadline import Deadline
+from .steps import AnonymousControl, Steps, Wait
+
+log = logging.getLogger("crawl_leases")
+
+#: The number of other exits that are tested, and the longest wait for each of them in seconds.
+TESTED_EXITS, WAIT_FOR_EXIT = 5, 5.0
+
+
+class Test(NamedTuple):
+    """A request that can be sent through any exit."""
+
+    send: Callable[[Ticket], Steps[Outcome]]
+    #: Whether an exit at which it works is certainly not banned.
+    is_conclusive: bool = True
+
+
+class Answer(NamedTuple):
+    outcome: Outcome
+    attempt: Attempt
+
+
+def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps[bool]:
+    """`host` is that of the page, if the leases serve several."""
+    pool, failure = case.crawl.pool, attempt_of(case, case.outcome)
+    pool.feedback.note_comparison(case.ticket, case.ended)
+    answers: list[Answer] = []
+    for test in _choose_tests(case, deadline):
+        answers = yield from ask_other_exits(case, test, host, partial(_ends_search, failure))
+        if answers and does_better(answers[-1].attempt, failure):
+            if not (yield Wait(pool.wait_turn(case.ticket, lambda: deadline.has_passed or pool.is_closed))):
+                return False
+            own = yield from _ask(case, test, case.ticket)
+            if does_better(answers[-1].attempt, own.attempt):
+                return True
+            if test.is_conclusive:
+                return False
+        elif not any(answer.attempt.kind in (Kind.OK, Kind.FORBIDDEN) for answer in answers):
+            break  # The site is down, so another request would show no more.
+    return (yield from _is_given_up_by_server(case, answers))
+
+
+def leave_exit(case: Case) -> None:
+    if case.ticket.has_login:
+        case.crawl.pool.feedback.give_up_login(case.ticket)
+    case.crawl.pool.reports.replace_exit(case.ticket, {"result": "OK"})
+
+
+def _ends_search(failure: Attempt, answer: Answer) -> bool:
+    """An error page that is no better is the site's answer to everybody."""
+    return answer.attempt.kind is Kind.OK or does_better(answer.attempt, failure)
+
+
+def _is_given_up_by_server(case: Case, answers: list[Answer]) -> Steps[bool]:
+    """While the whole vendor is down, every proxy is unhealthy, and the crawl should wait for its own."""
+    if case.outcome.result != Result.ERROR:
+        return False
+    lacks_test_lease = exceeds_quota(case.crawl.pool.obstacle(_wanted_for_tests(case)))
+    if not (lacks_test_lease or any(answer.outcome.has_passed_proxy for answer in answers)):
+        return False
+    is_draining: bool = yield Wait(case.crawl.pool.is_draining(case.ticket))
+    return is_draining
+
+
+# --- The requests ------------------------------------------------------------------------------
+
+
+def anonymous(request: Any, *, asks_for_front_page: bool = False) -> Test:
+    def send(ticket: Ticket) -> Steps[Outcome]:
+        outcome: Outcome = yield AnonymousControl(ticket, request, asks_for_front_page)
+        return outcome
+
+    return Test(send, is_conclusive=not asks_for_front_page)
+
+
+def _choose_tests(case: Case, deadline: Deadline) -> list[Test]:
+    """The page that has failed comes last, because it may be a link that works only once."""
+    if case.sent.in_browser:
+        return _tunnel_tests(case, deadline)
+    front_page = anonymous(case.sent.request, asks_for_front_page=True)
+    with case.crawl.lock:
+        good_page = case.crawl.good_pages.most_similar(case.control_key, case.address.url)
+    if good_page is not None:
+        return [anonymous(good_page.request()), front_page]
+    return [front_page, anonymous(case.sent.request)] if case.sent.method in SAFE_METHODS else [front_page]
+
+
+def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
+    """A browser cannot leave out its cookies. Many proxies open no tunnel to a site without TLS."""
+
+    def connect(target: str, ticket: Ticket) -> Steps[Outcome]:
+        connecting = control_connect(ticket.exit, target, deadline.shorten(CONTROL_SECONDS))
+        has_opened = yield Wait(_background.submit(connecting))
+        return Outcome(Result.OK) if has_opened else Outcome(Result.ERROR, no_tunnel=True)
+
+    url = urlsplit(case.address.origin)
+    site = url.netloc if url.port else f"{url.netloc}:443"
+    target = site if url.scheme == "https" else case.ticket.exit.probe_target
+    return [Test(partial(connect, target))] if target and case.outcome.result == Result.ERROR else []
+
+
+def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[Answer]:
+    outcome = yield from test.send(ticket)
+    case.crawl.pool.reports.count(ticket, **{outcome.counted_as: 1})
+    log.debug("a test for %s through %s got: %s", case.address.url, ticket.exit.label, outcome.answer or outcome.result)
+    attempt = Attempt(ticket.exit.name, kind_of(ticket, outcome), ticket.started, monotonic(), outcome.status)
+    return Answer(outcome, attempt)
+
+
+# --- The other exits ---------------------------------------------------------------------------
+
+
+def ask_other_exits(
+    case: Case, test: Test, host: str | None, is_enough: Callable[[Answer], bool], pools: tuple[str, ...] = ()
+) -> Steps[list[Answer]]:
+    """Returns the answers up to the first one that is enough. One exit of each of the further `pools` is asked too."""
+    pool, own = case.crawl.pool, _wanted_for_tests(case)
+    exits_by_pool = {own: TESTED_EXITS} | {own.in_pool(name): 1 for name in pools}
+    answers: list[Answer] = []
+    # They are held to the end, so that the server grants another exit each time.
+    tickets: list[Ticket] = []
+    try:
+        for wanted, exits in exits_by_pool.items():
+            for _ in range(exits):
+                if (ticket := (yield from _acquire_other(pool, wanted, [case.ticket, *tickets], host))) is None:
+                    break
+                tickets.append(ticket)
+                answers.append((yield from _ask(case, test, ticket)))
+                if is_enough(answers[-1]):
+                    return answers
+        return answers
+    finally:
+        for ticket in tickets:
+            if ticket.wanted.is_for_test:
+                pool.release(ticket)
+            pool.finish(ticket)
+
+
+def _wanted_for_tests(case: Case) -> Wanted:
+    """A crawl with several leases may hold all exits that there are."""
+    if case.ticket.leases_of_site > 1 and not case.ticket.has_login:
+        return case.wanted
+    return replace(case.wanted, session=None, is_for_test=True)
+
+
+def _acquire_other(pool: Pool, wanted: Wanted, held: list[Ticket], host: str | None) -> Steps[Ticket | None]:
+    """Returns None if the pool has no further exit to spare."""
+    now = monotonic()
+
+    def gives_up() -> bool:
+        # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
+        return monotonic() > now + (HANDOVER_SECONDS if pool.obstacle(wanted) else WAIT_FOR_EXIT)
+
+    acquiring = pool.acquire(wanted, Tried({it.exit.name for it in held}, (), now, not_before=math.inf), gives_up, host)
+    try:
+        ticket: Ticket | None = yield Wait(acquiring)
+    except LeaseError:
+        return None
+    except BaseException:
+        pool.cancel(acquiring)
+        raise
+    return ticket

@@ -1,0 +1,106 @@
+//! Compares the exit of a session with another one by CONNECTs, if its client cannot send an anonymous request for us.
+//!
+//! The comparison needs a second lease, so without a free slot the session keeps its exit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crawl_api::lease::SessionPolicy;
+use lease_client::{AfterReport, LeaseReportSpec, ProxyLeaseSpec};
+
+use super::control_connect::{opens_tunnel, probe_target};
+use super::exit::{Exit, TunnelRecord};
+use super::leases::await_replacement;
+use super::shared::Fleet;
+use crate::destination::Destination;
+use crate::plan::Visit;
+use crate::retry::PATIENCE;
+
+/// Why the connections of a session go on failing.
+pub(super) const KEPT_BAD_EXIT: &str =
+    "its exit fails while another one works, and --session-policy required forbids a move";
+
+/// Gets the result of each connection. `failed_from` is its start, if it has failed.
+pub(super) fn watch_tunnels(
+    fleet: &Arc<Fleet>,
+    visit: &Arc<Visit>,
+    exit: &Arc<Exit>,
+    failed_from: Option<Duration>,
+) {
+    if exit.spec.session.is_none() || exit.turns.lock().can_omit_login {
+        return;
+    }
+    let mut record = exit.tunnels.lock();
+    let Some(began_at) = failed_from else {
+        *record = TunnelRecord::default();
+        return;
+    };
+    let now = fleet.clock.elapsed().as_secs_f64();
+    record.row.add(began_at.as_secs_f64());
+    if record.row.is_due(now, PATIENCE) {
+        record.row.note_comparison(now);
+        tokio::spawn(move_if_better(
+            Arc::clone(fleet),
+            Arc::clone(visit),
+            Arc::clone(exit),
+        ));
+    }
+}
+
+async fn move_if_better(fleet: Arc<Fleet>, visit: Arc<Visit>, exit: Arc<Exit>) {
+    let has_better_exit = Box::pin(finds_better_exit(&fleet, &exit, &visit.to)).await;
+    let should_move = has_better_exit && exit.tunnels.lock().row.is_failing();
+    let is_required = exit.spec.session_policy == Some(SessionPolicy::Required);
+    exit.tunnels.lock().keeps_bad_exit = should_move && is_required;
+    if !should_move {
+        return;
+    }
+    let session = exit.spec.session.as_deref().unwrap_or_default();
+    if is_required {
+        let text = format!("session {session:?} waits: {KEPT_BAD_EXIT}");
+        return fleet.log.warn(&text, &text);
+    }
+    let spec = LeaseReportSpec {
+        then: Some(AfterReport::Replace),
+        ..LeaseReportSpec::default()
+    };
+    let grant = exit.grant();
+    // If this report is lost, the next comparison sends another one.
+    if exit.lease.report(&grant, spec).await.is_ok() {
+        let text = format!(
+            "session {session:?} moves, because its exit at proxy {} opens no tunnel while another one does",
+            grant.proxy.name
+        );
+        fleet.log.warn(&text, &text);
+        await_replacement(&fleet, visit.lease);
+    }
+}
+
+/// The other exit comes first, so that the end of an outage cannot make it look better.
+async fn finds_better_exit(fleet: &Fleet, exit: &Exit, failed: &Destination) -> bool {
+    let spec = ProxyLeaseSpec {
+        session: None,
+        session_policy: None,
+        session_ttl_seconds: None,
+        session_waits: None,
+        keeps_pace: Some(false),
+        wait_seconds: 0,
+        ..exit.spec.clone()
+    };
+    let Ok(lease) = fleet.leases.hold(spec).await else {
+        return false;
+    };
+    let Ok(other) = lease.proxy().await else {
+        return false;
+    };
+    let own = exit.grant();
+    // The site may be down, and many proxies open no tunnel to one without TLS.
+    let probe = probe_target(&own);
+    for to in std::iter::once(failed).chain(&probe) {
+        let config = &fleet.config;
+        if opens_tunnel(config, &other, to).await && !opens_tunnel(config, &own, to).await {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,143 @@
+//! Has the client compare its exit with others, to find out whether a move would help.
+//!
+//! The Python client does the same in `_page/comparison.py`. The other exits come first, so that the end of an outage cannot
+//! make them look better.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::judge::wait_for_control;
+use super::{Attempts, Purpose, Reported};
+use crate::fleet::pace::take_turn;
+use crate::fleet::usage::Usage;
+use crate::plan::{Connection, RouteKey};
+use crate::retry::{Attempt, Kind, does_better, needs_comparison};
+
+/// The number of other exits that are tested, and the longest wait for each of them.
+const TESTED_EXITS: usize = 5;
+const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
+
+/// What the client requests without its login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TestPage {
+    /// It is a page that has worked, or the one that has failed if there is none.
+    OfCrawl,
+    /// A site may show this one even to an exit that it has banned.
+    Front,
+}
+
+impl Attempts {
+    /// The client has kept a response with a status such as 451, so only its next pages can gain from a move.
+    pub(super) async fn judge_error_page(
+        &mut self,
+        mut own: Usage,
+        last: &mut Reported,
+    ) -> Option<()> {
+        // Older clients do not read the answer to the report of such a page.
+        last.attempt.can_omit_login &= last.report.response.can_ask_for_front_page;
+        last.attempt.tie = self.tie(&own);
+        let should_move = self.finds_better_exit(&mut own, last).await?;
+        self.report(last, None, should_move).await;
+        Some(())
+    }
+
+    /// Returns whether the crawl should move.
+    pub(super) async fn finds_better_exit(
+        &mut self,
+        own: &mut Usage,
+        last: &Reported,
+    ) -> Option<bool> {
+        let failure = &last.attempt;
+        if !(failure.can_omit_login && needs_comparison(&self.host.lock().rule, failure)) {
+            return Some(false);
+        }
+        (last.exit.turns.lock().row_mut(&self.to.domain)).note_comparison(failure.ended);
+        // The client's log describes the page's own failure, and not that of a test.
+        let description = self.client.failure.clone();
+        let is_better = Box::pin(self.compare(own, last)).await;
+        self.client.failure = description;
+        is_better
+    }
+
+    async fn compare(&mut self, own: &mut Usage, last: &Reported) -> Option<bool> {
+        // An error page that is no better is the site's answer to everybody.
+        let is_enough = |it: &Attempt| it.kind == Kind::Ok || does_better(it, &last.attempt);
+        for page in choose_pages(last) {
+            let answers = self.ask_other_exits(own, page, is_enough).await?;
+            let Some(better) = answers.last().filter(|it| does_better(it, &last.attempt)) else {
+                let is_site_up = |it: &Attempt| matches!(it.kind, Kind::Ok | Kind::Forbidden);
+                if answers.iter().any(is_site_up) {
+                    continue;
+                }
+                break;
+            };
+            if !wait_for_control(own, last).await {
+                break;
+            }
+            let own_answer = self.hand_over(own, Purpose::AnonymousControl(page)).await?;
+            if does_better(better, &own_answer.attempt) {
+                return Some(true);
+            }
+            if page == TestPage::OfCrawl {
+                break;
+            }
+        }
+        Some(false)
+    }
+
+    /// Returns the answers up to the first one that is enough.
+    pub(super) async fn ask_other_exits(
+        &mut self,
+        own: &Usage,
+        page: TestPage,
+        is_enough: impl Fn(&Attempt) -> bool,
+    ) -> Option<Vec<Attempt>> {
+        let fleet = Arc::clone(&self.fleet);
+        let to = self.to.clone();
+        let mut selection = self.selection.clone();
+        selection.session = None;
+        selection.site = None;
+        let key = RouteKey::new(selection, &to.domain);
+        let mut tried = vec![own.visit.lease];
+        let mut answers = Vec::new();
+        for _ in 0..TESTED_EXITS {
+            let connection = Connection {
+                tried: Some(&tried),
+                ..Connection::new(&to, self.client_port)
+            };
+            let turn = tokio::time::timeout(WAIT_FOR_EXIT, take_turn(&fleet, &key, connection));
+            let Ok(Ok(other)) = self.client.unless_gone(Box::pin(turn)).await? else {
+                break;
+            };
+            let address = &other.visit.exit.ip;
+            let is_own_address = address.is_some() && *address == own.visit.exit.ip;
+            let is_new = !is_own_address && !tried.contains(&other.visit.lease);
+            tried.push(other.visit.lease);
+            if !is_new {
+                continue;
+            }
+            let purpose = Purpose::AnonymousControl(page);
+            let answer = self.hand_over(&other, purpose).await?.attempt;
+            let ends_search = is_enough(&answer);
+            answers.push(answer);
+            if ends_search {
+                break;
+            }
+        }
+        Some(answers)
+    }
+}
+
+/// The page that has failed comes last, because it may be a link that works only once.
+fn choose_pages(last: &Reported) -> Vec<TestPage> {
+    let response = last.report.response;
+    let mut pages = if response.has_control_page {
+        vec![TestPage::OfCrawl, TestPage::Front]
+    } else if response.is_post {
+        vec![TestPage::Front]
+    } else {
+        vec![TestPage::Front, TestPage::OfCrawl]
+    };
+    pages.retain(|page| *page != TestPage::Front || response.can_ask_for_front_page);
+    pages
+}
