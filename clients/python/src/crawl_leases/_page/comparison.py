@@ -23,6 +23,7 @@ from .._responses.tunnel import CONTROL_SECONDS, control_connect
 from .._rule.attempt import Attempt, Kind
 from .._rule.moves import does_better
 from ..errors import LeaseError
+from . import news
 from .case import SAFE_METHODS, Case, attempt_of, kind_of
 from .deadline import Deadline
 from .steps import AnonymousControl, Steps, Wait
@@ -128,6 +129,7 @@ def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
 def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[Answer]:
     outcome = yield from test.send(ticket)
     case.crawl.pool.reports.count(ticket, **{outcome.counted_as: 1})
+    news.note_test(case, ticket, outcome)
     log.debug("a test for %s through %s got: %s", case.address.url, ticket.exit.label, outcome.answer or outcome.result)
     attempt = Attempt(ticket.exit.name, kind_of(ticket, outcome), ticket.started, monotonic(), outcome.status)
     return Answer(outcome, attempt)
