@@ -17,12 +17,13 @@ from crawling.run import Run, crawl, pages
 from crawling.system import objects, pools, wait_for
 from crawling.web import FORBIDDEN, PASSWORD, Site, Web, _copy
 
-from crawl_leases._pool import dead_peer
+from crawl_leases._page import comparison
+from crawl_leases._rule import attempt, moves
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
-NEW_ID = "gets a new ID"
-#: A session needs a minute to leave its peer.
+NEW_ID = "SessionMoved"
+#: A session needs 15 seconds to leave its peer.
 PATIENCE = 240
 
 
@@ -66,14 +67,17 @@ def gateway_with(web: Web, slots: int = 10) -> Iterator[Gateway]:
 
 @pytest.fixture
 def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
-    """Shortens the minute, and gets an item when a test of a peer has ended."""
-    ended, test = [], dead_peer.PeerWatch._test
+    """Shortens the wait, and gets an item when a comparison has ended."""
+    ended, compare = [], comparison.finds_better_exit
 
-    async def counted(*arguments: object) -> None:
-        ended.append(await test(*arguments))
+    def counted(*arguments):
+        is_better = yield from compare(*arguments)
+        ended.append(None)
+        return is_better
 
-    monkeypatch.setattr(dead_peer, "TEST_SECONDS", 0.5)
-    monkeypatch.setattr(dead_peer.PeerWatch, "_test", counted)
+    monkeypatch.setattr(attempt, "PATIENCE", 0.5)
+    monkeypatch.setattr(moves, "PATIENCE", 0.5)
+    monkeypatch.setattr(comparison, "finds_better_exit", counted)
     return ended
 
 
@@ -109,7 +113,7 @@ def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, br
 
 @pytest.mark.group("more-crawls")
 def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, shop, tmp_path, capfd):
-    """They run side by side, because each needs a minute."""
+    """They run side by side, because each needs 15 seconds."""
     tunnelled, plain, kept = (web.site() for _ in range(3))
 
     def get(forwarder: str, site: Site) -> str:
@@ -141,7 +145,7 @@ def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, s
     assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [2, 2, 2, 1]
     assert len(run.parsed) == len(urls) and run.log.count(NEW_ID) == 1
     log = capfd.readouterr().err
-    assert log.count(NEW_ID) == 2 and f'session "{kept.host}" waits' in log
+    assert log.count("opens no tunnel while another one does") == 2 and f'session "{kept.host}" waits' in log
 
 
 @pytest.fixture(scope="module")

@@ -51,6 +51,10 @@ const OUTAGE_MS = 300_000;
 const MAX_WAITING_PAGES = 1000;
 /** The forwarder only compares redirects, and reads no more than 8 KiB. */
 const MAX_PATH_LENGTH = 500;
+/** These statuses say nothing against an exit: the page is missing, or the program has asked to get them itself. */
+const ORDINARY_ERRORS = [403, 404, 410, 429];
+/** A program that already has its error page waits at most this long for a comparison of exits. */
+const COMPARISON_SECONDS = 10;
 const CONTROL_PAGES = 3;
 /** We remember the control pages and the answers of so many hosts. */
 const MAX_HOSTS = 500;
@@ -134,6 +138,11 @@ export function resultOf(status: number): Result {
 
 export function isRefusal(status: number): boolean {
   return resultOf(status) !== "OK";
+}
+
+/** Whether a status that the program gets, such as 451, may be the site's way to refuse an exit. */
+function isOddStatus(status: number): boolean {
+  return status >= 400 && status < 500 && !ORDINARY_ERRORS.includes(status);
 }
 
 /** Only we may set the mark. The site may have sent one, or a forwarder that does not know the user's options. */
@@ -393,7 +402,10 @@ export class Turns<R extends PageRequest> {
           if (!hop || hostOf(hop.url) !== host) countSuccess(!hop && !isRobotsTxt(request));
           if (!hop) {
             asking.deadline.clear();
-            await (sender.defer ? sender.defer(() => finish(report)) : finish(report));
+            const mayCompare = isOddStatus(reply.status) && this.forwarder.knowsFrontPage && !browser;
+            if (sender.defer) sender.defer(() => finish(report));
+            else if (mayCompare) await this.#reportErrorPage(request, turn, report, sender, asking);
+            else await finish(report);
             return marked(reply, chain);
           }
           next = [...chain, hop];
@@ -480,6 +492,30 @@ export class Turns<R extends PageRequest> {
       Reflect.set(detailed, "message", `${detailed.message} (${turn.message})`);
     }
     throw error;
+  }
+
+  /** After several such pages, the forwarder asks for a comparison of exits. The program gets its page in any case. */
+  async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
+    const control = this.#controls.has(hostOf(request.url));
+    const offered = { idempotent: SAFE_METHODS.includes(request.method), anonymousControl: true, frontPage: true };
+    const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
+    const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
+    const requests = new Map<string, R>();
+    let open = turn;
+    try {
+      open = await this.#ask(comparing, { id: open.id, ...report, control }, offered);
+      while (open.action === "Control") {
+        const test = this.#anonymousRequest(request, open, sender, requests);
+        const attempt = await this.#attempt(test, open, sender, deadline);
+        await attempt.reply?.discard?.();
+        open = await this.#ask(comparing, { id: open.id, ...attempt.report });
+      }
+      if (open.action !== "Stop") await this.forwarder.turn({ id: open.id });
+    } catch {
+      // The forwarder forgets the turn by itself, and the next error pages cause another comparison.
+    } finally {
+      deadline.clear();
+    }
   }
 
   /** The program may answer the challenge itself, so it gets the page that it would get without the table. */

@@ -13,7 +13,7 @@ use super::table::Owner;
 const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
 
 pub(crate) fn needs_comparison(host: &Host, attempt: &Attempt) -> bool {
-    is_stuck(attempt) && !may_skip_comparison(host, attempt)
+    is_stuck(host, attempt) && !may_skip_comparison(host, attempt)
 }
 
 /// Whether the same request has got further through another exit.
@@ -30,7 +30,7 @@ pub(crate) fn does_better(other: &Attempt, own: &Attempt) -> bool {
 pub(super) fn leaves_without_comparison(host: &Host, attempt: &Attempt) -> bool {
     let leaves_at_once =
         is_visitor_refused(attempt) && attempt.needs_same_exit() && !attempt.has_control_page;
-    (is_stuck(attempt) || leaves_at_once) && may_skip_comparison(host, attempt)
+    (is_stuck(host, attempt) || leaves_at_once) && may_skip_comparison(host, attempt)
 }
 
 /// `lease` includes this failure.
@@ -70,13 +70,14 @@ pub(super) fn retry_lacks_exit(
 }
 
 /// Whether the exit has failed for long enough, and nothing else will take the crawl away from it.
-fn is_stuck(attempt: &Attempt) -> bool {
+fn is_stuck(host: &Host, attempt: &Attempt) -> bool {
     let must_stay = attempt.tie == Tie::Required || attempt.returns_challenge();
-    !must_stay && attempt.needs_same_exit() && attempt.row.is_due(attempt.ended, patience(attempt))
+    let is_due = attempt.row.is_due(attempt.ended, patience(host, attempt));
+    !must_stay && attempt.needs_same_exit() && is_due
 }
 
 /// The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login.
-fn patience(attempt: &Attempt) -> f64 {
+fn patience(host: &Host, attempt: &Attempt) -> f64 {
     if attempt.asks_to_wait() {
         return MAX_PAUSE;
     }
@@ -84,11 +85,9 @@ fn patience(attempt: &Attempt) -> f64 {
         return 0.0;
     }
     // Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
-    if attempt.has_response() && !attempt.is_gateway {
-        MAX_PAUSE
-    } else {
-        PATIENCE
-    }
+    let may_be_paused = attempt.has_response() && !attempt.is_gateway;
+    let seconds = if may_be_paused { MAX_PAUSE } else { PATIENCE };
+    seconds.min(host.breaker.patience)
 }
 
 fn is_visitor_refused(attempt: &Attempt) -> bool {

@@ -16,7 +16,7 @@ SEARCH_FAILURES = range(17, 257)
 
 
 def needs_comparison(host: Host, attempt: Attempt) -> bool:
-    return _is_stuck(attempt) and not _may_skip_comparison(host, attempt)
+    return _is_stuck(host, attempt) and not _may_skip_comparison(host, attempt)
 
 
 def does_better(other: Attempt, own: Attempt) -> bool:
@@ -30,7 +30,7 @@ def does_better(other: Attempt, own: Attempt) -> bool:
 
 def leaves_without_comparison(host: Host, attempt: Attempt) -> bool:
     leaves_at_once = _is_visitor_refused(attempt) and attempt.needs_same_exit and not attempt.has_control_page
-    return (_is_stuck(attempt) or leaves_at_once) and _may_skip_comparison(host, attempt)
+    return (_is_stuck(host, attempt) or leaves_at_once) and _may_skip_comparison(host, attempt)
 
 
 def leaves_broken_proxy(attempt: Attempt, lease: LeaseBackoff) -> bool:
@@ -62,20 +62,21 @@ def retry_lacks_exit(host: Host, attempt: Attempt, owner: Owner, delay: float | 
             return not host.has_served_page
 
 
-def _is_stuck(attempt: Attempt) -> bool:
+def _is_stuck(host: Host, attempt: Attempt) -> bool:
     """Whether the exit has failed for long enough, and nothing else will take the crawl away from it."""
     must_stay = attempt.tie is Tie.REQUIRED or attempt.returns_challenge
-    return not must_stay and attempt.needs_same_exit and attempt.row.is_due(attempt.ended, _patience(attempt))
+    return not must_stay and attempt.needs_same_exit and attempt.row.is_due(attempt.ended, _patience(host, attempt))
 
 
-def _patience(attempt: Attempt) -> float:
+def _patience(host: Host, attempt: Attempt) -> float:
     """The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login."""
     if attempt.asks_to_wait:
         return MAX_PAUSE
     if _is_visitor_refused(attempt) or not (attempt.keeps_exit and attempt.has_control_page):
         return 0
     # Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
-    return MAX_PAUSE if attempt.has_response and not attempt.is_gateway else PATIENCE
+    seconds = MAX_PAUSE if attempt.has_response and not attempt.is_gateway else PATIENCE
+    return min(seconds, host.breaker.patience)
 
 
 def _is_visitor_refused(attempt: Attempt) -> bool:

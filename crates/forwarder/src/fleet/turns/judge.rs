@@ -210,7 +210,7 @@ impl Attempts {
         } else {
             "are waiting"
         };
-        let text = format!("pages of {name} {effect}, because no exit gets any of them: {answer}");
+        let text = format!("pages of {name} {effect}, because no exit that was tried gets any of them: {answer}");
         if host.rule.is_open() {
             self.fleet.log.warn("FailingHost", &text);
         }
