@@ -93,7 +93,7 @@ def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, sc
             wait_for("the release of the lease for the test", lambda: len(objects("proxyleases")) == 1)
         with LeaseSession(gateway.pool, session=gateway.pool) as session:
             assert session.get(url, verify=False).text == second != first
-    assert second.startswith("Hello") and caplog.text.count(NEW_ID) == 1
+    assert second.startswith("Hello") and caplog.text.count("Its last request had failed") == 1
 
 
 @pytest.mark.group("more-crawls")
@@ -142,7 +142,8 @@ def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, s
 
         with Run(tmp_path, urls, CRAWL_LEASES_POOL=gateway.pool) as run:
             wait_for("the new IDs", have_ended, PATIENCE)
-    assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [2, 2, 2, 1]
+    # The spider's comparison has reached the site through a third address.
+    assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [3, 2, 2, 1]
     assert len(run.parsed) == len(urls) and run.log.count(NEW_ID) == 1
     log = capfd.readouterr().err
     assert log.count("opens no tunnel while another one does") == 2 and f'session "{kept.host}" waits' in log

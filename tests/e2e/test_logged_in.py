@@ -14,7 +14,7 @@ from crawling.system import administer, cooldowns, kubectl, objects, wait_for
 from crawling.web import EXITS
 
 from crawl_leases import NoProxyAvailable
-from crawl_leases._pool import login, rotation, slots
+from crawl_leases._pool import rotation, slots
 from crawl_leases.requests import LeaseSession
 
 
@@ -102,8 +102,7 @@ def test_it_stays_after_errors_that_may_come_from_its_proxy(shop, errors):
 
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("scheme", ["http", "https"])
-def test_it_stays_while_its_vendor_is_used_up(shop, scheme, monkeypatch):
-    monkeypatch.setattr(login, "PATIENCE", 0)
+def test_it_stays_while_its_vendor_is_used_up(shop, scheme):
     errors = iter([402] * 3)
     shop.page = 200, {"Connection": "close"}, "Hello"
     shop.proxy_error = lambda _: next(errors, None) if shop.visits else None
