@@ -252,6 +252,15 @@ export class Turns<R extends PageRequest> {
     return block ? { isGood: false, result: "Banned", block } : { isGood: !isRefusal(status) };
   }
 
+  /** The user's rule may not expect the front page, or a login form in place of its data. */
+  #judgeTest(reply: Omit<Reply<unknown>, "value">): ReturnType<Turns<R>["judge"]> {
+    try {
+      return this.judge(reply);
+    } catch {
+      return { isGood: !isRefusal(reply.status) };
+    }
+  }
+
   async load<T>(first: R, sender: Sender<R, T>): Promise<Loaded<R, T>> {
     const [target, started] = [hostOf(first.url), seconds()];
     this.#cookies.get(target)?.noteCall(first.headers, started);
@@ -510,12 +519,11 @@ export class Turns<R extends PageRequest> {
         await attempt.reply?.discard?.();
         open = await this.#ask(comparing, { id: open.id, ...attempt.report });
       }
-      if (open.action !== "Stop") await this.forwarder.turn({ id: open.id });
     } catch {
-      // The forwarder forgets the turn by itself, and the next error pages cause another comparison.
-    } finally {
-      deadline.clear();
+      // The next error pages cause another comparison.
     }
+    deadline.clear();
+    if (open.action !== "Stop") await this.forwarder.turn({ id: open.id }).catch(() => {});
   }
 
   /** The program may answer the challenge itself, so it gets the page that it would get without the table. */
@@ -562,7 +570,7 @@ export class Turns<R extends PageRequest> {
       return { error, hadNoEffect, report: { result: "Error" } };
     }
     const { status, headers } = reply;
-    const { isGood, result, block } = this.judge(reply, behind);
+    const { isGood, result, block } = turn.anonymous ? this.#judgeTest(reply) : this.judge(reply, behind);
     if (!isGood || turn.action === "Control") await sender.keepCookies?.(request, reply);
     const retryAfterSeconds = block ? undefined : parseRetryAfter(`${headers["retry-after"]}`);
     // A block page with a status such as 200 does not show that the site has left a POST undone.

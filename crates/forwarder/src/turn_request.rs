@@ -68,10 +68,9 @@ impl Response {
         (self.result, self.retry_after) = (Some(ReportResult::Banned), None);
     }
 
-    /// Whether the client has a request that it may send through other exits without its login.
+    /// Clients without `frontPage` may send another page through each exit, or repeat a PUT.
     pub(crate) fn can_compare_exits(self) -> bool {
-        let has_request = self.can_ask_for_front_page || self.has_control_page || !self.is_post;
-        self.can_omit_login && !self.is_of_browser && has_request
+        self.can_omit_login && self.can_ask_for_front_page && !self.is_of_browser
     }
 
     /// Classifies a response that has come from the site.

@@ -53,10 +53,12 @@ class Simulation:
         ):
             monkeypatch.setattr(module, "monotonic", lambda: self.now)
         monkeypatch.setattr(crawl_log.CrawlLog, "_start_timer", lambda _: None)
+        # This pool grants no lease for a comparison. The benchmark `simulation` tests those.
+        monkeypatch.setattr(page, "needs_comparison", lambda *_: False)
         self.now, self._site, self._pace, self._is_gateway = 0.0, site, pace, is_gateway
         self._wanted = wanted_for("eu", "example.com", None, 300, pace)
         self.log = crawl_log.CrawlLog()
-        self.reports, self.feedback = self, feedback.Feedback(nullcontext(), None)
+        self.reports, self.feedback = self, feedback.Feedback(nullcontext())
         self._crawl = Crawl(self, self.log)
         self._members = [self._member(number) for number in range(exits)]
         self._codes = StatusCodes([403], [429], pace)

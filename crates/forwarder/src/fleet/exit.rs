@@ -24,8 +24,10 @@ pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 pub(super) const GENERATION_MARK: char = '_';
 /// The user name of a turn ends with this if its client is to get a 402. It begins with [`GENERATION_MARK`].
 pub(super) const PAID_PAGE_MARK: &str = "_paid";
-/// An exit remembers so many failed connections for the reports of its turns, and the rows of so many failing sites.
+/// An exit remembers so many failed connections for the reports of its turns.
 const MAX_FAILURES: usize = 256;
+/// The most sites whose rows of failures an exit remembers.
+const MAX_ROWS: usize = 256;
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What can change while connections use an exit.
@@ -91,8 +93,12 @@ impl TurnRecord {
         self.generation
     }
 
+    pub(super) fn row(&self, domain: &str) -> FailureRow {
+        self.rows.get(domain).copied().unwrap_or_default()
+    }
+
     pub(super) fn row_mut(&mut self, domain: &str) -> &mut FailureRow {
-        if self.rows.len() > MAX_FAILURES {
+        if self.rows.len() > MAX_ROWS {
             self.rows.clear();
         }
         self.rows.entry(domain.to_owned()).or_default()

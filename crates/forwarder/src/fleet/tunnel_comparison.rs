@@ -16,6 +16,7 @@ use crate::destination::Destination;
 use crate::plan::Visit;
 use crate::retry::PATIENCE;
 
+const HTTP_PORT: u16 = 80;
 /// Why the connections of a session go on failing.
 pub(super) const KEPT_BAD_EXIT: &str =
     "its exit fails while another one works, and --session-policy required forbids a move";
@@ -94,9 +95,10 @@ async fn finds_better_exit(fleet: &Fleet, exit: &Exit, failed: &Destination) -> 
         return false;
     };
     let own = exit.grant();
-    // The site may be down, and many proxies open no tunnel to one without TLS.
+    // Many proxies open no tunnel to a site without TLS.
+    let site = Some(failed).filter(|it| it.target.port() != HTTP_PORT);
     let probe = probe_target(&own);
-    for to in std::iter::once(failed).chain(&probe) {
+    for to in site.into_iter().chain(&probe) {
         let config = &fleet.config;
         if opens_tunnel(config, &other, to).await && !opens_tunnel(config, &own, to).await {
             return true;

@@ -20,7 +20,7 @@ const MAX_BODY_BYTES: usize = 8 * 1024;
 const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
 
 pub(super) enum Command {
-    Turn(TurnRequest),
+    Turn(Box<TurnRequest>),
     Report(Box<Report>),
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn read(request: Request<Incoming>, limit: Duration) -> Result<
         .to_bytes();
     let query = head.uri.query().unwrap_or_default();
     let command = if path == "/turn" {
-        parse_turn(query, &body).map(Command::Turn)
+        parse_turn(query, &body).map(Box::new).map(Command::Turn)
     } else {
         parse(path == "/rotate", query, &body).map(|report| Command::Report(report.into()))
     };

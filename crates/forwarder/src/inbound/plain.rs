@@ -221,7 +221,7 @@ impl Requests<'_> {
             Command::Report(report) => fleet::report(fleet, caller, *report).await?,
             Command::Turn(request) => {
                 self.exchange.end_at_hang_up();
-                fleet::next_turn(fleet, caller, request).await?
+                fleet::next_turn(fleet, caller, *request).await?
             },
         };
         let mut response = text_response(format!("{answer}\n"));

@@ -81,8 +81,14 @@ fn patience(host: &Host, attempt: &Attempt) -> f64 {
     if attempt.asks_to_wait() {
         return MAX_PAUSE;
     }
-    if is_visitor_refused(attempt) || !(attempt.keeps_exit() && attempt.has_control_page) {
+    if is_visitor_refused(attempt) || !attempt.keeps_exit() {
         return 0.0;
+    }
+    if !attempt.has_control_page {
+        // No exit can be blamed then, so a page gets only the retries of a host that is starting.
+        let can_wait = attempt.may_repeat && !attempt.is_error_page();
+        let is_worth_it = can_wait && attempt.tie == Tie::MayHaveLoggedIn;
+        return if is_worth_it { PATIENCE } else { 0.0 };
     }
     // Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
     let may_be_paused = attempt.has_response() && !attempt.is_gateway;

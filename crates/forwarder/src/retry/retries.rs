@@ -386,7 +386,8 @@ impl Retries {
         if !attempt.may_repeat || (owner == Owner::Host && host.is_down()) {
             return false;
         }
-        let ignores_patience = owner == Owner::Unknown || attempt.kind == Kind::RateLimited;
+        let ignores_patience =
+            owner == Owner::Unknown || attempt.kind == Kind::RateLimited || attempt.has_better_exit;
         let seconds = if ignores_patience {
             RETRY_DEADLINE
         } else {

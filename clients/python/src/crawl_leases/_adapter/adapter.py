@@ -6,7 +6,7 @@ import math
 import os
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
@@ -296,7 +296,7 @@ class Adapter(Generic[Request, Response, Transport]):
                 return None
             page.abandon(ticket, was_sent=True)
             if is_deadline:
-                return Attempted(ticket, response, outcome, tries_again=True, resumed=None)
+                return Attempted(ticket, response, outcome, tries_again=outcome.result != Result.OK, resumed=None)
             await self._discard(response)
             raise
         finally:
@@ -366,7 +366,8 @@ class Adapter(Generic[Request, Response, Transport]):
             case AnonymousControl(ticket, request, asks_for_front_page):
                 anonymous = (self._library.front_page if asks_for_front_page else self._library.without_login)(request)
                 url = front_page.url_of(url) if asks_for_front_page else page.address.url
-                response, outcome = await self._send(page.crawl, ticket, anonymous, url, self._routes.choose(ticket))
+                route = self._routes.choose(ticket)
+                response, outcome = await self._send(page.crawl, ticket, anonymous, url, route, is_anonymous=True)
         await self._discard(response)
         return outcome
 
@@ -456,7 +457,15 @@ class Adapter(Generic[Request, Response, Transport]):
         return await asyncio.wrap_future(future)
 
     async def _send(
-        self, crawl: Crawl, ticket: Ticket, request: Request, url: str, route_name: str, *, has_body: bool = True
+        self,
+        crawl: Crawl,
+        ticket: Ticket,
+        request: Request,
+        url: str,
+        route_name: str,
+        *,
+        has_body: bool = True,
+        is_anonymous: bool = False,
     ) -> tuple[Response | Exception, Outcome]:
         route, unused = self._routes.enter(route_name, ticket, crawl.hosts)
         crawl.pool.feedback.keep_while(ticket, partial(self._routes.is_streaming, route))
@@ -481,7 +490,10 @@ class Adapter(Generic[Request, Response, Transport]):
                 raise TimeoutError
             return response, self.codes.read_error(NetworkError(response), ticket.exit)
         try:
-            ruling = await self._apply_rule(response) if has_body else None
+            ruling = None
+            # The user's rule may not expect the front page, or a login form in place of its data.
+            with suppress(Exception) if is_anonymous else nullcontext():
+                ruling = await self._apply_rule(response) if has_body else None
             status, headers = self._library.head(response)
             final_url = self._library.final_url(response)
             outcome = self.codes.read_response(

@@ -1,4 +1,4 @@
-"""Compares the exit of a crawl with others, to find out whether a move would help. The forwarder does the same.
+"""Compares the exit of a crawl with others, to find out whether a move would help.
 
 The crawl stays where it is meanwhile, because moving it would cost its login. The requests leave out cookies and
 `Authorization`, but not a login in another header, in the URL or in Crawlee's `impit` arguments. The other exits come
@@ -49,7 +49,9 @@ class Answer(NamedTuple):
 
 def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps[bool]:
     """`host` is that of the page, if the leases serve several."""
-    pool, failure = case.crawl.pool, attempt_of(case, case.outcome)
+    pool = case.crawl.pool
+    with case.crawl.lock:
+        failure = attempt_of(case, case.outcome)
     pool.feedback.note_comparison(case.ticket, case.ended)
     answers: list[Answer] = []
     for test in _choose_tests(case, deadline):
@@ -74,7 +76,7 @@ def leave_exit(case: Case) -> None:
 
 
 def _ends_search(failure: Attempt, answer: Answer) -> bool:
-    """An error page that is no better is the site's answer to everybody."""
+    """If another exit gets an error page too, further exits would only get the same."""
     return answer.attempt.kind is Kind.OK or does_better(answer.attempt, failure)
 
 

@@ -217,8 +217,8 @@ class Page:
 
     def _compare_exits(self, case: Case) -> Steps[Case]:
         with self.crawl.lock:
-            is_due = needs_comparison(case.memory.host, attempt_of(case, case.outcome))
-        if self.is_in_fallback or not is_due:
+            is_due = not self.is_in_fallback and needs_comparison(case.memory.host, attempt_of(case, case.outcome))
+        if not is_due:
             return case
         has_better_exit = yield from comparison.finds_better_exit(case, self._paced_host, self.deadline)
         return case._replace(has_better_exit=has_better_exit)

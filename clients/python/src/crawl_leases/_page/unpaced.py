@@ -1,7 +1,7 @@
 """The judge for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
 
-The server cannot find a ban by waiting then, so the client has to prove it with several pages. This is the released
-behaviour of `pace=False`, and it gets no further work.
+The server cannot find a ban by waiting then, so the client has to prove it with several pages. This judge gets no
+further work.
 """
 
 import logging

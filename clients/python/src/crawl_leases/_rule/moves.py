@@ -72,8 +72,12 @@ def _patience(host: Host, attempt: Attempt) -> float:
     """The seconds for which failures may pass by themselves. That is worth a wait only if a move would cost a login."""
     if attempt.asks_to_wait:
         return MAX_PAUSE
-    if _is_visitor_refused(attempt) or not (attempt.keeps_exit and attempt.has_control_page):
+    if _is_visitor_refused(attempt) or not attempt.keeps_exit:
         return 0
+    if not attempt.has_control_page:
+        # No exit can be blamed then, so a page gets only the retries of a host that is starting.
+        can_wait = attempt.may_repeat and not attempt.is_error_page
+        return PATIENCE if can_wait and attempt.tie is Tie.MAY_HAVE_LOGGED_IN else 0
     # Any response may be a rate limit, which the pauses of a fixed exit need this long to tell from a ban.
     seconds = MAX_PAUSE if attempt.has_response and not attempt.is_gateway else PATIENCE
     return min(seconds, host.breaker.patience)

@@ -235,7 +235,7 @@ class Retries:
         """These limits hold for every row of the table."""
         if not attempt.may_repeat or (owner is Owner.HOST and host.is_down):
             return False
-        ignores_patience = owner is Owner.UNKNOWN or attempt.kind is Kind.RATE_LIMITED
+        ignores_patience = owner is Owner.UNKNOWN or attempt.kind is Kind.RATE_LIMITED or attempt.has_better_exit
         seconds = RETRY_DEADLINE if ignores_patience else host.breaker.patience
         return self._failures <= self._limit or self._time.seconds < seconds
 

@@ -193,9 +193,12 @@ class Downloads:
             return None
         try:
             return self._rule(decompressed(self._decompression_for_rule, request, response.replace(request=request)))
-        except (AttributeError, NotSupported):
-            if file_of(response):
-                return None  # The rule wants the body of a large file, so the status code decides.
+        except Exception as error:
+            # The status code decides if the rule wants the body of a large file, or does not expect the page of a test.
+            wants_file = isinstance(error, AttributeError | NotSupported) and file_of(response)
+            download = self.active.get(request)
+            if wants_file or (download is not None and download.is_anonymous):
+                return None
             raise
 
     def _may_pass(self, request: Request, response: Response) -> bool:

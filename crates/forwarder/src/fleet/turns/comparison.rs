@@ -33,8 +33,6 @@ impl Attempts {
         mut own: Usage,
         last: &mut Reported,
     ) -> Option<()> {
-        // Older clients do not read the answer to the report of such a page.
-        last.attempt.can_omit_login &= last.report.response.can_ask_for_front_page;
         last.attempt.tie = self.tie(&own);
         let should_move = self.finds_better_exit(&mut own, last).await?;
         self.report(last, None, should_move).await;
@@ -45,8 +43,10 @@ impl Attempts {
     pub(super) async fn finds_better_exit(
         &mut self,
         own: &mut Usage,
-        last: &Reported,
+        last: &mut Reported,
     ) -> Option<bool> {
+        // Another page may have begun a comparison since this attempt has ended.
+        last.attempt.row = last.exit.turns.lock().row(&self.to.domain);
         let failure = &last.attempt;
         if !(failure.can_omit_login && needs_comparison(&self.host.lock().rule, failure)) {
             return Some(false);
@@ -60,7 +60,7 @@ impl Attempts {
     }
 
     async fn compare(&mut self, own: &mut Usage, last: &Reported) -> Option<bool> {
-        // An error page that is no better is the site's answer to everybody.
+        // If another exit gets an error page too, further exits would only get the same.
         let is_enough = |it: &Attempt| it.kind == Kind::Ok || does_better(it, &last.attempt);
         for page in choose_pages(last) {
             let answers = self.ask_other_exits(own, page, is_enough).await?;
@@ -131,13 +131,11 @@ impl Attempts {
 /// The page that has failed comes last, because it may be a link that works only once.
 fn choose_pages(last: &Reported) -> Vec<TestPage> {
     let response = last.report.response;
-    let mut pages = if response.has_control_page {
+    if response.has_control_page {
         vec![TestPage::OfCrawl, TestPage::Front]
     } else if response.is_post {
         vec![TestPage::Front]
     } else {
         vec![TestPage::Front, TestPage::OfCrawl]
-    };
-    pages.retain(|page| *page != TestPage::Front || response.can_ask_for_front_page);
-    pages
+    }
 }

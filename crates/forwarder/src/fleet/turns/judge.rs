@@ -159,7 +159,8 @@ impl Attempts {
                 last: last.clone(),
             });
         }
-        if decision.pauses_exit || (decision.owner == Owner::Exit && last.exit.pacer.is_none()) {
+        let is_unpaced_refusal = decision.owner == Owner::Exit && last.exit.pacer.is_none();
+        if decision.pauses_exit || (is_unpaced_refusal && !last.attempt.has_better_exit) {
             self.blame(last, last, false).await;
         }
         let failure = self.tell(
@@ -210,7 +211,9 @@ impl Attempts {
         } else {
             "are waiting"
         };
-        let text = format!("pages of {name} {effect}, because no exit that was tried gets any of them: {answer}");
+        let text = format!(
+            "pages of {name} {effect}, because no exit that was tried gets any of them: {answer}"
+        );
         if host.rule.is_open() {
             self.fleet.log.warn("FailingHost", &text);
         }
