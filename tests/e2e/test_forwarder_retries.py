@@ -15,7 +15,7 @@ from test_forwarder import SITE, Forwarder
 from test_forwarder_blocks import client
 
 GUIDE = (REPOSITORY / "docs/crawlers/forwarder.md").read_text()
-START, EXPORT, WGET, GALLERY_DL = re.findall(r"^```sh\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[0].splitlines()
+START, EXPORT, WGET, GALLERY_DL = re.findall(r"^```bash\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[0].splitlines()
 FILES = 60
 
 

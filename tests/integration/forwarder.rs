@@ -45,9 +45,10 @@ async fn run_commands_of_page(fleet: &Fleet) {
         "--listen {address} >&2 &\ntrap 'kill $!' EXIT\n\
          for _ in $(seq 600); do kubectl px connect --check --listen {address} && break; sleep 0.1; done\n"
     );
-    let script = Commands::of(&["docs/crawlers/forwarder.md"])
-        .take_all()
-        .concat();
+    let mut commands = Commands::of(&["docs/crawlers/forwarder.md"]);
+    // tests/e2e/test_forwarder_retries.py runs this block.
+    commands.take("kubectl px connect --pool eu --rotate");
+    let script = commands.take_all().concat();
     let script = script
         .replace("&\n", &start)
         .replace("127.0.0.1:3128", &address)

@@ -70,7 +70,7 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
 
 fn is_other_better(step: &Value, failed: &Attempt) -> bool {
     let times = (failed.ended, failed.ended);
-    let kind = step.get("otherExit").unwrap_or(&step["kind"]);
+    let kind = step.get("otherExit").unwrap_or_else(|| &step["kind"]);
     let mut other = request(step, "other", kind, times);
     other.status = number(&step["otherStatus"]).or(other.status);
     let own = step

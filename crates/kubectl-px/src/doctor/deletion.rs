@@ -20,11 +20,11 @@ pub(super) fn is_deleting(object: &impl Resource) -> bool {
 
 /// The status of a deleted proxy keeps its old phase while the cloud does not answer, or while the proxy is paused.
 pub(super) fn present_phase(proxy: &Proxy) -> Phase {
-    match proxy.phase() {
-        Phase::Draining => Phase::Draining,
-        _ if is_deleting(proxy) => Phase::Deleting,
-        phase => phase,
+    let phase = proxy.phase();
+    if is_deleting(proxy) && phase != Phase::Draining {
+        return Phase::Deleting;
     }
+    phase
 }
 
 /// The remedy if the cloud keeps the operator from deleting the instance of a proxy.
