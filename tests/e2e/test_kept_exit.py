@@ -89,7 +89,7 @@ def test_a_login_outlasts_a_first_page_that_is_forbidden(expect, shop):
 
 def test_a_session_leaves_the_only_exit_that_gets_an_odd_status(expect, shop):
     shop.ban_first(response=NOT_IN_YOUR_COUNTRY)
-    expect(gets(shop, 5), [451] * 3 + [200] * 2, session=shop.host)
+    expect(gets(shop, 7), [451] * 5 + [200] * 2, session=shop.host)
 
 
 @pytest.mark.parametrize("trouble", ["cut later", "cut at once", "forbidden"])

@@ -87,8 +87,8 @@ def test_scrapy_gives_up_a_redirect_for_everybody_and_never_repeats_a_form(shop,
     paths = [visit.path for visit in shop.visits]
     assert [paths.count(path) for path in ["/form", "/once", "/a", "/b"]] == [1] * 4
     assert 2 <= paths.count("/private") <= 6
-    # The hop gets one retry of its own if it has not gone through the exit that got the redirect.
-    assert paths.count("/forbidden/private") - paths.count("/private") in (0, 1)
+    # The hop gets up to three retries of its own.
+    assert 0 <= paths.count("/forbidden/private") - paths.count("/private") <= 3
     assert set(run.results) - run.parsed == {f"{shop.http}/forbidden{path}" for path in refused}
     assert cooldowns(shop) == set()
 

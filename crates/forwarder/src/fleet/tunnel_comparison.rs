@@ -1,4 +1,4 @@
-//! Compares the exit of a session with another one by CONNECTs, if its client cannot send an anonymous request for us.
+//! Compares the exit of a session with another one by opening tunnels, if its client cannot send an anonymous request for us.
 //!
 //! The comparison needs a second lease, so without a free slot the session keeps its exit.
 

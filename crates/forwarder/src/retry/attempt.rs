@@ -57,7 +57,7 @@ pub(crate) enum OtherLeases {
 /// Counts the failures of any kind since a lease last got a page through its present exit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct FailureRow {
-    failures: u32,
+    pub(super) failures: u32,
     since: f64,
     next_comparison: f64,
 }

@@ -11,6 +11,8 @@ use super::table::Owner;
 /// A crawl with many leases may have got only banned exits. So while the consecutive failures of a new host are in this
 /// range, a lease leaves an exit at its first refusals.
 const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
+/// The clients' warning about an unknown block needs this many error pages in a row, and its rule would save such pages.
+const ERROR_PAGES_IN_A_ROW: u32 = 5;
 
 pub(crate) fn needs_comparison(host: &Host, attempt: &Attempt) -> bool {
     is_stuck(host, attempt) && !may_skip_comparison(host, attempt)
@@ -71,6 +73,9 @@ pub(super) fn retry_lacks_exit(
 
 /// Whether the exit has failed for long enough, and nothing else will take the crawl away from it.
 fn is_stuck(host: &Host, attempt: &Attempt) -> bool {
+    if attempt.is_error_page() && attempt.row.failures < ERROR_PAGES_IN_A_ROW {
+        return false;
+    }
     let must_stay = attempt.tie == Tie::Required || attempt.returns_challenge();
     let is_due = attempt.row.is_due(attempt.ended, patience(host, attempt));
     !must_stay && attempt.needs_same_exit() && is_due
@@ -105,7 +110,7 @@ fn may_skip_comparison(host: &Host, attempt: &Attempt) -> bool {
         // It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return !(attempt.is_error_page() || host.is_open());
     }
-    // A browser can compare only CONNECTs, which show no refusal.
+    // A browser can compare only whether a tunnel opens, which shows no refusal.
     let has_no_test = attempt.is_refusal() && !attempt.can_omit_login;
     has_no_test && (attempt.tie == Tie::Loose || attempt.is_gateway)
 }

@@ -13,6 +13,8 @@ from .table import Owner
 #: A crawl with many leases may have got only banned exits. So while the consecutive failures of a new host are in this
 #: range, a lease leaves an exit at its first refusals.
 SEARCH_FAILURES = range(17, 257)
+#: The warning about an unknown block needs this many error pages in a row, and its rule would save such pages.
+ERROR_PAGES_IN_A_ROW = 5
 
 
 def needs_comparison(host: Host, attempt: Attempt) -> bool:
@@ -64,6 +66,8 @@ def retry_lacks_exit(host: Host, attempt: Attempt, owner: Owner, delay: float | 
 
 def _is_stuck(host: Host, attempt: Attempt) -> bool:
     """Whether the exit has failed for long enough, and nothing else will take the crawl away from it."""
+    if attempt.is_error_page and attempt.row.failures < ERROR_PAGES_IN_A_ROW:
+        return False
     must_stay = attempt.tie is Tie.REQUIRED or attempt.returns_challenge
     return not must_stay and attempt.needs_same_exit and attempt.row.is_due(attempt.ended, _patience(host, attempt))
 
@@ -91,6 +95,6 @@ def _may_skip_comparison(host: Host, attempt: Attempt) -> bool:
     if not attempt.keeps_exit:
         # It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return not (attempt.is_error_page or host.is_open)
-    # A browser can compare only CONNECTs, which show no refusal.
+    # A browser can compare only whether a tunnel opens, which shows no refusal.
     has_no_test = attempt.is_refusal and not attempt.can_omit_login
     return has_no_test and (attempt.tie is Tie.LOOSE or attempt.is_gateway)
