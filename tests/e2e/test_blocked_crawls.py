@@ -251,7 +251,7 @@ def test_a_session_that_starts_on_several_blocked_exits_gets_its_first_page(resp
     shop.ban_first(3, response)
     with client("requests", session=f"account-{shop.host}") as fetch:
         assert all(is_good(fetch(url)) for url in pages(shop.https, 3))
-    assert (len(shop.visits), len(shop.addresses())) == (6, 4)
+    assert sum(not visit.was_refused and visit.path != "/" for visit in shop.visits) == 3
 
 
 @pytest.mark.group("more-crawls")

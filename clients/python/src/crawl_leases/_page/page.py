@@ -62,9 +62,11 @@ class Page:
             case = self._open_case(ticket, sent)
             if sent.outcome.result != Result.OK:
                 case = yield from self._check_failure(case, judge)
+            case, control_page = self._observe(case, judge)
             if sent.outcome.result != Result.OK or is_odd_status(sent.outcome.status):
                 case = yield from self._compare_exits(case)
-            case, control_page = self._observe(case, judge)
+            if case.has_better_exit:
+                control_page = None
             if control_page is not None:
                 control = yield Control(ticket, control_page.request())
 
