@@ -20,7 +20,7 @@ pub(crate) struct TurnRequest {
     pub(crate) redirect: Option<String>,
     /// Whether the client understands the action `Wait`.
     pub(crate) can_wait: bool,
-    /// It is set if the forwarder takes the turns itself. No attempt begins after this time.
+    /// When the forwarder stops retrying a request of plain HTTP. It is `None` for a client that retries by itself.
     pub(crate) own_deadline: Option<Duration>,
 }
 

@@ -67,7 +67,7 @@ pub(super) struct TurnRecord {
     pub(super) generation: u32,
     /// Wakes their connections that are not open yet, when the last open turn has ended without a response.
     pub(super) given_up: Arc<Notify>,
-    /// Whether they compare exits for us, as their last failure has shown.
+    /// Whether the client can send the anonymous requests that compare exits, according to its last report of a failure.
     pub(super) can_omit_login: bool,
     failures: VecDeque<SeenFailure>,
     rows: HashMap<String, FailureRow>,

@@ -123,7 +123,7 @@ pub(crate) struct Attempt {
     /// Whether the client can send a request without its login, and whether a comparison has found a better exit.
     pub(crate) can_omit_login: bool,
     pub(crate) has_better_exit: bool,
-    /// The failures of this exit, including this one.
+    /// The consecutive failures of its exit, including this attempt.
     pub(crate) row: FailureRow,
     /// Whether the exit is pausing by now, and whether the server has learned a rate for the host.
     pub(crate) is_pausing: bool,

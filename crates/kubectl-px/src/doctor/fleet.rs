@@ -44,7 +44,7 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
 struct Cases<'a> {
     first: Scope,
     reason: &'a str,
-    /// The reason by which the remedy for the condition Provisioned is chosen.
+    /// Selects the remedy for the condition Provisioned.
     cause: &'a str,
     message: &'a str,
     all: Vec<Scope>,

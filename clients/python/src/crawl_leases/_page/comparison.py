@@ -81,7 +81,7 @@ def _ends_search(failure: Attempt, answer: Answer) -> bool:
 
 
 def _is_given_up_by_server(case: Case, answers: list[Answer]) -> Steps[bool]:
-    """While the whole vendor is down, every proxy is unhealthy, and the crawl should wait for its own."""
+    """Whether the server calls the proxy unhealthy. That does not count while the whole vendor may be down."""
     if case.outcome.result != Result.ERROR:
         return False
     lacks_test_lease = exceeds_quota(case.crawl.pool.obstacle(_wanted_for_tests(case)))

@@ -114,7 +114,7 @@ class Attempt:
     #: Whether the client can send a request without its login, and whether a comparison has found a better exit.
     can_omit_login: bool = True
     has_better_exit: bool = False
-    #: The failures of this exit, including this one.
+    #: The consecutive failures of its exit, including this attempt.
     row: FailureRow = NO_FAILURES
     #: Whether the program would answer this challenge through this exit, if it is the last response of its page.
     may_be_answered: bool = False

@@ -53,7 +53,7 @@ pub(crate) async fn next_turn(
     Ok(answer)
 }
 
-/// `first_turn` is that of a request which the forwarder has sent already.
+/// If the forwarder has already sent the first attempt itself, `first_turn` has the exit that it used.
 async fn find_answer(
     fleet: &Arc<Fleet>,
     caller: Caller,
