@@ -10,19 +10,21 @@ use super::Followers;
 use super::certificate::peer_fingerprint;
 use crate::auth::{AuthError, Authenticator, IdentityHeaders, Origin, PeerCertificates, User};
 
+/// The header with the name of the user. It marks a request as forwarded.
 const USER: HeaderName = HeaderName::from_static("x-replica-user");
 /// A replica adds this header if the request has come to it through the front proxy. Replicas before 0.7.0 never do.
 const FROM_FRONT_PROXY: HeaderName = HeaderName::from_static("x-replica-from-front-proxy");
 
-/// Not those of the front proxy, so that a request of kube-apiserver is never mistaken for one of a replica.
-pub(super) static HEADERS: LazyLock<IdentityHeaders> = LazyLock::new(|| IdentityHeaders {
+/// The headers in which a replica describes the user. They differ from those of the front proxy, so that a request of
+/// kube-apiserver is never mistaken for one of a replica.
+pub(super) static IDENTITY_HEADERS: LazyLock<IdentityHeaders> = LazyLock::new(|| IdentityHeaders {
     username: vec![USER],
     uid: vec![HeaderName::from_static("x-replica-uid")],
     group: vec![HeaderName::from_static("x-replica-group")],
     extra_prefixes: vec!["x-replica-extra-".to_owned()],
 });
 
-/// Whether the request comes from another replica, if its authentication succeeds.
+/// Whether the request claims to come from another replica. [`ForwardedIdentity`] checks that claim.
 pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
     headers.contains_key(USER)
 }
@@ -42,10 +44,11 @@ fn read_origin(headers: &HeaderMap) -> Origin {
     }
 }
 
-/// Rejects a request with these headers if it does not come from a replica. All other requests are authenticated by
-/// `users`.
+/// An authenticator that takes the user of a forwarded request from its headers. It rejects such a request unless the client
+/// certificate belongs to one of the `followers`.
 pub(crate) struct ForwardedIdentity {
     pub(crate) followers: Arc<dyn Followers>,
+    /// Authenticates all requests that are not forwarded.
     pub(crate) users: Arc<dyn Authenticator>,
 }
 
@@ -70,7 +73,7 @@ impl Authenticator for ForwardedIdentity {
         let fingerprint = peer_fingerprint(peer);
         match self.followers.contains(&fingerprint).await {
             Ok(true) => {
-                let user = HEADERS.read_user(&request.headers)?;
+                let user = IDENTITY_HEADERS.read_user(&request.headers)?;
                 Ok(user.map(|user| (user, read_origin(&request.headers))))
             },
             Ok(false) => Err(AuthError::unauthenticated(format!(
@@ -85,7 +88,7 @@ impl Authenticator for ForwardedIdentity {
     }
 
     fn strip_credentials(&self, headers: &mut HeaderMap) {
-        HEADERS.remove_from(headers);
+        IDENTITY_HEADERS.remove_from(headers);
         headers.remove(FROM_FRONT_PROXY);
         self.users.strip_credentials(headers);
     }

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 
 use super::certificate::SERVER_NAME;
 use super::connection::LeaderConnection;
-use super::forwarded_identity::{HEADERS, add_origin};
+use super::forwarded_identity::{IDENTITY_HEADERS, add_origin};
 use super::{BoxError, Leader, Replica, Replication};
 use crate::auth::{Attributes, Origin, User};
 
-/// The headers that handlers read. No other header is forwarded.
+/// The headers of the client's request that the leader gets, because its handlers read them. All others are left out.
 const FORWARDED_HEADERS: [HeaderName; 4] = [
     ACCEPT,
     CONTENT_TYPE,
@@ -22,13 +22,14 @@ const FORWARDED_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("audit-id"),
 ];
 
+/// Knows which replica leads and which requests need it, and keeps the connection to it.
 pub(crate) struct Forwarder {
     leader: watch::Receiver<Leader>,
     needs_leader: fn(&Attributes) -> bool,
     connection: LeaderConnection,
 }
 
-/// Why there is no response of the leader.
+/// Why a forwarded request has got no response from the leader.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ForwardError {
     /// The leader did not get the request.
@@ -56,15 +57,19 @@ impl Forwarder {
         (self.needs_leader)(request)
     }
 
-    /// Sends a request of [`forwarded_request`].
+    /// Sends a request that [`forwarded_request`] has built, and returns the leader's response.
     pub(crate) async fn send(
         &self,
         leader: &Replica,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, ForwardError> {
-        let connected = self.connection.to(leader).await;
-        let mut sender = connected.map_err(ForwardError::NotSent)?;
+        let mut sender = self
+            .connection
+            .to(leader)
+            .await
+            .map_err(ForwardError::NotSent)?;
         let response = sender.try_send_request(request).await;
+        // hyper gives the request back if it has sent nothing of it.
         response.map_err(|mut error| match error.take_message() {
             Some(_) => ForwardError::NotSent(error.into_error().into()),
             None => ForwardError::NoResponse(error.into_error()),
@@ -72,10 +77,10 @@ impl Forwarder {
     }
 }
 
-/// The request that the leader gets.
+/// Builds the leader's copy of a client's request. Additional headers tell the leader the user and the origin.
 ///
 /// # Errors
-/// The identity of the user cannot be sent in headers.
+/// Fails if the identity of the user cannot be sent in headers.
 pub(crate) fn forwarded_request(
     parts: &Parts,
     body: Bytes,
@@ -97,7 +102,7 @@ pub(crate) fn forwarded_request(
             headers.append(&name, value.clone());
         }
     }
-    HEADERS.add_user(user, headers)?;
+    IDENTITY_HEADERS.add_user(user, headers)?;
     add_origin(origin, headers);
     Ok(request)
 }

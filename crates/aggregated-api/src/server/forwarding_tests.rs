@@ -1,4 +1,4 @@
-//! Two replicas in this process. They forward requests over TLS, on loopback.
+//! Tests how a follower forwards requests to the leader. Both replicas run in this process, and speak TLS on loopback.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ use crate::replicas::{
 use crate::store::redb::{Options, RedbStore};
 use crate::store::{self, Store};
 
+/// The time after which a test fails instead of waiting any longer.
 const DEADLINE: Duration = Duration::from_secs(30);
 const TICKETS: &str = "/apis/example.com/v1/namespaces/n/tickets";
 
@@ -45,10 +46,11 @@ const TICKETS: &str = "/apis/example.com/v1/namespaces/n/tickets";
 #[kube(group = "example.com", version = "v1", kind = "Ticket", namespaced)]
 struct TicketSpec {}
 
-/// Records the users of creates. The create of `never` gets no response.
+/// Records the user of each create. A create of the ticket with the name `never` hangs for ever.
 #[derive(Default)]
 struct Recorder {
     users: Mutex<Vec<User>>,
+    /// It is notified when a create arrives.
     created: Notify,
 }
 
@@ -70,7 +72,7 @@ impl CreateStrategy<Ticket> for Recorder {
     }
 }
 
-/// As [`HeaderIdentity`], but the requests of the user `proxied` come through the front proxy.
+/// Authenticates as [`HeaderIdentity`] does, but says that the requests of the user `proxied` come through the front proxy.
 struct Users;
 
 #[async_trait]
@@ -91,6 +93,7 @@ impl Authenticator for Users {
     }
 }
 
+/// The fingerprints of the certificates whose forwarded requests a replica accepts.
 #[derive(Default)]
 struct KnownFollowers(Mutex<HashSet<String>>);
 
@@ -101,6 +104,7 @@ impl Followers for KnownFollowers {
     }
 }
 
+/// A running replica that serves tickets. Only their creates need the leader, and the test decides who leads.
 struct TestReplica {
     service: ApiService,
     address: Replica,
@@ -111,6 +115,7 @@ struct TestReplica {
     clock: SteppedClock,
     metrics: Registry,
     stop: CancellationToken,
+    /// The task of the server. It returns the number of connections that the shutdown has cut off.
     served: JoinHandle<usize>,
 }
 
@@ -146,8 +151,8 @@ impl TestReplica {
         .forward_to_leader(&replication)
         .build(&metrics)
         .unwrap();
-        let no_users = Arc::new(ResolvesServerCertUsingSni::new());
-        let certificates = ServingCertificates::new(&certificate, no_users);
+        let no_certificates_for_users = Arc::new(ResolvesServerCertUsingSni::new());
+        let certificates = ServingCertificates::new(&certificate, no_certificates_for_users);
         let tls = ServingTls::new(Arc::new(certificates), trusting(None, None)).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Replica {
@@ -174,10 +179,11 @@ impl TestReplica {
         }
     }
 
-    /// Two replicas, of which the second one follows the first one.
+    /// Starts two replicas on one store, and returns the leader and its follower.
     async fn start_two() -> (Self, Self) {
         let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
-        let (leader, follower) = (Self::start(&store).await, Self::start(&store).await);
+        let leader = Self::start(&store).await;
+        let follower = Self::start(&store).await;
         leader.leader.send_replace(Leader::This);
         leader.accept(&follower);
         follower.follow(&leader);
@@ -194,19 +200,19 @@ impl TestReplica {
         self.followers.0.lock().insert(fingerprint);
     }
 
-    /// Value of `apiserver_request_total` for all requests.
+    /// Returns the sum of `apiserver_request_total` over all of its labels.
     fn counted_requests(&self) -> u64 {
-        let families = self.metrics.gather();
-        let requests = families
+        self.metrics
+            .gather()
             .iter()
-            .filter(|family| family.name() == "apiserver_request_total");
-        let counts = requests.flat_map(prometheus::proto::MetricFamily::get_metric);
-        counts
+            .filter(|family| family.name() == "apiserver_request_total")
+            .flat_map(prometheus::proto::MetricFamily::get_metric)
             .map(|metric| metric.get_counter().get_value().round().to_string())
             .map(|count| count.parse::<u64>().unwrap())
             .sum()
     }
 
+    /// Creates a ticket in the background. The task returns the status code, the headers and the body of the response.
     fn create(&self, name: &str, headers: &[(&str, &str)]) -> JoinHandle<(u16, HeaderMap, Value)> {
         let mut request = Request::post(TICKETS);
         for (name, value) in headers {
@@ -221,9 +227,9 @@ impl TestReplica {
 
 async fn read(response: Response<Body>) -> (u16, HeaderMap, Value) {
     let (parts, body) = response.into_parts();
-    let body = body.collect().await.unwrap().to_bytes();
-    let body = serde_json::from_slice(&body).unwrap();
-    (parts.status.as_u16(), parts.headers, body)
+    let bytes = body.collect().await.unwrap().to_bytes();
+    let json = serde_json::from_slice(&bytes).unwrap();
+    (parts.status.as_u16(), parts.headers, json)
 }
 
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
@@ -259,8 +265,12 @@ async fn the_leader_gets_the_user_and_the_client_gets_the_response_as_it_is() {
         .await
         .unwrap();
     assert_eq!((code, &refused["reason"]), (409, &"AlreadyExists".into()));
-    let get = Request::get(format!("{TICKETS}/a")).header(USER_HEADER, "jane");
-    let get = get.body(Body::empty()).unwrap();
+
+    // A read needs no leader, so the follower authorizes it.
+    let get = Request::get(format!("{TICKETS}/a"))
+        .header(USER_HEADER, "jane")
+        .body(Body::empty())
+        .unwrap();
     let response = follower.service.clone().oneshot(get).await.unwrap();
     assert_eq!(response.status(), 200);
     assert_eq!(follower.authorizer.requests().len(), 1);
@@ -298,7 +308,7 @@ async fn a_request_is_counted_once_by_the_replica_that_the_client_talks_to() {
     assert_eq!(counted(), [0, 1]);
     assert_eq!(in_time(leader.create("b", &jane)).await.unwrap().0, 201);
     assert_eq!(counted(), [1, 1]);
-    let forged = [("x-replica-user", "admin"), jane[0]];
+    let forged = [("x-replica-user", "admin"), (USER_HEADER, "jane")];
     assert_eq!(in_time(leader.create("c", &forged)).await.unwrap().0, 401);
     assert_eq!(counted(), [2, 1]);
 }
@@ -335,7 +345,7 @@ async fn a_request_waits_until_there_is_a_leader() {
     follower.leader.send_replace(Leader::Unknown);
     let create = follower.create("a", &[(USER_HEADER, "jane")]);
     let other = follower.create("b", &[(USER_HEADER, "jane")]);
-    // A leader that has ended.
+    // The follower first hears of a leader that has already ended.
     let (ended, _) = TestReplica::start_two().await;
     ended.stop.cancel();
     assert_eq!(in_time(ended.served).await.unwrap(), 0);

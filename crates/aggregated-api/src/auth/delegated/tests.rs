@@ -1,3 +1,5 @@
+//! Tests who the delegated authenticator takes a request for, given its certificate, its token and its headers.
+
 use serde_json::json;
 
 use super::*;
@@ -6,16 +8,19 @@ use crate::auth::{
     test_pki::{Authority, clock, request, trusting},
 };
 
+/// An authenticator, with the two authorities that it trusts.
 struct Server {
     client_ca: Authority,
     proxy_ca: Authority,
     authenticator: DelegatedAuthenticator,
+    /// The TokenReviews that the authenticator has sent to kube-apiserver.
     reviews: Calls,
 }
 
-/// The API server accepts one token, `good`.
+/// Returns a server whose kube-apiserver accepts only the token `good`.
 fn server() -> Server {
-    let (client_ca, proxy_ca) = (Authority::new("client-ca"), Authority::new("proxy-ca"));
+    let client_ca = Authority::new("client-ca");
+    let proxy_ca = Authority::new("proxy-ca");
     let (client, reviews) = client(|call| async move {
         let known = call.body["spec"]["token"] == "good";
         let status = if known {
@@ -52,6 +57,7 @@ impl Server {
     }
 }
 
+/// Headers that only the front proxy may send, and that would make their sender an administrator.
 const SPOOFED: [(&str, &str); 2] = [
     ("X-Remote-User", "admin"),
     ("X-Remote-Group", "system:masters"),
@@ -199,7 +205,7 @@ async fn credentials_are_stripped_from_the_request() {
     assert_eq!(parts.headers.len(), 1);
 }
 
-/// The ConfigMap of authorities was not read yet.
+/// Returns an authenticator that has not yet read the ConfigMap with the authorities, and its configuration.
 fn not_synced() -> (Arc<DelegatedConfig>, DelegatedAuthenticator) {
     let (client, _) = client(|call| async move {
         let good = call.body["spec"]["token"] == "good";

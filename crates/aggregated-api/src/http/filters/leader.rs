@@ -20,8 +20,10 @@ use crate::replicas::{ForwardError, Forwarder, Leader, forwarded_request};
 
 /// How long a request waits for a leader. Another replica usually takes over within five seconds.
 const MAX_WAIT: Duration = Duration::from_secs(10);
+/// The pause between two attempts to reach the leader. A change of the leader ends it early.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The state of the middleware [`forward_to_leader`].
 #[derive(Clone)]
 pub(in crate::http) struct LeaderFilter {
     /// `None` if the server has no other replicas.
@@ -29,8 +31,10 @@ pub(in crate::http) struct LeaderFilter {
     pub(in crate::http) clock: Arc<dyn Clock>,
 }
 
-/// The leader authorizes the request. If the connection breaks after a write was sent, the write is not repeated,
-/// because the leader may have carried it out.
+/// Sends a request that needs the leader to that replica, which also authorizes it. All other requests pass on to `next`.
+///
+/// While no leader can be reached, the request waits for up to [`MAX_WAIT`]. If the connection breaks after a write was sent,
+/// the write is not repeated, because the leader may have carried it out.
 pub(in crate::http) async fn forward_to_leader(
     State(LeaderFilter { forwarder, clock }): State<LeaderFilter>,
     Extension(info): Extension<Arc<RequestInfo>>,
@@ -50,24 +54,25 @@ pub(in crate::http) async fn forward_to_leader(
         return Ok(next.run(request).await);
     }
     let (parts, body) = request.into_parts();
-    let body = body.collect().await;
-    let body = body.map_err(|error| ApiError::internal("the body is not in memory", error))?;
-    let body = body.to_bytes();
-    let forwarded = forwarded_request(&parts, body.clone(), &user, origin);
-    let forwarded =
-        forwarded.map_err(|error| ApiError::internal("the request cannot be forwarded", error))?;
+    let body = body
+        .collect()
+        .await
+        .map_err(|error| ApiError::internal("the body is not in memory", error))?
+        .to_bytes();
+    let forwarded = forwarded_request(&parts, body.clone(), &user, origin)
+        .map_err(|error| ApiError::internal("the request cannot be forwarded", error))?;
     let is_read = matches!(info.verb(), "get" | "list" | "watch");
-    let give_up = clock.elapsed() + MAX_WAIT;
+    let deadline = clock.elapsed() + MAX_WAIT;
     loop {
-        let current = leader.borrow_and_update().clone();
-        let why = match current {
+        let current_leader = leader.borrow_and_update().clone();
+        let why = match current_leader {
             Leader::This => {
                 let request = Request::from_parts(parts, Body::from(body));
                 return Ok(next.run(request).await);
             },
             Leader::Unknown => "there is no leader".to_owned(),
             Leader::Other(replica) => match forwarder.send(&replica, forwarded.clone()).await {
-                // It has authenticated nobody, because it is no longer the leader.
+                // A replica accepts forwarded requests only while it leads, so 401 means that it no longer does.
                 Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
                     format!("{} is no longer the leader", replica.address)
                 },
@@ -79,18 +84,19 @@ pub(in crate::http) async fn forward_to_leader(
             },
         };
         tracing::debug!(why, path = info.path, "a request waits for the leader");
-        let stops = tokio::select! {
+        let has_election_stopped = tokio::select! {
             changed = leader.changed() => changed.is_err(),
             () = clock.sleep(RETRY_INTERVAL) => false,
         };
-        if stops || clock.elapsed() >= give_up {
+        if has_election_stopped || clock.elapsed() >= deadline {
             let message = format!("no replica can handle the request now: {why}; try again");
             return Err(ApiError::service_unavailable(message).retry_after(1));
         }
     }
 }
 
-/// Without `Retry-After`, because clients would repeat a create by themselves.
+/// Returns the error for a write that the leader may or may not have carried out. It has no `Retry-After`, because that header
+/// would make clients repeat a create by themselves.
 fn unknown_outcome(error: &ForwardError) -> ApiError {
     let message = format!(
         "{}: the request may have been carried out. Read the object before you repeat the request",
