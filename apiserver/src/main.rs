@@ -6,9 +6,9 @@ use anyhow::Context;
 use lease_apiserver::args::log_with_environment;
 use lease_apiserver::cli::{self, Invocation};
 use lease_apiserver::{app, backup};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use runtime_kit::clock::SystemClock;
 use runtime_kit::logging::{self, LogArgs, LogFormat};
+use runtime_kit::open_files;
 
 /// A create takes 8 % less processor time than with glibc's allocator.
 #[global_allocator]
@@ -30,7 +30,9 @@ async fn run(invocation: Invocation) -> anyhow::Result<()> {
     match invocation {
         Invocation::Serve(args) => {
             start_log(&args.log)?;
-            raise_limit_of_open_files();
+            // kube-apiserver opens a connection for each watch over a WebSocket, and a container may start with a soft limit
+            // of only 1,024 files.
+            open_files::raise_limit(None);
             Box::pin(app::run(args)).await
         },
         Invocation::Maintenance(args) => {
@@ -38,16 +40,6 @@ async fn run(invocation: Invocation) -> anyhow::Result<()> {
             app::run_maintenance(&args).await
         },
         Invocation::Backup(command) => run_backup(command).await,
-    }
-}
-
-/// kube-apiserver opens a connection for each watch over a WebSocket, and a container may start with a soft limit of only 1,024
-/// files. Servers that are written in Go raise it in the same way.
-fn raise_limit_of_open_files() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE)
-        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
-    if let Err(error) = raised {
-        tracing::info!(%error, "the limit of open files cannot be raised");
     }
 }
 

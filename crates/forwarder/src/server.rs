@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use runtime_kit::SystemClock;
+use runtime_kit::{SystemClock, open_files};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
@@ -181,16 +180,9 @@ pub async fn serve<T>(
 /// Raises the limit of open files, and returns how many connections it allows. Each needs two files.
 fn allow_connections(wanted: usize) -> usize {
     let wanted = wanted.min(Semaphore::MAX_PERMITS);
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+    let Some(files) = open_files::raise_limit(Some(2 * wanted + SPARE_FILES)) else {
         return wanted;
     };
-    // macOS refuses its own hard limit.
-    let needed = (2 * wanted + SPARE_FILES).try_into().unwrap_or(hard);
-    let mut attempts = [hard, needed, 10_240]
-        .into_iter()
-        .filter(|limit| *limit > soft);
-    let raised = attempts.find(|limit| setrlimit(Resource::RLIMIT_NOFILE, *limit, hard).is_ok());
-    let files = usize::try_from(raised.unwrap_or(soft)).unwrap_or(usize::MAX);
     wanted.min((files - SPARE_FILES.min(files / 2)) / 2)
 }
 

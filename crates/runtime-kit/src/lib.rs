@@ -23,6 +23,8 @@ pub mod managed_fields;
 #[cfg(feature = "server")]
 pub mod metrics_server;
 pub mod names;
+#[cfg(feature = "server")]
+pub mod open_files;
 pub mod plural;
 pub mod random;
 pub mod reloading_file;
