@@ -413,6 +413,29 @@ def test_unknown_exits_have_a_name_and_a_routine_wait_is_no_warning(page, url, c
     expect(page.locator("h3 .badge.warn")).to_have_text(["TooManyReplicas"])
 
 
+# Hides the sites from the page, because those of earlier tests may still count as running.
+NO_SITES = """
+const json = Response.prototype.json;
+Response.prototype.json = async function () {
+  const data = await json.call(this);
+  if (data.summary) data.summary.sites = [];
+  return data;
+};
+"""
+
+
+@pytest.mark.group("browsers")
+@pytest.mark.needs("chromium")
+@pytest.mark.alone
+def test_leases_without_a_site_are_not_taken_for_an_idle_fleet(page: Page, url: str, cleanup: None) -> None:
+    create(lease("siteless", "eu"))
+    page.add_init_script(NO_SITES)
+    page.goto(url)
+    crawls = page.get_by_role("group", name="Crawls that are all right")
+    expect(crawls).to_contain_text("leases without a site are not counted")
+    expect(page.get_by_role("group", name="Pages a second").locator("strong")).to_have_text("–")
+
+
 # Gives the page copies of a real proxy, a real lease and a real site.
 COPIES = """
 const json = Response.prototype.json;

@@ -36,7 +36,7 @@ function figures({ summary: { total, sites: rows }, trend, access, proxies, pool
   const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
   const unknown = rows.filter((row) => row.state === "Unknown").length;
   // Leases without a site are in no summary.
-  const isBlind = !running.length && proxies.some((proxy) => proxy.active > 0) && !rows.some((row) => row.leases > 0);
+  const isBlind = !running.length && proxies.some((proxy) => proxy.slots?.active > 0) && !rows.some((row) => row.leases > 0);
   const calm = calmNote(unknown, running.length, isBlind);
   const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : isKnown && calm;
   const pages = rows.length ? total.pagesPerSecond : known(0);
