@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server on loopback, and how to speak TLS with it.
 #[derive(Clone)]
 pub struct Server {
-    /// The port on which it listens.
+    /// The server's TCP port on the loopback address.
     pub port: u16,
     /// The CA that the client trusts, and the client's own certificate.
     pub tls: Arc<ClientConfig>,

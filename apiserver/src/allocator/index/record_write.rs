@@ -27,7 +27,7 @@ pub(crate) struct SessionWrite {
     pub(crate) op: RecordOp,
 }
 
-/// What the transaction does besides writing the record.
+/// The change to a proxy's slots or limits for which its grants record is written.
 #[derive(Debug)]
 pub(crate) enum Effect {
     /// A new lease takes a slot.

@@ -32,8 +32,9 @@ use crate::resources::references;
 
 /// `Retry-After` while the custom resources are not installed.
 const RETRY_NOT_INSTALLED_SECONDS: u32 = 10;
-/// The most attempts of a create. It is repeated until the allocator knows that an earlier lease of the same name was deleted.
-const MAX_ATTEMPTS: usize = 64;
+/// How often one create asks the allocator for a slot before it fails with a conflict. It has to ask again if an earlier lease
+/// of the same name has just been deleted, and the allocator does not know that yet.
+const MAX_GRANT_ATTEMPTS: usize = 64;
 /// Longest list of denied hosts in a warning.
 const MAX_HOSTS_LENGTH: usize = 120;
 
@@ -162,7 +163,7 @@ impl LeaseStrategy {
     ) -> Result<CreatePlan<ProxyLease>, ApiError> {
         let new = self.new_lease(ctx, &lease, &holder);
         let attempt = attempt_id(&lease, &holder);
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..MAX_GRANT_ATTEMPTS {
             let (extras, response) = match self.allocator.grant(constraints, &new).await? {
                 GrantOutcome::Granted(slot, extras) => {
                     self.allocator.remove_denied(attempt, constraints);

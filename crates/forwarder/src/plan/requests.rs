@@ -24,7 +24,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(4);
 /// The part of that interval that each waiter accounts for at least, so that the requests do not grow with their number.
 const CHECK_INTERVAL_PER_WAITER: Duration = Duration::from_millis(500);
-/// The time for which a shared route waits for the slot of an idle lease, before it borrows instead.
+/// How long a shared route waits for a lease of its own while the pool or the quota is full, but a slot may soon become free.
+/// After this time, its connections borrow the leases of other routes.
 const BORROW_AFTER: Duration = Duration::from_secs(1);
 /// The time for which a spare lease stays in the queue after the last connection of its route.
 const SHARE_WAIT: Duration = Duration::from_secs(10);

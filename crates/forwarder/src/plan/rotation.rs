@@ -19,9 +19,10 @@ const VISIT_CONNECTIONS: u64 = 10;
 const SHORTEST_VISIT: Duration = Duration::from_secs(5);
 /// The time after which it wants another exit, however few connections it has had.
 const LONGEST_VISIT: Duration = Duration::from_mins(1);
-/// The shortest visit of a spare lease. The leases of a burst arrive together but leave one after the other, so the spare
-/// ones begin sooner.
-const FIRST_VISIT: Duration = Duration::from_secs(3);
+/// The time that a lease stays on its exit before it may ask for another one, if it was requested as a spare. This is less
+/// than `SHORTEST_VISIT`, because the leases for a burst of connections are granted together, but must change their exits
+/// one after the other.
+const SHORTEST_VISIT_OF_SPARE: Duration = Duration::from_secs(3);
 /// The wait for its next turn above which a lease wants another exit, if connections wait for the pace.
 const LONG_WAIT: Duration = Duration::from_millis(500);
 /// While exchanges succeed, that begins before anybody waits: when fewer than one lease in `READY_SHARE` could send at
@@ -160,7 +161,7 @@ fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     };
     let due = leases().filter(|(_, lease)| {
         let visit = if lease.began_as_spare {
-            FIRST_VISIT
+            SHORTEST_VISIT_OF_SPARE
         } else {
             SHORTEST_VISIT
         };

@@ -130,7 +130,7 @@ impl Breaker {
         self.success = self.success.max(success);
     }
 
-    /// Ends the streak, so that all pages pass again.
+    /// Forgets the host's failures and stops the probes, so that the breaker no longer holds back any page.
     pub(super) fn reset(&mut self) {
         self.streak = HostStreak::default();
         self.probes = None;

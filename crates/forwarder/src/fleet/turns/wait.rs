@@ -47,7 +47,7 @@ impl Wanted {
 }
 
 /// Tells what is in the way of a page during one round of its wait.
-struct Lookout {
+struct ObstacleFinder {
     fleet: Arc<Fleet>,
     host: SharedHost,
     wanted: Wanted,
@@ -58,7 +58,7 @@ struct Lookout {
     is_probe: bool,
 }
 
-impl Lookout {
+impl ObstacleFinder {
     /// Returns an obstacle for which the page should not yet line up for a turn.
     fn find_obstacle(&self) -> Option<Obstacle> {
         let obstacle = self.fleet.table.lock().state.find_obstacle(
@@ -124,8 +124,8 @@ impl Attempts {
             if !self.is_probe && pool.is_none() {
                 self.pass_circuit_breaker().await?;
             }
-            let lookout = self.lookout(pool);
-            let obstacle = lookout.find_obstacle();
+            let finder = self.obstacle_finder(pool);
+            let obstacle = finder.find_obstacle();
             if let Some(obstacle) = &obstacle {
                 self.log_obstacle(obstacle);
             }
@@ -142,12 +142,12 @@ impl Attempts {
                 },
                 None => self.client.resume().await?,
             }
-            let Some(taken) = self.client.unless_gone(lookout.wait_in_line()).await? else {
+            let Some(taken) = self.client.unless_gone(finder.wait_in_line()).await? else {
                 continue;
             };
             match taken {
                 // The turn has come too late, so the page gives it back and begins another round.
-                Ok(usage) if lookout.is_held_by_breaker() || self.backs_off(&usage) => {},
+                Ok(usage) if finder.is_held_by_breaker() || self.backs_off(&usage) => {},
                 Err(refusal) if self.waits_for_healthy_proxy(&refusal) => {
                     self.log_wait(WaitCause::UnhealthyProxies, None, None);
                     self.client.pause(LOOK_INTERVAL, json!({})).await?;
@@ -157,8 +157,8 @@ impl Attempts {
         }
     }
 
-    fn lookout(&self, pool: Option<&str>) -> Lookout {
-        Lookout {
+    fn obstacle_finder(&self, pool: Option<&str>) -> ObstacleFinder {
+        ObstacleFinder {
             fleet: Arc::clone(&self.fleet),
             host: Arc::clone(&self.host),
             wanted: self.wanted(pool),
