@@ -26,7 +26,7 @@ MECHANISMS: dict[str, dict[str, object]] = {
     "leave-proxy": {"moves.leaves_broken_proxy": _never},
     "comparison": {"moves._is_stuck": _never},
     "patience": {"moves._patience": _always(0)},
-    "breaker": {"breaker.Breaker._should_open": _never},
+    "breaker": {"breaker.Breaker._should_trip": _never},
     "start-time": {"breaker.START_SECONDS": 0, "breaker.SHORTEST_START": 0},
     "dead-hosts": {"attempt.Attempt.dead_hosts": property(_always(0), lambda *_: None)},
     "search": {"retry.BREAKER_FAILURES": 0, "moves.SEARCH_FAILURES": ()},

@@ -140,7 +140,7 @@ class _LongWait:
                 _background.call(self.poll)
                 return
         elif not (self._is_probe or error) and self._memory.host.holds_pages(monotonic()):
-            # The circuit breaker has opened during the wait.
+            # The circuit breaker has tripped during the wait.
             _background.call(self._pool.cancel, asked)
             _background.call(self.poll)
             return

@@ -1,8 +1,9 @@
 """The circuit breaker of a host. While no page comes, it holds the pages back and lets one probe through at a time.
 
 A host that has never worked gets many attempts, because with 90 % of the exits banned, six would lose half of all start
-URLs. Exits still pause while the breaker is open: the site may have banned them one after another, and the server
-recognises a ban only by a refusal after the pauses. A firewall that rejects nearly all exits looks like a dead host.
+URLs. Exits still pause after the breaker has tripped: the site may have banned them one after another, and the
+server recognises a ban only by a refusal after the pauses. A firewall that rejects nearly all exits looks like a dead
+host.
 """
 
 import math
@@ -12,7 +13,7 @@ from enum import Enum, IntEnum, auto
 from .attempt import RETRY_DEADLINE, SUSPECT_STREAK, Attempt, Kind, Stopwatch
 from .backoff import MAX_BACKOFF, backoff
 
-#: The consecutive failures that open it.
+#: The consecutive failures that trip the breaker.
 BREAKER_FAILURES = 64
 #: The pages that must be among them if the host has served nothing.
 BREAKER_PAGES = 6
@@ -25,11 +26,14 @@ PAUSED_PROBE_SECONDS = 1.0
 
 
 class Phase(Enum):
-    CLOSED = auto()
+    """What the breaker does with the pages of its host."""
+
+    #: It has not tripped, and lets all pages pass.
+    PASSING = auto()
     #: Pages wait, and one at a time tests the host.
-    OPEN = auto()
-    #: Pages no longer wait, and get one attempt each.
-    DOWN = auto()
+    HOLDING = auto()
+    #: The host counts as down, so pages no longer wait, and get one attempt each.
+    TRYING_ONCE = auto()
 
 
 class Success(IntEnum):
@@ -86,14 +90,14 @@ class Breaker:
         self.success = Success.NONE
         self.streak = HostStreak()
         self._start_seconds = START_SECONDS
-        #: It is None while the breaker is closed.
+        #: It is None until the breaker trips.
         self._probes: _Probes | None = None
 
     @property
     def phase(self) -> Phase:
         if self._probes is None:
-            return Phase.CLOSED
-        return Phase.DOWN if self.streak.time.seconds >= self._longest_wait() else Phase.OPEN
+            return Phase.PASSING
+        return Phase.TRYING_ONCE if self.streak.time.seconds >= self._longest_wait() else Phase.HOLDING
 
     @property
     def seconds_left_to_start(self) -> float:
@@ -102,7 +106,7 @@ class Breaker:
     def note_success(self, success: Success) -> None:
         self.success = max(self.success, success)
 
-    def close(self) -> None:
+    def reset(self) -> None:
         self.streak = HostStreak()
         self._probes = None
 
@@ -114,11 +118,11 @@ class Breaker:
         if attempt.has_response:
             streak.last_response = self._classify(attempt)
         self._start_seconds = START_SECONDS / (1 + attempt.dead_hosts)
-        if self._probes is None and self._should_open():
+        if self._probes is None and self._should_trip():
             self._probes = _Probes(attempt.started)
 
     def take_probe(self, now: float) -> float:
-        """Returns 0 if a probe may start now, and otherwise the seconds until the next one. The breaker is open."""
+        """Returns 0 if a probe may start now, and otherwise the seconds until the next one. The breaker has tripped."""
         assert self._probes is not None
         if now < self._probes.next_at:
             return self._probes.next_at - now
@@ -149,7 +153,7 @@ class Breaker:
         is_hopeless = attempt.is_impatient and self.success is Success.NONE and not attempt.asks_to_wait
         return LastResponse.UNAVAILABLE if attempt.status == 503 and not is_hopeless else LastResponse.OTHER
 
-    def _should_open(self) -> bool:
+    def _should_trip(self) -> bool:
         streak = self.streak
         if streak.failures >= SUSPECT_STREAK and streak.time.seconds >= self._outage_seconds():
             return True

@@ -95,11 +95,11 @@ class Host:
     @property
     def has_tripped_breaker(self) -> bool:
         """Whether its circuit breaker has tripped. That is also so while the host is down."""
-        return self.breaker.phase is not Phase.CLOSED
+        return self.breaker.phase is not Phase.PASSING
 
     @property
     def is_down(self) -> bool:
-        return self.breaker.phase is Phase.DOWN
+        return self.breaker.phase is Phase.TRYING_ONCE
 
     def exit(self, name: str) -> ExitRecord:
         return self._exits.setdefault(name, ExitRecord())
@@ -122,7 +122,7 @@ class Host:
     # --- When an attempt may start -------------------------------------------------------------
 
     def holds_pages(self, now: float) -> bool:
-        return self.breaker.phase is Phase.OPEN and not self.fallbacks.rescue_pages(now)
+        return self.breaker.phase is Phase.HOLDING and not self.fallbacks.rescue_pages(now)
 
     def take_turn(self, now: float) -> float:
         """Returns 0 if an attempt may start now, and otherwise the seconds until it should ask again."""
@@ -179,5 +179,5 @@ class Host:
         self.worked_from = max(self.worked_from, attempt.started)
 
     def _end_streak(self) -> None:
-        self.breaker.close()
+        self.breaker.reset()
         self.fallbacks.end_streak()

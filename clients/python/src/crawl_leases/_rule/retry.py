@@ -128,7 +128,7 @@ class Retries:
         if evidence.is_last_strike:
             return not evidence.others_work
         if attempt.is_gateway and not attempt.keeps_exit:
-            # Bad pages alone must not open the circuit breaker, nor be its only probes.
+            # Bad pages alone must not trip the circuit breaker, nor be its only probes.
             return host.streak.failures >= GATEWAY_SUSPECT_STREAK
         return host.exit(attempt.exit).needs_control
 

@@ -45,7 +45,7 @@ class Finding(Enum):
 
     #: It has never worked, an exit that opened no tunnel to it has since served another host, and retries are left.
     UNREACHABLE_HOST = auto()
-    #: It answers 429 or a 503 that is worth a wait, or has worked before and now has an open circuit breaker.
+    #: It answers 429 or a 503 that is worth a wait, or has worked before and has now tripped its circuit breaker.
     BUSY_HOST = auto()
     #: It answers 403, the page has not had this address before, and fewer than 64 attempts have failed.
     SEARCH_FOR_EXIT = auto()
