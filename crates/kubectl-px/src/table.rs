@@ -16,12 +16,12 @@ pub(crate) fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
     let widths: Vec<_> = (0..header.len()).map(width).collect();
     let mut text = String::new();
     for row in &rows {
-        let line: String = row
+        let padded_cells: Vec<_> = row
             .iter()
             .zip(&widths)
             .map(|(cell, width)| format!("{cell:<width$}"))
             .collect();
-        text.push_str(line.trim_end());
+        text.push_str(padded_cells.concat().trim_end());
         text.push('\n');
     }
     text

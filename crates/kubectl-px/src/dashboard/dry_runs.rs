@@ -37,7 +37,7 @@ struct Attempt {
 
 #[derive(Default)]
 struct Attempts {
-    attempts: BTreeMap<Scope, Attempt>,
+    by_scope: BTreeMap<Scope, Attempt>,
     admission: Vec<Finding>,
     next_admission_read: Duration,
 }
@@ -54,7 +54,7 @@ impl DryRuns {
     ) -> DryRunResults {
         let groups = refusals_by_group(groups, endpoints);
         let mut state = self.0.lock().await;
-        state.attempts.retain(|group, _| groups.contains_key(group));
+        state.by_scope.retain(|group, _| groups.contains_key(group));
         let due = state.due(&groups, reader.clock.elapsed());
         for (group, outcome) in try_all(&reader.session, due).await {
             let attempt = Attempt {
@@ -62,9 +62,9 @@ impl DryRuns {
                 refusals: groups.get(&group).cloned().flatten(),
                 outcome,
             };
-            state.attempts.insert(group, attempt);
+            state.by_scope.insert(group, attempt);
         }
-        let may_be_refused_by_admission = state.attempts.values().any(|attempt| {
+        let may_be_refused_by_admission = state.by_scope.values().any(|attempt| {
             matches!(
                 attempt.outcome,
                 DryRunOutcome::Inconclusive(_) | DryRunOutcome::Failed(_)
@@ -87,7 +87,7 @@ impl Attempts {
     /// The groups that have waited longest come first.
     fn due(&self, groups: &BTreeMap<Scope, RefusalReasons>, now: Duration) -> Vec<Scope> {
         let times = groups.iter().map(|(group, refusals)| {
-            let time = match self.attempts.get(group) {
+            let time = match self.by_scope.get(group) {
                 None => Duration::ZERO,
                 Some(last) if last.refusals == *refusals => last.time + INTERVAL,
                 Some(last) => last.time + MIN_INTERVAL,
@@ -105,7 +105,7 @@ impl Attempts {
         let mut outcomes: Vec<_> = groups
             .iter()
             .map(|(group, refusals)| {
-                let outcome = match self.attempts.get(group) {
+                let outcome = match self.by_scope.get(group) {
                     Some(last) if matches!(last.outcome, DryRunOutcome::Forbidden { .. }) => {
                         last.outcome.clone()
                     },
@@ -172,7 +172,7 @@ mod tests {
                     refusals,
                     outcome: DryRunOutcome::Granted,
                 };
-                state.attempts.insert(pool.clone(), attempt);
+                state.by_scope.insert(pool.clone(), attempt);
             }
             is_due
         });
@@ -194,7 +194,7 @@ mod tests {
             refusals: None,
             outcome: DryRunOutcome::Granted,
         };
-        state.attempts.insert(pool.clone(), attempt);
+        state.by_scope.insert(pool.clone(), attempt);
         let groups = BTreeMap::from([(pool, Some(["Cordoned".to_owned()].into()))]);
         let outcomes = state.results(&groups).outcomes;
         assert!(matches!(outcomes[0].1, DryRunOutcome::Inconclusive(_)));

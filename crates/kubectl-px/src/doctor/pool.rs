@@ -124,7 +124,12 @@ impl PoolState {
             (Some(_), Some(status)) => status.desired_replicas,
             _ => pool.spec.replicas,
         };
-        format!("{} of {desired} members are ready", ready.count())
+        let members = if desired == 1 {
+            "member is"
+        } else {
+            "members are"
+        };
+        format!("{} of {desired} {members} ready", ready.count())
     }
 
     pub(crate) fn render(&self) -> String {
