@@ -475,7 +475,7 @@ pub(super) fn build_member(pool: &ProxyPool, placement: Option<&PoolPlacement>) 
         .map(|price| (names::ANNOTATION_PRICE_PER_HOUR.to_owned(), price));
     let machine_type = placement
         .and_then(|it| it.machine_type.clone())
-        .map(|name| (names::ANNOTATION_PLACEMENT_TYPE.to_owned(), name));
+        .map(|name| (names::ANNOTATION_PLACEMENT_MACHINE_TYPE.to_owned(), name));
     let annotations: BTreeMap<_, _> = annotations
         .into_iter()
         .chain(template)

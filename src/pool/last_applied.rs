@@ -36,7 +36,7 @@ pub(super) fn mutable_fields(template: &ProxyTemplate) -> Value {
 
 /// Annotations that the operator sets. A template cannot set them.
 const OWN_ANNOTATIONS: [&str; 7] = [
-    names::ANNOTATION_PLACEMENT_TYPE,
+    names::ANNOTATION_PLACEMENT_MACHINE_TYPE,
     names::ANNOTATION_PRICE_PER_HOUR,
     names::ANNOTATION_REPLACE_TOKENS,
     names::ANNOTATION_TEMPLATE_HASH,

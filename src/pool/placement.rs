@@ -138,7 +138,7 @@ impl TypeFit {
         let requested_type = requested.and_then(|it| it.machine_type.as_deref());
         let is_from_template = !member
             .annotations()
-            .contains_key(names::ANNOTATION_PLACEMENT_TYPE);
+            .contains_key(names::ANNOTATION_PLACEMENT_MACHINE_TYPE);
         if wanted == requested_type {
             Some(Self::Requested)
         } else if wanted == member.machine_type() {

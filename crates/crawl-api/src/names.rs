@@ -41,7 +41,7 @@ pub const ANNOTATION_REPLACE_TOKENS: &str = "crawl.example.com/replace-tokens";
 pub const ANNOTATION_PRICE_PER_HOUR: &str = "crawl.example.com/price-per-hour";
 
 /// Annotation of a Proxy of a pool: the `machineType` of the placement in which it was created, if that named one.
-pub const ANNOTATION_PLACEMENT_TYPE: &str = "crawl.example.com/placement-type";
+pub const ANNOTATION_PLACEMENT_MACHINE_TYPE: &str = "crawl.example.com/placement-machine-type";
 
 /// Annotation of a Proxy of a pool: its line was removed from the pool's list. The pool drains it, and deletes
 /// it afterwards.

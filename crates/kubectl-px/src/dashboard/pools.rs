@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crawl_api::autoscale::conditions::LEASES_SERVED;
 use crawl_api::conditions::{PROGRESSING, REASON_ROLLOUT_COMPLETE, find};
 use crawl_api::lease_demand::LeaseDemandStatus;
-use crawl_api::names::ANNOTATION_PLACEMENT_TYPE;
+use crawl_api::names::ANNOTATION_PLACEMENT_MACHINE_TYPE;
 use crawl_api::pool::ProxyPool;
 use crawl_api::proxy::Phase;
 use crawl_api::usage::{Money, day_of};
@@ -193,7 +193,7 @@ fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<S
             (proxy.pool(), &proxy.spec.provider, proxy.zone())
         {
             let zones = pools.entry((key(proxy).0, pool.name.clone())).or_default();
-            let place = match proxy.annotations().get(ANNOTATION_PLACEMENT_TYPE) {
+            let place = match proxy.annotations().get(ANNOTATION_PLACEMENT_MACHINE_TYPE) {
                 Some(machine_type) => format!("{provider}/{zone} ({machine_type})"),
                 None => format!("{provider}/{zone}"),
             };
