@@ -229,7 +229,7 @@ pub struct ProxyPoolSpec {
     #[schemars(range(min = 600, max = 31_536_000))]
     pub max_age_seconds: Option<u32>,
     /// How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member
-    /// is deleted. Default: no limit, so a pool that shrinks revokes no lease.
+    /// is deleted. With `usePaidTime`, that waits until shortly before the paid hour ends. Default: no limit, so a pool that shrinks revokes no lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub surplus_timeout_seconds: Option<u32>,

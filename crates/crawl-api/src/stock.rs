@@ -48,11 +48,15 @@ impl fmt::Display for OutOfStock {
             "{machine_type} {OUT_OF_STOCK} {zone}, so name another zone or machineType in a placement"
         )?;
         if !self.other_types.is_empty() {
-            write!(f, "; {zone} has {}", self.other_types.join(", "))?;
+            write!(
+                f,
+                ". In {zone}, you can order {}",
+                self.other_types.join(", ")
+            )?;
         }
         if !self.other_zones.is_empty() {
             let zones = self.other_zones.join(", ");
-            write!(f, "; {machine_type} can be ordered in {zones}")?;
+            write!(f, ". You can order {machine_type} in {zones}")?;
         }
         Ok(())
     }
@@ -83,8 +87,8 @@ mod tests {
         assert_eq!(
             find_remedy(&message),
             Some(
-                "cx23 is out of stock in fsn1, so name another zone or machineType in a placement; fsn1 has cpx12, \
-                 cpx22; cx23 can be ordered in nbg1"
+                "cx23 is out of stock in fsn1, so name another zone or machineType in a placement. In fsn1, you can \
+                 order cpx12, cpx22. You can order cx23 in nbg1"
             )
         );
         assert_eq!(find_remedy("cannot create server a: limit reached"), None);

@@ -233,10 +233,7 @@ mod tests {
             text.starts_with("e2-micro is out of stock in us-central1-b"),
             "{text}"
         );
-        assert!(
-            text.ends_with("can be ordered in us-central1-a, us-central1-f"),
-            "{text}"
-        );
+        assert!(text.ends_with("in us-central1-a, us-central1-f"), "{text}");
     }
 
     #[test]

@@ -232,7 +232,7 @@ async fn the_check_and_a_create_name_other_sizes_if_the_configured_one_is_sold_o
         .unwrap_err();
     for error in [checked, refused] {
         assert_eq!(error.class(), ErrorClass::Quota);
-        let alternatives = "ams3 has s-2vcpu-2gb; s-1vcpu-1gb can be ordered in fra1";
+        let alternatives = "In ams3, you can order s-2vcpu-2gb. You can order s-1vcpu-1gb in fra1";
         assert!(error.to_string().ends_with(alternatives), "{error}");
     }
     fixture.finish().await;
@@ -379,7 +379,10 @@ async fn a_lack_of_stock_names_the_sizes_and_regions_that_can_be_ordered() {
     let error = refused.unwrap_err();
     assert_eq!(error.exhausted_zone(), Some("ams3"));
     let message = error.to_string();
-    for part in ["ams3 has s-2vcpu-2gb", "can be ordered in fra1"] {
+    for part in [
+        "In ams3, you can order s-2vcpu-2gb",
+        "order s-1vcpu-1gb in fra1",
+    ] {
         assert!(message.contains(part), "{message}");
     }
 }

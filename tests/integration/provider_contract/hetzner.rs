@@ -476,8 +476,8 @@ async fn the_check_names_other_server_types_if_the_configured_one_is_sold_out() 
     let script =
         json!({"settings": {"pageSize": 2}, "soldOut": [{"machineType": "cx23", "zone": "fsn1"}]});
     fixture.fake.apply(script).await;
-    let remedy = "cx23 is out of stock in fsn1, so name another zone or machineType in a placement; fsn1 has cax11, \
-                  cx33, cpx12; cx23 can be ordered in nbg1";
+    let remedy = "cx23 is out of stock in fsn1, so name another zone or machineType in a placement. In fsn1, you can \
+                  order cax11, cx33, cpx12. You can order cx23 in nbg1";
     let error = fixture.provider.check().await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::Quota);
     assert_eq!(error.to_string(), remedy);

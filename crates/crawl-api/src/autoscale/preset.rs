@@ -25,7 +25,7 @@ const METRIC_DELAY_SECONDS: u32 = 30;
 #[non_exhaustive]
 pub struct ScalingPreset {
     /// How long a new replica needs until it is ready, in seconds.
-    #[schemars(range(min = 0, max = 1800))]
+    #[schemars(range(min = 0, max = ScalingPreset::MAX_READY_AFTER_SECONDS))]
     pub ready_after_seconds: u32,
 }
 

@@ -26,7 +26,7 @@ pub enum NotAccepting {
     Unhealthy,
     /// lease-apiserver cannot read the credentials of the proxy.
     CredentialsUnavailable,
-    /// Its pool has shrunk, and deletes it when its leases have ended.
+    /// Its pool has shrunk, and deletes it when its leases have ended, or with `usePaidTime` when its paid hour ends.
     Surplus,
 }
 

@@ -203,8 +203,8 @@ pub struct ProxyStatus {
     /// The provider's zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The machine type of the instance: that of the spec, or else the provider's default when the operator first saw the
-    /// instance.
+    /// The machine type of the instance: that of the spec, or else the provider's default when the instance was
+    /// created. Instances that 0.6.0 or an earlier release has created have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_type: Option<String>,
     /// The country of the exit, as an ISO 3166 code, if known.
