@@ -65,11 +65,7 @@ impl Placements {
     fn totals(&self) -> BTreeMap<Place, Total> {
         let mut totals = BTreeMap::<Place, Total>::new();
         for member in self.proxies.state() {
-            let has_machine = member
-                .status
-                .as_ref()
-                .is_some_and(|it| it.provider_id.is_some());
-            let Some(owner) = member.pool().filter(|_| has_machine) else {
+            let Some(owner) = member.pool().filter(|_| member.has_instance()) else {
                 continue;
             };
             let namespace = member.namespace().unwrap_or_default();

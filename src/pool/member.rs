@@ -226,6 +226,11 @@ impl Member {
     pub(super) fn is_leaving(&self) -> bool {
         self.outdated.is_some() && !self.is_paused
     }
+
+    /// Whether it could take the place of a new member: it is up to date, and the owner has not drained it.
+    pub(super) fn is_reusable(&self) -> bool {
+        self.outdated.is_none() && !self.is_drained
+    }
 }
 
 /// Estimates for each member when the pool's template stopped being its own. Nothing records that time, so this takes the creation

@@ -145,7 +145,7 @@ impl TypeFit {
             Some(Self::Running)
         } else if placement.machine_type.is_none() && is_from_template {
             Some(Self::EarlierTemplate)
-        } else if member.machine_type().is_none() && has_instance(member) {
+        } else if member.machine_type().is_none() && member.has_instance() {
             Some(Self::Unknown)
         } else {
             None
@@ -163,11 +163,6 @@ pub(super) fn describe_place(member: &Proxy) -> String {
         ..PoolPlacement::default()
     };
     describe_as("zone", &place)
-}
-
-fn has_instance(member: &Proxy) -> bool {
-    let status = member.status.as_ref();
-    status.is_some_and(|it| it.provider_id.is_some())
 }
 
 /// Whether a member should leave its placement if that is exhausted: it gets no instance there, or its instance was preempted.
@@ -190,7 +185,7 @@ fn is_refused(member: &Proxy, now: Timestamp) -> bool {
     );
     let has_waited = provider_deadline(member).is_some_and(|end| end <= now);
     let is_turned_away = may_not_try || has_clear_refusal || has_waited;
-    !has_instance(member) && is_turned_away
+    !member.has_instance() && is_turned_away
 }
 
 /// If the member's provider fails, returns the time from which the member counts as refused.
@@ -208,9 +203,7 @@ fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
 /// Whether a member has no instance because the provider has no quota or capacity for it.
 pub(super) fn lacks_capacity(member: &Proxy) -> bool {
     let provisioned = member.condition(c::PROVISIONED);
-    let status = member.status.as_ref();
-    provisioned.is_some_and(|condition| condition.reason == c::REASON_QUOTA_EXCEEDED)
-        && status.is_some_and(|status| status.provider_id.is_none())
+    provisioned.is_some_and(|it| it.reason == c::REASON_QUOTA_EXCEEDED) && !member.has_instance()
 }
 
 #[derive(Debug, Default)]
@@ -315,7 +308,7 @@ impl ExhaustedPlacements {
 
 /// Whether a member has an instance, or is about to get one.
 fn uses_quota(member: &Proxy) -> bool {
-    has_instance(member)
+    member.has_instance()
         || (member.metadata.deletion_timestamp.is_none() && !lacks_capacity(member))
 }
 

@@ -83,7 +83,7 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
         None => c::REASON_LATER_PLACEMENT,
     };
     let advice = if preferred.exhausted {
-        describe_avoidance()
+        advice_after_a_recent_refusal()
     } else {
         "They stay until you replace them. Begin with one, because the preferred placement may still have no room".into()
     };
@@ -107,7 +107,7 @@ fn describe_surcharge(price: Price, intended_price: Price) -> Option<String> {
     ))
 }
 
-fn describe_avoidance() -> String {
+fn advice_after_a_recent_refusal() -> String {
     let minutes = placement::EXHAUSTED_FOR.as_secs() / 60;
     format!(
         "Replace no member yet, unless you know that the cloud has room again: it has refused a machine within the last {minutes} minutes"
@@ -164,7 +164,7 @@ fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)
         .filter(|(index, share)| counts[*index] < *share);
     let is_avoided = short.any(|(index, _)| state.placements[*index].exhausted);
     if is_avoided {
-        describe_avoidance()
+        advice_after_a_recent_refusal()
     } else if state
         .headroom
         .price_limit

@@ -65,7 +65,7 @@ impl Rollout {
         let reusable = state
             .surplus
             .iter()
-            .filter(|it| it.member.outdated.is_none() && !it.member.is_drained)
+            .filter(|it| it.member.is_reusable())
             .count();
         let desired = (*replicas).min((instances + reusable).saturating_add(headroom.members));
         let (old, new): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_leaving());

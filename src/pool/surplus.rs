@@ -77,7 +77,7 @@ impl SurplusMember {
 
     /// Whether it can replace a member at once, in place of a new machine.
     pub(super) fn is_spare(&self) -> bool {
-        self.is_usable && self.member.outdated.is_none() && !self.member.is_drained
+        self.is_usable && self.member.is_reusable()
     }
 
     /// Whether it stays without leases, because it is paid for. A pool that is above a limit needs the room instead.
@@ -106,14 +106,14 @@ impl SurplusMember {
     }
 }
 
-/// Whether a member could serve in place of a new one: it works, is up to date, and the owner has not set it aside.
+/// Whether the pool would want a member back later. Unlike a spare one, it may still be starting.
 fn is_worth_keeping(pool: &ProxyPool, proxy: &Proxy, member: &Member) -> bool {
     let is_in_open_placement = match member.placement {
         Some(index) => !pool.spec.placements[index].paused,
         None => pool.spec.placements.is_empty(),
     };
-    let is_set_aside = member.is_drained || proxy.spec.cordoned || !is_in_open_placement;
-    member.failure.is_none() && member.outdated.is_none() && !is_set_aside
+    let is_set_aside = proxy.spec.cordoned || !is_in_open_placement;
+    member.is_reusable() && member.failure.is_none() && !is_set_aside
 }
 
 /// The next step for the surplus members, if there is one.

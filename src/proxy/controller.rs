@@ -22,7 +22,7 @@ use super::state::ProxyState;
 use super::status::{self, Pass};
 use super::{first_probe, instance, object, own_metadata, read};
 use crate::post_params;
-use crate::providers::{Middleware, Provider};
+use crate::providers::Middleware;
 use crate::watch::exists;
 
 /// Runs one pass over a Proxy.
@@ -118,9 +118,6 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         attempt: outcome.attempt.as_ref(),
         failure: outcome.failure.as_ref().or(earlier_failure.as_ref()),
         providers: &providers,
-        default_machine_type: ctx
-            .provider_of(proxy)
-            .and_then(Provider::default_machine_type),
         now,
     };
     let mut status = status::compute_status(&pass);

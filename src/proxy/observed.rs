@@ -42,6 +42,8 @@ pub(super) struct Observed {
     /// its Secrets cannot be used.
     pub request: Option<InstanceRequest>,
     pub instance: Option<Instance>,
+    /// The machine type that the provider orders unless the spec names one.
+    pub default_machine_type: Option<String>,
     /// Which hours the provider bills in full for an instance of this Proxy.
     pub whole_hours: Option<WholeHours>,
     /// This pass has made a call of its own to search for the instance by its tags.
@@ -74,6 +76,7 @@ impl Observed {
             read_failure: None,
             request: None,
             instance: None,
+            default_machine_type: None,
             whole_hours: None,
             has_searched: false,
             not_visible_yet: false,

@@ -67,7 +67,7 @@ async fn read_rest(
         Err(failure) => (ProxyAuth::NoCredentials, Err(failure)),
     };
     // Only a new instance needs the Secrets. The present one stays in use without them.
-    let has_instance = proxy.is_managed() && object::provider_id(proxy).is_some();
+    let has_instance = proxy.is_managed() && proxy.has_instance();
     let (cloud_init, secrets_failure) = match cloud_init {
         Ok(cloud_init) => (cloud_init, None),
         Err(failure) if has_instance => (None, Some(failure)),
@@ -102,6 +102,7 @@ async fn read_rest(
     }
     observed.instance_credentials = instance_credentials::read(ctx, proxy, &observed).await;
     if let Some(provider) = provider {
+        observed.default_machine_type = provider.default_machine_type().map(str::to_owned);
         observed.whole_hours = provider.whole_hours(proxy.machine_type());
         observed.cloud_init_error =
             read_cloud_init_error(ctx, proxy, provider, &observed, now).await;

@@ -39,8 +39,6 @@ pub(super) struct Pass<'a> {
     pub failure: Option<&'a ProvisioningFailure>,
     /// The names of the known providers, for a message.
     pub providers: &'a str,
-    /// The machine type that the Proxy's provider orders unless the spec names one.
-    pub default_machine_type: Option<&'a str>,
     pub now: Timestamp,
 }
 
@@ -135,9 +133,7 @@ impl Builder<'_> {
     /// created.
     fn set_machine_type(&mut self) {
         let Pass {
-            proxy,
-            default_machine_type,
-            ..
+            proxy, observed, ..
         } = *self.pass;
         let instance = self.status.provider_id.as_deref();
         if instance == object::provider_id(proxy) {
@@ -146,7 +142,7 @@ impl Builder<'_> {
         let placement = proxy.spec.placement.as_ref();
         let requested = placement.and_then(|it| it.machine_type.as_deref());
         let ordered = requested
-            .or(default_machine_type)
+            .or(observed.default_machine_type.as_deref())
             .filter(|_| instance.is_some());
         self.status.machine_type = ordered.map(str::to_owned);
     }

@@ -111,7 +111,6 @@ pub(super) fn with_effect(
         attempt: None,
         failure,
         providers: "hetzner, local",
-        default_machine_type: None,
         now: at(NOW),
     })
 }
@@ -337,16 +336,19 @@ fn an_instance_keeps_the_machine_type_that_it_was_first_seen_with() {
         (&Effect::InstanceGone, "cpx12", None),
         (&found, "cpx12", Some("cpx12")),
     ] {
+        let observed = Observed {
+            default_machine_type: Some(default.into()),
+            ..Observed::empty(ReconcileMode::Managed)
+        };
         proxy.status = Some(compute_status(&Pass {
             proxy: &proxy,
-            observed: &Observed::empty(ReconcileMode::Managed),
+            observed: &observed,
             action: Action::Create,
             withheld: None,
             effect,
             attempt: None,
             failure: None,
             providers: "hetzner",
-            default_machine_type: Some(default),
             now: at(NOW),
         }));
         assert_eq!(proxy.machine_type(), wanted, "{effect:?}");
@@ -355,14 +357,13 @@ fn an_instance_keeps_the_machine_type_that_it_was_first_seen_with() {
         older.status.as_mut().unwrap().machine_type = None;
         let status = compute_status(&Pass {
             proxy: &older,
-            observed: &Observed::empty(ReconcileMode::Managed),
+            observed: &observed,
             action: Action::Wait,
             withheld: None,
             effect: &Effect::Nothing,
             attempt: None,
             failure: None,
             providers: "hetzner",
-            default_machine_type: Some(default),
             now: at(NOW),
         });
         assert_eq!(status.machine_type, None);
@@ -733,7 +734,6 @@ fn transition_times_have_whole_seconds_as_the_api_does() {
         attempt: None,
         failure: None,
         providers: "",
-        default_machine_type: None,
         now: Timestamp::from_millisecond(1_234_567).unwrap(),
     });
     let json = serde_json::to_value(&status).unwrap();
@@ -776,7 +776,6 @@ fn after_withheld(
         attempt: None,
         failure: None,
         providers: "hetzner, local",
-        default_machine_type: None,
         now: at(NOW),
     })
 }

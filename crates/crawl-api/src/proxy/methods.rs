@@ -107,6 +107,12 @@ impl Proxy {
         self.metadata.annotations.as_ref()?.get(key)?.parse().ok()
     }
 
+    /// Whether a provider has created an instance for it.
+    pub fn has_instance(&self) -> bool {
+        let status = self.status.as_ref();
+        status.is_some_and(|it| it.provider_id.is_some())
+    }
+
     /// The address of the proxy, once it has one. Probes and leases use this address only.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         self.status.as_ref()?.endpoint.as_ref()
