@@ -53,7 +53,7 @@ struct Rank {
 ///
 /// 1. Drained members go first, and then those that are not ready.
 /// 2. In a rolling update, the member that has waited longest for its replacement goes first.
-/// 3. In a spread, a member goes first if it frees the quota or the money that a successor needs in its placement.
+/// 3. An outdated member goes first if it frees a quota that its successor needs. In a spread, the same holds for money.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then those in the least preferred placement.
 /// 6. Members whose paid time ends soonest go first, and then older ones.
@@ -80,7 +80,7 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
             is_drained: Reverse(it.is_drained),
             readiness: it.readiness,
             due: due.and_then(|at| Some(at).max(end_of_first_wave)),
-            frees_quota: Reverse(is_spread && it.outdated.is_some() && is_at_quota),
+            frees_quota: Reverse(it.outdated.is_some() && is_at_quota),
             freed_money: Reverse(if money_counts { it.price } else { 0 }),
         }
     };

@@ -7,6 +7,7 @@ use crawl_api::stock::OutOfStock;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::deletion_order::{self, Purpose};
 use super::placement::{ExhaustedPlacements, index_of};
 use super::plan::{Action, DeletionReason, plan};
 use super::rollout::Rollout;
@@ -185,4 +186,21 @@ fn an_update_frees_the_quota_of_one_placement_while_its_new_member_waits_in_a_so
     state_with_placements(&pool, &[old.clone(), at_quota], &exhausted, 0);
     let (later, _) = state_with_placements(&pool, &[old, sold_out(&pool)], &exhausted, 1);
     assert!(Rollout::of(&later).delete_first);
+}
+
+#[test]
+fn an_update_that_deletes_first_begins_with_the_machine_that_it_can_buy_again() {
+    let mut pool = default_or_dearer(2);
+    let frees_quota = running(&pool, 0, Some("cx23"));
+    let cannot_be_bought = running(&pool, 1, Some("cpx12"));
+    pool.spec.template.spec.port += 1;
+    let mut at_quota = member_at(&pool, "at-quota", 0);
+    set_not_provisioned(&mut at_quota, c::REASON_QUOTA_EXCEEDED);
+    let mut refused = member_at(&pool, "refused", 1);
+    refused.status = sold_out(&pool).status;
+    let exhausted = ExhaustedPlacements::default();
+    let members = [frees_quota, cannot_be_bought, at_quota, refused];
+    let (state, _) = state_with_placements(&pool, &members, &exhausted, 0);
+    let choice = deletion_order::choose(&state, Purpose::Replace, 1);
+    assert_eq!(choice.members[0].name, "running-0");
 }
