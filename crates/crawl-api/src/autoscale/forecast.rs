@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 pub struct ScalingForecast {
     /// How far it looks ahead, in seconds: the time until a new replica is ready, plus the delay of the metrics.
-    #[schemars(range(min = 10, max = super::ScalingPreset::MAX_READY_AFTER_SECONDS))]
+    #[schemars(range(min = 10, max = super::preset::ScalingPreset::MAX_READY_AFTER_SECONDS))]
     pub look_ahead_seconds: u32,
     /// How many times its recent error is added to the expected load.
     #[serde(default = "default_error_margin")]
