@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-/// Public addresses and some exceptions.
+/// The addresses that the operator may connect to: all public ones, and the networks of `--allow-proxy-cidrs`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AllowedAddresses {
     exceptions: Arc<[IpNet]>,
@@ -47,7 +47,7 @@ const NOT_PUBLIC_V4: [Ipv4Net; 16] = [
 /// Contains all public IPv6 addresses, and no loopback, link-local or private ones.
 const GLOBAL_UNICAST: Ipv6Net = v6(0x2000, 0, 3);
 
-/// Exceptions in the IANA IPv6 registry: protocol assignments including Teredo, and documentation.
+/// The parts of [`GLOBAL_UNICAST`] that IANA reserves for protocols such as Teredo, and for documentation.
 const NOT_PUBLIC_V6: [Ipv6Net; 3] = [v6(0x2001, 0, 23), v6(0x2001, 0x0db8, 32), v6(0x3fff, 0, 20)];
 
 impl AllowedAddresses {

@@ -56,7 +56,7 @@ pub struct Args {
     pub no_per_proxy_metrics: bool,
 }
 
-/// Half of the usual limit of 1,024 open files.
+/// The default number of probes that run at once. It is half of the usual limit of 1,024 open files.
 const MAX_PROBES: u16 = 512;
 
 impl Default for Args {
@@ -117,6 +117,7 @@ pub(super) struct Settings {
     pub(super) per_proxy_metrics: bool,
 }
 
+/// The echo servers of `--echo-url`, which answer a request with its source address and sign that answer.
 #[derive(Clone, Debug)]
 pub(super) struct EchoTargets {
     /// At least one.
@@ -124,6 +125,8 @@ pub(super) struct EchoTargets {
     pub(super) key: EchoKey,
 }
 
+/// The TLS settings of probes.
+///
 /// Targets and proxies have separate authorities. With shared ones, a proxy's authority could also
 /// sign certificates for targets, and a proxy that intercepts traffic would pass the health check.
 pub(super) struct TlsSettings {
@@ -162,11 +165,13 @@ fn load_echo_targets(
     urls: Vec<Url>,
     key_file: Option<&Path>,
 ) -> Result<Option<EchoTargets>, Error> {
-    let file = match (urls.is_empty(), key_file) {
-        (true, None) => return Ok(None),
-        (false, Some(file)) => file,
-        (true, Some(_)) | (false, None) => return Err(Error::EchoIncomplete),
-    };
+    if urls.is_empty() && key_file.is_none() {
+        return Ok(None);
+    }
+    let file = key_file.ok_or(Error::EchoIncomplete)?;
+    if urls.is_empty() {
+        return Err(Error::EchoIncomplete);
+    }
     for url in &urls {
         let is_http = matches!(url.scheme(), "http" | "https") && url.has_host();
         let goes_on_after_path = url.query().is_some() || url.fragment().is_some();

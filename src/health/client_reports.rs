@@ -18,7 +18,7 @@ use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 
-/// The bindings of proxies, by the UID of each.
+/// The bindings of proxies, by the UID of each. A binding is one lease's use of one proxy, and has a login of its own.
 pub type BindingsByProxy = HashMap<String, Bindings>;
 
 /// Where the health engine reads client reports, and which logins are live.
@@ -41,7 +41,7 @@ pub trait ClientReports: Send + Sync {
     }
 }
 
-/// Whether reports can outweigh the probes of one proxy that failed since the last success.
+/// Tracks the failed probes of one proxy since its last success, to tell whether reports can outweigh them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReportOverride {
     failures: FailuresSinceSuccess,
@@ -53,7 +53,7 @@ pub(crate) struct ReportOverride {
 enum FailuresSinceSuccess {
     #[default]
     None,
-    /// All were probes of this URL, and traffic refutes them.
+    /// All failed probes were of this URL, and failed in a way that successful traffic would contradict.
     OfOneUrl(Url),
     /// Reports cannot outweigh them.
     Conclusive,
@@ -68,9 +68,9 @@ impl ReportOverride {
         limit: Duration,
         now: Duration,
     ) -> bool {
-        let active = self.active_since.map(|since| now.saturating_sub(since));
+        let active_for = self.active_since.map(|since| now.saturating_sub(since));
         match self.failures_with(url, failure) {
-            FailuresSinceSuccess::OfOneUrl(_) => active.unwrap_or_default() < limit,
+            FailuresSinceSuccess::OfOneUrl(_) => active_for.unwrap_or_default() < limit,
             FailuresSinceSuccess::None | FailuresSinceSuccess::Conclusive => false,
         }
     }
@@ -87,6 +87,7 @@ impl ReportOverride {
         }
     }
 
+    /// What the failures since the last success amount to, if this one is added.
     fn failures_with(&self, url: &Url, failure: &ProbeFailure) -> FailuresSinceSuccess {
         let is_same_url = match &self.failures {
             FailuresSinceSuccess::None => true,
@@ -101,7 +102,8 @@ impl ReportOverride {
     }
 }
 
-/// Whether the last report is at most one probe interval old. The lease API updates its time in steps.
+/// Whether the last report is at most one probe interval old. The lease API updates the time of a report only once in
+/// each [`REPORT_STEP`], so that is added to the interval.
 pub(crate) fn is_recent(reported: Timestamp, interval: Duration, now: Timestamp) -> bool {
     SignedDuration::try_from(interval + REPORT_STEP)
         .is_ok_and(|max_age| now.duration_since(reported) <= max_age)

@@ -1,8 +1,8 @@
-//! Recognises that crawls use all connections that a vendor allows, so that it refuses our probes.
+//! Recognises that a vendor refuses our probes only because crawlers use all connections that the account allows.
 //!
 //! Each vendor has its own words for that, so we compare proxies instead. If a proxy carries traffic although its probes are
-//! refused, that refusal says nothing about the proxies of its pool. A line that is really refused still becomes unhealthy,
-//! because the lines with traffic pass their probes or get another answer.
+//! refused, the same refusal says nothing about any proxy of its pool. A proxy that is really refused still becomes unhealthy,
+//! because the proxies with traffic pass their probes or get another answer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -17,6 +17,7 @@ pub(super) struct VendorRefusal {
     pub(super) namespace: Option<String>,
     /// The name of the pool, or the UID of a proxy without a pool.
     pub(super) account: String,
+    /// The status and the phrase of the vendor's response, such as `407 THREADS_EXHAUSTED`.
     pub(super) kind_of_answer: String,
 }
 
@@ -26,7 +27,7 @@ pub(super) struct ConnectionLimits(Mutex<HashMap<VendorRefusal, Timestamp>>);
 
 impl ConnectionLimits {
     /// Whether a limit explains the refusal of a probe. `last_success` is the time of the latest successful traffic through
-    /// the refused proxy.
+    /// the refused proxy. That traffic is remembered, so that it also explains this refusal at the account's other proxies.
     pub(super) fn explains(
         &self,
         refusal: VendorRefusal,
@@ -35,10 +36,12 @@ impl ConnectionLimits {
         now: Timestamp,
     ) -> bool {
         // The evidence must last until the next probe of that proxy, although reports arrive late and are stored in steps.
-        let ours = last_success.and_then(|time| time.checked_add(interval + REPORT_STEP * 2).ok());
+        let explained_by_this_proxy_until =
+            last_success.and_then(|time| time.checked_add(interval + REPORT_STEP * 2).ok());
         let mut limits = self.0.lock();
         limits.retain(|_, until| now < *until);
-        let Some(until) = ours.max(limits.get(&refusal).copied()) else {
+        let already_explained_until = limits.get(&refusal).copied();
+        let Some(until) = explained_by_this_proxy_until.max(already_explained_until) else {
             return false;
         };
         limits.insert(refusal, until);

@@ -17,13 +17,13 @@ use url::Url;
 use super::probe::{DirectResponse, Prober};
 use super::probe_outcome::{ProbeFailure, ProbeSuccess};
 
-/// How long a response explains failures of proxies.
+/// How long a direct response is reused to explain failures of proxies.
 const MAX_AGE: Duration = Duration::from_secs(10);
 /// How long the operator's own address is cached.
 const OWN_IP_MAX_AGE: Duration = Duration::from_mins(5);
 /// How soon the operator's own address is requested again after a failure.
 const OWN_IP_RETRY_INTERVAL: Duration = Duration::from_mins(1);
-/// The number of cached URLs from which old responses are dropped.
+/// The size of the cache at which old responses are dropped to make room for a new URL.
 const MAX_CACHED_URLS: usize = 256;
 
 /// What caused the failure of a probe through a proxy.
@@ -41,7 +41,7 @@ pub(super) struct DirectProber {
     cache: Mutex<HashMap<Url, Arc<CacheEntry>>>,
 }
 
-/// Locked during the request.
+/// The latest response of one URL. It stays locked during a request, so that other callers wait for that response.
 type CacheEntry = tokio::sync::Mutex<Option<CachedResponse>>;
 
 struct CachedResponse {
@@ -80,6 +80,7 @@ impl DirectProber {
         }
         // If another target works, its probes decide about the proxy.
         let urls = self.prober.urls(check).unwrap_or_default();
+        // The URLs take turns, so two full cycles are enough for each to have been probed.
         let url_count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
         let max_age = check.interval().saturating_mul(url_count.saturating_mul(2));
         for other in urls.iter().filter(|other| *other != url) {
@@ -103,6 +104,7 @@ impl DirectProber {
         self.probe(echo, check, is_fresh).await.ok()?.exit_ip
     }
 
+    /// Requests `url` without a proxy and checks the response, unless the cache has a fresh one.
     /// `is_fresh` gets the age of the cached response, and whether it passes the checks.
     async fn probe(
         &self,
@@ -128,6 +130,7 @@ impl DirectProber {
         result
     }
 
+    /// Whether the cache has a failure of `url` that is no older than `max_age`. This sends no request.
     async fn has_failed_within(&self, max_age: Duration, url: &Url, check: &HealthCheck) -> bool {
         let entry = self.cache_entry(url);
         let cached = entry.lock().await;
@@ -139,6 +142,7 @@ impl DirectProber {
             })
     }
 
+    /// Finds or adds the entry of `url`. A full cache first drops the entries that are old and not in use.
     fn cache_entry(&self, url: &Url) -> Arc<CacheEntry> {
         let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED_URLS && !cache.contains_key(url) {

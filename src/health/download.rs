@@ -20,7 +20,7 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 const MAX_REDIRECTS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The default connects to public addresses and trusts the system's CAs.
+/// Downloads files. By default, it connects only to public addresses and trusts the system's CAs.
 #[derive(Clone, Default)]
 pub(crate) struct Downloader {
     pub(super) allowed: AllowedAddresses,
@@ -75,6 +75,7 @@ impl Downloader {
             .unwrap_or(Err(DownloadError::Timeout))
     }
 
+    /// Follows redirects, except from https to http. Only the origin of the `first` URL gets the `authorization`.
     async fn follow_redirects(
         &self,
         first: &Url,

@@ -1,5 +1,6 @@
-//! The interface of the health engine for the Proxy controller, and the task that starts the probe
-//! loops.
+//! The interface of the health engine for the Proxy controller, and the task that starts a probe loop for each proxy.
+//!
+//! The engine probes proxies, and keeps a verdict for each: whether it is healthy, and why.
 
 use std::convert::Infallible;
 use std::panic::resume_unwind;
@@ -102,7 +103,7 @@ impl Engine {
         self.probe_loops.prober.imitation.start(machines);
     }
 
-    /// Downloads with the address rules and the CAs of probes.
+    /// Returns a downloader that has the address rules and the CAs of probes.
     pub(crate) fn downloader(&self) -> Downloader {
         self.probe_loops.prober.downloader()
     }
@@ -120,14 +121,15 @@ impl Engine {
         self.probe_loops.try_credentials(uid, credentials).await
     }
 
-    /// Adds a proxy or changes how it is probed. An equal proxy changes nothing, so every pass may
+    /// Adds a proxy or changes how it is probed. An equal proxy changes nothing, so every reconcile may
     /// call this. A changed endpoint drops the verdict. Changed credentials or another health check
     /// keep the verdict, reset the counters, and cause a probe within 30 seconds.
     pub fn upsert(&self, proxy: MonitoredProxy) {
         self.upsert_in_pool(proxy, None);
     }
 
-    /// Like [`Self::upsert`], with the name of the proxy's pool. Its members share metrics, and a limit on connections.
+    /// Adds or changes a proxy as [`Self::upsert`] does, and names its pool. The members of a pool share metrics, and a
+    /// vendor's limit on connections.
     pub(crate) fn upsert_in_pool(&self, proxy: MonitoredProxy, pool: Option<&str>) {
         let now = self.probe_loops.clock.now();
         self.probe_loops.proxies.upsert(proxy, pool, now);
@@ -163,8 +165,8 @@ impl Engine {
                 biased;
                 () = shutdown.cancelled() => return Ok(()),
                 () = probe_loops.proxies.added.notified() => {},
-                Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
-                    if let Err(error) = ended && error.is_panic() {
+                Some(joined) = tasks.join_next(), if !tasks.is_empty() => {
+                    if let Err(error) = joined && error.is_panic() {
                         resume_unwind(error.into_panic());
                     }
                 },

@@ -118,13 +118,14 @@ fn parse(path: &Path, bytes: Vec<u8>) -> Result<Reader<Vec<u8>>, GeoIpError> {
     // A tree without cycles has one network more than nodes. Some more are possible, because
     // several parents may share a subtree.
     let nodes = usize::try_from(reader.metadata().node_count).unwrap_or(usize::MAX);
+    let max_networks = nodes.saturating_mul(3);
     let mut decoded = HashSet::new();
     for (index, network) in reader
         .networks(WithinOptions::default().include_networks_without_data())
         .map_err(parse_error)?
         .enumerate()
     {
-        if index > nodes.saturating_mul(3) {
+        if index > max_networks {
             return Err(GeoIpError::Cycle {
                 path: path.to_owned(),
             });
@@ -135,7 +136,7 @@ fn parse(path: &Path, bytes: Vec<u8>) -> Result<Reader<Vec<u8>>, GeoIpError> {
         };
         let is_new = decoded.insert(offset);
         if is_new {
-            location(&network).map_err(parse_error)?;
+            decode_location(&network).map_err(parse_error)?;
         }
     }
     Ok(reader)
@@ -146,10 +147,10 @@ fn locate(reader: &Reader<Vec<u8>>, ip: IpAddr) -> Result<ExitLocation, MaxMindD
     if !found.has_data() {
         return Ok(ExitLocation::default());
     }
-    location(&found)
+    decode_location(&found)
 }
 
-fn location(found: &LookupResult<'_, Vec<u8>>) -> Result<ExitLocation, MaxMindDbError> {
+fn decode_location(found: &LookupResult<'_, Vec<u8>>) -> Result<ExitLocation, MaxMindDbError> {
     let asn: Option<u32> = found.decode_path(&path!["autonomous_system_number"])?;
     let country: Option<String> = found.decode_path(&path!["country", "iso_code"])?;
     // The code becomes the value of a label.

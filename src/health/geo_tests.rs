@@ -81,8 +81,12 @@ async fn a_partly_damaged_file_is_not_used() {
     std::fs::write(&file, &whole).unwrap();
     let geoip = GeoIp::open(std::slice::from_ref(&file)).unwrap().unwrap();
     let known = || geoip.locate("192.0.2.7".parse().unwrap());
-    let data = 24 * 6 + 16;
-    for (from, to) in [(data, data + 1), (data + 9, data + 10), (6, 60)] {
+    // The file begins with a search tree of 24 nodes with 6 bytes each, and a separator of 16 bytes.
+    let data_start = 24 * 6 + 16;
+    let first_byte_of_data = (data_start, data_start + 1);
+    let byte_within_data = (data_start + 9, data_start + 10);
+    let part_of_tree = (6, 60);
+    for (from, to) in [first_byte_of_data, byte_within_data, part_of_tree] {
         let mut damaged = whole.clone();
         damaged[from..to].fill(0xff);
         std::fs::remove_file(&file).unwrap();
@@ -91,13 +95,16 @@ async fn a_partly_damaged_file_is_not_used() {
         assert_eq!(known().country.as_deref(), Some("DE"), "{from}..{to}");
         assert!(GeoIp::open(std::slice::from_ref(&file)).is_err());
     }
-    for at in 0..whole.len() {
+    for offset in 0..whole.len() {
         for byte in [0, 0x7f, 0xff] {
             let mut damaged = whole.clone();
-            damaged[at] = byte;
+            damaged[offset] = byte;
             if let Ok(reader) = parse(&file, damaged) {
                 for ip in ["192.0.2.7", "0.0.0.0", "255.255.255.255"] {
-                    assert!(locate(&reader, ip.parse().unwrap()).is_ok(), "{at} {byte}");
+                    assert!(
+                        locate(&reader, ip.parse().unwrap()).is_ok(),
+                        "{offset} {byte}"
+                    );
                 }
             }
         }

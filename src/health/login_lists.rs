@@ -1,12 +1,12 @@
-//! Tells each machine with `auth.perLease` which logins are live, so that it refuses those of ended bindings.
+//! Tells each machine with `auth.perLease` which logins are live, so that it refuses those of ended leases.
 //!
-//! Each machine has a task that reads its bindings from the lease API, and sends them in a request of their own. The result of
-//! that request is shown in the condition LoginsOutdated. It never counts as a probe, because an unhealthy machine would be
-//! replaced and lose its address.
+//! A *binding* is one lease's use of one proxy, and has a login of its own. Each machine has a task that reads its bindings from
+//! the lease API every two seconds, which is a *round*, and sends them as a signed list. Each list has a growing *serial* number,
+//! so that an older list cannot replace it. A failure is shown in the condition LoginsOutdated. It never counts as a failed probe,
+//! because an unhealthy machine would be replaced and lose its address.
 //!
 //! The task polls the bindings instead of watching them, because each answer then shows that they are current, and the
-//! released role allows it. It sends them one round later, so that a request which began before a rotation is not refused. It
-//! sends no bindings unless it has read them, because an empty list would end every lease.
+//! released role allows it. It sends no bindings unless it has read them, because an empty list would end every lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const ATTEMPTS_OF_LAST_LIST: u32 = 15;
 /// The answer of the lease API in the present round, for each namespace. All machines of a namespace wait for it together.
 pub(super) type SharedBindings = SharedReads<Result<BindingsByProxy, String>>;
 
-/// All machines share their rounds, so that one read serves them all.
+/// When the present round ends. All machines share their rounds, so that one read serves them all.
 fn end_of_round(now: Duration) -> Duration {
     let rounds = now.as_nanos() / ROUND.as_nanos() + 1;
     Duration::from_nanos_u128(rounds * ROUND.as_nanos())
@@ -61,10 +61,12 @@ impl Machine {
         list
     }
 
-    fn has(&self, list: &LoginList, now: Duration) -> bool {
+    fn has_recently_accepted(&self, list: &LoginList, now: Duration) -> bool {
         self.accepted
             .as_ref()
-            .is_some_and(|(accepted, at)| accepted == list && now < *at + REPEAT_AFTER)
+            .is_some_and(|(accepted, accepted_at)| {
+                accepted == list && now < *accepted_at + REPEAT_AFTER
+            })
     }
 }
 
@@ -91,6 +93,7 @@ impl ProbeLoops {
         }
     }
 
+    /// Sends the machine its list in every round, and records in the proxy's verdict whether that works. It never returns.
     async fn follow_bindings(&self, machine: &mut Machine) {
         let uid = machine.proxy.uid.clone();
         // The first list has no bindings. It is sent at once, because the machine may still follow an earlier Proxy.
@@ -127,7 +130,7 @@ impl ProbeLoops {
         bindings: Result<Bindings, String>,
     ) -> Result<(), OutdatedLogins> {
         let list = machine.list(bindings.as_ref().ok().cloned());
-        if !machine.has(&list, self.clock.elapsed()) {
+        if !machine.has_recently_accepted(&list, self.clock.elapsed()) {
             machine.accepted = None;
             let serial = self.next_serial(machine);
             let sent = self.send(machine, &list, serial).await;
@@ -143,6 +146,8 @@ impl ProbeLoops {
         })
     }
 
+    /// Tells a machine whose Proxy is gone that all logins have ended.
+    ///
     /// All attempts have the same serial, so that they cannot replace the list of a new Proxy for this machine.
     async fn end_all_logins(&self, machine: &mut Machine) {
         let list = machine.list(Some(Bindings::all_ended()));
@@ -151,6 +156,7 @@ impl ProbeLoops {
         for _ in 0..ATTEMPTS_OF_LAST_LIST {
             match self.send(machine, &list, serial).await {
                 Err(why) if machine.serial == serial => error = why,
+                // The machine has this list, or a newer one.
                 Ok(()) | Err(_) => return,
             }
             self.wait_for_next_round().await;
@@ -163,7 +169,7 @@ impl ProbeLoops {
         );
     }
 
-    /// The time makes serials grow across restarts and changes of the leader.
+    /// Takes the serial for a new list. It is based on the time, so that serials grow across restarts and changes of the leader.
     fn next_serial(&self, machine: &mut Machine) -> i64 {
         let now = self.clock.now().as_microsecond();
         machine.serial = now.max(machine.serial.saturating_add(1));
@@ -182,12 +188,12 @@ impl ProbeLoops {
         let _slot = self.slots.acquire(is_healthy).await;
         let body = key.signed_list(list, serial);
         let answer = self.prober.put_list(&machine.proxy, body).await?;
-        let Some(held) = key.confirmed_serial(&answer) else {
+        let Some(confirmed_serial) = key.confirmed_serial(&answer) else {
             return Err("its answer is not signed with the key".into());
         };
         // The clock of an earlier leader may have been ahead.
-        machine.serial = machine.serial.max(held);
-        if held == serial {
+        machine.serial = machine.serial.max(confirmed_serial);
+        if confirmed_serial == serial {
             Ok(())
         } else {
             Err("it has a newer list, perhaps of another Proxy with the same endpoint".into())

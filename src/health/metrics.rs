@@ -27,12 +27,16 @@ const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(5);
 /// The time without the end of a probe after which a proxy counts as unprobed.
 const UNPROBED_AFTER: Duration = Duration::from_mins(10);
 
+/// The metrics of all probes.
 pub(super) struct Metrics {
     shared: Arc<Shared>,
+    /// How late probes start.
     lag: Histogram,
+    /// Whether each proxy has series of its own.
     per_proxy: bool,
 }
 
+/// What the probe loops write and a scrape reads.
 struct Shared {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
@@ -60,11 +64,11 @@ struct Pool {
     members: HashMap<u64, Member>,
 }
 
-/// The times are those of the monotonic clock.
+/// One proxy of a pool. Its times are those of the monotonic clock.
 struct Member {
     /// When the last probe ended or was skipped. Before the first one, it is when the proxy was added.
     probed_at: Duration,
-    refused_at: Option<Duration>,
+    login_refused_at: Option<Duration>,
     /// `None` if single proxies have no series. A scrape shares it, so that it holds the lock only briefly.
     series: Option<Arc<ProxySeries>>,
 }
@@ -117,7 +121,7 @@ impl Metrics {
         let namespace = proxy.namespace.as_deref().unwrap_or_default();
         let member = Member {
             probed_at: self.shared.clock.elapsed(),
-            refused_at: None,
+            login_refused_at: None,
             series: self
                 .per_proxy
                 .then(|| Arc::new(ProxySeries::new(namespace, &proxy.name))),
@@ -173,7 +177,7 @@ impl ProxyMetrics {
         };
         member.probed_at = ended.monotonic;
         if matches!(outcome, ProbeOutcome::Failed(ProbeFailure::ProxyAuth(_))) {
-            member.refused_at = Some(ended.monotonic);
+            member.login_refused_at = Some(ended.monotonic);
         }
         if let Some(series) = member.series.as_mut().map(Arc::make_mut) {
             series.counts.add(result, latency);
@@ -211,10 +215,12 @@ impl State {
 }
 
 impl Member {
-    /// A refusal counts until the next probe, which comes more than five minutes later.
+    /// Whether the proxy has refused its login in its latest probe, or within [`REFUSAL_COUNTS_FOR`].
     fn refuses_credentials(&self, now: Duration) -> bool {
-        self.refused_at
-            .is_some_and(|at| at == self.probed_at || now.saturating_sub(at) <= REFUSAL_COUNTS_FOR)
+        self.login_refused_at.is_some_and(|refused_at| {
+            let was_latest_probe = refused_at == self.probed_at;
+            was_latest_probe || now.saturating_sub(refused_at) <= REFUSAL_COUNTS_FOR
+        })
     }
 
     fn is_unprobed(&self, now: Duration) -> bool {

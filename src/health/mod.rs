@@ -1,4 +1,5 @@
-//! The health engine: sends probes through every proxy and decides which proxies are healthy.
+//! The health engine: sends probes through every proxy and decides which proxies are healthy. That decision, with its
+//! reason, is the proxy's *verdict*.
 //!
 //! The Proxy controller registers proxies with [`Engine::upsert`] and copies [`Engine::verdict`]
 //! into their status; [`VerdictChanges`] tells it which Proxies to reconcile. The engine itself

@@ -1,7 +1,9 @@
-//! The state of all monitored proxies, by the UID of their Proxy.
+//! The state of all proxies that the health engine probes, by the UID of their Proxy.
 //!
-//! Each has two verdicts: `history` has the latest, and `published` is the one that the Proxy controller
-//! reads. They differ until the controller's channel has room for the change.
+//! A verdict says whether a proxy is healthy, and why. Each proxy has two: `history` has the latest, and `published` is the one
+//! that the Proxy controller reads. They differ until the controller's channel has room for the change.
+//!
+//! Each proxy has a probe loop. A machine with a login for each lease also has a *list task*, which tells it the live logins.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,6 +49,7 @@ pub(super) struct MonitoredProxies {
     latency_updates: Mutex<LatencyUpdates>,
     /// Lock `entries` before you lock this.
     pool_failures: Mutex<PoolFailures>,
+    /// The UIDs of the new proxies for which the engine has yet to start a probe loop.
     without_probe_loop: Mutex<Vec<(String, ProbeLoopSignals)>>,
     /// The machines that need a task for their lists of logins, each with the signal that ends that task.
     without_list_task: Mutex<Vec<(MonitoredProxy, CancellationToken)>>,
@@ -56,6 +59,7 @@ pub(super) struct MonitoredProxies {
     pub(super) added: Notify,
 }
 
+/// The state of one proxy.
 struct Entry {
     proxy: MonitoredProxy,
     pool: Option<String>,
@@ -133,20 +137,23 @@ impl Entry {
         }
     }
 
+    /// Applies new settings. Another endpoint or exit drops the verdict. Another login or health check keeps the verdict,
+    /// but its probes are counted from 0 again.
     fn update(&mut self, proxy: MonitoredProxy, now: Timestamp) {
         if self.proxy.endpoint != proxy.endpoint || proxy.logins.is_none() {
             self.list_task = None;
             self.history.set_outdated_logins(None);
         }
-        if self.proxy.endpoint != proxy.endpoint || self.proxy.exit != proxy.exit {
+        let has_new_route = self.proxy.endpoint != proxy.endpoint || self.proxy.exit != proxy.exit;
+        let has_new_login = !self.proxy.has_same_login(&proxy);
+        let has_new_check = self.proxy.health_check != proxy.health_check
+            || self.proxy.must_need_password != proxy.must_need_password;
+        if has_new_route {
             self.history = ProbeHistory::new(now);
             self.published = self.history.verdict().clone();
-        } else if !self.proxy.has_same_login(&proxy)
-            || self.proxy.health_check != proxy.health_check
-            || self.proxy.must_need_password != proxy.must_need_password
-        {
+        } else if has_new_login || has_new_check {
             self.history.reset_counters();
-            if !self.proxy.has_same_login(&proxy) {
+            if has_new_login {
                 self.history.note_new_login();
             }
         } else {
@@ -210,7 +217,7 @@ impl MonitoredProxies {
         }
     }
 
-    /// See [`super::Engine::upsert`].
+    /// Adds a proxy, or changes how it is probed. See [`super::Engine::upsert`].
     pub(super) fn upsert(&self, proxy: MonitoredProxy, pool: Option<&str>, now: Timestamp) {
         let mut entries = self.entries.lock();
         let mut users = self.secret_users.lock();
@@ -306,9 +313,15 @@ impl MonitoredProxies {
     /// The namespace of the proxy, if only reported errors would be a reason to probe it now.
     pub(super) fn namespace_if_skipping(&self, uid: &str, now: Duration) -> Option<String> {
         let entries = self.entries.lock();
-        let entry = entries.get(uid).filter(|it| Some(now) < it.skips_until)?;
+        let entry = entries.get(uid)?;
+        let is_skipping = entry.skips_until.is_some_and(|until| now < until);
+        if !is_skipping {
+            return None;
+        }
         let pool = entry.pool_key();
-        (!self.pool_failures.lock().suggest_outage(&pool)).then_some(pool.0)
+        let has_outage = self.pool_failures.lock().suggest_outage(&pool);
+        let (namespace, _) = pool;
+        (!has_outage).then_some(namespace)
     }
 
     /// Skips a probe, and returns when the next one is due. Returns `None` if the proxy has new errors.
@@ -347,16 +360,16 @@ impl MonitoredProxies {
         uid: &str,
         url: &Url,
         failure: &ProbeFailure,
-        at: ProbeTime,
+        ended: ProbeTime,
     ) -> bool {
         let entries = self.entries.lock();
         entries.get(uid).is_some_and(|entry| {
             let limit = entry.proxy.report_override_limit;
             let thresholds = Thresholds::of(&entry.proxy);
-            entry.history.turns_unhealthy_next(thresholds, at)
+            entry.history.turns_unhealthy_next(thresholds, ended)
                 && entry
                     .report_override
-                    .is_possible(url, failure, limit, at.monotonic)
+                    .is_possible(url, failure, limit, ended.monotonic)
         })
     }
 
@@ -404,13 +417,15 @@ impl MonitoredProxies {
             ..Thresholds::of(&entry.proxy)
         };
         let was_unhealthy = entry.is_unhealthy();
-        let latency = entry.history.verdict().latency;
+        let old_latency = entry.history.verdict().latency;
         let changed = entry
             .history
             .record(&outcome, url.as_ref(), thresholds, ended);
         entry.history.record_bytes(&outcome, bytes);
         entry.plan_skips(&outcome, &mut self.pool_failures.lock(), ended.monotonic);
-        if !was_unhealthy && latency.is_some() && entry.history.verdict().latency != latency {
+        let has_replaced_latency =
+            old_latency.is_some() && entry.history.verdict().latency != old_latency;
+        if !was_unhealthy && has_replaced_latency {
             latency_updates.count(ended.monotonic);
         }
         let mut users = self.secret_users.lock();
@@ -436,6 +451,7 @@ impl MonitoredProxies {
         }
     }
 
+    /// Whether it is time to test if the proxy serves clients without a password.
     pub(super) fn is_open_test_due(&self, uid: &str, now: Duration) -> bool {
         let entries = self.entries.lock();
         entries
@@ -460,17 +476,16 @@ impl MonitoredProxies {
         &self,
         uid: &str,
         outcome: &ProbeOutcome,
-        at: ProbeTime,
+        ended: ProbeTime,
     ) -> Option<Duration> {
         let entries = self.entries.lock();
         let entry = entries.get(uid)?;
         let interval = entry.proxy.health_check.interval();
-        let now = at.monotonic;
-        if entry.history.is_starting(entry.proxy.start_period, at)
-            && outcome
-                .failure()
-                .is_none_or(ProbeFailure::may_come_from_boot)
-        {
+        let now = ended.monotonic;
+        let may_be_booting = outcome
+            .failure()
+            .is_none_or(ProbeFailure::may_come_from_boot);
+        if entry.history.is_starting(entry.proxy.start_period, ended) && may_be_booting {
             return Some(next_due(uid, interval.min(STARTING_INTERVAL), now));
         }
         let rejects_credentials =
@@ -498,7 +513,7 @@ impl MonitoredProxies {
         }
         let was_recent = entry
             .published_at
-            .is_some_and(|at| now.saturating_sub(at) < FLAPPING_PUBLISH_INTERVAL);
+            .is_some_and(|time| now.saturating_sub(time) < FLAPPING_PUBLISH_INTERVAL);
         if was_recent && (latest.flapping || entry.published.flapping) {
             return false;
         }

@@ -36,7 +36,8 @@ impl ProbeLoops {
             logins: None,
             ..proxy.clone()
         };
-        let _slot = self.slots.acquire(true).await;
+        let is_healthy = true;
+        let _slot = self.slots.acquire(is_healthy).await;
         match self.prober.probe(&anonymous, url, Traffic::default()).await {
             Ok(_) => Some(true),
             // The proxy has not seen the request, so the test is repeated after the next probe.
@@ -49,7 +50,11 @@ impl ProbeLoops {
                 // A passing fault of the target must not clear the condition for an hour.
                 let verdict = self.proxies.published_verdict(&proxy.uid);
                 let was_open = verdict.is_some_and(|verdict| verdict.is_open);
-                (!was_open || is_refusal(&failure)).then_some(false)
+                if was_open && !is_refusal(&failure) {
+                    None
+                } else {
+                    Some(false)
+                }
             },
         }
     }

@@ -1,7 +1,7 @@
 //! Probes one proxy again and again until it is removed.
 //!
 //! Each proxy has a task of its own. So a proxy that hangs delays no other, and two probes of one proxy
-//! never overlap.
+//! never overlap. The results add up to the proxy's verdict, which says whether it is healthy, and why.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +47,7 @@ pub(super) struct ProbeLoops {
 }
 
 impl ProbeLoops {
+    /// Probes the proxy whenever it is due, and publishes its verdict, until it is removed.
     pub(super) async fn run(self: Arc<Self>, uid: String, signals: ProbeLoopSignals) {
         let ProbeLoopSignals { removed, changed } = signals;
         let probe_forever = async {
@@ -78,6 +79,7 @@ impl ProbeLoops {
         let _removed = removed.run_until_cancelled(probe_forever).await;
     }
 
+    /// When to probe a proxy that is new or has changed: within its interval, and at the latest after `max_delay`.
     fn due_within(&self, max_delay: Duration, uid: &str) -> Duration {
         let interval = self.proxies.interval_if_decided(uid);
         let delay = interval.map_or(MAX_DELAY_WITHOUT_VERDICT, |interval| {
@@ -95,7 +97,7 @@ impl ProbeLoops {
         self.proxies.skip_probe(uid, errors, self.clock.elapsed())
     }
 
-    /// Returns when the next probe is due, or `None` if the proxy was removed.
+    /// Sends or skips one probe. Returns when the next one is due, or `None` if the proxy was removed.
     async fn probe_once(&self, uid: &str, due: Duration) -> Option<Duration> {
         if let Some(next) = self.try_to_skip(uid).await {
             return Some(next);
@@ -139,13 +141,14 @@ impl ProbeLoops {
         next
     }
 
-    /// See [`super::Engine::accepts`].
+    /// Probes once with other credentials, and returns whether that succeeds. The verdict does not change.
     pub(super) async fn try_credentials(
         &self,
         uid: &str,
         credentials: Option<Credentials>,
     ) -> bool {
-        let _slot = self.slots.acquire(true).await;
+        let counts_as_healthy = true;
+        let _slot = self.slots.acquire(counts_as_healthy).await;
         let Some(NextProbe { proxy, index, .. }) = self.proxies.start_probe(uid) else {
             return false;
         };
@@ -161,6 +164,7 @@ impl ProbeLoops {
         }
     }
 
+    /// The URL for the probe with this index. The URLs of a health check take turns.
     fn choose_url(&self, check: &HealthCheck, index: usize) -> Result<Url, ProbeFailure> {
         let mut urls = self.prober.urls(check)?;
         match index.checked_rem(urls.len()) {
@@ -224,6 +228,8 @@ impl ProbeLoops {
         }
     }
 
+    /// Turns a success into a failure if the exit is the operator itself.
+    ///
     /// A request that leaves from the operator's own address has bypassed the proxy, unless the health
     /// check expects this address.
     async fn reject_own_ip(
@@ -244,6 +250,7 @@ impl ProbeLoops {
         Ok(success)
     }
 
+    /// Whether the vendor has probably refused the probe only because crawlers use all connections of the account.
     async fn is_at_connection_limit(&self, proxy: &MonitoredProxy, failure: &ProbeFailure) -> bool {
         let Some(refusal) = self.proxies.possible_connection_limit(&proxy.uid, failure) else {
             return false;
@@ -257,7 +264,8 @@ impl ProbeLoops {
             .explains(refusal, reported, interval, self.clock.now())
     }
 
-    /// Reads client reports only if the verdict depends on them.
+    /// Whether clients have recently reported successful traffic that outweighs this failure. The reports are read only if
+    /// the verdict depends on them.
     async fn is_outweighed_by_reports(
         &self,
         proxy: &MonitoredProxy,

@@ -1,4 +1,6 @@
-//! The possible results of a probe.
+//! The possible results of a probe, and what each kind of failure says about the proxy.
+//!
+//! The *target* is the server that a probe requests. A *direct probe* repeats a failed request without the proxy.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -236,6 +238,7 @@ impl ProbeFailure {
         }
     }
 
+    /// The HTTP response that made the probe fail, if its status was the reason.
     pub(crate) fn answer(&self) -> Option<&ResponseHead> {
         let (Self::ProxyAuth(Some(answer))
         | Self::TunnelRefused(answer)
@@ -246,16 +249,21 @@ impl ProbeFailure {
         Some(answer)
     }
 
-    /// The status and the plain words after it, which leaves out headers and request IDs. It is empty without an answer.
+    /// A text by which two answers can be compared, such as `407 TRAFFIC_EXHAUSTED`. It has the status and the words after
+    /// it, but no headers or request IDs. It is empty without an answer.
     pub(crate) fn kind_of_answer(&self) -> String {
         let Some(ResponseHead { status, quotation }) = self.answer() else {
             return String::new();
         };
-        let is_plain = |word: &&str| {
+        let is_ordinary_word = |word: &&str| {
             word.chars()
                 .all(|it| it.is_alphabetic() || "_-,.:".contains(it))
         };
-        let phrase: Vec<_> = quotation.split(' ').skip(1).take_while(is_plain).collect();
+        let phrase: Vec<_> = quotation
+            .split(' ')
+            .skip(1)
+            .take_while(is_ordinary_word)
+            .collect();
         format!("{} {}", status.as_str(), phrase.join(" "))
     }
 

@@ -11,14 +11,14 @@ pub(super) struct ProbeSlots {
     not_healthy: Semaphore,
 }
 
-/// Freed on drop.
+/// The permission to run one probe. Dropping it frees the slot.
 pub(super) struct ProbeSlot<'a> {
     _all: Option<SemaphorePermit<'a>>,
     _not_healthy: Option<SemaphorePermit<'a>>,
 }
 
 impl ProbeSlots {
-    /// At least two slots.
+    /// Creates this number of slots, but at least two.
     pub(super) fn new(slots: u16) -> Self {
         let slots = usize::from(slots.max(2));
         Self {
@@ -74,12 +74,12 @@ mod tests {
                     sleep_until(due).await;
                     let _slot = slots.acquire(is_healthy).await;
                     longest_wait = longest_wait.max(due.elapsed());
-                    sleep(if is_healthy {
+                    let probe_time = if is_healthy {
                         Duration::from_secs(1)
                     } else {
                         timeout
-                    })
-                    .await;
+                    };
+                    sleep(probe_time).await;
                 }
                 longest_wait
             });
@@ -90,23 +90,25 @@ mod tests {
 
     #[test]
     fn a_healthy_proxy_finds_a_slot_while_others_hang() {
+        const HEALTHY: bool = true;
+        const UNHEALTHY: bool = false;
         let slots = ProbeSlots::new(4);
         let hanging: Vec<_> = (0..2)
-            .map(|_| slots.acquire(false).now_or_never().unwrap())
+            .map(|_| slots.acquire(UNHEALTHY).now_or_never().unwrap())
             .collect();
         assert!(
-            slots.acquire(false).now_or_never().is_none(),
+            slots.acquire(UNHEALTHY).now_or_never().is_none(),
             "at most half"
         );
         let healthy: Vec<_> = (0..2)
-            .map(|_| slots.acquire(true).now_or_never().unwrap())
+            .map(|_| slots.acquire(HEALTHY).now_or_never().unwrap())
             .collect();
         assert!(
-            slots.acquire(true).now_or_never().is_none(),
+            slots.acquire(HEALTHY).now_or_never().is_none(),
             "four in total"
         );
         drop(hanging);
-        assert!(slots.acquire(false).now_or_never().is_some());
+        assert!(slots.acquire(UNHEALTHY).now_or_never().is_some());
         drop(healthy);
     }
 }

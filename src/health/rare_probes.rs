@@ -1,8 +1,8 @@
-//! Finds the reasons to probe a proxy before its `healthyIntervalSeconds` have passed: crawlers have reported errors, or the
-//! other proxies of its pool have begun to fail.
+//! Decides when a proxy that is probed rarely needs a probe early.
 //!
-//! That is a field of its own, because released manifests would change their meaning if a price implied it. A long
-//! `intervalSeconds` would also delay the recovery after an account is topped up.
+//! Probes cost money where traffic is charged, so a healthy proxy with `healthyIntervalSeconds` skips them for that time. It is
+//! probed earlier if crawlers report errors, or if the other proxies of its pool begin to fail. A long `intervalSeconds` would
+//! not do the same, because it would also delay the recovery after an account is topped up.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use super::shared_reads::SharedReads;
 /// The shortest time between two reads of the reported errors of a namespace.
 const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
 /// The number of proxies of a pool that suggest an outage of their vendor, if they stop working and no probe succeeds in
-/// between. All must then become unhealthy quickly, because pages wait for a lease without a limit, but for a failing proxy
-/// only for five minutes.
+/// between. All must then become unhealthy quickly: a crawler waits for a lease without a time limit, but gives up a page
+/// after five minutes of failing proxies.
 const PROXIES_FOR_OUTAGE: u32 = 3;
 
-/// The numbers of [`ClientReports::errors`], which all probe loops of a namespace wait for together.
+/// How many requests of crawlers have recently got no response, by the UID of the proxy. All probe loops of a namespace share
+/// one read of [`ClientReports::errors`].
 #[derive(Default)]
 pub(super) struct ReportedErrors(SharedReads<HashMap<String, i64>>);
 
@@ -53,6 +54,8 @@ impl PoolFailures {
     }
 
     pub(super) fn suggest_outage(&self, pool: &PoolKey) -> bool {
-        self.0.get(pool) >= Some(&PROXIES_FOR_OUTAGE)
+        self.0
+            .get(pool)
+            .is_some_and(|failed| *failed >= PROXIES_FOR_OUTAGE)
     }
 }

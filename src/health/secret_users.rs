@@ -1,5 +1,7 @@
-//! Counts the proxies that use each Secret, and those of them that fail, so that a failed probe does not have to look at
-//! all proxies to find out whether their vendor is the cause. Pure.
+//! Counts the proxies that use each Secret, and how many of them are unhealthy.
+//!
+//! Proxies with the same Secret share an account, so if most of them fail, their vendor is probably the cause. With these counts,
+//! a failed probe need not look at all proxies to find that out.
 
 use std::collections::HashMap;
 
@@ -7,7 +9,7 @@ use crawl_api::conditions::REASON_VENDOR_FAILING;
 
 use super::types::{CorrelatedFailure, MonitoredProxy};
 
-/// The fewest proxies with one Secret from which the vendor is probably the cause if more than half of them fail.
+/// The number of proxies that must share a Secret before their failures are blamed on the vendor.
 const MIN_PROXIES_OF_VENDOR: usize = 3;
 
 /// The counts by the namespace and name of the Secret.
@@ -48,7 +50,8 @@ impl SecretUsers {
         let key = key(proxy)?;
         let Counts { total, unhealthy } = *self.0.get(&key)?;
         let (_, secret) = key;
-        (total >= MIN_PROXIES_OF_VENDOR && unhealthy * 2 > total).then(|| CorrelatedFailure {
+        let are_most_unhealthy = unhealthy * 2 > total;
+        (total >= MIN_PROXIES_OF_VENDOR && are_most_unhealthy).then(|| CorrelatedFailure {
             reason: REASON_VENDOR_FAILING.into(),
             message: format!(
                 "more than half of the proxies that use Secret {secret} fail: check the account and the \

@@ -1,8 +1,9 @@
-//! Turns the outcomes of a proxy's probes into a verdict: after how many failures in a row it becomes
-//! unhealthy, and after how many successes healthy again.
+//! Turns the outcomes of a proxy's probes into its *verdict*, which says whether it is healthy, and why. Enough failures in a
+//! row make it unhealthy, and enough successes healthy again. Until either has happened, the proxy is *undecided*.
 //!
-//! Pure. [`ProbeHistory::record`] also decides which changes are worth a status write.
-//! Small changes of the latency are not, or a thousand proxies would write a thousand objects in every probe interval.
+//! Each change of the verdict is written to the Proxy's status, so [`ProbeHistory::record`] also decides which changes are worth
+//! that. Small changes of the latency are not, or a thousand proxies would write a thousand objects in every probe interval.
+//! The private functions that record or update something return whether the verdict has changed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -73,8 +74,10 @@ impl LatencyUpdates {
     /// The average time between two updates. It does not divide the usual probe intervals, or the same proxies would always
     /// be the first to ask.
     const SPACING: Duration = Duration::from_millis(491);
+    /// The most updates that are allowed at once after a quiet time.
     const BURST: u32 = 100;
 
+    /// Whether another update is allowed now.
     pub(crate) fn has_room(&self, now: Duration) -> bool {
         self.full_at < now + Self::SPACING * Self::BURST
     }
@@ -107,8 +110,10 @@ pub(crate) struct ProbeHistory {
     failures_in_a_row: u32,
     /// The refusals since the last success that were put down to the vendor's limit on connections.
     refusals_at_limit: u32,
-    /// The kind of answer that the latest failures had, and how many in a row had it.
-    latest_answers: (String, u32),
+    /// The [kind of answer](ProbeFailure::kind_of_answer) that the latest failure had.
+    latest_answer: String,
+    /// How many of the latest failures had `latest_answer`.
+    failures_with_latest_answer: u32,
     /// The kind of answer that the verdict's message quotes.
     quoted_answer: String,
     /// The credentials have changed, and no probe has succeeded since.
@@ -151,7 +156,8 @@ impl ProbeHistory {
             successes_in_a_row: 0,
             failures_in_a_row: 0,
             refusals_at_limit: 0,
-            latest_answers: (String::new(), 0),
+            latest_answer: String::new(),
+            failures_with_latest_answer: 0,
             quoted_answer: String::new(),
             login_is_new: false,
             latest_failures: None,
@@ -172,12 +178,12 @@ impl ProbeHistory {
         &self.verdict
     }
 
-    pub(crate) fn is_starting(&self, start_period: Duration, at: ProbeTime) -> bool {
-        self.verdict.healthy.is_none() && self.monitored_for(at) < start_period
+    pub(crate) fn is_starting(&self, start_period: Duration, now: ProbeTime) -> bool {
+        self.verdict.healthy.is_none() && self.monitored_for(now) < start_period
     }
 
-    fn monitored_for(&self, at: ProbeTime) -> Duration {
-        let time = at.wall.duration_since(self.monitored_since);
+    fn monitored_for(&self, now: ProbeTime) -> Duration {
+        let time = now.wall.duration_since(self.monitored_since);
         time.try_into().unwrap_or_default()
     }
 
@@ -208,11 +214,11 @@ impl ProbeHistory {
         outcome: &ProbeOutcome,
         url: Option<&Url>,
         thresholds: Thresholds,
-        at: ProbeTime,
+        now: ProbeTime,
     ) -> bool {
         let changed = match outcome {
             ProbeOutcome::Succeeded { success, latency } => {
-                self.record_success(success, *latency, thresholds, at)
+                self.record_success(success, *latency, thresholds, now)
             },
             ProbeOutcome::Failed(failure) => {
                 // The latency of an earlier login must not pass for a success of this one.
@@ -220,7 +226,7 @@ impl ProbeHistory {
                 if lost_latency {
                     self.verdict.latency = None;
                 }
-                let changed = self.record_failure(failure, url, thresholds, at);
+                let changed = self.record_failure(failure, url, thresholds, now);
                 changed || lost_latency
             },
             ProbeOutcome::AtConnectionLimit(failure) => {
@@ -233,19 +239,21 @@ impl ProbeHistory {
         };
         self.check_has_changed = false;
         let was_flapping = self.verdict.flapping;
-        let is_recent = |change: &Duration| at.monotonic.saturating_sub(*change) < FLAPPING_WINDOW;
+        let is_recent = |change: &Duration| now.monotonic.saturating_sub(*change) < FLAPPING_WINDOW;
         self.changes.retain(is_recent);
         self.verdict.flapping = self.changes.len() > MAX_STEADY_CHANGES;
         let changed = changed || self.verdict.flapping != was_flapping;
         if changed {
-            self.verdict.last_probe = Some(at.wall);
+            self.verdict.last_probe = Some(now.wall);
         }
         changed
     }
 
     /// Adds the bytes of the probe that was just recorded. The mean of all probes settles even if their URLs take turns.
     pub(crate) fn record_bytes(&mut self, outcome: &ProbeOutcome, bytes: u64) {
-        if self.verdict.healthy != Some(outcome.failure().is_none()) {
+        let has_succeeded = outcome.failure().is_none();
+        let agrees_with_verdict = self.verdict.healthy == Some(has_succeeded);
+        if !agrees_with_verdict {
             return;
         }
         self.traffic.probes += 1;
@@ -263,41 +271,34 @@ impl ProbeHistory {
         failure: &ProbeFailure,
         url: Option<&Url>,
         thresholds: Thresholds,
-        at: ProbeTime,
+        now: ProbeTime,
     ) -> bool {
         let with_same_reason = self.count_failure(failure);
-        let is_excused = self.is_starting(thresholds.start_period, at)
+        let is_excused_by_start = self.is_starting(thresholds.start_period, now)
             && (failure.may_come_from_boot() || with_same_reason < thresholds.failures);
         let cause = failure.reason();
-        let (reason, message) = self.describe_failure(failure, url, thresholds, at);
+        let (reason, message) = self.describe_failure(failure, url, thresholds, now);
         if self.verdict.healthy == Some(false) {
             // Only a lasting change is shown. Causes that alternate, or request IDs in the answers, would write the status
             // after each probe.
             let is_same_cause = self.verdict.reason == reason
                 && self.unhealthy_cause.is_none_or(|known| known == cause);
             let has_new_message = self.verdict.message != message;
-            let (answer, with_same_answer) = &self.latest_answers;
             let has_new_answer = has_new_message
-                && *answer != self.quoted_answer
-                && *with_same_answer >= thresholds.failures.max(2);
+                && self.latest_answer != self.quoted_answer
+                && self.failures_with_latest_answer >= thresholds.failures.max(2);
             let is_lasting_change =
                 with_same_reason >= thresholds.failures && (!is_same_cause || has_new_answer);
             let is_outdated = self.check_has_changed && has_new_message;
             if !is_outdated && !is_lasting_change {
                 return false;
             }
-        } else if is_excused || self.failures_in_a_row < thresholds.failures || !self.may_change(at)
-        {
-            if with_same_reason != 1 {
-                return false;
-            }
-            let message = format!(
-                "{UNDECIDED}; the last probe failed: {}",
-                failure.describe(url)
-            );
-            return self.set_undecided_message(message);
         } else {
-            self.set_healthy(false, at);
+            let has_failed_enough = self.failures_in_a_row >= thresholds.failures;
+            if is_excused_by_start || !has_failed_enough || !self.may_change(now) {
+                return self.record_early_failure(failure, url, with_same_reason);
+            }
+            self.set_healthy(false, now);
         }
         self.unhealthy_cause = Some(cause);
         self.quoted_answer = failure.kind_of_answer();
@@ -306,7 +307,25 @@ impl ProbeHistory {
         true
     }
 
-    /// Keeps the proxy healthy. The verdict says so once the refusals would have made it unhealthy.
+    /// Records a failure that does not yet make the proxy unhealthy. An undecided proxy shows each new reason in its message.
+    fn record_early_failure(
+        &mut self,
+        failure: &ProbeFailure,
+        url: Option<&Url>,
+        with_same_reason: u32,
+    ) -> bool {
+        let is_new_reason = with_same_reason == 1;
+        if !is_new_reason {
+            return false;
+        }
+        self.set_undecided_message(format!(
+            "{UNDECIDED}; the last probe failed: {}",
+            failure.describe(url)
+        ))
+    }
+
+    /// Records a refusal that the vendor's limit on connections explains.
+    /// The proxy stays healthy, and the verdict says why once the refusals would have made it unhealthy.
     fn record_refusal_at_limit(&mut self, failure: &ProbeFailure, thresholds: Thresholds) -> bool {
         self.refusals_at_limit = self.refusals_at_limit.saturating_add(1);
         if self.refusals_at_limit < thresholds.failures {
@@ -321,7 +340,8 @@ impl ProbeHistory {
         ))
     }
 
-    /// Only a proxy without a verdict shows such a failure, and only once for each kind of answer.
+    /// Records a probe whose target fails without the proxy too. Only an undecided proxy shows that, and only once for each
+    /// kind of answer.
     fn record_target_failure(&mut self, failure: &ProbeFailure, url: Option<&Url>) -> bool {
         let answer = failure.kind_of_answer();
         let is_shown = !answer.is_empty() && answer == self.quoted_answer;
@@ -341,10 +361,10 @@ impl ProbeHistory {
         failure: &ProbeFailure,
         url: Option<&Url>,
         thresholds: Thresholds,
-        at: ProbeTime,
+        now: ProbeTime,
     ) -> (&'static str, String) {
         let timeout = thresholds.first_success_timeout;
-        let timed_out = self.monitored_for(at) >= timeout;
+        let timed_out = self.monitored_for(now) >= timeout;
         // Only a success sets a latency, and it survives a restart in the status.
         let never_succeeded = self.verdict.latency.is_none();
         let reason = failure.reason();
@@ -366,7 +386,7 @@ impl ProbeHistory {
         success: &ProbeSuccess,
         latency: Duration,
         thresholds: Thresholds,
-        at: ProbeTime,
+        now: ProbeTime,
     ) -> bool {
         self.failures_in_a_row = 0;
         self.refusals_at_limit = 0;
@@ -375,29 +395,28 @@ impl ProbeHistory {
         self.successes_in_a_row = self.successes_in_a_row.saturating_add(1);
         let message_was_outdated = std::mem::take(&mut self.message_is_outdated);
         if self.verdict.healthy != Some(true) {
-            if self.successes_in_a_row < thresholds.successes || !self.may_change(at) {
+            if self.successes_in_a_row < thresholds.successes || !self.may_change(now) {
                 return false;
             }
-            self.set_healthy(true, at);
+            self.set_healthy(true, now);
             self.update_exit(success);
             self.update_message(success);
             self.average_latency = Some(latency);
             self.verdict.latency = Some(latency);
-            self.latency_updated = Some(at.monotonic);
+            self.latency_updated = Some(now.monotonic);
             self.verdict.correlated_failure = None;
             return true;
         }
         let exit_changed = self.update_exit(success);
-        let message_changed = if exit_changed || message_was_outdated {
-            self.update_message(success)
-        } else {
-            false
-        };
-        let latency_changed = self.update_latency(latency, thresholds.updates_latency, at);
+        let mut message_changed = false;
+        if exit_changed || message_was_outdated {
+            message_changed = self.update_message(success);
+        }
+        let latency_changed = self.update_latency(latency, thresholds.updates_latency, now);
         exit_changed || message_changed || latency_changed
     }
 
-    /// Probes of targets that do not report the exit leave it as it is.
+    /// Copies the exit into the verdict, if the probe's target has reported one.
     fn update_exit(&mut self, success: &ProbeSuccess) -> bool {
         let Some(exit_ip) = success.exit_ip.map(|ip| ip.to_string()) else {
             return false;
@@ -417,7 +436,9 @@ impl ProbeHistory {
         changed
     }
 
-    fn update_latency(&mut self, latency: Duration, has_room: bool, at: ProbeTime) -> bool {
+    /// Adds a latency to the average. The verdict gets the new average if the shown one is old and differs much from it.
+    /// `has_room` says whether [`LatencyUpdates`] allows that now.
+    fn update_latency(&mut self, latency: Duration, has_room: bool, now: ProbeTime) -> bool {
         let average = self.average_latency.map_or(latency, |average| {
             (average * (LATENCY_WEIGHT - 1) + latency) / LATENCY_WEIGHT
         });
@@ -425,20 +446,20 @@ impl ProbeHistory {
         if let Some(shown) = self.verdict.latency {
             // After a restart the last update is unknown. It counts as now: a new leader would
             // otherwise write the status of all proxies at once.
-            let updated = *self.latency_updated.get_or_insert(at.monotonic);
-            if !has_room
-                || at.monotonic.saturating_sub(updated) < LATENCY_UPDATE_INTERVAL
-                || average.abs_diff(shown) <= MIN_LATENCY_CHANGE.max(shown / 2)
-            {
+            let updated = *self.latency_updated.get_or_insert(now.monotonic);
+            let is_recent = now.monotonic.saturating_sub(updated) < LATENCY_UPDATE_INTERVAL;
+            let is_similar = average.abs_diff(shown) <= MIN_LATENCY_CHANGE.max(shown / 2);
+            if !has_room || is_recent || is_similar {
                 return false;
             }
         }
         self.verdict.latency = Some(average);
-        self.latency_updated = Some(at.monotonic);
+        self.latency_updated = Some(now.monotonic);
         true
     }
 
-    /// Keeps the proxy healthy. The verdict changes at the first such failure only.
+    /// Records a failure that the successful traffic of clients contradicts. The proxy stays healthy, and the verdict changes
+    /// at the first such failure only.
     fn record_contradicted_failure(&mut self, failure: &ProbeFailure, url: &Url) -> bool {
         self.count_failure(failure);
         self.set_traffic_reported(format!(
@@ -479,28 +500,28 @@ impl ProbeHistory {
     }
 
     /// Whether the next failure makes this healthy proxy unhealthy.
-    pub(crate) fn turns_unhealthy_next(&self, thresholds: Thresholds, at: ProbeTime) -> bool {
+    pub(crate) fn turns_unhealthy_next(&self, thresholds: Thresholds, now: ProbeTime) -> bool {
         self.verdict.healthy == Some(true)
             && self.failures_in_a_row.saturating_add(1) >= thresholds.failures
-            && self.may_change(at)
+            && self.may_change(now)
     }
 
-    fn may_change(&self, at: ProbeTime) -> bool {
+    fn may_change(&self, now: ProbeTime) -> bool {
         self.last_change
-            .is_none_or(|last| at.monotonic.saturating_sub(last) >= MIN_TIME_BETWEEN_CHANGES)
+            .is_none_or(|last| now.monotonic.saturating_sub(last) >= MIN_TIME_BETWEEN_CHANGES)
     }
 
-    fn set_healthy(&mut self, healthy: bool, at: ProbeTime) {
+    fn set_healthy(&mut self, healthy: bool, now: ProbeTime) {
         if self.verdict.healthy.is_some() {
-            self.changes.push_back(at.monotonic);
+            self.changes.push_back(now.monotonic);
         }
-        self.last_change = Some(at.monotonic);
+        self.last_change = Some(now.monotonic);
         self.traffic = TrafficSum::default();
         self.verdict.healthy = Some(healthy);
-        self.verdict.since = at.wall;
+        self.verdict.since = now.wall;
     }
 
-    /// Returns how many failures in a row had this reason.
+    /// Counts a failure, and returns how many in a row had its reason.
     fn count_failure(&mut self, failure: &ProbeFailure) -> u32 {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
@@ -510,10 +531,11 @@ impl ProbeHistory {
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(earlier);
         }
         let answer = failure.kind_of_answer();
-        if self.latest_answers.0 != answer {
-            self.latest_answers = (answer, 0);
+        if self.latest_answer != answer {
+            self.latest_answer = answer;
+            self.failures_with_latest_answer = 0;
         }
-        self.latest_answers.1 = self.latest_answers.1.saturating_add(1);
+        self.failures_with_latest_answer = self.failures_with_latest_answer.saturating_add(1);
         let reason = failure.reason();
         let with_same_reason = match self.latest_failures {
             Some((latest, count)) if latest == reason => count.saturating_add(1),
@@ -523,7 +545,7 @@ impl ProbeHistory {
         with_same_reason
     }
 
-    /// Does nothing if there is a verdict. Returns whether the message has changed.
+    /// Sets the message, but only while the proxy is undecided. Returns whether the message has changed.
     fn set_undecided_message(&mut self, message: String) -> bool {
         if self.verdict.healthy.is_some() {
             return false;

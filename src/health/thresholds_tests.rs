@@ -1,16 +1,21 @@
+//! Tests how a series of probes changes the verdict, which says whether a proxy is healthy, and why.
+//!
+//! `ProbeHistory::record` returns whether the verdict has changed, and most assertions here are about that.
+
 use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
 
 use super::*;
 use crate::health::geo::ExitLocation;
 
-const THREE_ONE: Thresholds = Thresholds {
+/// Three failures make a proxy unhealthy, and one success makes it healthy.
+const DEFAULTS: Thresholds = Thresholds {
     failures: 3,
     successes: 1,
     first_success_timeout: Duration::from_mins(10),
     start_period: Duration::ZERO,
     updates_latency: true,
 };
-const TWO_TWO: Thresholds = Thresholds {
+const TWO_IN_A_ROW: Thresholds = Thresholds {
     failures: 2,
     successes: 2,
     first_success_timeout: Duration::from_mins(10),
@@ -45,11 +50,11 @@ fn success_with(change: impl FnOnce(&mut ProbeSuccess)) -> ProbeOutcome {
     outcome
 }
 
-fn exit(ip: &str) -> ProbeOutcome {
+fn success_with_exit(ip: &str) -> ProbeOutcome {
     success_with(|success| success.exit_ip = Some(ip.parse().unwrap()))
 }
 
-fn new() -> ProbeHistory {
+fn new_history() -> ProbeHistory {
     ProbeHistory::new(Timestamp::UNIX_EPOCH)
 }
 
@@ -86,28 +91,28 @@ fn record_all(history: &mut ProbeHistory, thresholds: Thresholds, probes: &str) 
 fn the_verdict_changes_when_a_threshold_is_reached() {
     for (thresholds, probes, changes) in [
         // By default, one success is enough.
-        (THREE_ONE, "++++", "H..."),
+        (DEFAULTS, "++++", "H..."),
         // Three failures in a row, not two.
-        (THREE_ONE, "+rr+rr+rrr", "H........R"),
+        (DEFAULTS, "+rr+rr+rrr", "H........R"),
         // Without a verdict as many are needed. The message shows each new reason.
-        (THREE_ONE, "ra+", "??H"),
-        (THREE_ONE, "rrr", "?.R"),
-        (THREE_ONE, "rr+", "?.H"),
+        (DEFAULTS, "ra+", "??H"),
+        (DEFAULTS, "rrr", "?.R"),
+        (DEFAULTS, "rr+", "?.H"),
         // One success makes it healthy again.
-        (THREE_ONE, "rrr+", "?.RH"),
+        (DEFAULTS, "rrr+", "?.RH"),
         // Failures that alternate with successes never reach the threshold.
-        (THREE_ONE, "+r+r+r+r+", "H........"),
-        (TWO_TWO, "+r+r+r+r", ".?......"),
-        (TWO_TWO, "++r+rr+r++", ".H...R...H"),
+        (DEFAULTS, "+r+r+r+r+", "H........"),
+        (TWO_IN_A_ROW, "+r+r+r+r", ".?......"),
+        (TWO_IN_A_ROW, "++r+rr+r++", ".H...R...H"),
         // While the proxy is unhealthy, another reason replaces the first after three failures.
-        (THREE_ONE, "rrraara", "?.R...."),
-        (THREE_ONE, "rrraaa", "?.R..A"),
-        (THREE_ONE, "rrraaaarrr", "?.R..A...R"),
+        (DEFAULTS, "rrraara", "?.R...."),
+        (DEFAULTS, "rrraaa", "?.R..A"),
+        (DEFAULTS, "rrraaaarrr", "?.R..A...R"),
         // Failures with different reasons count together; the last one is shown.
-        (THREE_ONE, "rra", "?.A"),
+        (DEFAULTS, "rra", "?.A"),
     ] {
         assert_eq!(
-            record_all(&mut new(), thresholds, probes),
+            record_all(&mut new_history(), thresholds, probes),
             changes,
             "{probes}"
         );
@@ -116,25 +121,25 @@ fn the_verdict_changes_when_a_threshold_is_reached() {
 
 #[test]
 fn a_verdict_from_before_a_restart_stays_until_a_threshold_is_reached() {
-    let mut healthy = new();
-    record_all(&mut healthy, THREE_ONE, "+");
+    let mut healthy = new_history();
+    record_all(&mut healthy, DEFAULTS, "+");
     let mut restarted = ProbeHistory::starting_from(healthy.verdict().clone());
-    assert_eq!(record_all(&mut restarted, THREE_ONE, "rr+rrr"), ".....R");
+    assert_eq!(record_all(&mut restarted, DEFAULTS, "rr+rrr"), ".....R");
 }
 
 #[test]
 fn reset_counters_keeps_the_verdict() {
-    let mut history = new();
-    assert_eq!(record_all(&mut history, THREE_ONE, "+rr"), "H..");
+    let mut history = new_history();
+    assert_eq!(record_all(&mut history, DEFAULTS, "+rr"), "H..");
     history.reset_counters();
     assert_eq!(history.verdict().healthy, Some(true));
-    assert_eq!(record_all(&mut history, THREE_ONE, "rrr"), "..R");
+    assert_eq!(record_all(&mut history, DEFAULTS, "rrr"), "..R");
 }
 
 #[test]
 fn the_message_of_an_undecided_proxy_has_the_last_failure() {
-    let mut history = new();
-    assert_eq!(record_all(&mut history, THREE_ONE, "r"), "?");
+    let mut history = new_history();
+    assert_eq!(record_all(&mut history, DEFAULTS, "r"), "?");
     assert_eq!(
         history.verdict().message,
         "waiting for probe results; the last probe failed: nothing listens on the proxy's port"
@@ -144,23 +149,23 @@ fn the_message_of_an_undecided_proxy_has_the_last_failure() {
 
 #[test]
 fn after_a_change_of_the_health_check_the_next_success_updates_the_message() {
-    let of = |url: &str| success_with(|success| success.message = url.into());
-    let mut history = new();
-    assert!(history.record(&of("a"), None, THREE_ONE, at(0)));
+    let success_of = |url: &str| success_with(|success| success.message = url.into());
+    let mut history = new_history();
+    assert!(history.record(&success_of("a"), None, DEFAULTS, at(0)));
     assert!(
-        !history.record(&of("b"), None, THREE_ONE, at(1)),
+        !history.record(&success_of("b"), None, DEFAULTS, at(1)),
         "two URLs alternate"
     );
     history.reset_counters();
-    assert!(history.record(&of("b"), None, THREE_ONE, at(2)));
+    assert!(history.record(&success_of("b"), None, DEFAULTS, at(2)));
     assert_eq!(history.verdict().message, "b");
-    assert!(!history.record(&of("a"), None, THREE_ONE, at(3)));
+    assert!(!history.record(&success_of("a"), None, DEFAULTS, at(3)));
 }
 
 #[test]
 fn the_time_of_a_change_is_the_end_of_the_last_probe_that_was_needed() {
-    let mut history = new();
-    record_all(&mut history, THREE_ONE, "++rrrr");
+    let mut history = new_history();
+    record_all(&mut history, DEFAULTS, "++rrrr");
     let verdict = history.verdict();
     assert_eq!(verdict.since, at(40).wall);
     assert_eq!(verdict.last_probe, Some(at(40).wall));
@@ -168,15 +173,15 @@ fn the_time_of_a_change_is_the_end_of_the_last_probe_that_was_needed() {
 
 #[test]
 fn a_new_exit_ip_changes_the_verdict_and_a_missing_one_does_not() {
-    let mut history = new();
-    assert!(history.record(&exit("192.0.2.1"), None, THREE_ONE, at(0)));
-    assert!(!history.record(&exit("192.0.2.1"), None, THREE_ONE, at(1)));
-    assert!(!history.record(&success(10), None, THREE_ONE, at(2)));
+    let mut history = new_history();
+    assert!(history.record(&success_with_exit("192.0.2.1"), None, DEFAULTS, at(0)));
+    assert!(!history.record(&success_with_exit("192.0.2.1"), None, DEFAULTS, at(1)));
+    assert!(!history.record(&success(10), None, DEFAULTS, at(2)));
     assert_eq!(history.verdict().exit_ip.as_deref(), Some("192.0.2.1"));
-    assert!(history.record(&exit("192.0.2.2"), None, THREE_ONE, at(3)));
+    assert!(history.record(&success_with_exit("192.0.2.2"), None, DEFAULTS, at(3)));
     assert_eq!(history.verdict().exit_ip.as_deref(), Some("192.0.2.2"));
     assert_eq!(history.verdict().since, at(0).wall);
-    record_all(&mut history, THREE_ONE, "rrr+");
+    record_all(&mut history, DEFAULTS, "rrr+");
     assert_eq!(history.verdict().exit_ip.as_deref(), Some("192.0.2.2"));
 }
 
@@ -192,47 +197,50 @@ fn the_latency_is_updated_after_a_minute_if_it_changed_much() {
         (100, 51, false),
         (400, 590, false),
     ] {
-        let mut history = new();
-        assert!(history.record(&success(first), None, THREE_ONE, at(0)));
+        let mut history = new_history();
+        assert!(history.record(&success(first), None, DEFAULTS, at(0)));
         let mut changes = 0;
         // Long enough for the average to reach the new value.
         for second in 1..40 {
-            changes += u32::from(history.record(&success(then), None, THREE_ONE, at(second)));
+            let has_changed = history.record(&success(then), None, DEFAULTS, at(second));
+            if has_changed {
+                changes += 1;
+            }
         }
         assert_eq!(changes, 0, "not within a minute: {first} to {then}");
         assert_eq!(
-            history.record(&success(then), None, THREE_ONE, at(61)),
+            history.record(&success(then), None, DEFAULTS, at(61)),
             is_updated,
             "{first} to {then}"
         );
-        assert!(!history.record(&success(then), None, THREE_ONE, at(62)));
+        assert!(!history.record(&success(then), None, DEFAULTS, at(62)));
     }
 }
 
 #[test]
 fn after_a_restart_the_latency_is_not_updated_for_a_minute() {
-    let mut before = new();
-    before.record(&success(100), None, THREE_ONE, at(0));
+    let mut before = new_history();
+    before.record(&success(100), None, DEFAULTS, at(0));
     let mut history = ProbeHistory::starting_from(before.verdict().clone());
     for second in 0..60 {
-        assert!(!history.record(&success(400), None, THREE_ONE, at(second)));
+        assert!(!history.record(&success(400), None, DEFAULTS, at(second)));
     }
-    assert!(history.record(&success(400), None, THREE_ONE, at(61)));
+    assert!(history.record(&success(400), None, DEFAULTS, at(61)));
 }
 
 #[test]
 fn one_slow_probe_does_not_update_the_latency() {
-    let mut history = new();
-    history.record(&success(100), None, THREE_ONE, at(0));
-    assert!(!history.record(&success(250), None, THREE_ONE, at(100)));
-    assert!(!history.record(&success(100), None, THREE_ONE, at(130)));
+    let mut history = new_history();
+    history.record(&success(100), None, DEFAULTS, at(0));
+    assert!(!history.record(&success(250), None, DEFAULTS, at(100)));
+    assert!(!history.record(&success(100), None, DEFAULTS, at(130)));
     assert_eq!(history.verdict().latency, Some(Duration::from_millis(100)));
 }
 
 #[test]
 fn fewer_failures_than_the_threshold_change_nothing() {
-    let mut history = new();
-    assert_eq!(record_all(&mut history, THREE_ONE, "+r+rr+"), "H.....");
+    let mut history = new_history();
+    assert_eq!(record_all(&mut history, DEFAULTS, "+r+rr+"), "H.....");
     assert_eq!(history.verdict().healthy, Some(true));
 }
 
@@ -240,10 +248,10 @@ fn fewer_failures_than_the_threshold_change_nothing() {
 fn at_least_five_seconds_pass_between_two_changes() {
     let eager = Thresholds {
         failures: 1,
-        ..THREE_ONE
+        ..DEFAULTS
     };
     let fails = ProbeOutcome::Failed(ProbeFailure::ConnectionRefused);
-    let mut history = new();
+    let mut history = new_history();
     assert!(history.record(&success(10), None, eager, at(0)));
     for second in 1..5 {
         assert!(!history.record(&fails, None, eager, at(second)), "{second}");
@@ -255,19 +263,19 @@ fn at_least_five_seconds_pass_between_two_changes() {
 
 #[test]
 fn more_than_five_changes_in_ten_minutes_are_flapping() {
-    let mut history = new();
+    let mut history = new_history();
     assert_eq!(
-        record_all(&mut history, THREE_ONE, "+rrr+rrr+rrr+"),
+        record_all(&mut history, DEFAULTS, "+rrr+rrr+rrr+"),
         "H..RH..RH..RH"
     );
     assert!(history.verdict().flapping, "six changes");
-    let mut other = new();
-    record_all(&mut other, THREE_ONE, "+rrr+rrr+rrr");
+    let mut other = new_history();
+    record_all(&mut other, DEFAULTS, "+rrr+rrr+rrr");
     assert!(!other.verdict().flapping, "five changes");
     // The first of the six changes was at second 30.
     let success = success(10);
-    assert!(!history.record(&success, None, THREE_ONE, at(629)));
-    assert!(history.record(&success, None, THREE_ONE, at(630)));
+    assert!(!history.record(&success, None, DEFAULTS, at(629)));
+    assert!(history.record(&success, None, DEFAULTS, at(630)));
     assert!(!history.verdict().flapping);
 }
 
@@ -275,15 +283,15 @@ fn more_than_five_changes_in_ten_minutes_are_flapping() {
 fn without_a_success_the_reason_becomes_probe_never_succeeded_after_the_timeout() {
     let fails = ProbeOutcome::Failed(ProbeFailure::ConnectionRefused);
     let refused = ProbeOutcome::Failed(ProbeFailure::ProxyAuth(None));
-    let mut history = new();
+    let mut history = new_history();
     for second in [0, 30, 60] {
-        history.record(&fails, None, THREE_ONE, at(second));
+        history.record(&fails, None, DEFAULTS, at(second));
     }
     assert_eq!(history.verdict().reason, "ConnectionRefused");
     let mut restarted = ProbeHistory::starting_from(history.verdict().clone());
     for second in [599, 600, 630] {
-        history.record(&fails, None, THREE_ONE, at(second));
-        restarted.record(&fails, None, THREE_ONE, at(second + 60));
+        history.record(&fails, None, DEFAULTS, at(second));
+        restarted.record(&fails, None, DEFAULTS, at(second + 60));
     }
     assert_eq!(history.verdict().reason, "ProbeNeverSucceeded");
     assert_eq!(
@@ -293,32 +301,32 @@ fn without_a_success_the_reason_becomes_probe_never_succeeded_after_the_timeout(
     );
     assert_eq!(restarted.verdict().reason, "ProbeNeverSucceeded");
     assert!(
-        !history.record(&fails, None, THREE_ONE, at(660)),
+        !history.record(&fails, None, DEFAULTS, at(660)),
         "nothing new"
     );
     // Another machine would not help against rejected credentials, so they keep their reason.
     for second in [690, 720, 750] {
-        history.record(&refused, None, THREE_ONE, at(second));
+        history.record(&refused, None, DEFAULTS, at(second));
     }
     assert_eq!(history.verdict().reason, "ProxyAuthFailed");
     // After a success, failures keep their reason too.
-    let mut worked = new();
-    worked.record(&success(10), None, THREE_ONE, at(0));
+    let mut worked = new_history();
+    worked.record(&success(10), None, DEFAULTS, at(0));
     for second in [700, 730, 760] {
-        worked.record(&fails, None, THREE_ONE, at(second));
+        worked.record(&fails, None, DEFAULTS, at(second));
     }
     assert_eq!(worked.verdict().reason, "ConnectionRefused");
 }
 
 #[test]
 fn a_failed_target_does_not_make_the_proxy_unhealthy() {
-    let mut history = new();
+    let mut history = new_history();
     assert_eq!(
-        record_all(&mut history, THREE_ONE, "tt+ttttrrtr"),
+        record_all(&mut history, DEFAULTS, "tt+ttttrrtr"),
         "?.H.......R"
     );
-    let mut undecided = new();
-    record_all(&mut undecided, THREE_ONE, "ttttt");
+    let mut undecided = new_history();
+    record_all(&mut undecided, DEFAULTS, "ttttt");
     assert_eq!(undecided.verdict().healthy, None);
     let message = &undecided.verdict().message;
     assert!(
@@ -334,29 +342,27 @@ fn a_failure_that_clients_contradict_keeps_the_proxy_healthy_until_a_probe_fails
         url: Url::parse("https://target.example/").unwrap(),
     };
     let timed_out = contradicted(ProbeFailure::TimedOut);
-    let mut history = new();
-    assert_eq!(record_all(&mut history, THREE_ONE, "+rr"), "H..");
-    assert!(history.turns_unhealthy_next(THREE_ONE, at(30)));
-    assert!(history.record(&timed_out, None, THREE_ONE, at(30)));
-    assert_eq!(
-        (history.verdict().healthy, history.verdict().since),
-        (Some(true), at(0).wall)
-    );
+    let mut history = new_history();
+    assert_eq!(record_all(&mut history, DEFAULTS, "+rr"), "H..");
+    assert!(history.turns_unhealthy_next(DEFAULTS, at(30)));
+    assert!(history.record(&timed_out, None, DEFAULTS, at(30)));
+    assert_eq!(history.verdict().healthy, Some(true));
+    assert_eq!(history.verdict().since, at(0).wall);
     let message = &history.verdict().message;
     assert!(message.contains("probes of https://target.example/ fail"));
     let refused = contradicted(ProbeFailure::ConnectionRefused);
     for (second, outcome) in [(40, &timed_out), (50, &refused), (60, &timed_out)] {
-        assert!(!history.record(outcome, None, THREE_ONE, at(second)));
+        assert!(!history.record(outcome, None, DEFAULTS, at(second)));
     }
     let mut without_reports = history.clone();
     let failed = ProbeOutcome::Failed(ProbeFailure::TimedOut);
-    assert!(without_reports.record(&failed, None, THREE_ONE, at(70)));
+    assert!(without_reports.record(&failed, None, DEFAULTS, at(70)));
     assert_eq!(without_reports.verdict().healthy, Some(false));
     assert_eq!(without_reports.verdict().reason, "ProbeTimedOut");
 
-    assert!(history.record(&success(10), None, THREE_ONE, at(70)));
+    assert!(history.record(&success(10), None, DEFAULTS, at(70)));
     assert_eq!(history.verdict().reason, REASON_PROBE_SUCCEEDED);
-    assert!(!history.turns_unhealthy_next(THREE_ONE, at(80)));
+    assert!(!history.turns_unhealthy_next(DEFAULTS, at(80)));
 }
 
 #[test]
@@ -367,19 +373,19 @@ fn only_an_unhealthy_proxy_has_a_correlated_failure() {
             message: String::new(),
         })
     };
-    let mut history = new();
-    record_all(&mut history, THREE_ONE, "+rr");
+    let mut history = new_history();
+    record_all(&mut history, DEFAULTS, "+rr");
     assert!(!history.set_correlated_failure(correlated()));
-    record_all(&mut history, THREE_ONE, "rr");
+    record_all(&mut history, DEFAULTS, "rr");
     assert!(history.set_correlated_failure(correlated()));
     assert!(!history.set_correlated_failure(correlated()), "unchanged");
-    history.record(&success(10), None, THREE_ONE, at(100));
+    history.record(&success(10), None, DEFAULTS, at(100));
     assert_eq!(history.verdict().correlated_failure, None);
 }
 
 const NEW_INSTANCE: Thresholds = Thresholds {
     start_period: Duration::from_mins(10),
-    ..THREE_ONE
+    ..DEFAULTS
 };
 
 #[test]
@@ -390,14 +396,17 @@ fn a_new_instance_is_starting_until_its_first_success() {
         ("rrrra+", "?...?H"),
         ("rrrraaa", "?...?.A"),
     ] {
-        assert_eq!(record_all(&mut new(), NEW_INSTANCE, probes), changes);
+        assert_eq!(
+            record_all(&mut new_history(), NEW_INSTANCE, probes),
+            changes
+        );
     }
 }
 
 #[test]
 fn a_restart_neither_ends_nor_extends_the_start_period() {
     let fails = ProbeOutcome::Failed(ProbeFailure::ConnectTimeout);
-    let mut history = new();
+    let mut history = new_history();
     record_all(&mut history, NEW_INSTANCE, "rrrr");
     let mut history = ProbeHistory::starting_from(history.verdict().clone());
     for second in 300..600 {
@@ -415,9 +424,9 @@ fn a_failure_names_the_url_of_the_present_health_check() {
         http::StatusCode::FORBIDDEN.into(),
     ));
     let [a, b] = ["https://a.example/", "https://b.example/"].map(|url| Url::parse(url).unwrap());
-    let mut history = new();
+    let mut history = new_history();
     for second in 0..3 {
-        history.record(&fails, Some(&a), THREE_ONE, at(second));
+        history.record(&fails, Some(&a), DEFAULTS, at(second));
         let message = &history.verdict().message;
         assert!(
             message.contains("https://a.example/; healthCheck.probeUrl"),
@@ -425,10 +434,10 @@ fn a_failure_names_the_url_of_the_present_health_check() {
         );
     }
     history.reset_counters();
-    assert!(history.record(&fails, Some(&b), THREE_ONE, at(3)));
+    assert!(history.record(&fails, Some(&b), DEFAULTS, at(3)));
     assert!(history.verdict().message.contains(b.as_str()));
     assert!(
-        !history.record(&fails, Some(&a), THREE_ONE, at(4)),
+        !history.record(&fails, Some(&a), DEFAULTS, at(4)),
         "two URLs alternate"
     );
 }

@@ -66,6 +66,7 @@ pub struct OutdatedLogins {
 }
 
 impl MonitoredProxy {
+    /// The key from which the proxy's logins are derived, if each lease has its own.
     pub(super) fn key(&self) -> Option<&SigningKey> {
         self.logins.as_ref().map(|logins| &logins.key)
     }

@@ -1,5 +1,7 @@
-//! Checks whether a response is what the target sends, and whether the proxy's exit is the expected
-//! one. Pure.
+//! Checks whether a response is what the target sends, and whether the proxy's exit is the expected one.
+//!
+//! The *target* is the server that a probe requests. An *echo target* is one of ours: it answers with the address that it has
+//! seen, and signs that together with the request's random nonce. So only echo targets reveal the exit.
 //!
 //! An assertion that cannot be evaluated fails the check, because skipping it would hide that the proxy is not being
 //! checked.
@@ -32,7 +34,7 @@ pub(super) struct Assertions {
 }
 
 impl Assertions {
-    /// `nonce` is set if the response comes from an echo target.
+    /// Checks the response to a probe of `url`. `nonce` is set if it comes from an echo target.
     pub(super) fn verify(
         &self,
         nonce: Option<&str>,
@@ -144,6 +146,7 @@ fn verify_exit(
     }
 }
 
+/// Checks the status and the body from a target that is no echo target.
 fn verify_plain(
     check: &HealthCheck,
     url: &Url,
@@ -178,16 +181,8 @@ fn verify_body(expect: &Expectations, response: &TargetResponse) -> Result<(), P
     };
     let regex = RegexBuilder::new(pattern)
         .size_limit(MAX_REGEX_BYTES)
-        .build().map_err(|error| {
-        ProbeFailure::InvalidCheck(if let regex::Error::CompiledTooBig(_) = error {
-            format!(
-                "expect.bodyRegex {pattern:?} is too large when compiled: use fewer repetitions or \
-                 smaller character classes"
-            )
-        } else {
-            format!("expect.bodyRegex {pattern:?} is not a valid regular expression")
-        })
-    })?;
+        .build()
+        .map_err(|error| invalid_regex(pattern, &error))?;
     if regex.is_match(&response.body) {
         Ok(())
     } else {
@@ -195,6 +190,18 @@ fn verify_body(expect: &Expectations, response: &TargetResponse) -> Result<(), P
             "its body does not match expect.bodyRegex".into(),
         ))
     }
+}
+
+fn invalid_regex(pattern: &str, error: &regex::Error) -> ProbeFailure {
+    let message = if matches!(error, regex::Error::CompiledTooBig(_)) {
+        format!(
+            "expect.bodyRegex {pattern:?} is too large when compiled: use fewer repetitions or \
+             smaller character classes"
+        )
+    } else {
+        format!("expect.bodyRegex {pattern:?} is not a valid regular expression")
+    };
+    ProbeFailure::InvalidCheck(message)
 }
 
 #[cfg(test)]
@@ -273,7 +280,7 @@ mod tests {
             body_is_truncated: true,
             ..response(200, "hello")
         };
-        let placed = HealthCheck {
+        let with_country = HealthCheck {
             expect: Some(Expectations {
                 country: Some("DE".into()),
                 ..Expectations::default()
@@ -309,7 +316,12 @@ mod tests {
             ),
             (&hashed, "/", long, Err("UnexpectedContent")),
             (&broken, "/", response(200, ""), Err("InvalidHealthCheck")),
-            (&placed, "/", response(200, ""), Err("InvalidHealthCheck")),
+            (
+                &with_country,
+                "/",
+                response(200, ""),
+                Err("InvalidHealthCheck"),
+            ),
         ] {
             let url = Url::parse(&format!("http://target.test{path}")).unwrap();
             let result = assertions(None)

@@ -117,7 +117,7 @@ pub(super) async fn connect(
     })
 }
 
-/// `host` is that of the proxy.
+/// Turns an error of connecting or tunnelling into the failure of a probe. `host` is the host that was dialled.
 pub(super) fn dial_failure(error: proxy_dial::Error, host: &str) -> ProbeFailure {
     use proxy_dial::{Error, Fault, TunnelRefusal};
     let is_about_login = error.fault() == Fault::Credentials;

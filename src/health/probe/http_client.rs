@@ -17,7 +17,7 @@ use super::connection::{BoxedStream, limit_exceeded};
 use crate::health::probe_outcome::{ProbeFailure, ResponseHead};
 use crawl_api::proxy_credentials::Credentials;
 
-/// The part of a body that is read.
+/// The most bytes of a body that are read.
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const USER_AGENT: &str = "proxy-operator";
 
@@ -87,7 +87,7 @@ impl Target {
     }
 }
 
-/// `credentials` are those of the proxy. Only a request in the absolute form contains them.
+/// Sends a GET. `credentials` are those of the proxy. Only a request in the absolute form contains them.
 pub(super) async fn get(
     stream: BoxedStream,
     target: &Target,
@@ -174,7 +174,7 @@ async fn send(
     run_with_connection(exchange, connection).await
 }
 
-/// tinyproxy answers a wrong password with 401, as if it were the target.
+/// Whether this is tinyproxy's answer to a wrong password. It sends 401, as if it were the target.
 fn is_refused_login(response: &Response<Incoming>) -> bool {
     let server = response.headers().get(header::SERVER);
     response.status() == StatusCode::UNAUTHORIZED

@@ -15,6 +15,7 @@ pub(crate) enum Reaction {
     IsDown,
 }
 
+/// A function that says how the simulated machine of a proxy reacts to a probe.
 pub(crate) type Machines = Box<dyn Fn(&MonitoredProxy) -> Reaction + Send + Sync>;
 
 /// Lets a simulation answer probes in place of the network. Until it sets its machines, probes use real sockets.
@@ -27,6 +28,7 @@ impl Imitation {
         self.0.get_or_init(|| machines);
     }
 
+    /// Returns the simulated result, or `None` if no simulation has started.
     pub(super) fn probe(
         &self,
         proxy: &MonitoredProxy,

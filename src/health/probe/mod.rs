@@ -1,6 +1,7 @@
 //! Sends one probe: a fresh connection through the proxy, one request, and checks of the response.
 //!
-//! Nothing is reused for the next probe, neither a connection nor a TLS session.
+//! The *target* is the server that a probe requests. An *echo target* is one of ours, and answers with the exit IP that it has
+//! seen. Nothing is reused for the next probe, neither a connection nor a TLS session.
 
 mod assertions;
 mod connection;
@@ -39,7 +40,7 @@ use super::types::MonitoredProxy;
 pub(crate) struct Prober {
     tls_to_targets: TlsConnector,
     tls_to_proxies: TlsConnector,
-    /// For hosts that users name.
+    /// The addresses that may be dialled if a user has named the host.
     allowed_addresses: AllowedAddresses,
     assertions: Arc<Assertions>,
     clock: Arc<dyn Clock>,
@@ -99,10 +100,8 @@ impl Prober {
             .as_ref()
             .map(|echo| echo.urls.as_slice());
         let expects = |about: fn(&Expectations) -> bool| check.expect.as_ref().is_some_and(about);
-        if !check.has_custom_probe_urls()
-            && !expects(Expectations::includes_body)
-            && let Some(echo) = echo
-        {
+        let needs_own_urls = check.has_custom_probe_urls() || expects(Expectations::includes_body);
+        if !needs_own_urls && let Some(echo) = echo {
             return Ok(echo.to_vec());
         }
         let mut urls = Vec::new();
@@ -225,7 +224,7 @@ impl Prober {
             .verify(nonce.as_deref(), &check, url, response)
     }
 
-    /// Only echo targets get a nonce.
+    /// Returns a random value that an echo target must sign, so that its answer cannot be replayed. Other targets get none.
     fn create_nonce(&self, url: &Url) -> Option<String> {
         let echo = self.assertions.echo.as_ref()?;
         if !echo.urls.contains(url) {
@@ -251,6 +250,7 @@ impl Prober {
         self.get(Box::new(stream), &target, None).await
     }
 
+    /// Requests `url` on a connection to the proxy. An HTTP proxy forwards plain HTTP, and everything else needs a tunnel.
     async fn request_through(
         &self,
         stream: LimitedStream,

@@ -3,36 +3,34 @@
 use std::net::Ipv4Addr;
 
 use super::{
-    Args, Harness, MonitoredProxy, fake_proxies, http_endpoint, proxy, proxy_with_url, until,
+    Args, CAPACITY, Harness, MonitoredProxy, fake_proxies, http_endpoint, proxy, proxy_with_url,
 };
 
 /// Otherwise a user could read from the cluster network: the condition Healthy shows whether a
 /// response has the expected body.
 #[tokio::test]
 async fn a_private_address_from_a_user_is_not_probed() {
-    let mut harness = Harness::with(16, Args::default()).await;
+    let mut harness = Harness::with(CAPACITY, Args::default()).await;
     let (address, mut connections) = fake_proxies::hanging().await;
     for host in ["127.0.0.1", "localhost", "0.0.0.0", "::ffff:127.0.0.1"] {
         let mut endpoint = http_endpoint(address);
         endpoint.host = host.into();
         let verdict = harness.first_verdict(proxy(host, endpoint)).await;
+        assert_eq!(verdict.healthy, Some(false), "{host}: {}", verdict.message);
         assert_eq!(
-            (verdict.healthy, verdict.reason.as_str()),
-            (Some(false), "AddressNotAllowed"),
+            verdict.reason, "AddressNotAllowed",
             "{host}: {}",
             verdict.message
         );
         assert!(verdict.message.contains("--allow-proxy-cidrs"));
-        harness.engine.remove(host);
-        harness.proxy_count -= 1;
-        until(async || harness.clock.sleepers() == 0).await;
+        harness.remove(host).await;
     }
     assert!(connections.try_recv().is_err(), "nobody connected");
 }
 
 #[tokio::test]
 async fn a_probe_url_with_a_private_address_is_not_requested_directly() {
-    let mut harness = Harness::with(16, Args::default()).await;
+    let mut harness = Harness::with(CAPACITY, Args::default()).await;
     let (private, mut connections) = fake_proxies::hanging().await;
     let refusing = http_endpoint(fake_proxies::responding("HTTP/1.1 403 Forbidden\r\n\r\n").await);
     let proxy = MonitoredProxy {
@@ -50,7 +48,7 @@ async fn a_probe_url_with_a_private_address_is_not_requested_directly() {
 
 #[tokio::test]
 async fn addresses_from_a_provider_and_of_the_echo_server_are_always_allowed() {
-    let mut harness = Harness::with(16, Args::default()).await;
+    let mut harness = Harness::with(CAPACITY, Args::default()).await;
     let managed = MonitoredProxy {
         managed: true,
         ..proxy(

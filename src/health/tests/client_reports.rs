@@ -1,4 +1,4 @@
-//! Client reports while probes fail.
+//! Tests when the successful traffic that clients report keeps a proxy healthy although its probes fail.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use runtime_kit::Clock;
 use super::{Harness, ZONE, auth, credentials, expecting, proxy, proxy_with_url, until};
 use crate::health::{BindingsByProxy, ClientReports, HealthVerdict, MonitoredProxy};
 
+/// Stands in for the lease API, from which the engine reads what clients have reported.
 #[derive(Default)]
 pub(super) struct FakeReports {
     last_success: Mutex<Option<Timestamp>>,
-    /// These proxies have a time of their own.
+    /// The last success of single proxies, which counts instead of `last_success`.
     pub(super) by_uid: Mutex<HashMap<String, Timestamp>>,
     pub(super) errors: Mutex<HashMap<String, i64>>,
     reads: Mutex<usize>,
@@ -100,16 +101,14 @@ async fn recent_reports_keep_a_proxy_healthy_whose_probes_fail() {
     harness.fail_next_probe().await;
     harness.next_change().await;
     let kept = harness.verdict();
-    assert_eq!(
-        (kept.healthy, kept.reason.as_str()),
-        (Some(true), "TrafficReported")
-    );
-    assert!(
-        kept.message.contains("clients report successful traffic")
-            && kept.message.contains("nothing listens on the proxy's port"),
-        "{}",
-        kept.message
-    );
+    assert_eq!(kept.healthy, Some(true));
+    assert_eq!(kept.reason, "TrafficReported");
+    for part in [
+        "clients report successful traffic",
+        "nothing listens on the proxy's port",
+    ] {
+        assert!(kept.message.contains(part), "{}", kept.message);
+    }
     for reads in 2..5 {
         harness.report_success();
         harness.fail_next_probe().await;
@@ -125,10 +124,8 @@ async fn recent_reports_keep_a_proxy_healthy_whose_probes_fail() {
     harness.probe_again().await;
     harness.next_change().await;
     let verdict = harness.verdict();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(true), "ProbeSucceeded")
-    );
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.reason, "ProbeSucceeded");
 }
 
 #[tokio::test]
@@ -143,10 +140,8 @@ async fn without_recent_reports_the_proxy_becomes_unhealthy() {
     harness.fail_next_probe().await;
     harness.next_change().await;
     let verdict = harness.verdict();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(false), "ConnectionRefused")
-    );
+    assert_eq!(verdict.healthy, Some(false));
+    assert_eq!(verdict.reason, "ConnectionRefused");
 }
 
 #[tokio::test]
@@ -186,10 +181,8 @@ async fn reports_outweigh_failed_probes_for_a_limited_time() {
     harness.report_success();
     harness.fail_next_probe().await;
     let verdict = harness.verdict();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(false), "ConnectionRefused")
-    );
+    assert_eq!(verdict.healthy, Some(false));
+    assert_eq!(verdict.reason, "ConnectionRefused");
 }
 
 #[tokio::test]
@@ -258,9 +251,7 @@ async fn reports_outweigh_a_target_that_blocks_the_exit_ip() {
         .await;
     let banned = super::fake_proxies::responding("HTTP/1.1 403 Forbidden\r\n\r\n").await;
     let healthy = harness.verdict();
-    harness.engine.remove("one");
-    until(async || harness.clock.sleepers() == 0).await;
-    harness.proxy_count = 0;
+    harness.remove("one").await;
     let mut failing = proxy_with_url("one", super::http_endpoint(banned), &url);
     failing.initial_verdict = Some(healthy);
     harness.add(failing).await;
@@ -268,9 +259,7 @@ async fn reports_outweigh_a_target_that_blocks_the_exit_ip() {
     harness.fail_next_probe().await;
     harness.next_change().await;
     let verdict = harness.verdict();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(true), "TrafficReported")
-    );
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.reason, "TrafficReported");
     assert!(verdict.message.contains("403"), "{}", verdict.message);
 }

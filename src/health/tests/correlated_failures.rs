@@ -1,4 +1,5 @@
-//! Failures that the target or the vendor causes, not the proxy.
+//! Tests failures that the probe's target or the vendor causes, not the proxy. The verdict calls such a failure *correlated*,
+//! which means that replacing the proxy would not help.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -44,10 +45,8 @@ async fn a_failure_that_happens_only_through_the_proxy_is_not_correlated() {
     let verdict = harness
         .first_verdict(proxy_with_url("one", endpoint, &url))
         .await;
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(false), "UnexpectedStatus")
-    );
+    assert_eq!(verdict.healthy, Some(false));
+    assert_eq!(verdict.reason, "UnexpectedStatus");
     assert_eq!(correlated_reason(&verdict), None);
 }
 
@@ -143,22 +142,26 @@ async fn failures_of_most_proxies_with_one_secret_are_correlated() {
     let endpoint = harness
         .create_instance("locked", Some(auth("s3cret")), Behaviour::Normal)
         .await;
-    let of = |uid: &str, password: &str, secret: &str| {
+    let proxy_with_secret = |uid: &str, password: &str, secret: &str| {
         let mut proxy = proxy(uid, endpoint.clone());
         proxy.credentials = Some(credentials(password));
         proxy.credentials_secret = Some(secret.into());
         proxy
     };
-    let good = harness.first_verdict(of("good", "s3cret", "vendor")).await;
+    let good = harness
+        .first_verdict(proxy_with_secret("good", "s3cret", "vendor"))
+        .await;
     assert_eq!(good.healthy, Some(true));
     for (uid, secret, correlated) in [
         ("a", "vendor", None),
-        // Two of three.
+        // Now two of the three proxies with this Secret fail.
         ("b", "vendor", Some("VendorFailing")),
         ("c", "vendor", Some("VendorFailing")),
         ("other", "another", None),
     ] {
-        let verdict = harness.first_verdict(of(uid, "wrong", secret)).await;
+        let verdict = harness
+            .first_verdict(proxy_with_secret(uid, "wrong", secret))
+            .await;
         assert_eq!(verdict.reason, "ProxyAuthFailed", "{uid}");
         assert_eq!(correlated_reason(&verdict), correlated, "{uid}");
     }

@@ -1,4 +1,4 @@
-//! Downloads from URLs that users chose.
+//! Tests downloads from URLs that users chose. `hunter2` stands for a secret, which no error and no other server may see.
 
 use std::net::SocketAddr;
 
@@ -24,6 +24,7 @@ async fn serve(ip: &str, response: &str) -> (SocketAddr, UnboundedReceiver<Strin
         while let Ok((stream, _)) = listener.accept().await {
             let mut stream = BufReader::new(stream);
             let mut head = String::new();
+            // The head ends with an empty line, which has only the two bytes of its line break.
             while stream.read_line(&mut head).await.unwrap_or(0) > 2 {}
             if head.starts_with("GET /list") {
                 record.send(head).ok();
@@ -106,10 +107,8 @@ async fn only_a_complete_response_counts() {
             .await
             .unwrap_err()
             .to_string();
-        assert!(
-            error.contains(cause) && !error.contains("hunter2"),
-            "{error}"
-        );
+        assert!(error.contains(cause), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
     }
 }
 

@@ -1,4 +1,7 @@
-//! When the engine probes, and which changes it publishes.
+//! Tests when the engine probes, and which changes of a verdict (whether a proxy is healthy, and why) it publishes.
+//!
+//! The engine's clock moves only when a test advances it. `sleepers` counts the tasks that wait on it: one for each proxy that
+//! waits for its next probe, or for the timeout of a running one. Probes come every 30 seconds, and time out after 5.
 
 use std::time::Duration;
 
@@ -17,10 +20,8 @@ async fn a_proxy_is_undecided_before_its_first_probe() {
     let (address, _connections) = fake_proxies::hanging().await;
     harness.engine.upsert(proxy("new", http_endpoint(address)));
     let verdict = harness.engine.verdict("new").unwrap();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (None, "ProbePending")
-    );
+    assert_eq!(verdict.healthy, None);
+    assert_eq!(verdict.reason, "ProbePending");
     assert_eq!(harness.engine.verdict("another"), None);
 }
 
@@ -41,11 +42,12 @@ async fn proxies_that_hang_do_not_delay_others() {
     harness.clock.advance(Duration::from_secs(1));
     assert_eq!(harness.next_change().await, "good", "the others still hang");
     let message = harness.engine.verdict("good").unwrap().message;
-    let spec = HealthCheck::default().probe_url;
     assert!(
-        message.starts_with("a probe of https://127.0.0.1:") && !message.contains(&spec),
+        message.starts_with("a probe of https://127.0.0.1:"),
         "the echo target was probed: {message}"
     );
+    let default_url = HealthCheck::default().probe_url;
+    assert!(!message.contains(&default_url), "{message}");
 }
 
 #[tokio::test]
@@ -210,10 +212,8 @@ async fn after_a_restart_the_verdict_stays_until_the_failure_threshold() {
     harness.probe_again().await;
     harness.next_change().await;
     let verdict = harness.engine.verdict("one").unwrap();
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(false), "ConnectionRefused")
-    );
+    assert_eq!(verdict.healthy, Some(false));
+    assert_eq!(verdict.reason, "ConnectionRefused");
     assert_eq!(
         verdict.exit_ip.as_deref(),
         Some("192.0.2.1"),
@@ -272,7 +272,8 @@ async fn a_removed_proxy_is_no_longer_probed_and_has_no_metrics() {
     // Three are its own, and four are those of the Proxies without a pool.
     assert_eq!(series(&harness), 7);
     harness.engine.remove("one");
-    assert_eq!((harness.engine.verdict("one"), series(&harness)), (None, 0));
+    assert_eq!(harness.engine.verdict("one"), None);
+    assert_eq!(series(&harness), 0);
     until(async || harness.clock.sleepers() == 0).await;
 }
 
@@ -317,7 +318,7 @@ async fn a_flapping_verdict_is_published_once_a_minute() {
         }
     }
     assert!(harness.engine.verdict("one").unwrap().flapping);
-    // Six until it counts as flapping, then one a minute for at least 240 seconds.
+    // Six changes are published before the proxy counts as flapping, and then one in each minute.
     let minutes = usize::try_from(harness.clock.elapsed().as_secs() / 60).unwrap();
     assert!(published <= 6 + minutes, "{published} in {minutes} minutes");
     assert!(published > 6, "{published}");
@@ -389,7 +390,11 @@ async fn probes_of_a_thousand_proxies_start_in_time_while_most_hang() {
     while connections.try_recv().is_ok() {
         hung += 1;
     }
-    assert!(hung > 2 * 800, "each was probed several times: {hung}");
+    let hanging_proxies = PROXIES * 4 / 5;
+    assert!(
+        hung > 2 * hanging_proxies,
+        "each was probed several times: {hung}"
+    );
     let (total, in_time) = harness.started_probes_within(30.0);
     assert!(total >= 3 * 1000, "{total}");
     assert!(in_time * 100 >= total * 99, "{in_time} of {total}");

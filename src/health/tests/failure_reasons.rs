@@ -1,4 +1,6 @@
-//! The reason of the verdict for each kind of working and failing proxy.
+//! Tests the reason that the Healthy condition gets for each kind of working and failing proxy.
+//!
+//! Unless a proxy has a URL of its own, its probes request the echo server, which answers with the signed exit IP.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -22,10 +24,8 @@ async fn a_working_proxy_is_healthy_and_has_an_exit_ip() {
     let mut good = proxy("good", endpoint.clone());
     good.credentials = Some(credentials("s3cret"));
     let verdict = harness.first_verdict(good).await;
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(true), "ProbeSucceeded")
-    );
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.reason, "ProbeSucceeded");
     assert_eq!(verdict.exit_ip, Some(endpoint.host));
     assert!(verdict.latency.is_some());
 }
@@ -40,7 +40,8 @@ async fn a_proxy_with_its_own_probe_urls_has_no_exit_ip() {
     let verdict = harness
         .first_verdict(proxy_with_url("good", endpoint, &url))
         .await;
-    assert_eq!((verdict.healthy, verdict.exit_ip), (Some(true), None));
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.exit_ip, None);
 }
 
 #[tokio::test]
@@ -69,6 +70,7 @@ async fn each_kind_of_failure_has_its_reason() {
     let https = "https://target.test/";
     let files = tempfile::tempdir().unwrap();
 
+    // These are instances of the mock cloud.
     let portal = harness
         .create_instance("portal", None, Behaviour::CaptivePortal)
         .await;
@@ -82,6 +84,8 @@ async fn each_kind_of_failure_has_its_reason() {
     let good = harness
         .create_instance("good", None, Behaviour::Normal)
         .await;
+
+    // These proxies do not deliver the target's response.
     let intercepting = http_endpoint(fake_proxies::intercepting(files.path()).await);
     let closing = http_endpoint(fake_proxies::responding("").await);
     let no_http = http_endpoint(fake_proxies::responding("SSH-2.0-OpenSSH_9.2\r\n\r\n").await);
@@ -98,6 +102,8 @@ async fn each_kind_of_failure_has_its_reason() {
     let injecting =
         fake_proxies::responding("HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\nhello<script>");
     let injecting = http_endpoint(injecting.await);
+
+    // These proxies hide or misstate their exit.
     let own_exit = fake_proxies::forwarding(None, Ipv4Addr::LOCALHOST.into()).await;
     let signature = "00".repeat(32);
     let forging = fake_proxies::impersonating_echo(
@@ -109,6 +115,8 @@ async fn each_kind_of_failure_has_its_reason() {
     let forging = http_endpoint(forging.await);
     let replaying =
         fake_proxies::impersonating_echo(harness.files.path(), harness.sign_echo_response()).await;
+
+    // These proxies have the wrong certificate, or none.
     let https_endpoint = |address| Endpoint {
         scheme: Scheme::Https,
         ..http_endpoint(address)
@@ -119,11 +127,10 @@ async fn each_kind_of_failure_has_its_reason() {
         https_endpoint(fake_proxies::forwarding_with_tls(harness.files.path()).await);
     let proxies = harness.files.path().join(PROXY_CERTIFICATES);
     let proxy_authority = http_endpoint(fake_proxies::intercepting(&proxies).await);
-    let plain = https_endpoint(
-        fake_proxies::stalling(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-            .await
-            .0,
-    );
+    let (without_tls, _) = fake_proxies::stalling(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
+    let without_tls = https_endpoint(without_tls);
+
+    // In SOCKS5 (RFC 1928), the method 0xff means "no acceptable method", and the reply 2 "not allowed".
     let socks = |address: SocketAddr| Endpoint {
         scheme: Scheme::Socks5,
         ..http_endpoint(address)
@@ -131,6 +138,8 @@ async fn each_kind_of_failure_has_its_reason() {
     let socks_methods = socks(fake_proxies::socks5_responding(&[5, 0xff], &[]).await);
     let socks_refusing = socks(fake_proxies::socks5_responding(&[5, 0], &[5, 2, 0, 1]).await);
     let not_socks = socks(fake_proxies::socks5_responding(b"HTTP/1.1 400 Bad", &[]).await);
+
+    // These health checks or logins do not fit their proxies.
     let mut hashed = proxy_with_url(
         "injecting-hash",
         injecting.clone(),
@@ -213,7 +222,7 @@ async fn each_kind_of_failure_has_its_reason() {
             "ProxyTLSFailed",
         ),
         (proxy("proxy-authority", proxy_authority), "TLSIntercepted"),
-        (proxy("no-tls", plain), "ProxyTLSFailed"),
+        (proxy("no-tls", without_tls), "ProxyTLSFailed"),
         (proxy("socks-methods", socks_methods), "ProxyAuthFailed"),
         (proxy("socks-refusing", socks_refusing), "TargetUnreachable"),
         (proxy("not-socks", not_socks), "UnexpectedContent"),
@@ -226,10 +235,10 @@ async fn each_kind_of_failure_has_its_reason() {
         let verdict = harness.first_verdict(proxy).await;
         assert_eq!(verdict.healthy, Some(false), "{uid}");
         assert_eq!(verdict.reason, reason, "{uid}: {}", verdict.message);
-        assert!(!verdict.message.contains("s3cret") && !verdict.message.contains("n0t-it"));
-        harness.engine.remove(&uid);
-        harness.proxy_count -= 1;
-        until(async || harness.clock.sleepers() == 0).await;
+        for password in ["s3cret", "n0t-it"] {
+            assert!(!verdict.message.contains(password));
+        }
+        harness.remove(&uid).await;
     }
 }
 
@@ -288,10 +297,8 @@ async fn socks5_endpoints_are_probed_with_their_credentials() {
     let mut good = proxy("good", endpoint.clone());
     good.credentials = Some(credentials("s3cret"));
     let verdict = harness.first_verdict(good).await;
-    assert_eq!(
-        (verdict.healthy, verdict.exit_ip.as_deref()),
-        (Some(true), Some(fake_proxies::EXIT_IP.to_string().as_str()))
-    );
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.exit_ip, Some(fake_proxies::EXIT_IP.to_string()));
     let mut bad = proxy("bad", endpoint);
     bad.credentials = Some(credentials("wrong"));
     assert_eq!(harness.first_verdict(bad).await.reason, "ProxyAuthFailed");
@@ -305,12 +312,8 @@ async fn an_https_proxy_with_a_trusted_certificate_is_healthy() {
     );
     endpoint.scheme = Scheme::Https;
     let verdict = harness.first_verdict(proxy("tls", endpoint)).await;
-    assert_eq!(
-        (verdict.healthy, verdict.exit_ip),
-        (Some(true), Some(fake_proxies::EXIT_IP.to_string())),
-        "{}",
-        verdict.message
-    );
+    assert_eq!(verdict.healthy, Some(true), "{}", verdict.message);
+    assert_eq!(verdict.exit_ip, Some(fake_proxies::EXIT_IP.to_string()));
 }
 
 #[tokio::test]
@@ -339,10 +342,8 @@ async fn an_open_port_is_not_enough() {
     let mut harness = Harness::new().await;
     let endpoint = http_endpoint(fake_proxies::responding("").await);
     let verdict = harness.first_verdict(proxy("accepts", endpoint)).await;
-    assert_eq!(
-        (verdict.healthy, verdict.reason.as_str()),
-        (Some(false), "ConnectAborted")
-    );
+    assert_eq!(verdict.healthy, Some(false));
+    assert_eq!(verdict.reason, "ConnectAborted");
 }
 
 #[tokio::test]

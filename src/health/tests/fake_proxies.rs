@@ -249,22 +249,29 @@ pub(super) async fn intercepting(files: &Path) -> SocketAddr {
 /// The exit IP of some of these proxies. It differs from the operator's own address.
 pub(super) const EXIT_IP: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 
-/// A working SOCKS5 proxy. Connects to targets from [`EXIT_IP`].
+/// A working SOCKS5 proxy (RFC 1928 and 1929). Connects to targets from [`EXIT_IP`].
 pub(super) async fn socks5(password: &'static str) -> SocketAddr {
+    const LOGIN_ACCEPTED: [u8; 2] = [1, 0];
+    const LOGIN_REFUSED: [u8; 2] = [1, 1];
+    const CONNECTED: [u8; 10] = [5, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     let (address, _) = proxy(move |mut stream| async move {
         let mut greeting = [0; 4];
         stream.read_exact(&mut greeting).await?;
+        // The client offers two methods, none (0) and a password (2), and the proxy chooses the password.
         assert_eq!(greeting, [5, 2, 0, 2]);
         stream.write_all(&[5, 2]).await?;
-        let username = read_field(&mut stream, true).await?;
-        let received = read_field(&mut stream, false).await?;
+        let login_version = stream.read_u8().await?;
+        assert_eq!(login_version, 1);
+        let username = read_field(&mut stream).await?;
+        let received = read_field(&mut stream).await?;
         assert_eq!(username, b"crawler");
         if received != password.as_bytes() {
-            return stream.write_all(&[1, 1]).await;
+            return stream.write_all(&LOGIN_REFUSED).await;
         }
-        stream.write_all(&[1, 0]).await?;
+        stream.write_all(&LOGIN_ACCEPTED).await?;
         let mut request = [0; 10];
         stream.read_exact(&mut request).await?;
+        // This is a CONNECT to an IPv4 address and a port.
         let [5, 1, 0, 1, a, b, c, d, high, low] = request else {
             panic!("{request:?}")
         };
@@ -272,7 +279,7 @@ pub(super) async fn socks5(password: &'static str) -> SocketAddr {
         let socket = TcpSocket::new_v4()?;
         socket.bind(SocketAddr::from((EXIT_IP, 0)))?;
         let mut upstream = socket.connect(target).await?;
-        stream.write_all(&[5, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await?;
+        stream.write_all(&CONNECTED).await?;
         tokio::io::copy_bidirectional(&mut stream, &mut upstream)
             .await
             .map(drop)
@@ -281,10 +288,8 @@ pub(super) async fn socks5(password: &'static str) -> SocketAddr {
     address
 }
 
-async fn read_field(stream: &mut TcpStream, has_version: bool) -> std::io::Result<Vec<u8>> {
-    if has_version {
-        assert_eq!(stream.read_u8().await?, 1);
-    }
+/// Reads a length of one byte, and then that number of bytes.
+async fn read_field(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     let length = stream.read_u8().await?;
     let mut bytes = vec![0; usize::from(length)];
     stream.read_exact(&mut bytes).await?;

@@ -69,7 +69,8 @@ async fn the_exit_of_a_rotating_gateway_is_not_published() {
             ..proxy("one", http_endpoint(gateway))
         })
         .await;
-    assert_eq!((verdict.healthy, verdict.exit_ip), (Some(true), None));
+    assert_eq!(verdict.healthy, Some(true));
+    assert_eq!(verdict.exit_ip, None);
 }
 
 #[test]
@@ -87,5 +88,6 @@ fn probes_use_the_password_template() {
     };
     let url = "https://example.com/".parse().unwrap();
     let sent = gateway.probe_credentials(&url).unwrap();
-    assert_eq!((&*sent.username, &*sent.password), ("me", "secret_s-7777"));
+    assert_eq!(&*sent.username, "me");
+    assert_eq!(&*sent.password, "secret_s-7777");
 }

@@ -1,4 +1,4 @@
-//! How often the latencies of a large fleet are written.
+//! Tests that new latencies of a large fleet are published a few at a time, because each one writes the status of a Proxy.
 
 use crawl_api::conditions::REASON_PROBE_SUCCEEDED;
 use jiff::Timestamp;
@@ -32,7 +32,9 @@ fn succeeded(latency: Duration, monotonic: Duration) -> FinishedProbe {
 
 #[test]
 fn when_a_whole_fleet_slows_down_its_latencies_are_written_in_turn() {
-    let metrics = Metrics::register(&Registry::new(), SystemClock::shared(), false).unwrap();
+    let per_proxy_series = false;
+    let metrics =
+        Metrics::register(&Registry::new(), SystemClock::shared(), per_proxy_series).unwrap();
     let (changes, _changed) = tokio::sync::mpsc::channel(100_000);
     let fleet = MonitoredProxies::new(changes, metrics);
     let endpoint = http_endpoint(SocketAddr::from((Ipv4Addr::LOCALHOST, 3128)));
@@ -43,17 +45,24 @@ fn when_a_whole_fleet_slows_down_its_latencies_are_written_in_turn() {
     let fast = Duration::from_millis(100);
     // Probes all proxies once, and returns how many of them still show the first latency.
     let probe_all = |round: u32, latency| {
-        let is_unchanged = |number: &u32| {
+        let revision = 0;
+        let mut unchanged = 0_usize;
+        for number in 0..PROXIES {
             let uid = number.to_string();
-            let at = INTERVAL * round + INTERVAL * *number / PROXIES;
-            fleet.record(&uid, 0, succeeded(latency, at));
-            fleet.publish(&uid, at);
-            fleet.published_verdict(&uid).unwrap().latency == Some(fast)
-        };
-        (0..PROXIES).filter(is_unchanged).count()
+            let now = INTERVAL * round + INTERVAL * number / PROXIES;
+            fleet.record(&uid, revision, succeeded(latency, now));
+            fleet.publish(&uid, now);
+            if fleet.published_verdict(&uid).unwrap().latency == Some(fast) {
+                unchanged += 1;
+            }
+        }
+        unchanged
     };
     assert_eq!(probe_all(0, fast), 1_000);
-    let unchanged: Vec<_> = (1..60).map(|round| probe_all(round, fast * 10)).collect();
+    let mut unchanged = Vec::new();
+    for round in 1..60 {
+        unchanged.push(probe_all(round, fast * 10));
+    }
     // After two and a half minutes, a burst of 100 and about two in each second have been written.
     assert!((600..800).contains(&unchanged[3]), "{unchanged:?}");
     assert_eq!(unchanged.last(), Some(&0), "{unchanged:?}");

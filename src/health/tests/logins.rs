@@ -1,4 +1,8 @@
 //! Tests how the engine keeps a machine's list of logins up to date. The machine is one of the mock cloud.
+//!
+//! With `auth.perLease`, each use of a proxy by a lease is a *binding*. It has a growing number, its *token*, from which its login
+//! is derived. The list names the highest token so far and the live ones. The machine accepts the live tokens and those that are
+//! newer than its list, and answers the others with 407.
 
 use crawl_api::logins::{Bindings, SigningKey};
 use mock_cloud::model::LeaseKey;
@@ -50,6 +54,7 @@ impl Harness {
         http_endpoint(SocketAddr::from((instance.ip.unwrap(), instance.port)))
     }
 
+    /// Lets the lease API say that the proxy has given out the tokens up to `last_token`, and which of them are `live`.
     fn set_bindings(&self, uid: &str, last_token: i64, live: &[i64]) {
         let bindings = Bindings::new(last_token, live.to_vec());
         *self.reports.bindings.lock() = Some([(uid.to_owned(), bindings)].into());
@@ -65,7 +70,9 @@ impl Harness {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let head = fake_proxies::read_head(&mut stream).await.unwrap();
-        String::from_utf8_lossy(&head[9..12]).parse().unwrap()
+        let head = String::from_utf8_lossy(&head);
+        let status = head.split(' ').nth(1).unwrap();
+        status.parse().unwrap()
     }
 
     /// Lets time pass until the condition holds.
@@ -82,6 +89,7 @@ impl Harness {
             .await;
     }
 
+    /// Waits until the proxy is healthy, and its list is outdated for the `wanted` reason, or up to date for `None`.
     async fn wait_for_outdated(&self, uid: &str, wanted: Option<&str>) {
         self.run_until(async || {
             let verdict = self.engine.verdict(uid).unwrap();

@@ -1,5 +1,8 @@
 //! Tests of the engine with real connections: to proxies of the mock cloud, to fake proxies that
-//! break rules, and to the echo server. The engine's clock advances only when a test advances it.
+//! break rules, and to the echo server, which tells a probe its exit IP. This file has their harness.
+//!
+//! The engine's clock advances only when a test advances it. Each proxy's probe loop sleeps on that clock, so the tests
+//! count the clock's sleepers to know that the loops are waiting.
 
 mod allowed_addresses;
 mod client_reports;
@@ -38,9 +41,12 @@ use crawl_api::proxy_credentials::Credentials;
 /// The time limit of a wait. Only a failing test reaches it.
 const DEADLINE: Duration = Duration::from_secs(20);
 const ZONE: &str = "mock-a";
+/// The number of changed verdicts for which the engine's channel has room, unless a test sets another.
+const CAPACITY: usize = 16;
 /// Directory within [`Harness::files`] with the certificates that proxies use.
 const PROXY_CERTIFICATES: &str = "proxies";
 
+/// A running engine, with a mock cloud and an echo server for it to probe.
 struct Harness {
     cloud: mock_cloud::Running,
     echo: SocketAddr,
@@ -49,6 +55,7 @@ struct Harness {
     engine: Engine,
     changes: VerdictChanges,
     reports: Arc<FakeReports>,
+    /// The number of probe loops that [`Self::add`] waits for.
     proxy_count: usize,
     _stop: DropGuard,
     files: tempfile::TempDir,
@@ -56,7 +63,7 @@ struct Harness {
 
 impl Harness {
     async fn new() -> Self {
-        Self::with_capacity(16).await
+        Self::with_capacity(CAPACITY).await
     }
 
     async fn with_capacity(capacity: usize) -> Self {
@@ -71,7 +78,7 @@ impl Harness {
         runtime_kit::tls::install_default_provider();
         let files = tempfile::tempdir().unwrap();
         let stop = CancellationToken::new();
-        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let names = ["localhost".to_owned(), "127.0.0.1".to_owned()];
         let echo_args = echo::Args {
             listen: SocketAddr::from((listen, 0)),
@@ -95,7 +102,7 @@ impl Harness {
             delete_delay: Some(Duration::ZERO),
             ..mock_cloud::Config::default()
         };
-        let cloud = mock_cloud::start(instances, any, SystemClock::shared())
+        let cloud = mock_cloud::start(instances, any_port, SystemClock::shared())
             .await
             .unwrap();
 
@@ -169,6 +176,14 @@ impl Harness {
         until(async || clock.sleepers() >= *proxy_count).await;
     }
 
+    /// Removes the only proxy, and waits until its probe loop has ended.
+    async fn remove(&mut self, uid: &str) {
+        self.engine.remove(uid);
+        self.proxy_count -= 1;
+        let clock = &self.clock;
+        until(async || clock.sleepers() == 0).await;
+    }
+
     /// Adds a proxy and returns the verdict after its first probe.
     async fn first_verdict(&mut self, proxy: MonitoredProxy) -> HealthVerdict {
         let uid = proxy.uid.clone();
@@ -213,19 +228,25 @@ impl Harness {
     async fn wait_until_idle(&self) {
         // Counting the started probes gathers the metrics of every proxy, so it is done only once
         // the sleepers have settled.
-        let mut started = None;
-        let mut sleepers = None;
-        let mut unchanged = 0;
+        let mut previous_starts = None;
+        let mut previous_sleepers = None;
+        let mut polls_without_change = 0;
         until(async || {
-            let seen = Some(self.clock.sleepers());
-            let same = std::mem::replace(&mut sleepers, seen) == seen;
-            unchanged = if same { unchanged + 1 } else { 0 };
-            if unchanged < 5 {
+            let sleepers = Some(self.clock.sleepers());
+            if sleepers == previous_sleepers {
+                polls_without_change += 1;
+            } else {
+                polls_without_change = 0;
+            }
+            previous_sleepers = sleepers;
+            if polls_without_change < 5 {
                 return false;
             }
-            unchanged = 0;
-            let seen = Some(self.started_probes());
-            std::mem::replace(&mut started, seen) == seen
+            polls_without_change = 0;
+            let starts = Some(self.started_probes());
+            let is_idle = starts == previous_starts;
+            previous_starts = starts;
+            is_idle
         })
         .await;
     }
@@ -237,7 +258,8 @@ impl Harness {
     }
 
     fn started_probes(&self) -> u64 {
-        self.started_probes_within(f64::INFINITY).0
+        let (total, _) = self.started_probes_within(f64::INFINITY);
+        total
     }
 
     fn ended_probes(&self) -> u64 {

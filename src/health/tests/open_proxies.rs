@@ -1,4 +1,4 @@
-//! Tests how the engine notices a proxy that needs no password.
+//! Tests how the engine notices an *open* proxy, which serves clients that send no password.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -6,7 +6,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::*;
 
-/// An HTTP proxy that answers in place of the target, and can be told to need a password.
+/// The switches of a fake proxy, which say how it treats requests without a password, and the number of such requests.
 #[derive(Default)]
 struct Gate {
     needs_password: AtomicBool,
@@ -15,6 +15,7 @@ struct Gate {
     anonymous_requests: AtomicUsize,
 }
 
+/// Starts an HTTP proxy that obeys `gate`, and answers in place of the target.
 async fn proxy_behind(gate: &Arc<Gate>) -> MonitoredProxy {
     let gate = Arc::clone(gate);
     let (address, _) = fake_proxies::proxy(move |mut stream| {
@@ -23,13 +24,16 @@ async fn proxy_behind(gate: &Arc<Gate>) -> MonitoredProxy {
             let head = String::from_utf8(fake_proxies::read_head(&mut stream).await?).unwrap();
             let is_anonymous = !head.contains("proxy-authorization");
             let is_refused = is_anonymous && gate.needs_password.load(Ordering::SeqCst);
-            gate.anonymous_requests
-                .fetch_add(is_anonymous.into(), Ordering::SeqCst);
+            if is_anonymous {
+                gate.anonymous_requests.fetch_add(1, Ordering::SeqCst);
+            }
             let has_fault = is_anonymous && gate.has_fault.load(Ordering::SeqCst);
-            let status = match (has_fault, is_refused) {
-                (true, _) => 502,
-                (false, true) => 407,
-                (false, false) => 204,
+            let status = if has_fault {
+                502
+            } else if is_refused {
+                407
+            } else {
+                204
             };
             let response = format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n");
             stream.write_all(response.as_bytes()).await

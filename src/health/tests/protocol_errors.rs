@@ -7,27 +7,22 @@ use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::proxy::Expectations;
 
 use super::{
-    Harness, MonitoredProxy, args, expecting, fake_proxies, http_endpoint, proxy, proxy_with_url,
-    until,
+    CAPACITY, Harness, MonitoredProxy, args, expecting, fake_proxies, http_endpoint, proxy,
+    proxy_with_url, until,
 };
 
 const PAGE: &str = "http://target.test/page";
 const HTTPS_PAGE: &str = "https://target.test/";
 
+/// Asserts that each proxy becomes unhealthy. A case has a description, the proxy, and the expected reason.
 async fn assert_reasons(cases: Vec<(&str, MonitoredProxy, &str)>) {
     let mut harness = Harness::new().await;
     for (what, proxy, reason) in cases {
         let uid = proxy.uid.clone();
         let verdict = harness.first_verdict(proxy).await;
-        assert_eq!(
-            (verdict.healthy, verdict.reason.as_str()),
-            (Some(false), reason),
-            "{what}: {}",
-            verdict.message
-        );
-        harness.engine.remove(&uid);
-        harness.proxy_count -= 1;
-        until(async || harness.clock.sleepers() == 0).await;
+        assert_eq!(verdict.healthy, Some(false), "{what}: {}", verdict.message);
+        assert_eq!(verdict.reason, reason, "{what}: {}", verdict.message);
+        harness.remove(&uid).await;
     }
 }
 
@@ -204,6 +199,7 @@ async fn a_trusted_certificate_of_another_host_is_an_interception() {
 #[tokio::test]
 async fn each_socks5_error_has_its_reason() {
     let mut cases = Vec::new();
+    // The bytes are the proxy's answers to the client's greeting and to its request, see RFC 1928.
     for (what, greeting, request, reason) in [
         (
             "SOCKS4",
@@ -325,18 +321,14 @@ async fn a_proxy_that_stops_in_the_middle_of_a_response_times_out() {
 #[ignore = "group: main; needs: ipv6"]
 async fn an_exit_ip_may_be_an_ipv6_address() {
     let localhost = IpAddr::from(Ipv6Addr::LOCALHOST);
-    let mut harness = Harness::with_echo_at(localhost, 16, args()).await;
+    let mut harness = Harness::with_echo_at(localhost, CAPACITY, args()).await;
     let endpoint = http_endpoint(fake_proxies::forwarding(None, localhost).await);
     let mut expected = proxy("expected", endpoint.clone());
     // Another notation of the address that the echo server reports.
     expected.health_check.expect = Some(expecting("0:0:0:0:0:0:0:1"));
     let verdict = harness.first_verdict(expected).await;
-    assert_eq!(
-        (verdict.healthy, verdict.exit_ip.as_deref()),
-        (Some(true), Some("::1")),
-        "{}",
-        verdict.message
-    );
+    assert_eq!(verdict.healthy, Some(true), "{}", verdict.message);
+    assert_eq!(verdict.exit_ip.as_deref(), Some("::1"));
     let mut elsewhere = proxy("elsewhere", endpoint);
     elsewhere.health_check.expect = Some(expecting("2001:db8::1"));
     assert_eq!(harness.first_verdict(elsewhere).await.reason, "WrongExitIP");

@@ -1,4 +1,7 @@
-//! A vendor that refuses probes, because an account is used up or has reached its limit on connections.
+//! Tests with a vendor that refuses probes, because an account is used up or has reached its limit on connections.
+//!
+//! A *line* is one proxy of the vendor's list. A *round* is one probe interval of 30 seconds, and three failed probes in a row
+//! make a line unhealthy.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +26,7 @@ struct Vendor {
     lines: Vec<MonitoredProxy>,
     /// A restart resets the count of ended probes, but not that of started ones.
     probes_before_restart: u64,
+    /// The status with which each line answers, by its UID.
     answers: Arc<Mutex<HashMap<&'static str, &'static str>>>,
 }
 
@@ -73,7 +77,7 @@ impl Vendor {
         self.settle().await;
     }
 
-    /// The engine keeps only what the status of a Proxy has.
+    /// Imitates a restart of the operator, after which the engine knows only the verdicts in the status of the Proxies.
     async fn restart(&mut self) {
         for line in &mut self.lines {
             line.initial_verdict = self.harness.engine.verdict(&line.uid);
@@ -84,6 +88,7 @@ impl Vendor {
         self.upsert().await;
     }
 
+    /// Waits until all probes have ended, and every line waits for its next one.
     async fn settle(&self) {
         let harness = &self.harness;
         harness.wait_until_idle().await;
@@ -102,7 +107,7 @@ impl Vendor {
         }
     }
 
-    /// The same while a crawl gets pages through the line `busy`.
+    /// Lets `count` probe intervals pass, in each of which a crawler reports successful traffic through the line `busy`.
     async fn rounds_with_traffic(&self, count: u32) {
         for _ in 0..count {
             let reported = self.harness.clock.now() + Duration::from_secs(25);
@@ -115,7 +120,7 @@ impl Vendor {
         }
     }
 
-    /// Healthy lines are then probed every ten intervals.
+    /// A vendor whose lines are probed only in every tenth round while they are healthy.
     async fn with_rare_probes() -> Self {
         let mut vendor = Self::new().await;
         for line in &mut vendor.lines {
@@ -126,6 +131,7 @@ impl Vendor {
         vendor
     }
 
+    /// Lets some rounds pass, and returns how many probes have started in them.
     async fn count_probes(&self, rounds: u32) -> u64 {
         let before = self.harness.started_probes();
         self.rounds(rounds).await;
@@ -137,7 +143,7 @@ impl Vendor {
         reports.errors.lock().insert(uid.into(), errors);
     }
 
-    fn answer(&self, status: &'static str) {
+    fn answer_all_with(&self, status: &'static str) {
         self.answers.lock().extend(LINES.map(|uid| (uid, status)));
     }
 
@@ -159,7 +165,7 @@ async fn a_refusal_is_quoted_once_and_ends_one_interval_after_a_top_up() {
     ] {
         let mut vendor = Vendor::new().await;
         vendor.rounds_with_traffic(1).await;
-        vendor.answer(status);
+        vendor.answer_all_with(status);
         vendor.rounds(3).await;
         assert!(vendor.healthy().is_empty());
         let refused = vendor.verdict("idle");
@@ -171,7 +177,7 @@ async fn a_refusal_is_quoted_once_and_ends_one_interval_after_a_top_up() {
 
         vendor.restart().await;
         vendor.rounds(1).await;
-        vendor.answer(WORKS);
+        vendor.answer_all_with(WORKS);
         vendor.rounds(1).await;
         assert_eq!(vendor.healthy(), LINES);
     }
@@ -181,7 +187,7 @@ async fn a_refusal_is_quoted_once_and_ends_one_interval_after_a_top_up() {
 async fn the_message_follows_an_answer_that_has_changed_for_good() {
     let vendor = Vendor::new().await;
     for status in [TOO_MANY, USED_UP] {
-        vendor.answer(status);
+        vendor.answer_all_with(status);
         vendor.rounds(3).await;
         assert!(vendor.verdict("idle").message.contains(status));
     }
@@ -190,7 +196,7 @@ async fn the_message_follows_an_answer_that_has_changed_for_good() {
 #[tokio::test]
 async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
     let mut vendor = Vendor::new().await;
-    vendor.answer("407 Proxy Authentication Required");
+    vendor.answer_all_with("407 Proxy Authentication Required");
     for line in &mut vendor.lines {
         line.credentials = Some(credentials("typo"));
     }
@@ -210,7 +216,7 @@ async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
 async fn a_limit_on_connections_makes_no_proxy_unhealthy_while_pages_arrive() {
     for status in [TOO_MANY, "429 Too Many Requests"] {
         let vendor = Vendor::new().await;
-        vendor.answer(status);
+        vendor.answer_all_with(status);
         // This is longer than unhealthyTimeoutSeconds.
         vendor.rounds_with_traffic(14).await;
         assert_eq!(vendor.healthy(), LINES);
@@ -223,7 +229,7 @@ async fn a_limit_on_connections_makes_no_proxy_unhealthy_while_pages_arrive() {
         vendor.rounds_with_traffic(1).await;
         assert_eq!(vendor.verdict("idle"), kept);
 
-        vendor.answer(status);
+        vendor.answer_all_with(status);
         vendor.rounds(2).await;
         assert!(vendor.healthy().is_empty(), "no pages arrive any more");
     }
@@ -237,7 +243,7 @@ async fn a_line_that_is_really_refused_becomes_unhealthy_while_others_carry_traf
         (TOO_MANY, "502 Bad Gateway"),
     ] {
         let vendor = Vendor::new().await;
-        vendor.answer(of_all);
+        vendor.answer_all_with(of_all);
         vendor.answers.lock().insert("other", of_other);
         vendor.rounds_with_traffic(3).await;
         assert_eq!(vendor.healthy(), ["busy", "idle"], "{of_other}");
@@ -262,7 +268,7 @@ async fn a_rarely_probed_line_fails_and_recovers_at_the_usual_interval() {
     vendor.report_errors("busy", 3);
     assert_eq!(vendor.count_probes(3).await, 3, "the others are spared");
     assert_eq!(vendor.healthy(), ["idle", "other"]);
-    vendor.answer(WORKS);
+    vendor.answer_all_with(WORKS);
     assert_eq!(vendor.count_probes(3).await, 1);
     assert_eq!(vendor.healthy(), LINES);
 }
@@ -279,7 +285,7 @@ async fn an_outage_is_found_in_lines_that_no_crawler_has_tried() {
     vendor.upsert().await;
     vendor.rounds(1).await;
     assert_eq!(vendor.verdict("untried").healthy, Some(true));
-    vendor.answer(USED_UP);
+    vendor.answer_all_with(USED_UP);
     for uid in LINES {
         vendor.report_errors(uid, 3);
     }
