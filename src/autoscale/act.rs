@@ -1,4 +1,8 @@
-//! Carries out the action of a pass.
+//! Carries out the action that `plan` has chosen for one reconcile, or *pass*, of an AutoScaler.
+//!
+//! It either creates or deletes a ScaleBinding, which reserves the workload for one AutoScaler, or it *evaluates*: it reads the
+//! metrics, lets the *engine* in `crates/scaling` decide, and writes the replicas. A *poll* is the regular evaluation, which reads
+//! all metrics. An *early* evaluation comes between two polls when a lease begins to wait, and can only add replicas.
 
 use std::time::Duration;
 
@@ -36,7 +40,7 @@ const QUIET_AFTER_NO_CHANGE: Duration = Duration::from_secs(1);
 /// The number of conflicts in a row after which the status shows that the replicas cannot be written.
 const MAX_CONFLICTS: u32 = 5;
 
-/// Returns what happened to the replicas, if a decision changes them.
+/// Carries out the action. Returns the result of writing the replicas, if a decision changes them.
 pub(super) async fn act(
     ctx: &Context,
     state: &State<'_>,
@@ -133,14 +137,15 @@ async fn evaluate(
         memory.histories.observe(&subject, &mut values, started);
     }
     let samples: Vec<_> = values.iter().map(|value| value.sample).collect();
-    // Polls are a full interval apart at their start. Dated later, a change could still count against the step of the next one.
-    let elapsed = ctx.clock.elapsed();
+    // The decision is dated at the start of this evaluation, because the starts of polls are a full interval apart. With a
+    // later date, this change could still count against the limit on steps in the next poll.
+    let decided_at = ctx.clock.elapsed();
     let wall = ctx.clock.now();
     let now = Now {
         monotonic: SignedDuration::try_from(started).unwrap_or(SignedDuration::MAX),
         clock_id: ctx.clock_id,
         wall: wall
-            .checked_sub(elapsed.saturating_sub(started))
+            .checked_sub(decided_at.saturating_sub(started))
             .unwrap_or(wall),
     };
     let engine_target = scaling::Target {
@@ -148,7 +153,8 @@ async fn evaluate(
         replicas: target.replicas,
     };
     // The load of a workload that is switched off says nothing about other days.
-    let forecasts = if target.replicas == 0 && policy.min_replicas > 0 {
+    let is_switched_off = target.replicas == 0 && policy.min_replicas > 0;
+    let forecasts = if is_switched_off {
         Vec::new()
     } else {
         let measured: Vec<_> = values.iter().map(MetricValue::measured_sample).collect();
@@ -175,7 +181,8 @@ async fn evaluate(
         decision,
     };
     ctx.metrics.count_evaluation(scaler, &evaluation);
-    let cause = log_decision(&subject, &evaluation, memory.evaluation.as_ref());
+    log_decision(&subject, &evaluation, memory.evaluation.as_ref());
+    let cause = describe_cause(scaler, &evaluation);
     let desired = if scaler.spec.dry_run {
         target.replicas
     } else {
@@ -197,16 +204,58 @@ async fn evaluate(
         memory.evaluate_early(started + poll_interval);
     }
 
-    let before = memory.engine.clone();
+    let change = ReplicaChange {
+        desired,
+        cause,
+        now,
+        started,
+        decided_at,
+    };
+    let written = write_replicas(ctx, scaler, target, memory, status, change).await?;
+    Ok(Some(written))
+}
+
+/// A decision to change the replicas.
+struct ReplicaChange {
+    desired: u32,
+    /// The values and the reason of the decision, in words.
+    cause: String,
+    /// The time of the decision, as the engine got it.
+    now: Now,
+    /// When the evaluation began, on the monotonic clock.
+    started: Duration,
+    /// When the metrics had been read, on the monotonic clock.
+    decided_at: Duration,
+}
+
+/// Notes a change in the AutoScaler's status, and then writes it to the workload. The engine forgets a change that has
+/// certainly not happened.
+async fn write_replicas(
+    ctx: &Context,
+    scaler: &AutoScaler,
+    target: &Target,
+    memory: &mut InMemoryState,
+    status: &mut StatusWriter<'_>,
+    change: ReplicaChange,
+) -> Result<Written, Error> {
+    let ReplicaChange {
+        desired,
+        cause,
+        now,
+        started,
+        decided_at,
+    } = change;
+    let engine_before = memory.engine.clone();
     memory.engine.record_write(&now, target.replicas, desired);
     // The API server refuses this if the AutoScaler has changed, for example because it was paused. And a successor
     // counts the change, even if this process does not survive it.
     if let Err(error) = status.write_changes(&memory.engine).await {
-        memory.engine = before;
+        memory.engine = engine_before;
         return Err(error);
     }
     let namespace = scaler.namespace().unwrap_or_default();
-    let written = if ctx.clock.elapsed().saturating_sub(elapsed) > WRITE_WITHIN {
+    let is_decision_too_old = ctx.clock.elapsed().saturating_sub(decided_at) > WRITE_WITHIN;
+    let written = if is_decision_too_old {
         Written::Changed
     } else {
         let target_ref = &scaler.spec.target_ref;
@@ -241,15 +290,15 @@ async fn evaluate(
         },
         Written::Changed => {
             ctx.metrics.count_conflict(scaler, WORKLOAD_CHANGED);
-            memory.engine = before;
+            memory.engine = engine_before;
             memory.next_evaluation = None;
         },
-        Written::Refused(_) => memory.engine = before,
+        Written::Refused(_) => memory.engine = engine_before,
         Written::Unknown(Obstacle { message: error, .. }) => {
             tracing::warn!(error, "it is unknown whether the replicas were changed");
         },
     }
-    Ok(Some(written))
+    Ok(written)
 }
 
 /// Remembers the result of a write of these replicas, for the status and to notice other writers.
@@ -294,20 +343,15 @@ fn waits_for_next_step(decision: &Decision) -> bool {
     })
 }
 
-/// Logs a decision if it differs from the last one. Returns its values and reasons in words.
-fn log_decision(
-    subject: &Subject<'_>,
-    evaluation: &Evaluation,
-    last: Option<&Evaluation>,
-) -> String {
+/// Logs a decision if it differs from the last one.
+fn log_decision(subject: &Subject<'_>, evaluation: &Evaluation, last: Option<&Evaluation>) {
     let decision = &evaluation.decision;
-    let values = describe_values(subject.scaler, evaluation);
-    let last_reason = decision.reasons().last();
     let is_same = |last: &Evaluation| {
         last.decision.desired == decision.desired && last.decision.degraded == decision.degraded
     };
     if !last.is_some_and(is_same) {
-        let reason = last_reason.map_or_else(
+        let values = describe_values(subject.scaler, evaluation);
+        let reason = decision.reasons().last().map_or_else(
             || c::REASON_DESIRED_WITHIN_RANGE.to_owned(),
             |reason| reason.to_string(),
         );
@@ -325,7 +369,12 @@ fn log_decision(
             "evaluated"
         );
     }
-    match last_reason {
+}
+
+/// Says in words which values and which reason have led to a decision.
+fn describe_cause(scaler: &AutoScaler, evaluation: &Evaluation) -> String {
+    let values = describe_values(scaler, evaluation);
+    match evaluation.decision.reasons().last() {
         Some(reason) => format!("{values}; {reason}: {}", explain(reason)),
         None => values,
     }

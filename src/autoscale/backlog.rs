@@ -1,4 +1,8 @@
-//! Turns the responses for a MetricProfile of the kind Backlog into a load. Pure.
+//! Turns the responses for a MetricProfile of the kind Backlog, which describes a work queue, into a *load*: the number of items
+//! per second that all replicas together must finish.
+//!
+//! The profile has up to three queries: for the items that wait, for those that arrive per second, and for those that are
+//! *in flight*, which means that a worker is busy with them.
 
 use crawl_api::autoscale::metric_profile::{EmptyMeaning, MetricProfile};
 use jiff::SignedDuration;
@@ -15,11 +19,12 @@ pub(super) struct Backlog {
     pub(super) load: f64,
     /// Why the real load may be higher.
     pub(super) problem: Option<String>,
+    /// The number of items that workers are busy with.
     in_flight: f64,
 }
 
 impl Backlog {
-    /// Fails if the length of the queue is unknown, or if a query has failed.
+    /// Computes the load of a queue. Fails if the length of the queue is unknown, or if a query has failed.
     pub(super) fn read(
         responses: &Responses,
         profile: &MetricProfile,
@@ -27,7 +32,7 @@ impl Backlog {
     ) -> Result<Self, QueryError> {
         let spec = &profile.spec;
         let empty_is_zero = spec.empty_means == EmptyMeaning::Zero;
-        // Returns None for an empty answer that does not mean zero.
+        // A query that the profile does not have counts as 0. An empty answer that does not mean zero gives None.
         let read = |result: Option<&QueryResult>| match result {
             None => Ok(Some(0.0)),
             // Each part is checked by itself, because a negative one could hide in the sum.
@@ -37,10 +42,13 @@ impl Backlog {
             },
             Some(Err(error)) => Err(error.clone()),
         };
-        let waiting = match (read(Some(&responses.value))?, &responses.value) {
-            (None, Err(error)) => return Err(error.clone()),
-            (waiting, _) => waiting.unwrap_or_default(),
-        };
+        let waiting = read(Some(&responses.value))?;
+        if waiting.is_none()
+            && let Err(empty_answer) = &responses.value
+        {
+            return Err(empty_answer.clone());
+        }
+        let waiting = waiting.unwrap_or_default();
         let arrival = read(responses.arrival.as_ref())?;
         // Workers often report their own items, so nobody reports any while there are no workers.
         let in_flight = read(responses.in_flight.as_ref())?

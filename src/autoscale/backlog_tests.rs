@@ -4,6 +4,7 @@ use crawl_api::autoscale::policy::build_policy;
 use scaling::stages::recommend;
 use serde_json::{Value, json};
 
+use self::Recommendation::{AtLeast, Exactly};
 use super::*;
 use crate::autoscale::metrics::Subject;
 use crate::autoscale::readiness::Readiness;
@@ -13,18 +14,33 @@ use crate::autoscale::testing::{scaler, target};
 /// A queue that should be empty within 300 s, and workers that need 50 s for an item.
 struct Case {
     replicas: u32,
-    /// The answers for the waiting items, the arrivals and the items in progress. None is an empty answer.
-    answers: [Option<f64>; 3],
+    /// The answer for the items that wait. In all answers, None means an empty one.
+    waiting: Option<f64>,
+    /// The answer for the items that arrive in a second.
+    arrival: Option<f64>,
+    /// The answer for the items in progress.
+    in_flight: Option<f64>,
     /// The answer to the freshness query.
     scraped: Option<f64>,
     profile: Value,
     metric: Value,
 }
 
+/// The time of the queries, in seconds since 1970.
 const NOW: f64 = 1000.0;
 
+/// What a case leads to.
+#[derive(Debug, PartialEq, Eq)]
+enum Recommendation {
+    /// The value is complete, and needs this number of replicas.
+    Exactly(u32),
+    /// The value needs this number of replicas. It may be too low, so it removes none.
+    AtLeast(u32),
+}
+
 impl Case {
-    fn new(replicas: u32, answers: [Option<f64>; 3]) -> Self {
+    /// A case in which no item waits, arrives or is in progress.
+    fn idle(replicas: u32) -> Self {
         let profile = json!({
             "source": "main", "kind": "Backlog", "clearSeconds": 300,
             "query": "waiting", "arrivalQuery": "arrivals", "inFlightQuery": "running",
@@ -32,15 +48,16 @@ impl Case {
         });
         Self {
             replicas,
-            answers,
+            waiting: Some(0.0),
+            arrival: Some(0.0),
+            in_flight: Some(0.0),
             scraped: Some(NOW),
             profile,
             metric: json!({"name": "jobs", "type": "Prometheus", "targetPerReplica": "0.02"}),
         }
     }
 
-    /// Returns the recommended replicas, and whether the value may remove any.
-    fn evaluate(&self) -> Result<(u32, bool), MetricFailure> {
+    fn evaluate(&self) -> Result<Recommendation, MetricFailure> {
         let answer = |number: Option<f64>| {
             let number = number.ok_or_else(|| QueryError::new(MetricFailure::Empty, "empty"))?;
             Ok(response::Value {
@@ -53,7 +70,9 @@ impl Case {
             panic!("invalid: {}", self.profile);
         };
         let profile = MetricProfile::new("queue", spec);
-        let [waiting, arrival, in_flight] = self.answers.map(answer);
+        let waiting = answer(self.waiting);
+        let arrival = answer(self.arrival);
+        let in_flight = answer(self.in_flight);
         let responses = Responses {
             asked: NOW,
             value: waiting,
@@ -81,22 +100,29 @@ impl Case {
         let value = responses.interpret(&profile, metric);
         let reading = value.map_err(|error| error.failure)?.sample?;
         let replicas = recommend(metric.policy, reading.load, self.replicas);
-        Ok((replicas, reading.may_decrease))
+        if reading.may_decrease {
+            Ok(Exactly(replicas))
+        } else {
+            Ok(AtLeast(replicas))
+        }
     }
 }
 
 fn busy(replicas: u32, in_flight: u32) -> Case {
-    Case::new(replicas, [Some(0.0), Some(0.0), Some(in_flight.into())])
+    Case {
+        in_flight: Some(in_flight.into()),
+        ..Case::idle(replicas)
+    }
 }
 
 #[test]
 fn busy_workers_stay_although_nothing_waits() {
-    assert_eq!(busy(10, 10).evaluate(), Ok((10, true)));
-    assert_eq!(busy(10, 4).evaluate(), Ok((4, true)));
-    assert_eq!(busy(10, 0).evaluate(), Ok((0, true)));
+    assert_eq!(busy(10, 10).evaluate(), Ok(Exactly(10)));
+    assert_eq!(busy(10, 4).evaluate(), Ok(Exactly(4)));
+    assert_eq!(busy(10, 0).evaluate(), Ok(Exactly(0)));
     let mut several_each = busy(10, 9);
     several_each.metric["inFlightPerReplica"] = json!(4);
-    assert_eq!(several_each.evaluate(), Ok((3, true)));
+    assert_eq!(several_each.evaluate(), Ok(Exactly(3)));
 }
 
 #[test]
@@ -109,7 +135,7 @@ fn busy_workers_are_kept_and_none_are_added_for_them_whatever_the_headroom_is() 
             case.metric["behavior"] = json!({"headroom": headroom});
             // Without the busy ones, the load would need almost nothing.
             case.profile["clearSeconds"] = json!(86_400);
-            let (recommended, _) = case.evaluate().unwrap();
+            let (Exactly(recommended) | AtLeast(recommended)) = case.evaluate().unwrap();
             let expected = in_flight.min(replicas)..=replicas.max(3);
             assert!(
                 expected.contains(&recommended),
@@ -121,31 +147,47 @@ fn busy_workers_are_kept_and_none_are_added_for_them_whatever_the_headroom_is() 
 
 #[test]
 fn a_queue_wakes_workers_whose_own_metrics_are_gone() {
-    let mut asleep = Case::new(0, [Some(12.0), Some(0.0), None]);
-    assert_eq!(asleep.evaluate(), Ok((2, true)));
-    asleep.answers[1] = None;
-    assert_eq!(asleep.evaluate(), Ok((2, false)));
+    let mut asleep = Case {
+        waiting: Some(12.0),
+        in_flight: None,
+        ..Case::idle(0)
+    };
+    assert_eq!(asleep.evaluate(), Ok(Exactly(2)));
+    asleep.arrival = None;
+    assert_eq!(asleep.evaluate(), Ok(AtLeast(2)));
     asleep.scraped = None;
-    assert_eq!(asleep.evaluate(), Ok((2, false)));
+    assert_eq!(asleep.evaluate(), Ok(AtLeast(2)));
     // Without work, the failure must show, so that onFailure applies.
-    asleep.answers[0] = Some(0.0);
+    asleep.waiting = Some(0.0);
     assert_eq!(asleep.evaluate(), Err(MetricFailure::Stale));
 }
 
 #[test]
 fn a_missing_part_removes_no_worker() {
-    let zero = Some(0.0);
-    let evaluate = |answers| Case::new(1, answers).evaluate();
-    assert_eq!(evaluate([None, zero, zero]), Err(MetricFailure::Empty));
-    assert_eq!(evaluate([zero, None, zero]), Ok((0, false)));
-    assert_eq!(evaluate([zero, zero, None]), Ok((0, false)));
-    assert_eq!(
-        evaluate([Some(5.0), zero, Some(-1.0)]),
-        Err(MetricFailure::Negative)
-    );
+    let without_waiting = Case {
+        waiting: None,
+        ..Case::idle(1)
+    };
+    assert_eq!(without_waiting.evaluate(), Err(MetricFailure::Empty));
+    let without_arrival = Case {
+        arrival: None,
+        ..Case::idle(1)
+    };
+    assert_eq!(without_arrival.evaluate(), Ok(AtLeast(0)));
+    let without_in_flight = Case {
+        in_flight: None,
+        ..Case::idle(1)
+    };
+    assert_eq!(without_in_flight.evaluate(), Ok(AtLeast(0)));
+    let negative = Case {
+        waiting: Some(5.0),
+        in_flight: Some(-1.0),
+        ..Case::idle(1)
+    };
+    assert_eq!(negative.evaluate(), Err(MetricFailure::Negative));
 
     let mut uncounted = busy(1, 0);
     uncounted.metric["inFlightPerReplica"] = json!(4);
     uncounted.profile["inFlightQuery"] = Value::Null;
-    assert_eq!(uncounted.evaluate(), Ok((0, false)));
+    assert_eq!(uncounted.evaluate(), Ok(AtLeast(0)));
 }

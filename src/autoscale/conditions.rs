@@ -1,4 +1,7 @@
-//! Computes the conditions of an AutoScaler. Pure.
+//! Computes the conditions of an AutoScaler from what one reconcile has found, and from the latest decision about its replicas.
+//!
+//! Most conditions have a function of their own name. The *target* is the workload that is scaled, and a *floor* is a higher
+//! minimum for certain times.
 
 use crawl_api::autoscale::auto_scaler::MetricType;
 use crawl_api::autoscale::conditions as c;
@@ -17,7 +20,7 @@ use super::plan::State;
 use super::policy::find_invalid_floors;
 use super::target::Lookup;
 
-/// The status has these only while they say something.
+/// The conditions that are removed from the status while they do not apply.
 pub(super) const OPTIONAL_CONDITIONS: [&str; 8] = [
     c::ABLE_TO_SCALE_TO_ZERO,
     c::METRICS_AVAILABLE,
@@ -29,6 +32,7 @@ pub(super) const OPTIONAL_CONDITIONS: [&str; 8] = [
     c::OUT_OF_BOUNDS,
 ];
 
+/// Builds all conditions that apply now. `evaluation` is None if the metrics were not read, as while the AutoScaler is paused.
 pub(super) fn build_conditions(
     state: &State<'_>,
     evaluation: Option<&Evaluation>,
@@ -40,13 +44,14 @@ pub(super) fn build_conditions(
     let all_failed = metrics
         .iter()
         .filter(|metrics| metrics.reason == c::REASON_ALL_METRICS_FAILED);
-    let missing = [&target, &able]
+    // Ready repeats the first of these conditions that is not True.
+    let first_unmet = [&target, &able]
         .into_iter()
         .chain(all_failed)
         .find(|condition| condition.status != Some(true));
     let ready = ConditionUpdate {
         type_: c::READY,
-        ..missing.unwrap_or(&able).clone()
+        ..first_unmet.unwrap_or(&able).clone()
     };
     let requested = |type_, is_requested, message: &str| {
         let (reason, message) = if is_requested {
@@ -56,7 +61,7 @@ pub(super) fn build_conditions(
         };
         ConditionUpdate::new(type_, is_requested, reason, message)
     };
-    let mut present = vec![
+    let mut conditions = vec![
         target,
         able.clone(),
         requested(c::PAUSED, spec.paused, "the replicas stay as they are"),
@@ -67,8 +72,8 @@ pub(super) fn build_conditions(
         ),
         ready,
     ];
-    present.extend(floors_valid(state));
-    present.extend(able_to_scale_to_zero(state));
+    conditions.extend(floors_valid(state));
+    conditions.extend(able_to_scale_to_zero(state));
     if let Some((evaluation, metrics)) = evaluation.zip(metrics) {
         let decision = &evaluation.decision;
         let message = if decision.degraded {
@@ -80,12 +85,12 @@ pub(super) fn build_conditions(
             ConditionUpdate::new(c::DEGRADED, decision.degraded, &metrics.reason, message);
         let limited = scaling_limited(state, decision);
         let served = leases_served(state, evaluation, &able, &limited);
-        present.extend([degraded, metrics, limited]);
-        present.extend(metrics_checked(evaluation));
-        present.extend(served);
-        present.extend(out_of_bounds(state, decision));
+        conditions.extend([degraded, metrics, limited]);
+        conditions.extend(metrics_checked(evaluation));
+        conditions.extend(served);
+        conditions.extend(out_of_bounds(state, decision));
     }
-    present
+    conditions
 }
 
 /// Decides from the other conditions whether the AutoScaler works as specified, for GitOps tools. A missing workload and a conflict
@@ -135,6 +140,7 @@ fn floors_valid(state: &State<'_>) -> Option<ConditionUpdate> {
     ))
 }
 
+/// Says whether all MetricProfiles can notice stale or incomplete data. None if no metric has a profile.
 fn metrics_checked(evaluation: &Evaluation) -> Option<ConditionUpdate> {
     let checks: Vec<_> = evaluation
         .values
@@ -155,7 +161,7 @@ fn metrics_checked(evaluation: &Evaluation) -> Option<ConditionUpdate> {
     })
 }
 
-/// For the first pool whose crawlers wait.
+/// Says whether crawlers wait for leases, and why. Of several pools, it describes the first whose crawlers wait.
 fn leases_served(
     state: &State<'_>,
     evaluation: &Evaluation,
@@ -191,6 +197,7 @@ fn leases_served(
         .min_by_key(|condition| condition.status)
 }
 
+/// Says why the workload stays outside of `minReplicas` and `maxReplicas`, if it does.
 fn out_of_bounds(state: &State<'_>, decision: &Decision) -> Option<ConditionUpdate> {
     let spec = &state.scaler.spec;
     let has = |reason| decision.reasons().any(|found| found == reason);
@@ -225,6 +232,8 @@ fn target_available(state: &State<'_>) -> ConditionUpdate {
     ConditionUpdate::new(c::TARGET_AVAILABLE, is_found, reason, message)
 }
 
+/// Says whether the last replica may be removed.
+///
 /// Only an AutoScaler with a MetricProfile has this condition, because the API server has checked all others.
 fn able_to_scale_to_zero(state: &State<'_>) -> Option<ConditionUpdate> {
     let spec = &state.scaler.spec;
@@ -240,6 +249,7 @@ fn able_to_scale_to_zero(state: &State<'_>) -> Option<ConditionUpdate> {
     applies.then(|| ConditionUpdate::new(c::ABLE_TO_SCALE_TO_ZERO, is_able, reason, message))
 }
 
+/// Says whether this AutoScaler may write the replicas. Of several obstacles, it names the first below.
 fn able_to_scale(state: &State<'_>) -> ConditionUpdate {
     let unable =
         |reason, message: String| ConditionUpdate::new(c::ABLE_TO_SCALE, false, reason, message);
@@ -320,6 +330,8 @@ fn metrics_available(state: &State<'_>, evaluation: &Evaluation) -> ConditionUpd
     ConditionUpdate::new(c::METRICS_AVAILABLE, false, reason, problems)
 }
 
+/// Names the limit that keeps the workload from the replicas that the load needs: its own capacity, or else the last limit
+/// that the decision has met.
 fn scaling_limited(state: &State<'_>, decision: &Decision) -> ConditionUpdate {
     let limited = |reason: &str, message: String| {
         ConditionUpdate::new(c::SCALING_LIMITED, true, reason, message)

@@ -1,4 +1,4 @@
-//! What all passes share: clients, settings, and state that is only in memory.
+//! What the reconciles of all AutoScalers share: clients, settings, and state that is only in memory.
 
 use std::sync::Arc;
 
@@ -21,12 +21,17 @@ pub struct Context {
     /// Identifies the monotonic clock of this process.
     pub(super) clock_id: u64,
     pub(super) events: Events,
+    /// The caches that tell who may scale a workload.
     pub(super) owners: Owners,
+    /// Reads and scales workloads.
     pub(super) targets: Targets,
     pub(super) metric_reader: MetricReader,
     pub(super) max_replicas_limit: u32,
+    /// The earlier values and decisions of each AutoScaler.
     pub(super) in_memory: InMemoryStates,
+    /// The backoff of each AutoScaler, and its last write, by which an outdated cache is recognised.
     pub(super) states: ObjectStates,
+    /// The metrics that the operator exports about its autoscaler.
     pub(super) metrics: Metrics,
     pub(super) waiting_leases: WaitingLeases,
 }

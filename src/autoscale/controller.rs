@@ -1,7 +1,8 @@
-//! Runs the steps of a pass in order, and schedules the next pass.
+//! Reconciles an AutoScaler. One reconcile is called a *pass*: it reads the workload, chooses an action, carries it out, writes
+//! the status, and schedules the next pass.
 //!
-//! The status is written before the replicas. That write fails if someone has just paused the AutoScaler, and after a
-//! crash it keeps the next leader from repeating the step.
+//! A change of the replicas is noted in the status before it is made. That write fails if someone has just paused the AutoScaler,
+//! and after a crash it keeps the operator's next leader from repeating the change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::target::Lookup;
 use super::zero;
 use crate::watch::exists;
 
-/// The pause after a pass that found an outdated cache, or that changed a binding. The watch starts a pass, too.
+/// The pause after a pass that found an outdated cache, or that changed a ScaleBinding. The watch starts a pass, too.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// How many AutoScalers are stored at once before the process stops.
@@ -83,12 +84,12 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     let mut memory = shared.lock().await;
     memory.observe_spec(scaler);
 
-    let read = ctx
+    let read_result = ctx
         .targets
         .read(scaler, &mut memory.cached_target)
         .await
         .map_err(Error::ReadTarget);
-    let lookup = match &read {
+    let lookup = match &read_result {
         Ok(lookup) => lookup.clone(),
         Err(error) => Lookup::Unavailable(error.to_obstacle()),
     };
@@ -130,8 +131,9 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     if !exists(&ctx.owners.scalers, scaler) {
         ctx.forget(scaler);
     }
+    // Errors are returned only now, so that the status shows them.
     status_written?;
-    read?;
+    read_result?;
     if let Some(error) = error {
         return Err(error);
     }
@@ -139,6 +141,7 @@ async fn run_pass(ctx: &Context, scaler: &AutoScaler) -> Result<Next, Error> {
     Ok(Next::requeue(delay))
 }
 
+/// Collects what the choice of an action, and the status, depend on.
 fn build_state<'a>(
     ctx: &Context,
     scaler: &'a AutoScaler,
@@ -150,7 +153,7 @@ fn build_state<'a>(
         ctx.metric_reader.find_profile(scaler, metric)
     });
     if let (Ok(policy), Lookup::Found(target), Some(_)) = (&mut policy, lookup, &zero_obstacle) {
-        // A workload that has no replicas gets none because of this.
+        // The obstacle keeps the last replica, but does not start one in a workload that has none.
         policy.min_replicas = target.replicas.min(1);
     }
     State {
@@ -182,8 +185,9 @@ fn compute_delay(
     }
 }
 
-/// Stores what the engine remembers, so that the next leader does not wait for full windows again. Called when the
-/// controller has stopped, and while this replica still leads.
+/// Stores the recent decisions of each AutoScaler in its status. Without them, the next leader would remove no replicas
+/// until it had observed a whole stabilization window. This is called when the controller has stopped, and while this
+/// process still leads.
 pub(super) async fn hand_over(ctx: Arc<Context>) {
     let scalers = ctx.owners.scalers.state();
     futures::stream::iter(scalers)

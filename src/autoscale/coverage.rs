@@ -1,9 +1,12 @@
-//! Judges a value by how many replicas are in it. Pure.
+//! Checks the *coverage* of a metric's value: whether all replicas have contributed to it. Replicas that Prometheus has missed
+//! are a *gap*, which makes the load look lower than it is.
 //!
-//! A large gap keeps all replicas. With a small one, each missing replica is assumed to have the average load of the others. That
-//! estimate only limits how many replicas are removed and never adds any, because the missing replicas may just have started.
+//! After a large gap, no replica is removed. With a small one, each missing replica is assumed to have the average load of the
+//! others. That estimate only limits how many replicas are removed and never adds any, because the missing replicas may just have
+//! started. Some pod is always starting, leaving or failing, so a workload would hardly ever shrink if every gap prevented it.
 //!
-//! Some pod is always starting, leaving or failing, so a workload would hardly ever shrink if every gap prevented it.
+//! A MetricProfile can have two queries for this: `coverage` gives the fraction of the scrapes that work, and `replicaCoverage`
+//! counts the pods in the value. For a profile without the second, `older_profiles` may *derive* one.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -47,7 +50,7 @@ pub(super) struct CoverageHistory {
 
 #[derive(Clone, Copy, Debug)]
 struct Poll {
-    at: Duration,
+    time: Duration,
     replicas: f64,
     ready: f64,
 }
@@ -59,6 +62,15 @@ struct Gap {
     note: Option<String>,
 }
 
+/// How far back the load lies that a value describes. A rate ends with the last sample, which VictoriaMetrics delays.
+fn measured_period(value: &MetricValue) -> Duration {
+    if value.range.is_zero() {
+        return value.max_age;
+    }
+    let age = Duration::try_from_secs_f64(value.age.unwrap_or_default()).unwrap_or_default();
+    value.range.saturating_add(age.min(value.max_age))
+}
+
 impl CoverageHistory {
     /// Records a poll. Marks its value as incomplete if the gap is large, and corrects the load if it is small.
     pub(super) fn observe(&mut self, value: &mut MetricValue, metric: Metric<'_>, now: Duration) {
@@ -67,22 +79,16 @@ impl CoverageHistory {
         else {
             return;
         };
-        let pods = coverage.pods.filter(|pods| pods.found >= FEWEST_TO_CONFIRM);
-        if pods.is_some_and(|pods| (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR) {
+        let has_counted_ready_pods = coverage
+            .pods
+            .filter(|pods| pods.found >= FEWEST_TO_CONFIRM)
+            .is_some_and(|pods| (pods.found - f64::from(ready)).abs() < ROUNDING_ERROR);
+        if has_counted_ready_pods {
             self.confirmed = ready.into();
         }
-        // The value describes the load of this period. A rate ends with the last sample, which VictoriaMetrics delays.
-        let measured = if value.range.is_zero() {
-            value.max_age
-        } else {
-            let age = Duration::try_from_secs_f64(value.age.unwrap_or_default());
-            value
-                .range
-                .saturating_add(age.unwrap_or_default().min(value.max_age))
-        };
         let gaps = [
             self.judge_targets(&coverage),
-            self.judge_pods(&coverage, measured, now),
+            self.judge_pods(&coverage, measured_period(value), now),
         ];
         let mut factor = 1.0_f64;
         for gap in gaps.into_iter().flatten() {
@@ -114,7 +120,7 @@ impl CoverageHistory {
     fn record(&mut self, value: &MetricValue, metric: Metric<'_>, now: Duration) -> u32 {
         // The time that a new replica needs to be scraped and to have a rate, and a removed one to leave the value.
         let settling = value.range + value.max_age;
-        self.polls.retain(|poll| now <= poll.at + settling);
+        self.polls.retain(|poll| now <= poll.time + settling);
         let target = metric.subject.target;
         let ready = match target.ready.unwrap_or(target.existing) {
             // Expecting none would excuse every gap.
@@ -122,7 +128,7 @@ impl CoverageHistory {
             ready => ready,
         };
         self.polls.push_back(Poll {
-            at: now,
+            time: now,
             replicas: target.replicas.into(),
             ready: ready.into(),
         });
@@ -139,17 +145,19 @@ impl CoverageHistory {
             })
     }
 
-    /// Returns an error for a large gap.
+    /// Checks the fraction of the scrapes that work. Returns an error for a large gap, and None if the profile asks for no check.
     fn judge_targets(&self, coverage: &Coverage) -> Option<Result<Gap, String>> {
         let Covered { found, minimum } =
             coverage.targets.filter(|targets| targets.minimum > 0.0)?;
         // The scrapes of pods that start or leave fail. The exporter of a queue has no such excuse.
-        let settled = |(fewest, most): (f64, f64)| if most > 0.0 { fewest / most } else { 1.0 };
+        let stable_share =
+            |(fewest, most): (f64, f64)| if most > 0.0 { fewest / most } else { 1.0 };
         let expected = match coverage.kind {
             MetricKind::Backlog => 1.0,
             MetricKind::Total | MetricKind::PerReplicaAverage => {
-                let replicas = settled(self.extremes(|poll| poll.replicas));
-                replicas.min(settled(self.extremes(|poll| poll.ready)))
+                let of_replicas = stable_share(self.extremes(|poll| poll.replicas));
+                let of_ready = stable_share(self.extremes(|poll| poll.ready));
+                of_replicas.min(of_ready)
             },
         };
         if found <= 0.0 || found + ROUNDING_ERROR < minimum * expected {
@@ -163,11 +171,11 @@ impl CoverageHistory {
         }))
     }
 
-    /// Returns an error for a large gap.
+    /// Compares the pods in the value with the ready replicas. Returns an error for a large gap, and None without such a count.
     fn judge_pods(
         &self,
         coverage: &Coverage,
-        measured: Duration,
+        measured_period: Duration,
         now: Duration,
     ) -> Option<Result<Gap, String>> {
         let Covered { found, minimum } = coverage.pods?;
@@ -176,38 +184,45 @@ impl CoverageHistory {
         } else {
             f64::INFINITY
         };
-        let (settled, _) = self.extremes(|poll| poll.ready);
-        let expected = settled.min(limit);
+        let (fewest_ready, _) = self.extremes(|poll| poll.ready);
+        let expected = fewest_ready.min(limit);
         let counts = format!("only {found} of {expected} replicas are in the value");
         // While the value was measured, the load may have been spread over more replicas than now.
-        let most = self
+        let most_ready = self
             .polls
             .iter()
-            .filter(|poll| now <= poll.at + measured)
+            .filter(|poll| now <= poll.time + measured_period)
             .map(|poll| poll.ready)
             .fold(0.0, f64::max)
             .min(limit);
         // Removed pods stay in the count for a while, and could hide how large a gap of three or more pods is.
-        let compared = if found + 2.0 < expected {
-            most
+        let lacks_three_or_more = found + 2.0 < expected;
+        let reference = if lacks_three_or_more {
+            most_ready
         } else {
             expected
         };
-        // Otherwise one pod that keeps failing would end every descent before the last few replicas.
-        let is_single = minimum < 1.0 && found >= 2.0 && found + 1.0 >= expected;
-        if !is_single && found + ROUNDING_ERROR < minimum * compared {
+        // One missing pod is a large share of a small workload. If it keeps failing, it must not stop every scale-down.
+        let lacks_at_most_one = found >= 2.0 && found + 1.0 >= expected;
+        let is_excused = minimum < 1.0 && lacks_at_most_one;
+        if !is_excused && found + ROUNDING_ERROR < minimum * reference {
             return Some(Err(format!(
                 "{counts}: Prometheus does not scrape the others, or they lack the metric"
             )));
         }
         Some(Ok(Gap {
-            factor: if most > found { most / found } else { 1.0 },
+            factor: if most_ready > found {
+                most_ready / found
+            } else {
+                1.0
+            },
             note: (found < expected)
                 .then(|| format!("{counts}, so the load of the others is estimated")),
         }))
     }
 
-    /// Of all loads that are possible, returns the one that is closest to what the present replicas can serve.
+    /// Returns the load to decide on. The true load may be higher than `load` by `factor`, or lower by the share of removed
+    /// replicas. Within that range, this takes the load that is closest to what the present replicas can serve.
     fn correct(&self, load: f64, factor: f64, coverage: &Coverage, metric: Metric<'_>) -> f64 {
         let replicas = metric.subject.target.replicas;
         let capacity = metric.policy.capacity(replicas);
@@ -225,8 +240,8 @@ impl CoverageHistory {
         capacity.min(highest).max(lowest)
     }
 
-    /// The share of the load that replicas had which were removed and are still in the value. It counts twice once the others have
-    /// taken it over, and would bring the removed replicas back.
+    /// The share of the load that comes from replicas which were removed, but are still in the value. That load counts twice once
+    /// the others have taken it over, and would bring the removed replicas back.
     fn share_of_removed(&self, coverage: &Coverage, replicas: f64) -> f64 {
         let (_, most) = self.extremes(|poll| poll.replicas);
         match (coverage.kind, coverage.pods) {

@@ -1,4 +1,6 @@
-//! Tests of what the replicas in a value mean for its load, poll by poll.
+//! Tests what happens, poll by poll, when Prometheus has missed some replicas, so that a metric's value has a *gap*.
+//!
+//! A small gap raises the load by the estimated share of the missing replicas. After a large one, no replica may be removed.
 
 use crawl_api::autoscale::metric_profile::MetricProfile;
 use serde_json::{Value, json};
@@ -22,11 +24,13 @@ fn polled_metric(profile: &Value, scaler: &Value) -> PolledMetric {
     PolledMetric::new(crate::autoscale::testing::scaler(&scaler), profile)
 }
 
+/// A metric whose profile counts the pods in its value.
 fn counting(kind: &str) -> PolledMetric {
     let profile = json!({"kind": kind, "replicaCoverage": {"query": "count(a)"}});
     polled_metric(&profile, &json!({}))
 }
 
+/// A metric whose profile asks for the fraction of the scrapes that work.
 fn with_fraction(kind: &str, query: &str, minimum: f64) -> PolledMetric {
     let profile = json!({"kind": kind, "coverage": {"query": query, "minimum": minimum}});
     polled_metric(&profile, &json!({}))
@@ -44,18 +48,31 @@ fn responses(load: f64, pods: f64, fraction: f64) -> Responses {
     }
 }
 
-/// A second, the ready replicas, the value, the pods in it, the fraction of the targets in it, and the rounded load that may remove
-/// replicas.
-type Row = (u64, u32, f64, f64, f64, Option<f64>);
+/// The answers when `pods` pods have a total of `load`, and all scrapes work.
+fn from_pods(pods: f64, load: f64) -> Responses {
+    responses(load, pods, 1.0)
+}
 
-#[track_caller]
-fn check(mut metric: PolledMetric, rows: &[Row]) {
-    for &(second, replicas, load, pods, fraction, expected) in rows {
-        let value = metric.poll(second, replicas, replicas, responses(load, pods, fraction));
-        let reading = value.sample.ok().filter(|reading| reading.may_decrease);
-        let load = reading.map(|reading| reading.load.round());
-        assert_eq!(load, expected, "at {second} s: {value:?}");
-    }
+/// The answers when this fraction of the scrapes works, and those have a total of `load`.
+fn from_fraction(fraction: f64, load: f64) -> Responses {
+    responses(load, 0.0, fraction)
+}
+
+/// Polls a workload whose replicas are all ready. Returns the rounded load, or None if it may remove no replicas.
+fn load_at(
+    metric: &mut PolledMetric,
+    second: u64,
+    replicas: u32,
+    answers: Responses,
+) -> Option<f64> {
+    let value = metric.poll(second, replicas, replicas, answers);
+    let reading = value.sample.ok().filter(|reading| reading.may_decrease);
+    reading.map(|reading| reading.load.round())
+}
+
+/// The load of a metric's first poll, as [`load_at`] returns it.
+fn first_load(mut metric: PolledMetric, replicas: u32, answers: Responses) -> Option<f64> {
+    load_at(&mut metric, 0, replicas, answers)
 }
 
 #[test]
@@ -71,10 +88,8 @@ fn a_small_gap_keeps_its_share_and_a_large_one_keeps_everything() {
         (10, 950.0, 9.0, Some(1000.0)),
         (10, 1200.0, 9.0, Some(1200.0)),
     ] {
-        check(
-            counting("Total"),
-            &[(0, replicas, load, pods, 1.0, expected)],
-        );
+        let corrected = first_load(counting("Total"), replicas, from_pods(pods, load));
+        assert_eq!(corrected, expected, "{load} from {pods} of {replicas}");
     }
 }
 
@@ -118,84 +133,89 @@ fn no_replica_is_removed_while_the_ready_ones_are_overloaded() {
 #[test]
 fn an_average_needs_no_correction_but_enough_replicas() {
     let average = || counting("PerReplicaAverage");
-    check(average(), &[(0, 10, 50.0, 8.0, 1.0, Some(500.0))]);
-    check(average(), &[(0, 10, 50.0, 5.0, 1.0, None)]);
+    assert_eq!(first_load(average(), 10, from_pods(8.0, 50.0)), Some(500.0));
+    assert_eq!(first_load(average(), 10, from_pods(5.0, 50.0)), None);
 }
 
 #[test]
 fn new_replicas_are_missing_only_after_they_had_time_to_be_scraped() {
-    check(
-        counting("Total"),
-        &[
-            (0, 2, 600.0, 2.0, 1.0, Some(600.0)),
-            (15, 6, 300.0, 2.0, 1.0, Some(600.0)),
-            (180, 6, 200.0, 2.0, 1.0, Some(600.0)),
-            (195, 6, 200.0, 2.0, 1.0, None),
-        ],
-    );
+    let mut metric = counting("Total");
+    for (second, replicas, load, expected) in [
+        (0, 2, 600.0, Some(600.0)),
+        (15, 6, 300.0, Some(600.0)),
+        (180, 6, 200.0, Some(600.0)),
+        (195, 6, 200.0, None),
+    ] {
+        let corrected = load_at(&mut metric, second, replicas, from_pods(2.0, load));
+        assert_eq!(corrected, expected, "at {second} s");
+    }
 }
 
 #[test]
 fn a_removed_replica_that_is_still_in_the_value_does_not_come_back() {
-    check(
-        counting("Total"),
-        &[
-            (0, 3, 190.0, 3.0, 1.0, Some(190.0)),
-            (90, 2, 250.0, 3.0, 1.0, Some(200.0)),
-            // More than the removed replica can explain.
-            (105, 2, 400.0, 3.0, 1.0, Some(333.0)),
-            (195, 2, 250.0, 3.0, 1.0, Some(250.0)),
-        ],
-    );
+    let mut metric = counting("Total");
+    for (second, replicas, load, expected) in [
+        (0, 3, 190.0, Some(190.0)),
+        (90, 2, 250.0, Some(200.0)),
+        // This is more than the removed replica can explain.
+        (105, 2, 400.0, Some(333.0)),
+        (195, 2, 250.0, Some(250.0)),
+    ] {
+        let corrected = load_at(&mut metric, second, replicas, from_pods(3.0, load));
+        assert_eq!(corrected, expected, "at {second} s");
+    }
 }
 
 #[test]
 fn a_gap_never_removes_the_last_replica() {
     let profile = json!({"replicaCoverage": {"query": "count(a)"}});
     let metric = || polled_metric(&profile, &json!({"minReplicas": 0}));
-    check(metric(), &[(0, 3, 0.0, 2.0, 1.0, Some(100.0))]);
-    check(metric(), &[(0, 3, 0.0, 3.0, 1.0, Some(0.0))]);
-    check(metric(), &[(0, 0, 0.0, 0.0, 1.0, Some(0.0))]);
+    for (replicas, pods, expected) in [(3, 2.0, 100.0), (3, 3.0, 0.0), (0, 0.0, 0.0)] {
+        let corrected = first_load(metric(), replicas, from_pods(pods, 0.0));
+        assert_eq!(corrected, Some(expected), "{pods} of {replicas}");
+    }
 }
 
 #[test]
 fn failed_scrapes_of_removed_pods_are_no_outage() {
-    let rows = |after_removal| {
-        [
-            (0, 20, 200.0, 0.0, 1.0, Some(200.0)),
-            (15, 18, 180.0, 0.0, 0.9, after_removal),
-            (195, 18, 180.0, 0.0, 0.9, None),
-        ]
-    };
-    check(with_fraction("Total", "avg(up)", 1.0), &rows(Some(200.0)));
-    check(with_fraction("Backlog", "avg(up)", 1.0), &rows(None));
+    for (kind, after_removal) in [("Total", Some(200.0)), ("Backlog", None)] {
+        let mut metric = with_fraction(kind, "avg(up)", 1.0);
+        for (second, replicas, fraction, load, expected) in [
+            (0, 20, 1.0, 200.0, Some(200.0)),
+            (15, 18, 0.9, 180.0, after_removal),
+            (195, 18, 0.9, 180.0, None),
+        ] {
+            let corrected = load_at(&mut metric, second, replicas, from_fraction(fraction, load));
+            assert_eq!(corrected, expected, "{kind} at {second} s");
+        }
+    }
 }
 
 #[test]
 fn a_fraction_above_the_minimum_keeps_its_share() {
     let metric = || with_fraction("Total", "avg(up)", 0.9);
-    check(metric(), &[(0, 20, 190.0, 0.0, 0.95, Some(200.0))]);
-    check(metric(), &[(0, 20, 170.0, 0.0, 0.85, None)]);
+    assert_eq!(
+        first_load(metric(), 20, from_fraction(0.95, 190.0)),
+        Some(200.0)
+    );
+    assert_eq!(first_load(metric(), 20, from_fraction(0.85, 170.0)), None);
 }
 
 #[test]
 fn an_older_profile_notices_missing_pods_once_its_series_have_matched_the_replicas() {
     let metric = || with_fraction("Total", r#"avg(up{app="{{name}}"})"#, 1.0);
-    check(
-        metric(),
-        &[
-            (0, 9, 880.0, 9.0, 1.0, Some(880.0)),
-            (15, 9, 489.0, 5.0, 1.0, None),
-        ],
-    );
-    // Two exporters that are not the workload's pods.
-    check(
-        metric(),
-        &[
-            (0, 2, 200.0, 2.0, 1.0, Some(200.0)),
-            (600, 9, 300.0, 2.0, 1.0, Some(300.0)),
-        ],
-    );
+    let mut of_pods = metric();
+    let complete = load_at(&mut of_pods, 0, 9, from_pods(9.0, 880.0));
+    assert_eq!(complete, Some(880.0));
+    let with_gap = load_at(&mut of_pods, 15, 9, from_pods(5.0, 489.0));
+    assert_eq!(with_gap, None);
+
+    // Here the value comes from two exporters that are not the workload's pods.
+    let mut of_exporters = metric();
+    let with_two_replicas = load_at(&mut of_exporters, 0, 2, from_pods(2.0, 200.0));
+    assert_eq!(with_two_replicas, Some(200.0));
+    let with_nine_replicas = load_at(&mut of_exporters, 600, 9, from_pods(2.0, 300.0));
+    assert_eq!(with_nine_replicas, Some(300.0));
 }
 
 #[test]

@@ -1,7 +1,11 @@
-//! How many proxies the demand for leases needs, and why crawlers wait. Pure.
+//! Computes how many proxies a pool needs for its leases, and explains why crawlers wait.
 //!
-//! A proxy that is out of service is made up for only if it has worked before. A new instance fails its probes until
-//! cloud-init has finished, so counting it would add a machine for each machine that was added.
+//! The lease API counts the active, waiting and denied leases of each pool in a LeaseDemand object. An AutoScaler's metric of that
+//! type turns these counts into a load, of which each proxy serves `targetPerReplica`.
+//! In the names of the counts, a *target* is a site.
+//!
+//! The pool also grows to make up for a proxy that is out of service, but only if that one has worked before. A new instance fails
+//! its probes until cloud-init has finished, so counting it would add a machine for each machine that was added.
 
 use crawl_api::autoscale::conditions as c;
 use crawl_api::conditions::ConditionUpdate;
@@ -25,6 +29,7 @@ pub(super) struct Demand {
     /// The pool, as `NAMESPACE/NAME`.
     pool: String,
     status: LeaseDemandStatus,
+    /// Whether the pool also grows for leases that wait only because of cooldowns.
     count_cooldown: bool,
     target_per_replica: f64,
     /// How many leases a new member would accept. None if the AutoScaler scales another workload than this pool.
@@ -78,10 +83,16 @@ impl Demand {
     /// The value of the metric: the needed proxies, in leases.
     pub(super) fn load(&self) -> f64 {
         let usable = self.usable_proxies_needed();
-        let replaced = if usable > 0.0 { self.replaced() } else { 0 };
-        (usable + f64::from(replaced)) * self.target_per_replica
+        let substitutes = if usable > 0.0 {
+            self.members_to_make_up_for()
+        } else {
+            0
+        };
+        (usable + f64::from(substitutes)) * self.target_per_replica
     }
 
+    /// The number of leasable proxies that the pool needs. It is the highest of four needs: for all leases together, for the
+    /// busiest site, for exits in cooldown, and for a lease that waits although those sums fit.
     fn usable_proxies_needed(&self) -> f64 {
         let status = &self.status;
         let scaling = status.scaling();
@@ -109,14 +120,15 @@ impl Demand {
 
     /// The proxies for the leases of all sites together, with the spare slots that `targetPerReplica` asks for.
     fn proxies_for_leases(&self) -> f64 {
+        // Extra leases are those that crawlers have taken beyond their need, because exits were free.
         let needed = (self.status.active - self.status.extra.unwrap_or(0)).max(0);
         let leases = f64::from(needed) + f64::from(self.unserved());
         let with_spare_slots = leases / self.leases_per_proxy();
-        let only_limited_wait = self.status.at_site_limit.is_some() && self.unserved() == 0;
+        let all_wait_at_site_limit = self.status.at_site_limit.is_some() && self.unserved() == 0;
         match self.leases_per_member {
             // The leases that wait at the limit of their site would take the spare slots of each new proxy. They would then
             // count as active, and the pool would grow again.
-            Some(slots) if slots > 0 && only_limited_wait => {
+            Some(slots) if slots > 0 && all_wait_at_site_limit => {
                 let without_spare_slots = leases / f64::from(slots);
                 with_spare_slots.min(without_spare_slots.max(self.status.leasable.into()))
             },
@@ -154,17 +166,18 @@ impl Demand {
 
     /// The members for which others are added: they have worked and accept no leases now. Those that have never worked are
     /// not among them: if the template is broken, each would cause another. Nor are surplus ones, or the pool would never shrink.
-    fn replaced(&self) -> i32 {
+    fn members_to_make_up_for(&self) -> i32 {
         if !self.can_grow() {
             return 0;
         }
         reasons_ended_by(EndedBy::Recovery)
             .filter(|reason| *reason != SURPLUS)
-            .map(|reason| self.members(reason))
+            .map(|reason| self.count_not_leasable(reason))
             .sum()
     }
 
-    fn members(&self, reason: &str) -> i32 {
+    /// The number of members that accept no leases for this reason.
+    fn count_not_leasable(&self, reason: &str) -> i32 {
         self.status.not_leasable.get(reason).copied().unwrap_or(0)
     }
 
@@ -172,10 +185,10 @@ impl Demand {
     pub(super) fn leases_served(&self, growth: Growth<'_>) -> ConditionUpdate {
         let cause = self.find_cause(growth);
         let mut parts: Vec<_> = cause.iter().map(|(_, message)| message.clone()).collect();
-        if self.replaced() > 0 {
+        if self.members_to_make_up_for() > 0 {
             parts.push(format!(
                 "the value includes {} for those that are cordoned, drained or unhealthy",
-                count(self.replaced(), "proxy")
+                count(self.members_to_make_up_for(), "proxy")
             ));
         }
         if self.leases_per_proxy() < self.target_per_replica {
@@ -190,24 +203,28 @@ impl Demand {
         ConditionUpdate::new(c::LEASES_SERVED, cause.is_none(), reason, parts.join("; "))
     }
 
+    /// The reason and the message for the leases that have no proxy, or None if all have one.
     fn find_cause<'a>(&self, growth: Growth<'a>) -> Option<(&'a str, String)> {
         let status = &self.status;
         let in_cooldown = status.scaling().denied_in_cooldown;
-        let (leases, (reason, cause)) = if self.unserved() > 0 {
-            (self.unserved(), self.explain_unserved(growth))
+        let (leases, reason, cause) = if self.unserved() > 0 {
+            let (reason, cause) = self.explain_unserved(growth);
+            (self.unserved(), reason, cause)
         } else if in_cooldown > 0 {
-            (in_cooldown, self.explain_cooldown())
+            let (reason, cause) = self.explain_cooldown();
+            (in_cooldown, reason, cause)
         } else if let Some(leases) = status.at_site_limit {
             let cause = "the site has reached its ceiling, or its limit for all addresses together, so more proxies would not help: see kubectl get proxysites";
-            (leases, (c::REASON_AT_SITE_LIMIT, cause.to_owned()))
+            (leases, c::REASON_AT_SITE_LIMIT, cause.to_owned())
         } else if let Some(leases) = status.need_own_exit {
             let cause = "with sessionPolicy Required or sessionWaits a lease accepts only the exit of its session, so more proxies would not help";
-            (leases, (c::REASON_NEED_OWN_EXIT, cause.to_owned()))
+            (leases, c::REASON_NEED_OWN_EXIT, cause.to_owned())
         } else {
             let cause = "the site is blocked, the budget is spent, or the target, the schemes or the session fit no proxy, so more proxies would not help: see kubectl px why";
             (
                 status.fit_no_proxy?,
-                (c::REASON_FIT_NO_PROXY, cause.to_owned()),
+                c::REASON_FIT_NO_PROXY,
+                cause.to_owned(),
             )
         };
         Some((
@@ -219,12 +236,13 @@ impl Demand {
         ))
     }
 
+    /// The reason and the message for leases that more proxies would serve: why the pool does not have those yet.
     fn explain_unserved<'a>(&self, growth: Growth<'a>) -> (&'a str, String) {
         let status = &self.status;
         let proxies = |number| count_with(number, "proxy is", "proxies are");
-        let starting = self.members(STARTING);
-        let deleting = self.members(DELETING);
-        let leaving = deleting + self.members(SURPLUS);
+        let starting = self.count_not_leasable(STARTING);
+        let deleting = self.count_not_leasable(DELETING);
+        let leaving = deleting + self.count_not_leasable(SURPLUS);
         let members = status.leasable + status.not_leasable.values().sum::<i32>() - leaving;
         let lacks_members = match growth {
             _ if self.leases_per_member == Some(0) => {
@@ -238,7 +256,8 @@ impl Demand {
             },
         };
         let doctor = format!("kubectl px doctor --pool {}", shell::word(&self.pool));
-        let unusable = reasons_ended_by(EndedBy::Repair).find(|reason| self.members(reason) > 0);
+        let unusable =
+            reasons_ended_by(EndedBy::Repair).find(|reason| self.count_not_leasable(reason) > 0);
         if starting > 0 {
             let cause = format!(
                 "{} starting. If this lasts, see {doctor}",
@@ -258,7 +277,7 @@ impl Demand {
         } else if let Some(reason) = unusable {
             let cause = format!(
                 "{} not leasable ({reason}): see {doctor}",
-                proxies(self.members(reason))
+                proxies(self.count_not_leasable(reason))
             );
             (c::REASON_PROXIES_UNUSABLE, cause)
         } else if let Some(duplicates) = status.duplicate_exits {

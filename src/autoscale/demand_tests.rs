@@ -1,10 +1,12 @@
-//! Tests of the size of a pool, and of the reason why its crawlers wait.
+//! Tests how many proxies a pool needs for its leases, and the reason that it gives when crawlers wait.
+//!
+//! The JSON objects are fields of a LeaseDemand's status, which counts the leases of a pool. In their names, a *target* is a site.
 
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Two leases for each proxy, which could have five.
+/// The demand of a pool whose status has these fields. The AutoScaler aims at two leases for each proxy, which could hold five.
 fn demand(fields: &Value) -> Demand {
     let empty = LeaseDemandStatus {
         max_leases_per_target: 1,
@@ -22,6 +24,7 @@ fn demand(fields: &Value) -> Demand {
     }
 }
 
+/// The number of proxies that the demand needs. It is text, so that no floats are compared.
 fn proxies(demand: &Demand) -> String {
     (demand.load() / demand.target_per_replica).to_string()
 }
@@ -121,14 +124,14 @@ fn a_proxy_counts_for_no_more_leases_than_it_accepts() {
 /// The rules of docs/scale/demand.md.
 #[test]
 fn proxies_in_cooldown_are_made_up_for_only_with_count_cooldown() {
-    let some = json!({
+    let some_in_cooldown = json!({
         "active": 6, "waiting": 4, "leasable": 10,
         "largestTargetWanted": 10, "largestTargetWantedWithCooldown": 10, "proxiesWantedWithCooldown": 14,
     });
-    let all = json!({
+    let all_in_cooldown = json!({
         "deniedInCooldown": 10, "leasable": 2, "largestTargetWantedWithCooldown": 10, "proxiesWantedWithCooldown": 12,
     });
-    for (fields, without, with) in [(some, "10", "14"), (all, "0", "12")] {
+    for (fields, without, with) in [(some_in_cooldown, "10", "14"), (all_in_cooldown, "0", "12")] {
         let mut demand = demand(&fields);
         assert_eq!(proxies(&demand), without);
         demand.count_cooldown = true;

@@ -1,9 +1,10 @@
-//! The errors of a pass, and how the status shows them.
+//! The errors of one reconcile, or *pass*, of an AutoScaler, and how its status shows them.
 
 use crawl_api::autoscale::conditions as c;
 use runtime_kit::{Classify, ErrorClass};
 
-/// A webhook can answer with a text of any length, and the API server refuses a status with a very long message.
+/// The length to which a message of the API server is shortened. A webhook can answer with a text of any length, and the
+/// API server refuses a status with a very long message.
 const MAX_MESSAGE_BYTES: usize = 900;
 
 /// A request failed. The controller repeats the pass.

@@ -1,7 +1,8 @@
-//! The forecasts of an AutoScaler's metrics, what the status says about them, and how they survive a change of leader.
+//! Keeps a forecaster for each metric of an AutoScaler, which learns from past values what the load will soon be. This file also
+//! describes the forecasts in the status. The arithmetic is in `scaling::forecast`.
 //!
-//! The history is kept in the status, which works for every source. It is not loaded from Prometheus, whose old values
-//! do not say which scrapes had failed.
+//! What was learned is stored in the status, so that it survives a change of the operator's leader. It is not loaded from
+//! Prometheus, whose old values do not say which scrapes had failed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,9 +43,10 @@ impl Forecasters {
             .status
             .as_ref()
             .and_then(|status| status.forecast_history.as_deref());
-        let by_metric = stored.map(serde_json::from_str).transpose().unwrap_or_else(|error| {
-        let namespace = scaler.namespace();
-        let name = scaler.name_any();
+        let parsed = stored.map(serde_json::from_str).transpose();
+        let by_metric = parsed.unwrap_or_else(|error| {
+            let namespace = scaler.namespace();
+            let name = scaler.name_any();
             tracing::warn!(namespace, name, %error, "status.forecastHistory is invalid, so the forecast learns again");
             None
         });
@@ -62,22 +64,17 @@ impl Forecasters {
         now: Timestamp,
     ) -> Vec<Forecast> {
         let mut before = std::mem::take(&mut self.by_metric);
-        let Some(forecast) = scaler.spec.effective_forecast() else {
+        let Some(settings) = scaler.spec.effective_forecast() else {
             return Vec::new();
         };
-        let observe = |(metric, sample): (&ScalingMetric, &Sample)| {
+        let mut forecasts = Vec::new();
+        for (metric, sample) in scaler.spec.metrics.iter().zip(samples) {
             let key = key(metric);
             let forecaster = before.remove(&key).unwrap_or_default();
             let forecaster = self.by_metric.entry(key).or_insert(forecaster);
-            forecaster.observe(&forecast.into(), *sample, now)
-        };
-        scaler
-            .spec
-            .metrics
-            .iter()
-            .zip(samples)
-            .map(observe)
-            .collect()
+            forecasts.push(forecaster.observe(&settings.into(), *sample, now));
+        }
+        forecasts
     }
 
     /// The text for `status.forecastHistory`.
@@ -99,7 +96,7 @@ impl Forecasters {
     }
 }
 
-/// Numbers are rounded, so that the status does not change while the load stays.
+/// Describes a forecast for the status. Loads are rounded to three digits, so that the status does not change while they stay.
 pub(super) fn describe(forecast: &Forecast, settings: &ScalingForecast) -> ForecastResult {
     let round = |load: f64| format!("{load:.2e}").parse().unwrap_or(load);
     let off = |state: &str, cause: &str| ForecastResult {
@@ -186,8 +183,9 @@ mod tests {
     #[test]
     fn it_is_stored_every_half_hour() {
         let mut forecasters = Forecasters::default();
-        let due = [5, 34, 35].map(|minute| forecasters.is_due(Duration::from_mins(minute)));
-        assert_eq!(due, [false, false, true]);
+        for (minute, is_due) in [(5, false), (34, false), (35, true)] {
+            assert_eq!(forecasters.is_due(Duration::from_mins(minute)), is_due);
+        }
         forecasters.mark_stored(Duration::from_mins(35));
         assert!(!forecasters.is_due(Duration::from_mins(64)));
     }

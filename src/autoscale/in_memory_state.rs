@@ -1,4 +1,7 @@
-//! What the controller remembers about each AutoScaler between passes.
+//! What the controller remembers about each AutoScaler from one reconcile, or *pass*, to the next.
+//!
+//! In an *evaluation*, the *engine* in `crates/scaling` decides about the replicas. A *poll* is the regular evaluation, which reads
+//! all metrics. An *early* one comes between two polls, when a lease begins to wait. Times are those of the monotonic clock.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,8 +33,8 @@ pub(super) struct InMemoryState {
     /// What the engine remembers.
     pub(super) engine: Memory,
     pub(super) forecasters: Forecasters,
-    /// Whether `status.memory` still has the observations of the previous leader. They are removed after the first
-    /// evaluation, because they lack it.
+    /// Whether `status.memory` still has the observations that the operator's previous leader has stored. They are removed
+    /// after the first evaluation of this process, which makes them outdated.
     pub(super) has_predecessor: bool,
     pub(super) evaluation: Option<Evaluation>,
     /// When the metrics are read next. None: now.
@@ -68,6 +71,7 @@ pub(super) struct Increase {
     /// When the evaluation began.
     pub(super) started: Duration,
     pub(super) ready_before: u32,
+    /// Whether at least one of the new replicas has become ready.
     pub(super) is_first_ready: bool,
 }
 
@@ -105,7 +109,7 @@ impl InMemoryState {
         }
     }
 
-    /// Evaluates a changed spec immediately, and without regard to earlier conflicts.
+    /// Notes the present spec. If it has changed, an evaluation is due at once, and earlier conflicts are forgotten.
     pub(super) fn observe_spec(&mut self, scaler: &AutoScaler) {
         self.start_up = assumed_start_up(scaler);
         if self.generation != scaler.metadata.generation {
@@ -123,11 +127,10 @@ impl InMemoryState {
         now: Duration,
         metrics: &Metrics,
     ) -> bool {
-        let is_overwritten = if target.last_writer.as_deref() == Some(FIELD_MANAGER) {
-            false
-        } else {
-            self.other_writers.observe(target.replicas, now)
-        };
+        let mut is_overwritten = false;
+        if target.last_writer.as_deref() != Some(FIELD_MANAGER) {
+            is_overwritten = self.other_writers.observe(target.replicas, now);
+        }
         // A write whose response was lost may have succeeded.
         self.failed_write
             .take_if(|write| write.replicas == target.replicas);
@@ -155,9 +158,9 @@ impl InMemoryState {
     }
 
     /// Asks for an evaluation before the next poll.
-    pub(super) fn evaluate_early(&mut self, at: Duration) {
-        let at = at.max(self.quiet_until);
-        self.early_evaluation = Some(self.early_evaluation.map_or(at, |other| other.min(at)));
+    pub(super) fn evaluate_early(&mut self, wanted: Duration) {
+        let due = wanted.max(self.quiet_until);
+        self.early_evaluation = Some(self.early_evaluation.map_or(due, |other| other.min(due)));
     }
 
     /// When the next evaluation begins. None: now.
@@ -277,6 +280,7 @@ mod tests {
             }),
             ..InMemoryState::default()
         };
+        // Returns the recorded seconds until the first new replica was ready, and until all were.
         let mut observe = |ready, seconds| {
             memory.observe_target(&target(4, ready), Duration::from_secs(seconds), &metrics);
             let text = TextEncoder::new()

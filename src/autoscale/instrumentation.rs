@@ -8,7 +8,7 @@ use prometheus::{Histogram, HistogramOpts, HistogramVec, Registry};
 use super::in_memory_state::Evaluation;
 use super::scaler_series::ScalerSeries;
 
-/// Clones share the metrics.
+/// The metrics that the operator exports about its autoscaler. Clones share them.
 #[derive(Clone)]
 pub(super) struct Metrics {
     series: ScalerSeries,
@@ -17,12 +17,12 @@ pub(super) struct Metrics {
     scale_up_seconds: HistogramVec,
 }
 
-/// Stages of an increase.
+/// The values of the label `stage`, which says how far an increase of the replicas has come.
 pub(super) const WRITTEN: &str = "Written";
 pub(super) const FIRST_READY: &str = "FirstReady";
 pub(super) const ALL_READY: &str = "AllReady";
 
-/// Kinds of conflicts.
+/// The values of the label `kind` of a conflict: somebody has changed the replicas after our write, or the workload before it.
 pub(super) const OVERWRITTEN: &str = "Overwritten";
 pub(super) const WORKLOAD_CHANGED: &str = "WorkloadChanged";
 
@@ -100,7 +100,9 @@ impl Metrics {
         self.series.update(scaler, |figures| {
             figures.sample_ages = ages.collect();
             for value in &evaluation.values {
-                figures.failures += u64::from(value.problem.is_some());
+                if value.problem.is_some() {
+                    figures.failures += 1;
+                }
             }
             for reason in evaluation.decision.reasons() {
                 *figures.limits.entry(reason).or_default() += 1;

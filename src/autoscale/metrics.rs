@@ -1,4 +1,6 @@
-//! Reads the metrics of an AutoScaler: queries of MetricProfiles, and the demand for leases.
+//! Reads the metrics of an AutoScaler: the Prometheus queries of MetricProfiles, and the demand for leases.
+//!
+//! Each metric gives a *load*, which is the work of all replicas together. A *poll* reads all of them once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,6 +37,7 @@ const LEASE_DEMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The value of a metric, and what is wrong with it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct MetricValue {
+    /// The load that the decision is made for, or why there is none.
     pub(super) sample: Sample,
     /// The load that a MetricProfile has measured. That of `sample` can be higher, in order to keep replicas.
     pub(super) measured: Option<f64>,
@@ -117,7 +120,7 @@ impl From<QueryError> for MetricValue {
     }
 }
 
-/// Whose metrics are read.
+/// An AutoScaler whose metrics are read, together with its policy and its workload.
 pub(super) struct Subject<'a> {
     pub(super) scaler: &'a AutoScaler,
     pub(super) policy: &'a Policy,
@@ -169,10 +172,8 @@ impl MetricReader {
         polled: Option<&[MetricValue]>,
     ) -> Vec<MetricValue> {
         let read = async |index: usize, metric: Metric<'_>| {
-            let value = match (
-                metric.spec.type_,
-                polled.and_then(|polled| polled.get(index)),
-            ) {
+            let last_polled = polled.and_then(|polled| polled.get(index));
+            let value = match (metric.spec.type_, last_polled) {
                 (MetricType::Prometheus, Some(polled)) => return polled.clone(),
                 (MetricType::Prometheus, None) => self.read_profile(metric).await,
                 (MetricType::LeaseDemand, _) => self.read_demand(metric).await,
@@ -192,6 +193,7 @@ impl MetricReader {
         Ok(MetricValue::of_profile(&profile, metric, responses))
     }
 
+    /// Sends all queries of a profile at once.
     async fn query_profile(
         &self,
         profile: &MetricProfile,

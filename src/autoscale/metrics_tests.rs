@@ -1,4 +1,4 @@
-//! Tests of what the responses of Prometheus mean for the replicas.
+//! Tests how the responses of Prometheus become a *load*, which is the work of all replicas together. Each replica serves 100.
 
 use crawl_api::autoscale::policy::build_policy;
 use serde_json::json;
@@ -8,6 +8,22 @@ use crate::autoscale::coverage::CoverageHistory;
 use crate::autoscale::profile::QueryResult;
 use crate::autoscale::response::Value;
 use crate::autoscale::testing::{PolledMetric, scaler, target};
+
+/// A load that may add and remove replicas.
+fn complete(load: f64) -> Reading {
+    Reading {
+        load,
+        may_decrease: true,
+    }
+}
+
+/// A load that may be too low, so that it may only add replicas.
+fn incomplete(load: f64) -> Reading {
+    Reading {
+        load,
+        may_decrease: false,
+    }
+}
 
 fn metric(fields: &serde_json::Value) -> ScalingMetric {
     let mut metric = json!({"name": "load", "type": "Prometheus", "targetPerReplica": "100"});
@@ -54,8 +70,8 @@ fn answers(main: QueryResult) -> Responses {
     }
 }
 
-/// The load and whether it may remove replicas, for a workload of which 8 of 10 replicas are ready.
-fn interpret(answers: Responses, profile: &MetricProfile) -> Result<(f64, bool), MetricFailure> {
+/// What the answers mean for a workload of which 8 of 10 replicas are ready.
+fn interpret(answers: Responses, profile: &MetricProfile) -> Sample {
     interpret_for(answers, profile, &target(10, 8), &json!({}))
 }
 
@@ -64,7 +80,7 @@ fn interpret_for(
     profile: &MetricProfile,
     target: &Target,
     behavior: &serde_json::Value,
-) -> Result<(f64, bool), MetricFailure> {
+) -> Sample {
     let metrics = [metric(&json!({"maxAgeSeconds": 45}))];
     let scaler = scaler(&json!({"metrics": metrics, "behavior": behavior}));
     let Ok(policy) = build_policy(&scaler.spec, 1) else {
@@ -83,8 +99,7 @@ fn interpret_for(
     };
     let mut value = MetricValue::of_profile(profile, metric, Ok(answers));
     CoverageHistory::default().observe(&mut value, metric, Duration::ZERO);
-    let reading = value.sample?;
-    Ok((reading.load, reading.may_decrease))
+    value.sample
 }
 
 #[test]
@@ -94,7 +109,7 @@ fn an_empty_answer_is_a_failure_unless_the_profile_says_that_it_means_zero() {
         Err(MetricFailure::Empty)
     );
     let zero = profile(&json!({"emptyMeans": "Zero"}));
-    assert_eq!(interpret(answers(empty()), &zero), Ok((0.0, true)));
+    assert_eq!(interpret(answers(empty()), &zero), Ok(complete(0.0)));
 }
 
 #[test]
@@ -116,9 +131,9 @@ fn replicas_that_are_not_ready_neither_add_nor_remove_replicas() {
     // 8 of 10 replicas are ready.
     let average = profile(&json!({"kind": "PerReplicaAverage"}));
     let load = |average_value: f64| interpret(answers(value(average_value)), &average);
-    assert_eq!(load(150.0), Ok((1200.0, true)));
-    assert_eq!(load(110.0), Ok((1000.0, true)));
-    assert_eq!(load(50.0), Ok((500.0, true)));
+    assert_eq!(load(150.0), Ok(complete(1200.0)));
+    assert_eq!(load(110.0), Ok(complete(1000.0)));
+    assert_eq!(load(50.0), Ok(complete(500.0)));
 }
 
 #[test]
@@ -136,12 +151,10 @@ fn a_forecast_learns_no_load_from_replicas_that_are_not_ready() {
         };
         // 4 of 8 replicas are ready.
         let value = polled.poll(0, 8, 4, responses);
-        let loads = [value.sample, value.measured_sample()].map(|sample| sample.unwrap().load);
-        assert_eq!(
-            loads.map(|load| load.to_string()),
-            ["800", "600"],
-            "{fields}"
-        );
+        let for_decision = value.sample.unwrap().load;
+        assert_eq!(for_decision.to_string(), "800", "{fields}");
+        let for_forecast = value.measured_sample().unwrap().load;
+        assert_eq!(for_forecast.to_string(), "600", "{fields}");
     }
 }
 
@@ -155,14 +168,14 @@ fn a_backlog_counts_arrivals_waiting_items_and_those_in_progress() {
         in_flight: Some(value(120.0)),
         ..answers(value(600.0))
     };
-    // Without replicas, none is kept for being busy.
+    // The load is 1500 + (600 + 120) / 60. Without replicas, none is kept for being busy.
     let load = interpret_for(answers, &backlog, &target(0, 0), &json!({}));
-    assert_eq!(load, Ok((1512.0, true)));
+    assert_eq!(load, Ok(complete(1512.0)));
 }
 
 #[test]
 fn an_old_value_is_a_failure_or_only_adds_replicas() {
-    // The metric allows 45 s, the profile 60 s. The smaller one counts.
+    // The queries run at second 1000. The metric allows an age of 45 s and the profile 60 s, and the smaller limit counts.
     let fields = json!({"freshness": {"query": "t", "maxAgeSeconds": 60}});
     let strict = profile(&fields);
     let mut lenient = strict.clone();
@@ -172,16 +185,20 @@ fn an_old_value_is_a_failure_or_only_adds_replicas() {
         ..answers(value(9.0))
     };
     for (freshness, expected, with_stale) in [
-        (value(955.0), Ok((9.0, true)), Ok((9.0, true))),
-        (value(954.0), Err(MetricFailure::Stale), Ok((9.0, false))),
-        (value(f64::NAN), Err(MetricFailure::Stale), Ok((9.0, false))),
-        // Milliseconds.
+        (value(955.0), Ok(complete(9.0)), Ok(complete(9.0))),
+        (value(954.0), Err(MetricFailure::Stale), Ok(incomplete(9.0))),
+        (
+            value(f64::NAN),
+            Err(MetricFailure::Stale),
+            Ok(incomplete(9.0)),
+        ),
+        // This time is in milliseconds by mistake.
         (
             value(999_000.0),
             Err(MetricFailure::Stale),
-            Ok((9.0, false)),
+            Ok(incomplete(9.0)),
         ),
-        (empty(), Err(MetricFailure::Stale), Ok((9.0, false))),
+        (empty(), Err(MetricFailure::Stale), Ok(incomplete(9.0))),
     ] {
         assert_eq!(
             interpret(with(freshness.clone()), &strict),
@@ -211,7 +228,10 @@ fn a_value_that_lacks_scrapes_or_has_warnings_removes_no_replicas() {
         };
         assert_eq!(
             interpret(answers, &covered),
-            Ok((9.0, may_decrease)),
+            Ok(Reading {
+                load: 9.0,
+                may_decrease
+            }),
             "{coverage:?}"
         );
     }
@@ -222,7 +242,7 @@ fn a_value_that_lacks_scrapes_or_has_warnings_removes_no_replicas() {
     });
     assert_eq!(
         interpret(answers(warned), &profile(&json!({}))),
-        Ok((9.0, false))
+        Ok(incomplete(9.0))
     );
 }
 
@@ -233,19 +253,19 @@ fn the_additional_replicas_of_a_rollout_neither_add_nor_remove_replicas() {
     let load = |average: f64, behavior| {
         interpret_for(answers(value(average)), &profile, &target(4, 5), &behavior)
     };
-    assert_eq!(load(90.0, json!({})), Ok((400.0, true)));
-    assert_eq!(load(150.0, json!({})), Ok((600.0, true)));
-    assert_eq!(load(40.0, json!({})), Ok((200.0, true)));
-    assert_eq!(load(70.0, json!({"headroom": 1})), Ok((300.0, true)));
+    assert_eq!(load(90.0, json!({})), Ok(complete(400.0)));
+    assert_eq!(load(150.0, json!({})), Ok(complete(600.0)));
+    assert_eq!(load(40.0, json!({})), Ok(complete(200.0)));
+    assert_eq!(load(70.0, json!({"headroom": 1})), Ok(complete(300.0)));
 }
 
 #[test]
 fn a_response_from_a_cache_is_old_whatever_the_profile_checks() {
     let asked = 1_800_000_000.0;
     for (evaluated, expected) in [
-        (asked - 45.0, Ok((9.0, true))),
+        (asked - 45.0, Ok(complete(9.0))),
         (asked - 46.0, Err(MetricFailure::Stale)),
-        (0.0, Ok((9.0, true))),
+        (0.0, Ok(complete(9.0))),
     ] {
         let dated = value(9.0).map(|value| Value { evaluated, ..value });
         let answers = Responses {

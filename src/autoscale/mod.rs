@@ -1,7 +1,7 @@
 //! The controller of AutoScalers: it changes the replicas of workloads, so that they follow metrics.
 //!
-//! A pass reads the workload and who may scale it, and [`plan`] decides what to do. Usually [`act`] reads the metrics,
-//! lets the engine in `crates/scaling` decide, and writes the replicas. [`status`] describes the result.
+//! Each reconcile, or *pass*, reads the workload and who may scale it, and [`plan`] decides what to do. Usually [`act`] reads
+//! the metrics, lets the engine in `crates/scaling` decide, and writes the replicas. [`status`] describes the result.
 
 mod controller;
 

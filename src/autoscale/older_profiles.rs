@@ -1,5 +1,6 @@
-//! Improves the queries of MetricProfiles that were written before `replicaCoverage` existed, as the docs and `import` wrote them.
-//! Pure.
+//! Improves the Prometheus queries of MetricProfiles that were written before the field `replicaCoverage` existed.
+//!
+//! It recognises only the forms of queries that the docs and the `import` command had at that time, and leaves others alone.
 
 use crawl_api::autoscale::metric_profile::{
     EmptyMeaning, MetricKind, MetricProfileSpec, ReplicaCoverage,

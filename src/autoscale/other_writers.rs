@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The number of changes within [`WINDOW`] that make a conflict.
-const CHANGES: usize = 3;
+const CHANGES_FOR_CONFLICT: usize = 3;
+/// The time for which a change by somebody else is remembered.
 const WINDOW: Duration = Duration::from_mins(10);
 
 /// How long the operator removes no replicas after a conflict.
@@ -42,7 +43,7 @@ impl OtherWriters {
         self.changes.push_back(now);
         self.changes
             .retain(|change| now.saturating_sub(*change) < WINDOW);
-        if self.changes.len() >= CHANGES {
+        if self.changes.len() >= CHANGES_FOR_CONFLICT {
             self.paused_until = Some(now + PAUSE);
             self.changes.clear();
         }
@@ -77,7 +78,8 @@ mod tests {
             writers.record_write(9);
             writers.observe(9, minutes(minute));
             writers.observe(4, minutes(minute));
-            writers.observe(5, minutes(minute)); // Changes that the operator did not answer count once.
+            // Changes without a write of the operator between them count once.
+            writers.observe(5, minutes(minute));
         }
         assert!(writers.is_contested(minutes(2)));
         assert!(writers.is_contested(minutes(61)));
@@ -87,7 +89,8 @@ mod tests {
     #[test]
     fn a_conflict_stops_only_removals_below_the_maximum() {
         for (current, desired, written) in [(2, 9, 9), (9, 2, 9), (30, 18, 20), (30, 30, 30)] {
-            let limited = limit_removals(desired, current, 20);
+            let max_replicas = 20;
+            let limited = limit_removals(desired, current, max_replicas);
             assert_eq!(limited, written, "from {current} to {desired}");
         }
     }

@@ -1,4 +1,4 @@
-//! The autoscaler: its watches, its context and its controller.
+//! Puts the autoscaler together: it starts the watches, builds the context that all reconciles share, and runs the controller.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! Decides what a pass does. Pure.
+//! Decides what one reconcile, or *pass*, of an AutoScaler does.
+//!
+//! Before it may scale a workload, an AutoScaler reserves it with a ScaleBinding. A dry run needs none.
 
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use super::target::{Lookup, Target};
 pub(super) struct State<'a> {
     pub(super) scaler: &'a AutoScaler,
     pub(super) policy: Result<Policy, InvalidSpec>,
+    /// The workload, or why it cannot be read.
     pub(super) lookup: &'a Lookup,
     pub(super) ownership: Ownership,
     /// Whether others keep changing the replicas.
@@ -48,6 +51,7 @@ pub(super) enum Action<'a> {
     Evaluate(&'a Policy, &'a Target),
 }
 
+/// Chooses the action. The ScaleBinding is put right first, even while the AutoScaler is paused.
 pub(super) fn plan<'a>(state: &'a State<'a>) -> Action<'a> {
     let (Ok(policy), Some(target)) = (&state.policy, state.target()) else {
         return Action::Nothing;

@@ -1,4 +1,7 @@
-//! Builds the policy that applies to an AutoScaler now.
+//! Builds the policy that applies to an AutoScaler now, which is its spec in the form that `crates/scaling` needs.
+//!
+//! It depends on the time because of *floors*, which raise the minimum of replicas on a schedule. A *boost* is a floor that
+//! applies once, until a given time.
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::policy::{InvalidValue, build_policy};

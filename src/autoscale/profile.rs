@@ -1,4 +1,7 @@
-//! The queries of a MetricProfile, and what their responses mean for the replicas. Pure.
+//! Builds the Prometheus queries of a MetricProfile, and turns their responses into a *load*: the work of all replicas together.
+//!
+//! Beside the query for the value, a profile can have checks. `freshness` asks for the time of the last scrape, and `coverage` and
+//! `replicaCoverage` ask whether all replicas are in the value. A value that fails a check removes no replicas.
 
 use std::time::Duration;
 
@@ -16,11 +19,12 @@ use super::older_profiles::{derive_replica_coverage, leave_out_ended_series};
 use super::readiness::Readiness;
 use super::response::{QueryError, Value};
 
-/// September 2001. A smaller time of a response is no date: servers that only imitate the API write such times as 0.
+/// The earliest time of a response that counts as a real date, in seconds since 1970. Servers that only imitate the API of
+/// Prometheus write times such as 0.
 const FIRST_DATE: f64 = 1e9;
 
-/// The longest time for which a gap keeps replicas. A gap is a small part of a longer range, and an offset of days must
-/// not keep replicas for days.
+/// The longest time for which missing data keep replicas from being removed. They are only a small part of a longer range,
+/// and a query with an offset of days must not keep replicas for days.
 const LONGEST_CHECKED_RANGE: Duration = Duration::from_mins(10);
 
 /// The queries of a profile for one workload.
@@ -34,7 +38,7 @@ pub(super) struct Queries {
 }
 
 impl Queries {
-    /// Fails if a query reads further back than the profile allows.
+    /// Fills in the workload's name and namespace. Fails if a query reads further back than the profile allows.
     pub(super) fn build(profile: &MetricProfile, scaler: &AutoScaler) -> Result<Self, QueryError> {
         let namespace = scaler.namespace().unwrap_or_default();
         let name = &scaler.spec.target_ref.name;
@@ -116,6 +120,7 @@ pub(super) struct MissingCheck {
     pub(super) message: String,
 }
 
+/// Says which check the profile lacks, unless it has both freshness and coverage.
 pub(super) fn find_missing_check(profile: &MetricProfile) -> Option<MissingCheck> {
     let spec = &profile.spec;
     let has_coverage = spec
@@ -142,6 +147,8 @@ pub(super) fn find_missing_check(profile: &MetricProfile) -> Option<MissingCheck
     Some(MissingCheck { reason, message })
 }
 
+/// Warns if the stabilization window for removals is shorter than the range of the queries.
+///
 /// When data stop arriving, `rate()` falls before any check notices it. Only a window that is at least as long as the range still has
 /// the real load by then.
 pub(super) fn check_window(profile: &MetricProfile, metric: Metric<'_>) -> Option<MissingCheck> {
@@ -196,6 +203,7 @@ pub(super) struct Responses {
 }
 
 impl Responses {
+    /// Computes the value of the metric, with the first problem that keeps it from removing replicas.
     pub(super) fn interpret(
         &self,
         profile: &MetricProfile,
@@ -207,13 +215,13 @@ impl Responses {
             Err(error) if error.failure == MetricFailure::Empty && empty_is_zero => Ok(0.0),
             Err(error) => Err(self.explain_failure(error, profile)),
         };
-        let mut wakes = false;
+        let mut wakes_workload = false;
         let load = match profile.spec.kind {
             MetricKind::Total => Load::exact(number()?),
             MetricKind::PerReplicaAverage => total_of_average(number()?, metric)?,
             MetricKind::Backlog => {
                 let backlog = Backlog::read(self, profile, metric)?;
-                wakes = backlog.wakes(metric);
+                wakes_workload = backlog.wakes(metric);
                 Load {
                     measured: backlog.load,
                     counted: backlog.keep_busy(backlog.load, metric),
@@ -222,14 +230,14 @@ impl Responses {
                 }
             },
         };
-        let unready = load.problem.or_else(|| check_in_flight(profile, metric));
+        let load_problem = load.problem.or_else(|| check_in_flight(profile, metric));
         let stale = self.check_freshness(profile, metric);
-        let is_usable = stale.is_none() || profile.spec.stale_may_scale_up || wakes;
+        let is_usable = stale.is_none() || profile.spec.stale_may_scale_up || wakes_workload;
         let coverage = self.read_coverage(profile);
         let problem = stale
             .or_else(|| coverage.as_ref().err().cloned())
             .or_else(|| self.values().find_map(|value| value.warning.clone()))
-            .or(unready);
+            .or(load_problem);
         let reading = Reading {
             load: load.counted,
             may_decrease: problem.is_none(),
@@ -246,7 +254,7 @@ impl Responses {
         })
     }
 
-    /// If the metric has samples and its rate has none, the range is the likely cause.
+    /// Adds a hint to an empty answer. If the metric has samples and its rate has none, the range is probably too short.
     fn explain_failure(&self, error: &QueryError, profile: &MetricProfile) -> QueryError {
         let range = shortest_safe_window(&profile.spec).as_secs();
         if error.failure != MetricFailure::Empty || self.age().is_none() || range == 0 {
@@ -280,7 +288,7 @@ impl Responses {
         std::iter::once(&self.value).chain(optional.into_iter().flatten())
     }
 
-    /// Both times are from the clock of the server.
+    /// The seconds since the last scrape, by the clock of the server.
     fn age(&self) -> Option<f64> {
         let time = self.freshness.as_ref()?.as_ref().ok()?;
         Some(time.evaluated - time.number).filter(|age| age.is_finite())
@@ -302,17 +310,19 @@ impl Responses {
                 "the response is dated more than {limit} s ago: it comes from a cache, or a clock is wrong"
             ));
         }
-        match (self.freshness.as_ref()?, self.age()) {
-            (Err(error), _) => Some(format!("the time of the last scrape is unknown: {error}")),
-            (Ok(_), Some(age)) if age > limit => Some(format!("the last scrape is older than {limit} s{hint}")),
-            (Ok(_), Some(age)) if age >= -limit => None,
-            (Ok(_), _) => Some(
+        if let Err(error) = self.freshness.as_ref()? {
+            return Some(format!("the time of the last scrape is unknown: {error}"));
+        }
+        match self.age() {
+            Some(age) if age > limit => Some(format!("the last scrape is older than {limit} s{hint}")),
+            Some(age) if age >= -limit => None,
+            Some(_) | None => Some(
                 "the freshness query has no time in the past: it must return seconds since 1970, as timestamp() does".to_owned(),
             ),
         }
     }
 
-    /// Fails with the reason why the coverage is unknown.
+    /// Reads the answers to the coverage queries. An error says why the coverage is unknown.
     fn read_coverage(&self, profile: &MetricProfile) -> Result<Coverage, String> {
         let spec = &profile.spec;
         let read = |result: &QueryResult, minimum| match result {
@@ -354,6 +364,7 @@ impl Responses {
     }
 }
 
+/// The load of a measurement. It is an error if the number is negative or not finite.
 pub(super) fn load_of(measurement: Measurement) -> Result<f64, QueryError> {
     match measurement.reading() {
         Ok(reading) => Ok(reading.load),

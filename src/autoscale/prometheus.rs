@@ -18,8 +18,8 @@ use super::sources_file::{BasicAuth, SourceConfig};
 /// The size of the largest response that is read. One value needs a few hundred bytes.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
-/// Unless this parameter is `false`, Thanos answers without the stores that fail, and without a warning if none is left. Most other
-/// servers ignore it.
+/// The name of a parameter of Thanos. Unless it is `false`, Thanos answers without the stores that fail, and without a warning if
+/// none is left. Most other servers ignore it.
 const PARTIAL_RESPONSE: &str = "partial_response";
 
 /// A client of one Prometheus server.
@@ -98,12 +98,12 @@ impl Prometheus {
             .url
             .query_pairs()
             .any(|(name, _)| name == PARTIAL_RESPONSE);
-        let is_chosen = in_url || config.params.contains_key(PARTIAL_RESPONSE);
+        let is_set_by_user = in_url || config.params.contains_key(PARTIAL_RESPONSE);
         Ok(Self {
             http: http.build().map_err(client_error)?,
             query_url,
             params,
-            forbids_partial_responses: AtomicBool::new(!is_chosen),
+            forbids_partial_responses: AtomicBool::new(!is_set_by_user),
             authorization,
             slots: Semaphore::new(config.max_concurrent_queries),
         })
@@ -114,13 +114,14 @@ impl Prometheus {
     pub(super) async fn query(&self, query: &str, limit: Duration) -> Result<Value, QueryError> {
         let answer = timeout(limit, async {
             let _slot = self.slots.acquire().await;
-            let forbids = self.forbids_partial_responses.load(Ordering::Relaxed);
-            let (mut status, mut body) = self.send(query, limit, forbids).await?;
+            let forbids_partial = self.forbids_partial_responses.load(Ordering::Relaxed);
+            let (mut status, mut body) = self.send(query, limit, forbids_partial).await?;
             // Google's managed Prometheus refuses parameters that it does not know.
             let is_refused = status == StatusCode::BAD_REQUEST
                 && String::from_utf8_lossy(&body).contains(PARTIAL_RESPONSE);
-            if forbids && is_refused {
-                (status, body) = self.send(query, limit, false).await?;
+            if forbids_partial && is_refused {
+                let forbids_partial = false;
+                (status, body) = self.send(query, limit, forbids_partial).await?;
                 if status == StatusCode::OK {
                     self.forbids_partial_responses
                         .store(false, Ordering::Relaxed);

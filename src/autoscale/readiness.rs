@@ -1,6 +1,7 @@
-//! Tells how many replicas an average may be multiplied by. Pure.
+//! Tells how many replicas of a workload are ready, or can be assumed to be.
 //!
-//! An average stays high until new replicas are ready. If it were multiplied by these too, every poll would add more.
+//! A metric that is an average per replica is multiplied by this number to get the whole load. An average stays high until new
+//! replicas are ready. If it were multiplied by these too, every evaluation would add more.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -37,14 +38,14 @@ pub(super) struct ReplicaHistory {
     target_uid: String,
     /// The replicas that the workload had when none of them was ready any more.
     when_none_ready: Option<u32>,
-    /// The replicas that existed in the last pass.
+    /// The replicas that existed when the workload was last observed.
     present: Option<u32>,
     /// Earlier numbers of replicas, each with the time at which another number was first seen.
     earlier: VecDeque<(u32, Duration)>,
 }
 
 impl ReplicaHistory {
-    /// Records the workload as a pass has found it, and forgets what is longer ago than `start_up`.
+    /// Records the workload as it is now, and forgets what is longer ago than `start_up`.
     pub(super) fn observe(&mut self, target: &Target, start_up: Duration, now: Duration) {
         if self.target_uid != target.uid {
             *self = Self {

@@ -1,5 +1,7 @@
-//! After an outage of the scrapes, `rate()` is too low until the gap has left its range. By then all checks of the profile pass
-//! again, so only memory can tell.
+//! Keeps replicas from being removed just after a metric has recovered from a failure.
+//!
+//! After an outage of the scrapes, Prometheus' `rate()` is too low until the missing data have left the query's range. By then the
+//! MetricProfile's own checks pass again, so only the history of the earlier polls can tell.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,13 +17,16 @@ const SHORTEST_OUTAGE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct MetricHistories(HashMap<String, (CoverageHistory, Recovery)>);
 
+/// The recent failures of one metric.
 #[derive(Debug, Default)]
 struct Recovery {
     /// When the present problems began.
     failing_since: Option<Duration>,
+    /// Whether the present problems have lasted for [`SHORTEST_OUTAGE`], or have included an empty answer.
     is_outage: bool,
     /// Values are incomplete until this time, because their range includes an outage.
-    until: Duration,
+    incomplete_until: Duration,
+    /// The load of the last poll without a problem.
     last_load: f64,
     /// The load before each short failure, and until when it counts. The failure may have been a restart that lost all data. It does
     /// not count as an outage, because a source that fails now and then would prevent scaling down for ever.
@@ -52,7 +57,8 @@ fn capacity(metric: Metric<'_>) -> f64 {
 }
 
 impl Recovery {
-    /// `capacity` is the load that the present replicas can serve. An earlier load keeps replicas, but adds none.
+    /// Records a poll. After an outage, it marks the value as incomplete. After a short failure, it raises the load to the one
+    /// before that failure, but not above `capacity`, which is what the present replicas can serve.
     fn observe(&mut self, value: &mut MetricValue, capacity: f64, now: Duration) {
         let (Ok(reading), None) = (&mut value.sample, &value.problem) else {
             let since = *self.failing_since.get_or_insert(now);
@@ -61,7 +67,7 @@ impl Recovery {
         };
         if self.is_outage {
             self.is_outage = false;
-            self.until = now + value.range;
+            self.incomplete_until = now + value.range;
         }
         if self.failing_since.is_some() {
             self.failing_since = None;
@@ -69,7 +75,7 @@ impl Recovery {
         }
         self.kept_loads.retain(|(_, until)| now < *until);
         self.last_load = reading.load;
-        if now < self.until {
+        if now < self.incomplete_until {
             value.mark_incomplete("data were missing within the range of the query".to_owned());
         } else {
             let kept = self.kept_loads.iter().map(|(load, _)| load.min(capacity));
@@ -88,7 +94,9 @@ mod tests {
     /// answer. In the result, `-` may remove no replicas.
     fn observe(polls: &str, interval: usize) -> String {
         let mut recovery = Recovery::default();
-        let observe = |(poll, second): (char, u64)| {
+        let mut results = String::new();
+        let times = (0_u64..).step_by(interval);
+        for (poll, second) in polls.chars().zip(times) {
             let mut value = match poll.to_digit(10) {
                 Some(load) => MetricValue::new(Measurement::Total(load.into()).reading(), None),
                 None => MetricValue::new(Err(MetricFailure::Stale), Some("old".to_owned())),
@@ -97,10 +105,12 @@ mod tests {
             value.range = Duration::from_mins(1);
             recovery.observe(&mut value, 8.0, Duration::from_secs(second));
             let reading = value.sample.ok().filter(|reading| reading.may_decrease);
-            reading.map_or_else(|| "-".to_owned(), |reading| reading.load.to_string())
-        };
-        let times = (0..).step_by(interval);
-        polls.chars().zip(times).map(observe).collect()
+            match reading {
+                Some(reading) => results.push_str(&reading.load.to_string()),
+                None => results.push('-'),
+            }
+        }
+        results
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads the response to a query of Prometheus, or of a server with the same API. Pure.
+//! Reads the response to a query of Prometheus, or of a server with the same API.
 
 use http::StatusCode;
 use scaling::MetricFailure;
@@ -7,7 +7,7 @@ use serde::Deserialize;
 /// The length to which texts of the server are shortened.
 const MAX_TEXT_BYTES: usize = 500;
 
-/// Thanos puts hints about the query among the warnings. They say nothing about the data.
+/// The prefix of hints about the query, which Thanos puts among the warnings. They say nothing about the data.
 const HINT: &str = "PromQL info:";
 
 /// The value of a query.
@@ -50,7 +50,8 @@ pub(super) fn read(status: StatusCode, body: &[u8]) -> Result<Value, QueryError>
             warnings,
             is_partial,
         }) if status == StatusCode::OK => {
-            match read_data(data, find_warning(warnings.unwrap_or_default(), is_partial)) {
+            let warning = find_warning(warnings.unwrap_or_default(), is_partial);
+            match read_data(data, warning) {
                 Some(result) => return result,
                 None => "the answer is not from Prometheus".to_owned(),
             }
@@ -61,7 +62,8 @@ pub(super) fn read(status: StatusCode, body: &[u8]) -> Result<Value, QueryError>
     Err(QueryError::unavailable(problem))
 }
 
-/// Gateways say in plain text what a request lacks, such as the header of a tenant.
+/// Describes a body that is no response of Prometheus. Plain text is quoted, because a gateway may say there what the request
+/// lacks, such as the header of a tenant.
 fn describe_other_body(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -113,7 +115,7 @@ struct Series {
     value: Option<(f64, String)>,
 }
 
-/// Returns `None` if these are no data of Prometheus.
+/// Takes the single number from a successful response. Returns `None` if the data do not have the format of Prometheus.
 fn read_data(data: Data, warning: Option<String>) -> Option<Result<Value, QueryError>> {
     let Data {
         result_type,
@@ -160,6 +162,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns the number in a response, and whether it has a warning.
     fn parse(body: &str) -> Result<(f64, bool), MetricFailure> {
         match read(StatusCode::OK, body.as_bytes()) {
             Ok(value) => Ok((value.number, value.warning.is_some())),

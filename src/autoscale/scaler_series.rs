@@ -12,7 +12,7 @@ use scaling::Reason;
 
 use crate::metrics::series::{counter, describe, family, gauge};
 
-/// Clones share the figures.
+/// A collector that exports the figures of all AutoScalers. Clones share the figures.
 #[derive(Clone)]
 pub(super) struct ScalerSeries {
     /// By namespace and name.
@@ -29,14 +29,22 @@ pub(super) struct ScalerSeries {
 /// What is known of one AutoScaler.
 #[derive(Default)]
 pub(super) struct Figures {
+    /// The numbers of replicas, each with its value of the label `count`.
     replicas: Vec<(&'static str, u32)>,
+    /// The name of each stage of the last decision, and the replicas after it.
     stages: Vec<(String, u32)>,
-    /// Type, reason, and whether it is True.
-    conditions: Vec<(String, String, bool)>,
+    conditions: Vec<Condition>,
+    /// The name of each metric, and the age of its data in seconds.
     pub(super) sample_ages: Vec<(String, f64)>,
     pub(super) failures: u64,
     pub(super) conflicts: BTreeMap<&'static str, u64>,
     pub(super) limits: BTreeMap<Reason, u64>,
+}
+
+struct Condition {
+    type_: String,
+    reason: String,
+    is_true: bool,
 }
 
 impl Figures {
@@ -61,12 +69,10 @@ impl Figures {
         self.conditions = status
             .conditions
             .iter()
-            .map(|found| {
-                (
-                    found.type_.clone(),
-                    found.reason.clone(),
-                    found.status == "True",
-                )
+            .map(|found| Condition {
+                type_: found.type_.clone(),
+                reason: found.reason.clone(),
+                is_true: found.status == "True",
             })
             .collect();
         if status.last_decision.is_none() {
@@ -164,7 +170,12 @@ impl Collector for ScalerSeries {
                 let labels = [name, namespace, ("stage", stage)];
                 stages.push(gauge(&labels, u64::from(*value)));
             }
-            for (type_, reason, is_true) in &figures.conditions {
+            for Condition {
+                type_,
+                reason,
+                is_true,
+            } in &figures.conditions
+            {
                 let labels = [
                     ("condition", type_.as_str()),
                     name,

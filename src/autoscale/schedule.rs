@@ -1,4 +1,5 @@
-//! Floors for recurring times: a cron expression says when a time begins.
+//! Tells whether a scheduled *floor* applies. A floor raises an AutoScaler's minimum of replicas for a duration, which begins
+//! at each time that its cron expression names.
 
 use crawl_api::autoscale::auto_scaler::ScheduledFloor;
 use jiff::tz::TimeZone;
@@ -25,7 +26,7 @@ pub(super) fn parse(floor: &ScheduledFloor) -> Result<(Schedule, TimeZone), Erro
     Ok((schedule, zone))
 }
 
-/// Whether the time of a floor includes `now`.
+/// Whether a floor applies at `now`. It searches backwards for a scheduled start within the floor's duration.
 pub(super) fn is_active(floor: &ScheduledFloor, now: Timestamp) -> Result<bool, Error> {
     let (schedule, zone) = parse(floor)?;
     let oldest = now.as_second() - i64::from(floor.duration_seconds);
@@ -35,7 +36,7 @@ pub(super) fn is_active(floor: &ScheduledFloor, now: Timestamp) -> Result<bool, 
     {
         let start = start.to_zoned(zone.clone());
         if !schedule.matches_hour(&start) {
-            // Goes back to the previous quarter of an hour. Clocks are changed at quarters only.
+            // Skips to the last minute of the previous quarter of an hour. A whole hour could skip a change of the clocks.
             second -= 60 * (i64::from(start.minute()) % 15 + 1);
         } else if schedule.matches_minute(&start) {
             return Ok(true);

@@ -1,5 +1,8 @@
-//! Runs `config/samples/autoscaler.yaml` against simulated pods that come, go and lack the metric. The answers follow
-//! `extrapolatedRate` of Prometheus 2.42 and `rollupDerivFast` of VictoriaMetrics 1.79.
+//! Tests the AutoScaler of `config/samples/autoscaler.yaml` against simulated pods that come, go and lack the metric.
+//!
+//! Time advances in ticks. In each tick the ready pods share the load, and some have their request counter scraped. Each poll
+//! computes what the server would answer, and lets the real code decide about the replicas. The answers follow `extrapolatedRate`
+//! of Prometheus 2.42 and `rollupDerivFast` of VictoriaMetrics 1.79. All times are in seconds.
 
 use std::collections::VecDeque;
 
@@ -12,14 +15,18 @@ use super::forecasts::Forecasters;
 use super::profile::Responses;
 use super::testing::{PolledMetric, answer, empty_answer};
 
-/// All times are in seconds.
+/// The length of one step of the simulation.
 const TICK: u32 = 5;
+/// The time between two polls.
 const POLL: u32 = 15;
+/// The range of the `rate()` in the query.
 const RANGE: u32 = 120;
+/// How far VictoriaMetrics lags behind the present.
+const VICTORIA_DELAY: u32 = 30;
 const MINUTE: u32 = 60;
 
 /// What a replica of the sample serves.
-const TARGET: f64 = 100.0;
+const LOAD_PER_REPLICA: f64 = 100.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Server {
@@ -56,11 +63,18 @@ struct Pod {
     phase: u32,
     is_removed: bool,
     requests: f64,
-    /// The times and values of its counter.
-    samples: VecDeque<(f64, f64)>,
+    samples: VecDeque<Scrape>,
+}
+
+/// The value of a pod's request counter at one time.
+#[derive(Clone, Copy)]
+struct Scrape {
+    time: f64,
+    requests: f64,
 }
 
 impl Pod {
+    /// What the server's `rate()` gives for this pod, for the range that ends at `end`.
     fn rate(&self, setup: Setup, end: f64) -> Option<f64> {
         let range = f64::from(RANGE);
         let interval = f64::from(setup.scrape_interval);
@@ -69,25 +83,28 @@ impl Pod {
             self.samples
                 .iter()
                 .copied()
-                .filter(move |(time, _)| from < *time && *time <= to)
+                .filter(move |scrape| from < scrape.time && scrape.time <= to)
         };
         let last = within(start, end).next_back();
         if setup.server == Server::VictoriaMetrics {
             let previous = within(start - interval * 1.125, start).next_back();
             let first = previous.or_else(|| within(start, end).next())?;
             let Some(last) = last else { return Some(0.0) };
-            return (last.0 > first.0).then(|| (last.1 - first.1) / (last.0 - first.0));
+            let sampled = last.time - first.time;
+            return (sampled > 0.0).then(|| (last.requests - first.requests) / sampled);
         }
         let first = within(start, end).next()?;
         let last = last?;
-        let sampled = last.0 - first.0;
-        let increase = last.1 - first.1;
+        let sampled = last.time - first.time;
+        let increase = last.requests - first.requests;
         let steps: f64 = within(start, end).skip(1).map(|_| 1.0).sum();
         let step = (steps > 0.0).then(|| sampled / steps)?;
+        // Prometheus extrapolates to an end of the range if that is about one step away, and else by half a step.
         let extend = |time: f64| if time < step * 1.1 { time } else { step / 2.0 };
         // A counter was never below zero. Without an increase, `min` ignores the quotient.
-        let to_start = (first.0 - start).min(sampled * first.1 / increase);
-        Some(increase * (sampled + extend(to_start) + extend(end - last.0)) / sampled / range)
+        let to_start = (first.time - start).min(sampled * first.requests / increase);
+        let extrapolated = sampled + extend(to_start) + extend(end - last.time);
+        Some(increase * extrapolated / sampled / range)
     }
 }
 
@@ -105,6 +122,7 @@ struct Simulation {
     loads: Vec<f64>,
     /// When the replicas were changed last.
     changed_at: u32,
+    /// The number of polls that could remove no replicas, because the value was incomplete.
     degraded_polls: u32,
 }
 
@@ -115,7 +133,9 @@ impl Simulation {
         let (profile, scaler) = sample.split_once("\n---\n").unwrap();
         let profile = serde_saphyr::from_str(profile).unwrap();
         let mut scaler: AutoScaler = serde_saphyr::from_str(scaler).unwrap();
-        scaler.spec.preset.take_if(|_| !setup.has_preset);
+        if !setup.has_preset {
+            scaler.spec.preset = None;
+        }
         let mut simulation = Self {
             setup,
             metric: PolledMetric::new(scaler, profile),
@@ -168,12 +188,8 @@ impl Simulation {
         let interval = self.setup.scrape_interval;
         if let Fault::Rollout(period) = fault
             && now.is_multiple_of(period)
-            && self.count_ready() > (self.replicas * 3 / 4).max(1)
-            && let Some(old) = self
-                .live_pods()
-                .find(|pod| pod.ready_at + 10 * MINUTE <= now)
         {
-            old.is_removed = true;
+            self.remove_old_pod();
         }
         self.follow_replicas();
         let missing = match fault {
@@ -186,14 +202,33 @@ impl Simulation {
         for (index, pod) in ready.enumerate() {
             pod.requests += share;
             if index >= missing && (now + pod.phase).is_multiple_of(interval) {
-                pod.samples.push_back((now.into(), pod.requests));
+                pod.samples.push_back(Scrape {
+                    time: now.into(),
+                    requests: pod.requests,
+                });
             }
         }
-        self.pods.retain_mut(|pod| {
+        // No query reads samples that are five minutes old.
+        for pod in &mut self.pods {
             pod.samples
-                .retain(|(time, _)| f64::from(now) - time < 300.0);
-            !pod.is_removed || !pod.samples.is_empty()
-        });
+                .retain(|scrape| f64::from(now) - scrape.time < 300.0);
+        }
+        self.pods
+            .retain(|pod| !pod.is_removed || !pod.samples.is_empty());
+    }
+
+    /// Takes one step of a rollout: removes a pod that is ten minutes old, if over three quarters of the replicas are ready.
+    fn remove_old_pod(&mut self) {
+        if self.count_ready() <= (self.replicas * 3 / 4).max(1) {
+            return;
+        }
+        let now = self.now;
+        let old = self
+            .live_pods()
+            .find(|pod| pod.ready_at + 10 * MINUTE <= now);
+        if let Some(old) = old {
+            old.is_removed = true;
+        }
     }
 
     /// Creates pods, or removes the newest, as a ReplicaSet does.
@@ -218,14 +253,14 @@ impl Simulation {
         let now = f64::from(self.now);
         let end = match self.setup.server {
             Server::Prometheus => now,
-            Server::VictoriaMetrics => now - 30.0,
+            Server::VictoriaMetrics => now - f64::from(VICTORIA_DELAY),
         };
         let rates = self.pods.iter().filter_map(|pod| pod.rate(self.setup, end));
         let times = self
             .pods
             .iter()
             .flat_map(|pod| &pod.samples)
-            .map(|(time, _)| *time)
+            .map(|scrape| scrape.time)
             .filter(|time| *time <= end);
         let result = |number: Option<f64>| number.map_or_else(empty_answer, answer);
         let sum = |a, b| a + b;
@@ -241,6 +276,7 @@ impl Simulation {
         }
     }
 
+    /// Lets the AutoScaler decide, and asserts that a removal leaves enough replicas for the true load.
     fn poll(&mut self) {
         let replicas = self.replicas;
         let ready = self.count_ready();
@@ -268,19 +304,22 @@ impl Simulation {
             &mut self.memory,
             &now,
         );
-        self.degraded_polls += u32::from(decision.degraded);
+        if decision.degraded {
+            self.degraded_polls += 1;
+        }
         if decision.desired != replicas {
             self.memory.record_write(&now, replicas, decision.desired);
             self.replicas = decision.desired;
             self.changed_at = self.now;
         }
         // Even complete data show a rise of the load only after the range, a scrape and the delay of VictoriaMetrics.
-        let ticks = usize::try_from((RANGE + self.setup.scrape_interval + 30) / TICK).unwrap();
+        let ticks =
+            usize::try_from((RANGE + self.setup.scrape_interval + VICTORIA_DELAY) / TICK).unwrap();
         let recent = self.loads.iter().rev().take(ticks).copied();
         let load = recent.fold(f64::INFINITY, f64::min);
         // The load of missing pods is an estimate, which may be a little off while the replicas change.
         assert!(
-            self.replicas >= replicas || f64::from(self.replicas) * TARGET >= load * 0.97,
+            self.replicas >= replicas || f64::from(self.replicas) * LOAD_PER_REPLICA >= load * 0.97,
             "{replicas} replicas became {} at {} s, with a load of {load}: {value:?}",
             self.replicas,
             self.now
@@ -346,8 +385,8 @@ fn a_rise_is_no_outage_and_adds_no_replicas_for_pods_that_are_not_scraped_yet() 
             simulation.run(POLL, 880.0, Fault::None);
             most = most.max(simulation.replicas);
         }
-        let result = (simulation.replicas, simulation.degraded_polls);
-        assert_eq!(result, (9, 0), "{setup:?}");
+        assert_eq!(simulation.replicas, 9, "{setup:?}");
+        assert_eq!(simulation.degraded_polls, 0, "{setup:?}");
         // The rates of old and new pods cover different periods, so their sum can be too high for a moment.
         assert!(most <= 14, "{setup:?}: {most}");
     }
@@ -401,10 +440,10 @@ fn a_descent_with_missing_pods_stops_where_the_true_load_needs_it() {
             simulation.run(before, load, Fault::EmptyRestart);
             simulation.run(20 * MINUTE, load, Fault::Missing(missing));
             let replicas = f64::from(simulation.replicas);
-            assert!(
-                (replicas < 20.0 || missing > 4) && replicas * TARGET >= load,
-                "{setup:?}: {replicas}"
-            );
+            assert!(replicas * LOAD_PER_REPLICA >= load, "{setup:?}: {replicas}");
+            if missing <= 4 {
+                assert!(replicas < 20.0, "{setup:?}: {replicas}");
+            }
         }
     }
 }
@@ -454,7 +493,7 @@ proptest! {
         // A pod that comes and goes may keep its own share once more.
         let spare = if last_fault == Fault::Flaky { 1.0 } else { 0.0 };
         let tolerance = simulation.metric.policy.metrics[0].behavior.down.tolerance;
-        let enough = (last_load / TARGET / (1.0 - tolerance)).ceil().max(2.0) + spare;
+        let enough = (last_load / LOAD_PER_REPLICA / (1.0 - tolerance)).ceil().max(2.0) + spare;
         prop_assert!(f64::from(simulation.replicas) <= enough, "{}", simulation.replicas);
     }
 }

@@ -1,4 +1,7 @@
-//! Computes the status of an AutoScaler. Pure.
+//! Computes the status of an AutoScaler from its previous status, its workload and its latest decision.
+//!
+//! A decision passes through *stages*, each of which may limit the number of replicas. Times in the status are kept while nothing
+//! else changes, because each change costs a write.
 
 use crawl_api::autoscale::auto_scaler::{
     AutoScalerStatus, LastDecision, MetricResult, ScalingHold, StageResult,
@@ -17,6 +20,7 @@ use super::target::Written;
 /// The most by which the same time can differ when it is rounded to different seconds.
 const MAX_ROUNDING: SignedDuration = SignedDuration::from_secs(1);
 
+/// Computes the new status. `evaluation` is None if no decision was made, and `written` if no change of the replicas was tried.
 pub(super) fn compute_status(
     before: &AutoScalerStatus,
     state: &State<'_>,
@@ -31,13 +35,13 @@ pub(super) fn compute_status(
         .map(|decision| decision.desired);
     let mut conditions = before.conditions.clone();
     let generation = state.scaler.metadata.generation;
-    let present = build_conditions(state, evaluation);
+    let updates = build_conditions(state, evaluation);
     for type_ in OPTIONAL_CONDITIONS {
-        if !present.iter().any(|condition| condition.type_ == type_) {
+        if !updates.iter().any(|condition| condition.type_ == type_) {
             conditions::remove(&mut conditions, type_);
         }
     }
-    for condition in present {
+    for condition in updates {
         conditions::set(&mut conditions, condition, generation, now);
     }
     compute_progress(&conditions, evaluation.is_some()).set(&mut conditions, generation, now);
@@ -67,13 +71,14 @@ pub(super) fn compute_status(
     }
 }
 
-/// The last stage that changed the result decides what the replicas wait for. They do not wait for a forecast.
+/// Builds `status.hold`, which says why the replicas are held where they are, and until when. That is the last stage that
+/// changed the result, except for a forecast, which holds nothing back.
 fn describe_hold(
     decision: &Decision,
     before: Option<&ScalingHold>,
     now: Timestamp,
 ) -> Option<ScalingHold> {
-    let last = decision
+    let holding_stage = decision
         .stages
         .iter()
         .rev()
@@ -83,9 +88,11 @@ fn describe_hold(
                 .reason
                 .is_some_and(|reason| reason != Reason::Forecast)
         })?;
-    let until = last.wait.and_then(|wait| now.checked_add(wait).ok());
+    let until = holding_stage
+        .wait
+        .and_then(|wait| now.checked_add(wait).ok());
     let hold = ScalingHold {
-        reason: last.reason?.to_string(),
+        reason: holding_stage.reason?.to_string(),
         until: until.map(api_time),
     };
     // The end of a wait is computed anew each time, and may be rounded to another second.
@@ -100,7 +107,7 @@ fn describe_hold(
     Some(unchanged.cloned().unwrap_or(hold))
 }
 
-/// The same results keep the time of the first of them.
+/// Builds `status.lastDecision`. It keeps its time for as long as the results stay the same.
 fn describe_decision(
     state: &State<'_>,
     evaluation: &Evaluation,

@@ -1,4 +1,4 @@
-//! Tests of what users see of a pass.
+//! Tests the status that users see after one reconcile, or *pass*, of an AutoScaler.
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::autoscale::conditions as c;
@@ -39,7 +39,7 @@ fn state<'a>(scaler: &'a AutoScaler, lookup: &'a Lookup) -> State<'a> {
     }
 }
 
-/// An evaluation that wants `desired` replicas because of `value`.
+/// An evaluation that wants `desired` replicas because of `value`. `last` is the result of the last stage of its decision.
 fn evaluation(value: Result<f64, MetricFailure>, desired: u32, last: EngineResult) -> Evaluation {
     let sample = value.map(|load| Reading {
         load,
@@ -65,7 +65,8 @@ fn evaluation(value: Result<f64, MetricFailure>, desired: u32, last: EngineResul
     }
 }
 
-fn at_rest(replicas: u32) -> Evaluation {
+/// An evaluation that wants these replicas, and has met no limit.
+fn unlimited(replicas: u32) -> Evaluation {
     let unchanged = EngineResult {
         replicas,
         reason: None,
@@ -85,7 +86,7 @@ fn a_pass_with_the_same_result_changes_nothing() {
     let scaler = scaler(&json!({}));
     let lookup = found(2);
     let state = state(&scaler, &lookup);
-    let evaluation = at_rest(2);
+    let evaluation = unlimited(2);
     let first = compute_status(
         &AutoScalerStatus::default(),
         &state,
@@ -102,7 +103,7 @@ fn the_time_of_the_last_change_follows_from_acknowledged_writes_only() {
     let scaler = scaler(&json!({}));
     let lookup = found(2);
     let state = state(&scaler, &lookup);
-    let evaluation = at_rest(4);
+    let evaluation = unlimited(4);
     let compute = |before: &AutoScalerStatus, written: Option<Written>, now| {
         compute_status(before, &state, Some(&evaluation), written.as_ref(), now)
     };

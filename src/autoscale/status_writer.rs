@@ -1,7 +1,8 @@
-//! Writes the status of an AutoScaler when it matters.
+//! Writes the status of an AutoScaler: important changes at once, and details at most once a minute.
 //!
-//! The engine's memory is one opaque string, so that it can change without changing the API. It is written only with a
-//! change of the replicas and when a leader stops, so an idle AutoScaler costs no writes.
+//! The status also stores the memory of the *engine* in `crates/scaling`: its recent changes of the replicas, and its observations
+//! of the load. That is one opaque string, so that it can change without changing the API. It is written only with a change of the
+//! replicas and when the operator's leader changes, so an idle AutoScaler costs no writes.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -26,10 +27,10 @@ use crate::{patch_params, post_params};
 /// The shortest time between two writes that change only details, such as the value of a metric.
 const DETAILS_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Writes the status of one AutoScaler during a pass.
+/// Writes the status of one AutoScaler during one reconcile.
 pub(super) struct StatusWriter<'a> {
     ctx: &'a Context,
-    /// As the API server has it after the last write.
+    /// The AutoScaler as the API server has it after the last write.
     stored: Cow<'a, AutoScaler>,
 }
 
@@ -58,6 +59,7 @@ impl<'a> StatusWriter<'a> {
         let elapsed = ctx.clock.elapsed();
         let before = self.stored.status.clone().unwrap_or_default();
         let mut status = compute_status(&before, state, memory.evaluation.as_ref(), written, now);
+        // The observations that the previous leader has stored are outdated after our first evaluation.
         let replaces_predecessor = memory.has_predecessor && memory.evaluation.is_some();
         if written.is_some() || replaces_predecessor {
             status.memory = serialize_changes(&memory.engine);
@@ -68,10 +70,10 @@ impl<'a> StatusWriter<'a> {
             status.forecast_history = memory.forecasters.serialize();
         }
         ctx.metrics.set_status(state.scaler, &status);
-        let recently = memory
+        let was_written_recently = memory
             .status_written
             .is_some_and(|written| elapsed.saturating_sub(written) < DETAILS_INTERVAL);
-        let can_wait = recently && !replaces_predecessor && is_detail(&before, &status);
+        let can_wait = was_written_recently && !replaces_predecessor && is_detail(&before, &status);
         if can_wait || before == status {
             return Ok(());
         }
@@ -126,7 +128,7 @@ pub(super) async fn hand_over(
         .map(drop)
 }
 
-/// Only the changes of the replicas. Observations would be incomplete after the next evaluation.
+/// The text for `status.memory`. It leaves out the observations, which would be incomplete after the next evaluation.
 fn serialize_changes(memory: &Memory) -> Option<String> {
     let mut memory = memory.clone();
     memory.forget_observations();

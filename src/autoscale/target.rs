@@ -1,4 +1,5 @@
-//! Reads and changes the replicas of a workload through its scale subresource, which alone knows where a kind keeps them.
+//! Reads and changes the replicas of an AutoScaler's workload, its *target*. That goes through the scale subresource, which
+//! alone knows where a kind keeps them.
 //!
 //! The subresource is read once per poll, as a HorizontalPodAutoscaler does, and the whole workload only after it has changed.
 //! A cache of all Deployments would need more memory than the rest of the operator.
@@ -144,7 +145,7 @@ impl Targets {
         let scale = match api.get_scale(&target.name).await {
             Ok(scale) => scale,
             Err(error) if error.class() == ErrorClass::NotFound => {
-                // The response is the same if the kind or its subresource was removed, so the next pass asks for them again.
+                // The response is the same if the kind or its subresource was removed, so the next read asks for them again.
                 let mut resources = self.resources.lock();
                 resources.retain(|gvk, _| gvk.kind != target.kind);
                 let message = format!("the namespace has no {} {}", target.kind, target.name);
@@ -207,7 +208,7 @@ impl Targets {
         written.unwrap_or_else(|error| classify_write_error(&error))
     }
 
-    /// The API of a kind, or why it cannot be scaled.
+    /// The API of a kind. The inner error says why the kind cannot be scaled, and the outer one is a failed request.
     async fn api(
         &self,
         namespace: &str,
@@ -267,7 +268,7 @@ impl Targets {
     }
 }
 
-/// A mutating webhook can store other replicas than those that were sent.
+/// Tells what a successful write has achieved. A mutating webhook can store other replicas than those that were sent.
 fn check_stored(before: u32, sent: u32, stored: u32) -> Written {
     if stored == sent {
         return Written::Applied;

@@ -1,4 +1,4 @@
-//! What workloads say about themselves beyond their scale subresource. Pure.
+//! Reads from a workload's whole object what its scale subresource does not say, such as how many replicas are ready.
 
 use crawl_api::autoscale::ScaleTargetRef;
 use crawl_api::autoscale::auto_scaler::AutoScalerStatus;
@@ -40,7 +40,7 @@ pub(super) fn add_usual_details(
     status: Option<&AutoScalerStatus>,
 ) {
     let replicas = object.data.pointer("/spec/replicas").and_then(to_count);
-    // In this kind, the fields with the usual names count something else than the scale subresource.
+    // If `spec.replicas` differs from the scale subresource, the usual names mean something else in this kind.
     if replicas.is_some_and(|replicas| replicas != target.replicas) {
         return;
     }
@@ -65,6 +65,7 @@ fn find_capacity_limit(object: &DynamicObject) -> Option<String> {
     Some(limit["message"].as_str().unwrap_or_default().to_owned())
 }
 
+/// How many leases a new member of a ProxyPool would accept. None for other kinds.
 fn count_leases_per_member(object: &DynamicObject) -> Option<u32> {
     let template = object.data.pointer("/spec/template/spec")?;
     let max_leases = to_count(template.get("maxLeases")?)?;

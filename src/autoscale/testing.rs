@@ -1,4 +1,4 @@
-//! Objects for the tests of several steps.
+//! AutoScalers, workloads and answers of Prometheus that the autoscaler's unit tests share.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl PolledMetric {
         }
     }
 
-    /// Returns the value that the engine would get.
+    /// Reads the metric at this second, with these responses. Returns the value from which the replicas would be decided.
     pub(super) fn poll(
         &mut self,
         second: u64,

@@ -1,4 +1,4 @@
-//! Starts an evaluation when a lease begins to wait for a pool, so that the pool does not wait for the next poll.
+//! Wakes a pool's AutoScaler when a lease begins to wait, so that the pool grows before the metrics are next polled.
 //!
 //! It watches Pending leases. A long poll of `leasedemands` would also see denied ones, but each poll would occupy a
 //! seat in kube-apiserver's priority and fairness.
@@ -28,7 +28,7 @@ const GROUP_SIZE: usize = 1024;
 pub(super) struct WaitingLeases {
     namespaces: Vec<String>,
     tasks: Spawner,
-    /// The UIDs of the AutoScalers for whose pool a lease has begun to wait since their last pass.
+    /// The UIDs of the AutoScalers for whose pool a lease has begun to wait since their last reconcile.
     due: Mutex<HashSet<String>>,
 }
 
@@ -41,7 +41,7 @@ impl WaitingLeases {
         }
     }
 
-    /// Whether a lease has begun to wait since the last call.
+    /// Returns whether a lease has begun to wait for this AutoScaler's pool, and forgets that.
     pub(super) fn take(&self, scaler: &AutoScaler) -> bool {
         self.due.lock().remove(&scaler.uid().unwrap_or_default())
     }
@@ -59,8 +59,8 @@ pub(crate) fn scalers_of_waiting_leases(
         .applied_objects()
         .filter(|scaler| ready(pools_of(scaler).next().is_some()));
     // `once` drops the subscription to the AutoScalers, which `take` would keep.
-    let first = stream::once(async move { Box::pin(with_pool).next().await });
-    let leases = first.filter_map(ready).flat_map(move |_| {
+    let first_with_pool = stream::once(async move { Box::pin(with_pool).next().await });
+    let leases = first_with_pool.filter_map(ready).flat_map(move |_| {
         let pending = watcher::Config::default().fields("status.phase=Pending");
         let WaitingLeases {
             namespaces, tasks, ..
@@ -85,7 +85,7 @@ pub(crate) fn scalers_of_waiting_leases(
     })
 }
 
-/// Namespace and name.
+/// The namespace and the name of a pool.
 type Pool = (String, String);
 
 fn pool_of(lease: &ProxyLease) -> Option<Pool> {

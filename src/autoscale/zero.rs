@@ -1,4 +1,4 @@
-//! Decides whether the last replica of a workload may be removed. Pure.
+//! Decides whether the last replica of a workload may be removed.
 //!
 //! The API server accepts `minReplicas: 0` without knowing the MetricProfiles, so they are checked here.
 
@@ -31,15 +31,15 @@ pub(super) fn find_obstacle(
             format!("the last replica stays, because {cause}"),
         ))
     };
-    let mut wakes = false;
+    let mut can_wake_workload = false;
     let mut missing_check = None;
     for metric in spec.metrics.iter().filter(|metric| !metric.advisory) {
         match metric.type_ {
-            MetricType::LeaseDemand => wakes |= spec.target_ref.kind == "ProxyPool",
+            MetricType::LeaseDemand => can_wake_workload |= spec.target_ref.kind == "ProxyPool",
             MetricType::Prometheus => match find_profile(metric) {
                 Ok(profile) => {
                     let is_queue = profile.spec.kind == MetricKind::Backlog;
-                    wakes |= is_queue;
+                    can_wake_workload |= is_queue;
                     // A count of the workers says nothing about the exporter of the queue.
                     let checks_scrapes = profile
                         .spec
@@ -59,7 +59,7 @@ pub(super) fn find_obstacle(
             },
         }
     }
-    if !wakes {
+    if !can_wake_workload {
         return keep_one(
             c::REASON_NO_BACKLOG_METRIC,
             "no metric would bring the workload back: use a MetricProfile of the kind Backlog, or set minReplicas to 1",
