@@ -1,4 +1,5 @@
-//! docs/leases/admission.md, with lease-apiserver on a real control plane.
+//! Tests that lease-apiserver applies Kubernetes' admission policies and webhooks to leases, as docs/leases/admission.md says,
+//! and that `kubectl px doctor` reports those which fail. Each test has a real control plane of its own.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -15,10 +16,12 @@ const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawler
 const ROLES: &str = "config/rbac/lease-apiserver.yaml";
 const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 
+/// The rule with which a policy or a webhook matches the creation of leases.
 fn new_leases() -> Value {
     json!({"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["proxyleases"]})
 }
 
+/// A control plane with the namespace `crawlers`, and one healthy proxy in it that has a single slot.
 struct Setup {
     cluster: Cluster,
     /// The folder of the plugins of kubectl.
@@ -58,6 +61,7 @@ impl Setup {
         kubectl(&self.cluster, args)
     }
 
+    /// Writes an object to a file for kubectl, and returns the file's path.
     fn file(&self, object: &Value) -> String {
         let path = self.cluster.dir().join("object.json");
         std::fs::write(&path, object.to_string()).unwrap();
@@ -68,7 +72,7 @@ impl Setup {
         self.kubectl(&["apply", "-f", &self.file(object)]);
     }
 
-    /// Returns what kubectl prints, as an error if it fails.
+    /// Sends a POST to `path` below the namespace's leases. Returns what kubectl prints, as an error if it fails.
     fn post(&self, path: &str, body: &Value) -> Result<String, String> {
         let path = format!("{LEASES}{path}");
         let file = self.file(body);
@@ -76,6 +80,7 @@ impl Setup {
         if ok { Ok(text) } else { Err(text) }
     }
 
+    /// Creates the lease `l`. `query` is the query string of the request.
     fn lease(&self, query: &str, spec: &Value) -> Result<String, String> {
         self.post(query, &json!({"metadata": {"name": "l"}, "spec": spec}))
     }
@@ -139,8 +144,9 @@ impl Setup {
             let is_expected = |(finding, (level, text)): (&&Value, &(&str, &str))| {
                 finding["level"] == *level && finding["message"].as_str().unwrap().contains(text)
             };
-            (findings.len() == expected.len() && findings.iter().zip(expected).all(is_expected))
-                .then_some(())
+            let has_same_number = findings.len() == expected.len();
+            let all_match = findings.iter().zip(expected).all(is_expected);
+            (has_same_number && all_match).then_some(())
         })
         .await;
     }
@@ -249,10 +255,8 @@ async fn the_example_policy_holds_when_it_is_enforced() {
         ("/l/report", replace),
     ] {
         let refused = setup.post(path, &body).unwrap_err();
-        assert!(
-            refused.contains("(Forbidden)") && refused.contains("cannot be extended"),
-            "{refused}"
-        );
+        assert!(refused.contains("(Forbidden)"), "{refused}");
+        assert!(refused.contains("cannot be extended"), "{refused}");
     }
     setup
         .post("/l/report", &json!({"spec": {"result": "OK"}}))
@@ -281,15 +285,14 @@ async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
             json!({"op": "add", "path": "/metadata/managedFields/0/time", "value": too_late});
         let patch = json!([time, {"op": "add", "path": path, "value": value}]);
         let mut args = vec!["patch", object, "--type=json"];
-        args.extend(
-            path.starts_with("/status")
-                .then_some("--subresource=status"),
-        );
+        if path.starts_with("/status") {
+            args.push("--subresource=status");
+        }
         let patch = format!("--patch={patch}");
         args.push(&patch);
         setup.kubectl(&args);
     };
-    let is_refused = async |why: &str| {
+    let wait_for_refusal = async |why: &str| {
         wait_for(why, async || {
             let printed = setup.lease("?dryRun=All", &json!({"target": "example.org"}));
             printed.err().filter(|text| text.contains(why))
@@ -313,15 +316,15 @@ async fn unreadable_times_do_not_switch_admission_off(setup: &Setup) {
         "/metadata/labels/blocked",
         json!("yes"),
     );
-    is_refused("is blocked").await;
+    wait_for_refusal("is blocked").await;
     patch(policy, "/spec/validations", validations("is still blocked"));
-    is_refused("is still blocked").await;
+    wait_for_refusal("is still blocked").await;
     patch(
         "validatingadmissionpolicybinding/odd",
         "/spec/policyName",
         json!("seen"),
     );
-    is_refused("'seen' with binding 'odd' denied").await;
+    wait_for_refusal("'seen' with binding 'odd' denied").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,7 +335,8 @@ async fn doctor_says_when_admission_refuses_leases() {
     let unsupported =
         json!([{"expression": "timestamp('2026-01-01T00:00:00Z').getHours('Europe/Berlin') < 24"}]);
     let limits = json!({"apiVersion": "v1", "kind": "LimitRange"});
-    // As the policies that Gatekeeper generates: it is not about leases and only warns, but its parameter is read first.
+    // This one is like the policies that Gatekeeper generates. It is not about leases and only warns, but its parameter is
+    // read before that matters.
     setup.apply_policy(
         "for-pods",
         &json!({"paramKind": limits, "matchConditions": only_pods, "validations": unsupported}),

@@ -54,7 +54,9 @@ fn changed(spec: &Value, changes: &Value) -> Value {
     spec
 }
 
-async fn assert_refused(kind: &str, valid: &Value, cases: &[(Value, &str)]) {
+/// Applies the changes of each case to the valid spec, and asserts that the API server refuses the result with the case's
+/// message. An empty message means that it must be accepted.
+async fn assert_validation(kind: &str, valid: &Value, cases: &[(Value, &str)]) {
     let api = api(client().await, kind);
     let params = PostParams {
         dry_run: true,
@@ -64,13 +66,13 @@ async fn assert_refused(kind: &str, valid: &Value, cases: &[(Value, &str)]) {
         let spec = changed(valid, changes);
         let created = api.create(&params, &object(kind, "refused", &spec)).await;
         let error = created.map(drop).map_err(|error| error.to_string());
-        match (error, *message) {
-            (Ok(()), "") => {},
-            (Ok(()), _) => panic!("accepted: {changes}"),
-            (Err(error), _) => assert!(
-                !message.is_empty() && error.contains(message),
-                "{changes}: {error}"
-            ),
+        let must_be_accepted = message.is_empty();
+        match error {
+            Ok(()) => assert!(must_be_accepted, "accepted: {changes}"),
+            Err(error) => {
+                assert!(!must_be_accepted, "{changes}: {error}");
+                assert!(error.contains(message), "{changes}: {error}");
+            },
         }
     }
 }
@@ -260,7 +262,7 @@ async fn auto_scalers_are_refused_with_what_to_change() {
             json!({"/metrics/0/targetPerReplica": 0}),
             "must be a number above 0",
         ),
-        // The operator could not read these, and so no AutoScaler at all.
+        // The operator could not parse these values.
         (
             json!({"/metrics/0/targetPerReplica": 3_000_000_000_u32}),
             "not above 2147483647 without a unit",
@@ -314,7 +316,7 @@ async fn auto_scalers_are_refused_with_what_to_change() {
             "should be less than or equal to 1",
         ),
     ];
-    assert_refused("AutoScaler", &auto_scaler(), &cases).await;
+    assert_validation("AutoScaler", &auto_scaler(), &cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -347,7 +349,7 @@ async fn metric_profiles_are_refused_with_what_to_change() {
             "inFlightQuery is only for the kind Backlog",
         ),
     ];
-    assert_refused("MetricProfile", &valid, &cases).await;
+    assert_validation("MetricProfile", &valid, &cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

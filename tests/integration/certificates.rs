@@ -69,10 +69,8 @@ async fn a_version_1_certificate_is_refused_with_a_remedy_that_works() {
         cluster.kubeconfig_path().display(),
     );
     let refused = bash(dir, &lease);
-    assert!(
-        refused.contains(PROBLEM) && !refused.contains("private key"),
-        "{refused}"
-    );
+    assert!(refused.contains(PROBLEM), "{refused}");
+    assert!(!refused.contains("private key"), "{refused}");
 
     let blocks = code_blocks("docs/operate/troubleshooting.md");
     let (_, remedy) = blocks

@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use crate::support::{program, repository};
 
-/// A value, another one in JSON, and the values that it needs to have an effect.
+/// Every value of the chart. A row has the value's path, a setting in JSON that differs from the default, and the other
+/// settings without which it has no effect.
 const VALUES: &[(&str, &str, &[&str])] = &[
     ("image.repository", r#""other""#, &[]),
     ("image.tag", r#""other""#, &[]),
@@ -149,6 +150,7 @@ fn chart() -> PathBuf {
     repository().join("charts/proxy-operator")
 }
 
+/// Builds a `helm template` command. Each value has the form `PATH=JSON`.
 fn template(chart: &Path, values: &[&str]) -> Command {
     let mut command = Command::new(helm());
     command.args(["template", "proxy-operator", "--namespace", "somewhere"]);
@@ -175,6 +177,7 @@ fn find(all: &str, kind: &str, name: &str) -> Value {
         .unwrap_or_else(|| panic!("there is no {kind} {name}"))
 }
 
+/// Runs a command that must succeed, and returns its output.
 fn printed(helm: &mut Command) -> String {
     let Output {
         status,

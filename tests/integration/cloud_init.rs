@@ -1,5 +1,5 @@
 //! Tests who can use the proxy servers that the shipped cloud-init templates configure, and for
-//! which targets.
+//! which targets. Most assertions compare two status codes: that of a GET, and that of a CONNECT.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -59,7 +59,7 @@ fn statuses(proxy: &ProxyServer, target: &str, credentials: Credentials<'_>) -> 
     statuses_over(|| proxy.connect().unwrap(), target, credentials)
 }
 
-/// Like [`statuses`], for a client that opens its connections to the proxy with `connect`.
+/// Returns the status codes of a GET and a CONNECT request, each on a connection to the proxy that `connect` opens.
 fn statuses_over(
     connect: impl Fn() -> TcpStream,
     target: &str,
@@ -114,6 +114,7 @@ fn try_socks5(
 ) -> std::io::Result<Socks5> {
     let length = |text: &str| u8::try_from(text.len()).unwrap_or(u8::MAX);
     let mut stream = proxy.connect()?;
+    // The greeting offers one method: a password (2) or none (0). The answer 0xff refuses it.
     let method = if credentials.is_some() { 2 } else { 0 };
     stream.write_all(&[5, 1, method])?;
     let mut answer = [0; 2];
@@ -133,6 +134,7 @@ fn try_socks5(
             return Ok(Socks5::Unauthenticated);
         }
     }
+    // This is a CONNECT to a host name and a port.
     let mut request = vec![5, 1, 0, 3, length(host)];
     request.extend_from_slice(host.as_bytes());
     request.extend_from_slice(&port.to_be_bytes());
@@ -207,7 +209,7 @@ fn with_forbidden_targets(test: impl FnOnce(SocketAddr, &[SocketAddr])) {
     with_more_addresses(&[], test);
 }
 
-/// Like [`with_forbidden_targets`], in a network that also has these addresses.
+/// Runs a test as [`with_forbidden_targets`] does, in a network that also has the addresses in `more`.
 fn with_more_addresses(more: &[IpAddr], test: impl FnOnce(SocketAddr, &[SocketAddr])) {
     let addresses = [&[PUBLIC.into()], PRIVATE.map(IpAddr::V4).as_slice(), more].concat();
     isolated_network::run(&addresses, || {

@@ -4,7 +4,8 @@
 //!
 //! Operators reach the API server and the cloud through relays, which recognise each call. An
 //! operator is killed at every call at which none was killed before. So the test needs no list of
-//! calls and cannot miss a new one.
+//! calls and cannot miss a new one. A *stage* is one step in a Proxy's life, such as its creation,
+//! and `fault` is the number of the set of faults that the cloud has meanwhile.
 
 mod clouds;
 mod relay;
@@ -32,6 +33,7 @@ struct CrashTest<C> {
     relays: Arc<Relays>,
     cloud: C,
     operator: Operator,
+    /// The number of Proxies so far, from which the next one gets its name.
     count: usize,
 }
 
@@ -133,7 +135,7 @@ impl<C: Cloud> CrashTest<C> {
             foreign.iter().all(|instance| instance.deleted.is_none()),
             "{what}: {foreign:?}"
         );
-        // Last, because the same proxy is used again if the operator is killed before.
+        // This comes last: if the operator is killed earlier, this function runs again with the old Proxy.
         target.proxy = found;
     }
 
@@ -189,7 +191,8 @@ impl<C: Cloud> CrashTest<C> {
         };
         let mut killed = false;
         for stage in stages {
-            killed |= self.run(&mut target, *stage, fault).await;
+            let was_killed = self.run(&mut target, *stage, fault).await;
+            killed |= was_killed;
         }
         killed
     }
@@ -209,7 +212,10 @@ async fn kill_at_every_call<C: Cloud>() -> Arc<Coverage> {
         for ((fault, stages), is_complete) in &plan {
             while !is_complete.get() {
                 let killed = each.run_stages(stages, *fault).await;
-                is_complete.set(is_complete.get() || !killed);
+                // A run without a kill has met no new call, so all operators are done with these stages.
+                if !killed {
+                    is_complete.set(true);
+                }
             }
         }
         each.cloud.check().await;
@@ -230,7 +236,7 @@ fn assert_covered(coverage: &Coverage, insert: &str) {
         (Stage::Delete, "kubernetes PATCH proxies 0 finalizers"),
         (Stage::CreateAndDelete, insert),
     ] {
-        let covered = coverage.has_both((0, stage), call);
+        let covered = coverage.was_killed_before_and_after(stage, call);
         assert!(covered, "{stage:?} {call}: {coverage:#?}");
     }
 }
@@ -240,16 +246,16 @@ fn assert_covered(coverage: &Coverage, insert: &str) {
 async fn a_crash_around_any_call_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Mock>().await;
     assert_covered(&coverage, "cloud POST instance");
-    assert!(coverage.has_both((0, Stage::Create), "cloud GET instances"));
+    assert!(coverage.was_killed_before_and_after(Stage::Create, "cloud GET instances"));
 }
 
-/// With delayed reads, lost replies and latency.
+/// This cloud has delayed reads, lost replies and latency.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: crashes"]
 async fn a_crash_around_any_call_to_an_eventually_consistent_cloud_leads_to_exactly_one_instance() {
     let coverage = kill_at_every_call::<Gce>().await;
     assert_covered(&coverage, "cloud POST instances");
-    assert!(coverage.has_both((0, Stage::Create), "cloud GET instances"));
+    assert!(coverage.was_killed_before_and_after(Stage::Create, "cloud GET instances"));
 }
 
 /// DigitalOcean cannot recognise a repeated create, so only the operator prevents a second instance.

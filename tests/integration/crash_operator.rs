@@ -55,16 +55,16 @@ async fn an_operator_killed_during_the_create_creates_one_instance() {
     }
 }
 
-/// Waits until the operator has decided on one of these actions. With a fast cloud, it may skip the
-/// first one.
+/// Waits until the operator logs that it has decided on one of these actions for this generation of the Proxy. With a fast
+/// cloud, it may skip the first one.
 async fn wait_for_action(operator: &Operator, proxy: &Proxy, generation: u32, actions: &[&str]) {
     let uid = proxy.uid().unwrap();
-    let pass = format!(
+    let decided = format!(
         "uid=\"{uid}\" generation={generation}}}: proxy_operator::proxy::controller: decided"
     );
     wait_for(&format!("one of {actions:?}"), async || {
         let log = operator.process.log();
-        let is_logged = |action: &&str| log.contains(&format!("{pass} action={action}"));
+        let is_logged = |action: &&str| log.contains(&format!("{decided} action={action}"));
         actions.iter().any(is_logged).then_some(())
     })
     .await;
@@ -95,6 +95,7 @@ async fn an_operator_killed_after_any_step_leaves_no_extra_instance() {
     }
     operator.process.kill9().unwrap();
 
+    // Three of the four Proxies are deleted, which raises their generation to 2. Each deletion is interrupted at another step.
     for (proxy, actions) in created.iter().zip([
         &["Delete(ObjectDeleted)"][..],
         &["AwaitGone", "RemoveFinalizer"][..],

@@ -46,7 +46,7 @@ struct Killer<'a> {
 }
 
 impl Killer<'_> {
-    /// Counts the passes of the present operator over Proxies that are not just running.
+    /// Counts how often the present operator has reconciled a Proxy whose instance was not simply running.
     fn count_busy_passes(&self) -> usize {
         let log = self.operator.process.log();
         let passes = log.split("proxy::controller: decided action=").skip(1);
@@ -77,8 +77,8 @@ impl Killer<'_> {
     }
 }
 
-/// Reads lag behind, and a create takes long enough for a kill to fall into it. `first` are faults
-/// that come before that.
+/// Makes the cloud's reads lag behind, and its creates slow enough for a kill to fall into them.
+/// The faults in `first` take precedence.
 async fn set_faults(fake: &FakeCloud, first: &[Value]) {
     let slow = json!({"op": "create", "fault": {"type": "delay", "milliseconds": 150}});
     let faults = [first, &[slow]].concat();
@@ -187,7 +187,8 @@ async fn run_pool(seed: u64) {
     set_faults(&ec2, &[stockout(fake_ec2::ZONES[0])]).await;
     patch(&env.pools(), "eu", json!({"spec": {"replicas": 3}})).await;
     let third = killer.disturb(members(&env, 3, |_| true)).await;
-    assert!(count_at("ocean", &third) > 0 && count_at("aws", &third) > 0);
+    assert!(count_at("ocean", &third) > 0);
+    assert!(count_at("aws", &third) > 0);
 
     // A site bans a member, and the pool replaces it.
     let banned = ban_member(&env.client, env.namespace, "eu", "shop.example.com").await;

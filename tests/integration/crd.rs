@@ -34,7 +34,7 @@ fn object(kind: &str, name: &str, spec: &Value) -> DynamicObject {
     serde_json::from_value(value).unwrap()
 }
 
-/// Returns the error message if the object is refused.
+/// Creates an object with the name `x` as a dry run. Returns the error message if it is refused.
 async fn dry_run(api: &Api<DynamicObject>, kind: &str, spec: &Value) -> Result<(), String> {
     let params = PostParams {
         dry_run: true,
@@ -455,7 +455,8 @@ async fn a_pool_with_a_list_refuses_what_the_list_decides() {
     let cluster = cluster().await;
     let scale = ["scale", "pxp/vendor", "-n", "lists", "--replicas=3"];
     let (ok, text) = try_kubectl(cluster, &scale);
-    assert!(!ok && text.contains("add or remove lines"), "{text}");
+    assert!(!ok, "{text}");
+    assert!(text.contains("add or remove lines"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -541,10 +542,9 @@ async fn kubectl_explains_and_lists_our_kinds() {
     ];
     assert_eq!(rows[1][..4], expected);
     let text = kubectl(cluster, &["get", "crawl", "-n", "kubectl", "-o", "wide"]);
-    assert!(
-        text.contains("EXIT") && text.contains("ZONE") && text.contains("REASON"),
-        "{text}"
-    );
+    for column in ["EXIT", "ZONE", "REASON"] {
+        assert!(text.contains(column), "{text}");
+    }
 
     for (selector, count) in [("spec.mode=External", 1), ("spec.mode=Managed", 0)] {
         let list = api
@@ -561,7 +561,8 @@ async fn the_samples_can_be_applied_strictly_and_without_warnings() {
     let strict = ["apply", "--dry-run=server", "--validate=strict"];
     let flags = [&strict[..], &["-f", "config/samples/"]].concat();
     let (ok, text) = try_kubectl(cluster, &flags);
-    assert!(ok && !text.contains("Warning"), "{text}");
+    assert!(ok, "{text}");
+    assert!(!text.contains("Warning"), "{text}");
 }
 
 /// Returns true if the operator has this permission.
@@ -643,7 +644,10 @@ async fn nonsense_in_fallback_pools_prices_and_budgets_is_refused_with_field_and
         let mut spec = valid.clone();
         spec[field] = value;
         let refused = dry_run(&pools, "ProxyPool", &spec).await.unwrap_err();
-        let has_field = refused.contains(&format!("spec.{field}"));
-        assert!(has_field && refused.contains(remedy), "{spec}: {refused}");
+        assert!(
+            refused.contains(&format!("spec.{field}")),
+            "{spec}: {refused}"
+        );
+        assert!(refused.contains(remedy), "{spec}: {refused}");
     }
 }

@@ -118,10 +118,9 @@ async fn a_changed_secret_replaces_instances_one_by_one() {
         replacements.push((instances[0].deleted_at.unwrap(), instances[1].created_at));
     }
     replacements.sort();
-    assert!(
-        replacements[0].1 <= replacements[1].0,
-        "two at once: {replacements:?}"
-    );
+    let (_, first_ended) = replacements[0];
+    let (second_began, _) = replacements[1];
+    assert!(first_ended <= second_began, "two at once: {replacements:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,17 +284,18 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
         path
     };
     let key = key_file("key-1");
-    let mut ec2 = fake_ec2::account("ec2", &clouds[2].url, env.cluster.dir());
+    let [hetzner_cloud, gce_cloud, ec2_cloud] = &clouds;
+    let mut ec2 = fake_ec2::account("ec2", &ec2_cloud.url, env.cluster.dir());
     ec2["ec2"]["consistencyDelaySeconds"] = 1.into();
     let providers = json!({"providers": [
         ec2,
         {"name": "local", "type": "mock", "mock": {"url": format!("http://{}", env.cloud.address)}},
         {"name": "hetzner", "type": "hetzner", "hetzner": {
             "tokenFile": file("unseen-token", TOKEN), "locations": ["fsn1"],
-            "endpoint": clouds[0].url}},
+            "endpoint": hetzner_cloud.url}},
         {"name": "gcp", "type": "gcp", "gcp": {
             "project": "p-1", "zones": ["europe-west1-b"],
-            "credentialsFile": file("unseen-key", &key), "endpoint": clouds[1].url}},
+            "credentialsFile": file("unseen-key", &key), "endpoint": gce_cloud.url}},
     ]});
     let providers = file("unseen-providers.yaml", &providers.to_string());
     env.set_flag("--providers-config", providers.to_str().unwrap());
@@ -343,8 +343,10 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
         "eyJ".into(),
     ];
     let get = |what| kubectl(env.cluster, &["get", what, "-n", "unseen", "-o", "yaml"]);
+    let log = operator.process.log();
+    assert!(log.contains("TRACE"), "the log has all levels");
     let mut shown = vec![
-        ("log".to_owned(), operator.process.log()),
+        ("log".to_owned(), log),
         ("events".into(), get("events")),
         ("proxies".into(), get("proxies")),
     ];
@@ -353,7 +355,6 @@ async fn secrets_are_not_in_logs_status_events_or_responses() {
         assert_eq!(code, 200, "{path}: {text}");
         shown.push((path.into(), text));
     }
-    assert!(shown[0].1.contains("TRACE"), "the log has all levels");
     for (place, text) in shown {
         for secret in &hidden {
             let found = text.lines().find(|line| line.contains(secret.as_str()));

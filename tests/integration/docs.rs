@@ -49,7 +49,7 @@ fn the_manual_explains_all_conditions_and_reasons_of_proxies_and_pools() {
 /// Comments in the docs begin with this if no test runs the next code block. Then they say why.
 const NOT_RUN: &str = "The tests do not run this block";
 
-/// Returns the language and text of each code block that has no such comment.
+/// Returns the language and text of each code block of a page, except those after a [`NOT_RUN`] comment.
 pub(crate) fn code_blocks(path: &str) -> Vec<(String, String)> {
     let page = read(path);
     let mut found = Vec::new();
@@ -59,9 +59,10 @@ pub(crate) fn code_blocks(path: &str) -> Vec<(String, String)> {
         is_left_out |= line.contains(NOT_RUN);
         if let Some(language) = line.strip_prefix("```") {
             let body: Vec<_> = lines.by_ref().take_while(|line| *line != "```").collect();
-            if !std::mem::take(&mut is_left_out) {
+            if !is_left_out {
                 found.push((language.to_owned(), body.join("\n") + "\n"));
             }
+            is_left_out = false;
         }
     }
     found
@@ -130,7 +131,9 @@ fn commands_are_written_so_that_tests_find_them() {
         }
         let mut is_in_block = false;
         for line in read(path).lines() {
-            is_in_block ^= line.starts_with("```");
+            if line.starts_with("```") {
+                is_in_block = !is_in_block;
+            }
             let is_indented_block = !is_in_block && line.starts_with("    ");
             assert!(!is_indented_block, "{path}: use ```bash for\n{line}");
         }

@@ -1,4 +1,4 @@
-//! `kubectl px doctor` and the dashboard must not take a pool that is Ready for one that grants leases.
+//! Tests that `kubectl px doctor` and the dashboard notice a pool that is Ready but grants no leases, and name the remedy.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use crate::support::{
     Environment, kubectl, program, start_cluster, start_lease_apiserver_with, wait_for,
 };
 
+/// The command that lets lease-apiserver read the passwords of the pool's proxies.
 const REMEDY: &str = "kubectl create rolebinding lease-apiserver-secrets -n fleet \
     --clusterrole=lease-apiserver-secrets --serviceaccount=proxy-operator:lease-apiserver";
 
@@ -26,8 +27,19 @@ impl Plugin {
         command
     }
 
-    /// Waits until a command has this result and prints these words. Returns all that it prints.
-    async fn wait_for(&self, line: &str, succeeds: bool, words: &str) -> String {
+    /// Waits until a command succeeds and prints these words. Returns all that it prints.
+    async fn wait_for_success(&self, line: &str, words: &str) -> String {
+        let succeeds = true;
+        self.wait_for_output(line, succeeds, words).await
+    }
+
+    /// Waits until a command fails and prints these words. Returns all that it prints.
+    async fn wait_for_failure(&self, line: &str, words: &str) -> String {
+        let succeeds = false;
+        self.wait_for_output(line, succeeds, words).await
+    }
+
+    async fn wait_for_output(&self, line: &str, succeeds: bool, words: &str) -> String {
         wait_for(&format!("{words:?} from {line}"), async || {
             let output = self.command(line).output().unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -56,6 +68,7 @@ impl Plugin {
     }
 }
 
+/// A child process that is killed when this is dropped.
 struct Running(Child);
 
 impl Drop for Running {
@@ -83,37 +96,36 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
 
     // Neither server may use Secrets. One remedy mends both.
     let both = format!("--serviceaccount=proxy-operator:proxy-operator && {REMEDY}");
-    let text = px.wait_for("doctor", false, &both).await;
+    let text = px.wait_for_failure("doctor", &both).await;
     let cause = text.lines().find(|line| line.contains("SecretForbidden"));
     assert!(cause.unwrap().starts_with("FAIL"), "{text}");
     let next = "NEXT\nlet both servers use the Secrets of the namespace.";
-    let text = px.wait_for("doctor --pool fleet/eu", false, next).await;
+    let text = px.wait_for_failure("doctor --pool fleet/eu", next).await;
     assert!(text.contains(&both), "{text}");
 
     // Only lease-apiserver may not read the passwords. A new operator does not wait for its next attempt.
     px.env.allow_secrets();
     drop(operator);
     let _operator = px.env.operator();
-    px.wait_for("doctor", false, "3 of 3 are ready").await;
-    let text = px.wait_for("doctor", false, REMEDY).await;
+    px.wait_for_failure("doctor", "3 of 3 are ready").await;
+    let text = px.wait_for_failure("doctor", REMEDY).await;
     assert!(text.contains("pool fleet/eu grants no lease"), "{text}");
     let next = format!("NEXT\nAllow it: {REMEDY}");
-    px.wait_for("doctor eu -n fleet", false, &next).await;
-    px.wait_for("doctor --pool fleet/eu", false, &next).await;
-    px.wait_for(
+    px.wait_for_failure("doctor eu -n fleet", &next).await;
+    px.wait_for_failure("doctor --pool fleet/eu", &next).await;
+    px.wait_for_success(
         "why fleet/eu -n fleet",
-        true,
         ": kubectl px doctor --pool fleet/eu\n",
     )
     .await;
     let member = px.kubectl("get proxies -n fleet -o jsonpath={.items[0].metadata.name}");
     let line = format!("doctor {member} -n fleet");
-    px.wait_for(&line, false, &next).await;
+    px.wait_for_failure(&line, &next).await;
     for line in ["doctor", "doctor eu"] {
         let line = format!("{line} -n fleet --as crawler");
-        px.wait_for(&line, false, REMEDY).await;
+        px.wait_for_failure(&line, REMEDY).await;
     }
-    px.wait_for("doctor -n default", true, "0 of 0 are ready")
+    px.wait_for_success("doctor -n default", "0 of 0 are ready")
         .await;
     let is_one_failure = |page: &Value| {
         let problems = page["problems"].as_array().unwrap().iter();
@@ -125,10 +137,10 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
 
     px.kubectl(REMEDY.trim_start_matches("kubectl "));
     let grants = "pool fleet/eu grants leases";
-    px.wait_for("doctor -n fleet --as crawler", true, grants)
+    px.wait_for_success("doctor -n fleet --as crawler", grants)
         .await;
     let unchecked = "not checked, because you may not create leases in fleet";
-    px.wait_for("doctor -n fleet --as viewer", true, unchecked)
+    px.wait_for_success("doctor -n fleet --as viewer", unchecked)
         .await;
     let is_unchecked = |page: &Value| page["unchecked"] == json!([unchecked]);
     let page = px.wait_for_page("-n fleet --as viewer", is_unchecked).await;
@@ -139,7 +151,7 @@ async fn a_ready_pool_that_grants_nothing_is_a_failure_with_its_remedy() {
         "doctor -n ue",
         "dashboard -n ue --request-timeout=5m",
     ] {
-        px.wait_for(line, false, "\"ue\" not found").await;
+        px.wait_for_failure(line, "\"ue\" not found").await;
     }
 
     a_full_pool_is_not_broken_and_dry_runs_leave_no_trace(&px).await;
@@ -168,7 +180,7 @@ async fn a_full_pool_is_not_broken_and_dry_runs_leave_no_trace(px: &Plugin) {
     };
     wait_for("five leases", async || (demand() == "5,0,0").then_some(())).await;
     let full = "pool fleet/eu works, but has no free slot now";
-    px.wait_for("doctor -n fleet", true, full).await;
+    px.wait_for_success("doctor -n fleet", full).await;
     let grants = |page: &Value| page["pools"][0]["grants"] == true;
     px.wait_for_page("-n fleet", grants).await;
     assert_eq!(demand(), "5,0,0");

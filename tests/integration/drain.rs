@@ -1,5 +1,7 @@
-//! Tests how the operator and the lease API agree on a drain. The test takes the place of
-//! lease-apiserver.
+//! Tests how the operator and the lease API agree that a drain is over. The test takes the place of lease-apiserver.
+//!
+//! The operator notes in `status.drainVersion` which version of the Proxy began the drain. It deletes the instance once the proxy's
+//! ProxyEndpoint says that the lease API has seen that version, accepts no new leases, and has no active ones.
 
 use crawl_api::conditions;
 use crawl_api::proxy::{Phase, Proxy, ProxySpec};
@@ -20,15 +22,39 @@ async fn create_endpoint(endpoints: &Api<ProxyEndpoint>, proxy: &Proxy) {
     create(endpoints, &ProxyEndpoint::new(&proxy.name_any(), spec)).await;
 }
 
+/// What the lease API says about the leases of a proxy.
+#[derive(Clone, Copy, Debug)]
+struct Leases {
+    accepting: bool,
+    active: i32,
+}
+
+const OPEN_AND_IN_USE: Leases = Leases {
+    accepting: true,
+    active: 1,
+};
+const OPEN_AND_UNUSED: Leases = Leases {
+    accepting: true,
+    active: 0,
+};
+const CLOSED_AND_IN_USE: Leases = Leases {
+    accepting: false,
+    active: 1,
+};
+const CLOSED_AND_UNUSED: Leases = Leases {
+    accepting: false,
+    active: 0,
+};
+
 /// Writes the status as lease-apiserver does. `observed` is the `resourceVersion` of the Proxy that it
 /// has seen.
 async fn write_endpoint(
     endpoints: &Api<ProxyEndpoint>,
     proxy: &Proxy,
     observed: &str,
-    accepting: bool,
-    active: i32,
+    leases: Leases,
 ) {
+    let Leases { accepting, active } = leases;
     let status = ProxyEndpointStatus {
         accepting,
         active,
@@ -41,6 +67,11 @@ async fn write_endpoint(
         .patch_status(&proxy.name_any(), &params, &patch)
         .await
         .unwrap();
+}
+
+fn read_drain_version(proxy: &Proxy) -> String {
+    let status = proxy.status.as_ref().unwrap();
+    status.drain_version.clone().unwrap()
 }
 
 /// Returns the Proxy when the operator waits for the end of its leases.
@@ -61,40 +92,34 @@ async fn an_instance_is_deleted_when_the_lease_api_confirms_the_drain() {
         .await;
     create_endpoint(&endpoints, &found).await;
     let before = found.resource_version().unwrap();
-    write_endpoint(&endpoints, &found, &before, true, 1).await;
+    write_endpoint(&endpoints, &found, &before, OPEN_AND_IN_USE).await;
 
     proxies.delete("p", &DeleteParams::default()).await.unwrap();
     let marked = wait_until(&proxies, "p", "the drain", draining).await;
     assert_eq!(marked.phase(), Phase::Draining);
-    let mark = marked
-        .status
-        .as_ref()
-        .unwrap()
-        .drain_version
-        .clone()
-        .unwrap();
-    assert!(mark.parse::<u64>().unwrap() > before.parse().unwrap());
+    let drain_version = read_drain_version(&marked);
+    assert!(drain_version.parse::<u64>().unwrap() > before.parse().unwrap());
     assert!(
         marked.endpoint().is_some(),
         "leases keep working while it drains"
     );
 
     // None of these answers allows the deletion. The operator reads each at least twice.
-    for (observed, accepting, active) in [
-        (&before, false, 0),
-        (&mark, true, 0),
-        (&mark, false, 1),
-        (&before, true, 0),
+    for (observed, leases) in [
+        (&before, CLOSED_AND_UNUSED),
+        (&drain_version, OPEN_AND_UNUSED),
+        (&drain_version, CLOSED_AND_IN_USE),
+        (&before, OPEN_AND_UNUSED),
     ] {
-        write_endpoint(&endpoints, &found, observed, accepting, active).await;
+        write_endpoint(&endpoints, &found, observed, leases).await;
         operator
             .wait_for_increase(Operator::INSTANCE_READS, 3.0)
             .await;
         assert!(proxies.get_opt("p").await.unwrap().is_some());
         let calls = env.cloud.client.calls().await.unwrap();
-        assert_eq!(calls.len(), 1, "{observed} {accepting} {active}: {calls:?}");
+        assert_eq!(calls.len(), 1, "{observed} {leases:?}: {calls:?}");
     }
-    write_endpoint(&endpoints, &found, &mark, false, 0).await;
+    write_endpoint(&endpoints, &found, &drain_version, CLOSED_AND_UNUSED).await;
     wait_until(&proxies, "p", "the object to be deleted", deleted).await;
 
     // A replacement waits, too. Afterwards the proxy can be leased again.
@@ -103,20 +128,14 @@ async fn an_instance_is_deleted_when_the_lease_api_confirms_the_drain() {
         .await;
     create_endpoint(&endpoints, &found).await;
     let before = found.resource_version().unwrap();
-    write_endpoint(&endpoints, &found, &before, true, 1).await;
+    write_endpoint(&endpoints, &found, &before, OPEN_AND_IN_USE).await;
     env.patch("r", json!({"spec": {"port": 3131}})).await;
     let marked = wait_until(&proxies, "r", "the drain", draining).await;
     assert_eq!(marked.phase(), Phase::Replacing);
     assert_eq!(reason(&marked, conditions::PROVISIONED), "Replacing");
     assert!(marked.accepts_leases().is_err());
-    let mark = marked
-        .status
-        .as_ref()
-        .unwrap()
-        .drain_version
-        .clone()
-        .unwrap();
-    write_endpoint(&endpoints, &found, &mark, false, 0).await;
+    let drain_version = read_drain_version(&marked);
+    write_endpoint(&endpoints, &found, &drain_version, CLOSED_AND_UNUSED).await;
     let second = wait_until(&proxies, "r", "another instance", replaced(&found)).await;
     assert!(second.condition(conditions::DRAINED).is_none());
     assert!(second.status.as_ref().unwrap().drain_version.is_none());

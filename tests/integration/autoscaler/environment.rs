@@ -157,7 +157,7 @@ impl Environment {
             .await;
     }
 
-    /// Changes the spec, so that the metrics are read at once.
+    /// Makes the operator read the metrics at once. Any change of the spec does that, so this switches the poll interval.
     pub(super) async fn evaluate_now(&self, name: &str) {
         let interval = self
             .scalers()

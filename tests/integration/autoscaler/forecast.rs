@@ -1,4 +1,4 @@
-//! A forecast in the operator: it adds replicas, says why, and survives a restart.
+//! Tests an AutoScaler's forecast in the running operator: it adds replicas ahead of the load, says why, and survives a restart.
 
 use crawl_api::autoscale::forecast::ScalingForecast;
 use jiff::SignedDuration;
@@ -12,6 +12,7 @@ use super::environment::Environment;
 use super::prometheus::QueryAnswer;
 use crate::support::cluster;
 
+const MINUTES_PER_DAY: i64 = 24 * 60;
 const FORECAST: ScalingForecast = ScalingForecast {
     look_ahead_seconds: 1800,
     error_margin: 0.0,
@@ -21,8 +22,8 @@ const FORECAST: ScalingForecast = ScalingForecast {
 fn learn() -> Forecaster {
     let now = SystemClock::new().now();
     let mut forecaster = Forecaster::default();
-    for minute in -3 * 1440..0_i64 {
-        let is_peak = (20..80).contains(&minute.rem_euclid(1440));
+    for minute in -3 * MINUTES_PER_DAY..0 {
+        let is_peak = (20..80).contains(&minute.rem_euclid(MINUTES_PER_DAY));
         let load = Measurement::Total(if is_peak { 850.0 } else { 300.0 });
         let time = now + SignedDuration::from_mins(minute);
         forecaster.observe(&FORECAST.into(), load.reading(), time);
@@ -56,6 +57,7 @@ async fn replicas_are_added_before_the_daily_peak_also_after_a_restart() {
     });
     let spec = json!({"forecast": FORECAST, "behavior": behavior});
     environment.create_scaler("shop", spec).await;
+    // The key has the metric's name, its type and its profile.
     let learned = json!({"requests/Prometheus/scale-forecast": learn()}).to_string();
     let patch = Patch::Merge(json!({"status": {"forecastHistory": learned}}));
     let scalers = environment.scalers();

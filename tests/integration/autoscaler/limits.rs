@@ -1,4 +1,5 @@
-//! Bounds, floors and steps, and what the operator says about them.
+//! Tests the limits of an AutoScaler, and what the operator says about them: its maximum, its largest step, and a *floor*, which
+//! is a higher minimum on a schedule.
 
 use k8s_openapi::api::events::v1::Event;
 use kube::Api;

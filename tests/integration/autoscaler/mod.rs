@@ -1,4 +1,7 @@
 //! Tests of AutoScalers on a real control plane, with a Prometheus whose answers the tests decide.
+//!
+//! Unless a test says otherwise, it scales the Deployment `shop`, whose replicas serve a load of 100 each. The number in
+//! `Environment::new` is the replicas at the start. A *binding* is the ScaleBinding that reserves a workload for one AutoScaler.
 
 mod closed_loop;
 mod environment;
@@ -29,6 +32,7 @@ use crate::support::{
     cluster, cluster_with_lease_apiserver, create, deleted, patch, pool_spec, wait_for, wait_until,
 };
 
+/// The metric that counts the operator's reconciles of AutoScalers.
 const PASSES: &str =
     r#"controller_runtime_reconcile_total{controller="autoscaler",result="requeue_after"}"#;
 
@@ -52,11 +56,11 @@ async fn replicas_follow_the_load_in_steps_and_stay_when_the_metric_fails() {
     .await;
     let _operator = environment.operator().await;
     environment.create_scaler("shop", json!({})).await;
-    // At most 4 more within a poll interval.
+    // One poll adds at most 4 replicas.
     assert_eq!(environment.wait_for_replicas(9).await, [2, 6, 9]);
-    let at_rest = |status: &AutoScalerStatus| status.hold.is_none().then_some(());
+    let is_not_held = |status: &AutoScalerStatus| status.hold.is_none().then_some(());
     environment
-        .wait_for_status("shop", "no limit", at_rest)
+        .wait_for_status("shop", "no limit", is_not_held)
         .await;
     let version = async || {
         environment
@@ -98,7 +102,7 @@ async fn replicas_follow_the_load_in_steps_and_stay_when_the_metric_fails() {
     }
 
     environment.prometheus.set(QueryAnswer::number(0.0));
-    // One fewer within a poll interval.
+    // One poll removes only one replica.
     assert_eq!(environment.wait_for_replicas(7).await, [9, 8, 7]);
     let quickly = json!({"behavior": {"scaleDownMaxStep": 20}});
     environment.change_spec("shop", quickly).await;
@@ -120,12 +124,13 @@ async fn dry_runs_and_paused_autoscalers_write_no_replicas() {
     environment
         .create_scaler("shop", json!({"dryRun": true}))
         .await;
-    let desired =
+    let decision =
         |status: &AutoScalerStatus| Some((status.recommended_replicas?, status.desired_replicas?));
-    let desired = environment
-        .wait_for_status("shop", "a decision", desired)
+    let (recommended, desired) = environment
+        .wait_for_status("shop", "a decision", decision)
         .await;
-    assert_eq!(desired, (9, 6));
+    assert_eq!(recommended, 9);
+    assert_eq!(desired, 6);
     wait_for_queries(&environment, 2).await;
     assert_eq!(environment.replicas().await, 2);
     assert!(

@@ -1,4 +1,4 @@
-//! Pods that become ready and are deleted. The test sets their status, as kubelets would.
+//! Tests an AutoScaler whose pods become ready and are deleted. The test sets their status, as kubelets would.
 
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Pod;
@@ -12,7 +12,7 @@ use super::prometheus::QueryAnswer;
 use super::wait_for_queries;
 use crate::support::{cluster, deleted, wait_for, wait_until};
 
-/// Sets each new pod ready until it fails.
+/// Marks each new pod as ready. It returns only if the watch fails.
 #[expect(
     clippy::disallowed_methods,
     reason = "the test writes these objects itself"

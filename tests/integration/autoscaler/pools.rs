@@ -1,4 +1,5 @@
-//! A pool of mock instances follows its crawlers. Polls are an hour apart, so only waiting leases start evaluations.
+//! Tests that a pool of mock instances grows with the leases of its crawlers. The AutoScaler polls only once an hour, so it acts
+//! only because a lease begins to wait.
 
 use std::process::Command;
 
@@ -68,7 +69,7 @@ impl Fleet {
         create(&self.leases, &serde_json::from_value(lease).unwrap()).await;
     }
 
-    /// Each crawler has a site of its own.
+    /// Creates a waiting lease for each number. Each is for a site of its own.
     async fn start_crawlers(&self, numbers: std::ops::Range<u32>) {
         for number in numbers {
             let target = format!("shop-{number}.example");
@@ -77,7 +78,7 @@ impl Fleet {
         }
     }
 
-    /// Returns the replicas of the pool.
+    /// Waits until every lease has a proxy, and returns the replicas of the pool.
     async fn wait_until_served(&self) -> i32 {
         wait_for("proxies for all crawlers", async || {
             let leases = self.leases.list(&ListParams::default()).await.unwrap();
@@ -99,6 +100,7 @@ impl Fleet {
         self.why("eu").await
     }
 
+    /// Returns what `kubectl px autoscaler why` prints.
     async fn why(&self, scaler: &str) -> String {
         let output = Command::new(program("kubectl-px").await)
             .args(["autoscaler", "why", scaler, "-n", self.env.namespace])
@@ -110,7 +112,7 @@ impl Fleet {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_grows_to_the_needed_size_without_a_poll_and_says_when_it_cannot() {
-    // The target is above maxLeases.
+    // The AutoScaler aims at five leases for each proxy, but a proxy accepts only two.
     let fleet = Fleet::start("scale-at-once", 1, 5).await;
     fleet.start_crawlers(0..14).await;
     assert_eq!(fleet.wait_until_served().await, 7);

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-/// The answer to all queries. With a value, those for freshness and coverage find nothing wrong.
+/// What the server answers to every query. With `Value`, the queries for freshness and coverage get answers that pass.
 #[derive(Clone, Debug)]
 pub(super) enum QueryAnswer {
     /// One series with this value, such as `"NaN"`.
@@ -87,9 +87,12 @@ async fn respond(
         .clone();
     let now = SystemClock::new().now().as_second();
     let series = |value: &dyn ToString| json!([{"metric": {}, "value": [now, value.to_string()]}]);
+    // In the form, `%28` is an opening parenthesis.
+    let asks_for_freshness = form.contains("timestamp%28");
+    let asks_for_coverage = form.contains("avg%28up");
     let result = match answer {
-        QueryAnswer::Value(_) if form.contains("timestamp%28") => series(&now),
-        QueryAnswer::Value(_) if form.contains("avg%28up") => series(&1),
+        QueryAnswer::Value(_) if asks_for_freshness => series(&now),
+        QueryAnswer::Value(_) if asks_for_coverage => series(&1),
         QueryAnswer::Value(value) => series(&value),
         QueryAnswer::Raw(status, body) => return (StatusCode::from_u16(status).unwrap(), body),
         QueryAnswer::Strict { tenant, .. }

@@ -1,5 +1,7 @@
-//! Runs examples/redis-workers.yaml with Debian's Redis, its exporter and Prometheus. The test is the kubelet: it runs the
-//! worker's command for each pod.
+//! Tests the *recipe* examples/redis-workers.yaml, in which workers take URLs from a queue in Redis, and two AutoScalers scale
+//! the workers and their pool of proxies from zero and back.
+//!
+//! It uses Debian's Redis, its exporter and Prometheus. The test is the kubelet: it runs the worker's command for each pod.
 
 mod site;
 
@@ -38,23 +40,25 @@ const QUERIES_PER_POLL: f64 = 5.0;
 
 /// The times that the AutoScalers and Prometheus work with, and the size of the crawl.
 #[derive(Clone, Copy)]
-struct Pace {
+struct Scenario {
     scrape_seconds: u32,
     /// The stabilization window and the range of `rate()`. None keeps those of the recipe.
     window_seconds: Option<u32>,
-    /// The polls in a window, and some more.
+    /// The number of polls for which busy workers are watched. It is a little more than fit into the window.
     polls: u32,
+    /// The most workers that the AutoScaler may start.
     workers: u8,
     pages: usize,
-    /// The least that the crawl must reach. A worker gets its first page before the site has a limit.
+    /// The fewest pages that each worker must fetch. It gets its first one before the site has a limit.
     pages_per_worker: usize,
+    /// The fewest exits that the site must see.
     exits: usize,
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: prometheus; needs: prometheus, redis, redis-exporter"]
 async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
-    let pace = Pace {
+    let scenario = Scenario {
         scrape_seconds: 2,
         window_seconds: Some(10),
         polls: 4,
@@ -63,13 +67,13 @@ async fn workers_and_their_pool_follow_a_queue_in_redis_from_zero_to_zero() {
         pages_per_worker: 1,
         exits: 1,
     };
-    Box::pin(run_recipe(pace)).await;
+    Box::pin(run_recipe(scenario)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes 50 minutes; `make test-autoscaler` runs it"]
 async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
-    let pace = Pace {
+    let scenario = Scenario {
         scrape_seconds: 60,
         window_seconds: None,
         polls: 22,
@@ -79,12 +83,12 @@ async fn workers_follow_a_queue_in_redis_with_the_documented_times() {
         // Eight exits have room for all workers, so only the rate limit adds a ninth.
         exits: 9,
     };
-    Box::pin(run_recipe(pace)).await;
+    Box::pin(run_recipe(scenario)).await;
 }
 
 #[expect(clippy::print_stdout, reason = "the long run shows its figures")]
-async fn run_recipe(pace: Pace) {
-    let recipe = Recipe::apply(pace).await;
+async fn run_recipe(scenario: Scenario) {
+    let recipe = Recipe::apply(scenario).await;
     let counts = record_replicas(recipe.api(), "crawler");
 
     // Only the exporter runs. It reports no lists, which must not look like an empty queue.
@@ -96,7 +100,7 @@ async fn run_recipe(pace: Pace) {
     recipe
         .wait_for_reason("MetricsAvailable", "AllMetricsFailed")
         .await;
-    // Not even for somebody who says that an empty answer means no work.
+    // The last worker stays even if the profile says that an empty answer means no work.
     recipe.set_empty_means("Zero").await;
     recipe.wait_for_polls(4).await;
     assert!(!counts.lock().contains(&0));
@@ -114,7 +118,7 @@ async fn run_recipe(pace: Pace) {
         recipe.wait_until_all_are_gone().await;
         let is_idle = async || kubelet.is_idle.load(Ordering::Relaxed);
         wait("the end of the first worker", is_idle).await;
-        crawl(&recipe, &site, pace).await;
+        crawl(&recipe, &site, scenario).await;
     };
     tokio::select! {
         () = kubelet.run() => {},
@@ -125,10 +129,10 @@ async fn run_recipe(pace: Pace) {
     let exits = addresses.len();
     let refusals = site.refusals.load(Ordering::Relaxed);
     println!("pages by worker: {pages:?}, exits: {exits}, refusals: {refusals}");
-    assert_eq!(pages.iter().sum::<usize>(), pace.pages);
-    let working = pages.iter().filter(|it| **it >= pace.pages_per_worker);
-    assert!(working.count() >= usize::from(pace.workers));
-    assert!(exits >= pace.exits);
+    assert_eq!(pages.iter().sum::<usize>(), scenario.pages);
+    let working = pages.iter().filter(|it| **it >= scenario.pages_per_worker);
+    assert!(working.count() >= usize::from(scenario.workers));
+    assert!(exits >= scenario.exits);
 }
 
 /// The URL of a blocked site ends in the list of failures, and buys no proxy.
@@ -148,23 +152,23 @@ async fn crawl_blocked_site(recipe: &Recipe, port: u16) {
 }
 
 /// Fills the queue, keeps the workers busy for a while, and lets them finish.
-async fn crawl(recipe: &Recipe, site: &Site, pace: Pace) {
+async fn crawl(recipe: &Recipe, site: &Site, scenario: Scenario) {
     let counts = record_replicas(recipe.api(), "crawler");
-    let workers = pace.workers.into();
-    let pages: Vec<_> = (0..pace.pages)
+    let workers = scenario.workers.into();
+    let pages: Vec<_> = (0..scenario.pages)
         .map(|page| format!("https://{}/{page}", site.address))
         .collect();
     let urls: Vec<_> = pages.iter().map(String::as_str).collect();
     recipe.redis(&[&["rpush", "crawler:waiting"], &urls[..]].concat());
-    recipe.redis(&["incrby", "crawler:added", &pace.pages.to_string()]);
+    recipe.redis(&["incrby", "crawler:added", &scenario.pages.to_string()]);
     wait("a request of each worker", async || {
-        site.requests.lock().len() == usize::from(pace.workers)
+        site.requests.lock().len() == usize::from(scenario.workers)
     })
     .await;
     wait("the watch", async || counts.lock().last() == Some(&workers)).await;
     let busy_since = counts.lock().len();
 
-    // As a load, the items in progress would need only one worker.
+    // Hide the waiting items. The items in progress must keep their workers, although as a load they would need only one.
     recipe.redis(&["rename", "crawler:waiting", "later"]);
     recipe
         .wait_for_reason("ScalingLimited", "DesiredWithinRange")
@@ -174,7 +178,7 @@ async fn crawl(recipe: &Recipe, site: &Site, pace: Pace) {
         recipe.prometheus.query(query).await == Some(0.0)
     };
     wait("an empty queue", is_quiet).await;
-    recipe.wait_for_polls(pace.polls).await;
+    recipe.wait_for_polls(scenario.polls).await;
     recipe.wait_for_reason("Degraded", "SamplesValid").await;
     assert_eq!(counts.lock()[busy_since - 1..], [workers]);
 
@@ -192,11 +196,13 @@ async fn crawl(recipe: &Recipe, site: &Site, pace: Pace) {
     assert_eq!(recipe.redis(&lists), "0");
     let requests = site.requests.lock().clone();
     let paths: BTreeSet<_> = requests.iter().map(|(path, _)| path).collect();
-    assert_eq!(paths.len(), pace.pages, "{requests:?}");
+    assert_eq!(paths.len(), scenario.pages, "{requests:?}");
     let is_direct = |(_, client): &(String, IpAddr)| *client == Ipv4Addr::LOCALHOST;
     assert!(!requests.iter().any(is_direct), "{requests:?}");
 }
 
+/// Waits for a condition, with a long time limit.
+///
 /// A failed scrape delays a decrease by a range and a window, and the scrapes of a busy machine can fail several times.
 async fn wait(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let deadline = TIMEOUT * 20;
@@ -221,7 +227,7 @@ struct Recipe {
 }
 
 impl Recipe {
-    async fn apply(pace: Pace) -> Self {
+    async fn apply(scenario: Scenario) -> Self {
         let cluster = cluster_with_lease_apiserver().await;
         let mut env = Environment::on(cluster, NAMESPACE).await;
         env.allow_secrets();
@@ -243,8 +249,12 @@ impl Recipe {
             .arg(format!("--redis.addr=redis://{redis}"))
             .arg(format!("--web.listen-address={metrics}"));
         let exporter = cluster.spawn("redis-exporter", command).unwrap();
-        let prometheus =
-            MetricsServer::start(cluster, "redis", Backend::Prometheus, pace.scrape_seconds);
+        let prometheus = MetricsServer::start(
+            cluster,
+            "redis",
+            Backend::Prometheus,
+            scenario.scrape_seconds,
+        );
         let mut labels = template.metadata.unwrap().labels.unwrap();
         labels.insert("namespace".into(), NAMESPACE.into());
         prometheus.set_targets("redis", &[(metrics, json!(labels))]);
@@ -269,9 +279,9 @@ impl Recipe {
         };
         let allowed = json!({"spec": {"allowedNamespaces": {"names": [NAMESPACE]}}});
         patch(&recipe.profiles(), "redis-queue", allowed).await;
-        let few = json!({"spec": {"maxReplicas": pace.workers}});
+        let few = json!({"spec": {"maxReplicas": scenario.workers}});
         patch(&recipe.api::<AutoScaler>(), "crawler", few).await;
-        if let Some(seconds) = pace.window_seconds {
+        if let Some(seconds) = scenario.window_seconds {
             recipe.shorten_times(seconds).await;
         }
         recipe
@@ -371,6 +381,7 @@ struct Kubelet {
     site_ca: PathBuf,
     logs: Mutex<Vec<PathBuf>>,
     python: PathBuf,
+    /// Whether no worker runs.
     is_idle: AtomicBool,
 }
 

@@ -1,4 +1,6 @@
-//! Two replicas of the operator. One leads, and the other one takes over.
+//! Tests the autoscaler when the operator runs twice: one process leads, and the other one takes over.
+//!
+//! The *window* is the stabilization window, for which the load must have been low before replicas are removed.
 
 use std::time::Duration;
 
@@ -43,7 +45,8 @@ async fn start_replicas(environment: &Environment) -> (Operator, Operator) {
     wait_until_leading(&leader).await;
     let standby = environment.operator_with(&flags).await;
     wait_for("the standby to be ready", async || {
-        (standby.get("/readyz").await.0 == 200).then_some(())
+        let (status, _) = standby.get("/readyz").await;
+        (status == 200).then_some(())
     })
     .await;
     (leader, standby)
@@ -72,7 +75,8 @@ async fn a_standby_continues_the_window_of_a_leader_that_stopped_cleanly() {
     )
     .await;
     let (leader, standby) = start_replicas(&environment).await;
-    // A window that does not end within the test. A successor may start within two poll intervals.
+    // The window does not end within the test. The polls are rare, because a successor continues the window only if it
+    // starts within two poll intervals.
     let settings = json!({
         "behavior": {"scaleDownStabilizationSeconds": 3600},
         "pollIntervalSeconds": 300,

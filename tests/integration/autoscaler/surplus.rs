@@ -1,4 +1,6 @@
-//! A pool shrinks while crawlers use it, with the real lease API.
+//! Tests that a pool shrinks without revoking leases, with the real lease API.
+//!
+//! A *surplus* member is one that the pool no longer needs, but keeps until its leases have ended or a deadline has passed.
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::conditions;
@@ -43,8 +45,9 @@ async fn wait_for_surplus(env: &Environment) -> String {
         let status = pool.status.as_ref()?;
         let message = &pool.condition(conditions::SHRINKING)?.message;
         let (before, _) = message.split_once(" has 1 lease.")?;
-        let counts = (pool.spec.replicas, status.replicas, status.surplus_replicas);
-        (counts == (2, 2, Some(1))).then(|| before.rsplit(' ').next().unwrap().to_owned())
+        let name = before.rsplit(' ').next()?;
+        let has_shrunk = pool.spec.replicas == 2 && status.replicas == 2;
+        (has_shrunk && status.surplus_replicas == Some(1)).then(|| name.to_owned())
     })
     .await
 }
@@ -60,10 +63,13 @@ async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
     spec.template.spec.drain_timeout_seconds = 1;
     spec.template.spec.health_check.failure_threshold = 100;
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
+    // Fill all six slots. Then keep one lease on each proxy, by the proxy's name, and release the spare ones.
     let mut held = std::collections::BTreeMap::new();
     let mut spare = Vec::new();
     for name in ["a", "b", "c", "d", "e", "f"] {
-        spare.extend(held.insert(take_lease(&env, name).await, name));
+        let proxy = take_lease(&env, name).await;
+        let earlier_lease = held.insert(proxy, name);
+        spare.extend(earlier_lease);
     }
     for name in &spare {
         release(&env, name).await;
@@ -105,7 +111,7 @@ async fn a_pool_that_shrinks_revokes_no_lease_before_its_own_deadline() {
     release(&env, held.remove(&surplus).unwrap()).await;
     wait_until(&env.proxies(), &surplus, "its deletion", deleted).await;
 
-    // By hand, to zero, and with a deadline that is much shorter than that of a drain.
+    // Now the pool is scaled to zero by hand, and its deadline for surplus members is much shorter than that of a drain.
     let deletion = DeleteParams::default();
     scalers.delete("eu", &deletion).await.unwrap();
     let slow_drains = json!({"spec": {"template": {"spec": {"drainTimeoutSeconds": 3600}}}});

@@ -1,4 +1,5 @@
-//! How often workloads are read, workloads of other kinds, and what the status says when the API server stops an AutoScaler.
+//! Tests how an AutoScaler treats its workload: how often it reads it, how it scales custom kinds (here flocks, nests and swarms),
+//! and what its status says when the API server refuses a change.
 
 use k8s_openapi::api::events::v1::Event;
 use kube::Api;
@@ -11,13 +12,18 @@ use super::wait_for_queries;
 use crate::support::{cluster, kubectl, try_kubectl, wait_for};
 
 const GROUP: &str = "birds.example.org";
+/// Whether a kind has a scale subresource.
+const WITH_SCALE: bool = true;
+const WITHOUT_SCALE: bool = false;
 
+/// Runs kubectl with these arguments in the test's namespace, and returns its output.
 fn run(environment: &Environment, command: &str) -> String {
     let (is_ok, output) = try_run(environment, command);
     assert!(is_ok, "{command}: {output}");
     output
 }
 
+/// Runs kubectl, and returns whether it has succeeded, and its output.
 fn try_run(environment: &Environment, command: &str) -> (bool, String) {
     let args: Vec<_> = ["-n", environment.namespace]
         .into_iter()
@@ -129,9 +135,9 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
     )
     .await;
     let definitions = [
-        definition("Flock", "Namespaced", true),
-        definition("Nest", "Namespaced", false),
-        definition("Sky", "Cluster", true),
+        definition("Flock", "Namespaced", WITH_SCALE),
+        definition("Nest", "Namespaced", WITHOUT_SCALE),
+        definition("Sky", "Cluster", WITH_SCALE),
     ];
     apply(&environment, &definitions);
     let names = ["flocks", "nests", "skys"].map(|plural| format!("crd/{plural}.{GROUP}"));
@@ -143,11 +149,12 @@ async fn a_custom_kind_is_scaled_only_through_its_subresource_or_the_status_says
         ),
     );
     wait_for("the discovery of flocks", async || {
-        try_run(&environment, "get flocks").0.then_some(())
+        let (is_known, _) = try_run(&environment, "get flocks");
+        is_known.then_some(())
     })
     .await;
     let api_version = format!("{GROUP}/v1");
-    // The fields with the usual names count something else.
+    // In a Flock, `spec.replicas` and `status.readyReplicas` count something else than its size.
     let flock = |name, spec| {
         let status = json!({"size": {"flying": 2}, "observedGeneration": 1, "readyReplicas": 50});
         json!({"apiVersion": api_version, "kind": "Flock", "metadata": {"name": name}, "spec": spec, "status": status})
@@ -228,9 +235,13 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
     environment
         .change_profile(json!({"kind": "PerReplicaAverage"}))
         .await;
-    apply(&environment, &[definition("Swarm", "Namespaced", true)]);
+    apply(
+        &environment,
+        &[definition("Swarm", "Namespaced", WITH_SCALE)],
+    );
     wait_for("the discovery of swarms", async || {
-        try_run(&environment, "get swarms").0.then_some(())
+        let (is_known, _) = try_run(&environment, "get swarms");
+        is_known.then_some(())
     })
     .await;
     allow(
@@ -314,10 +325,8 @@ async fn replicas_of_a_custom_kind_that_are_not_ready_do_not_multiply_an_average
 async fn wait_until_refused(environment: &Environment, command: &str, words: &str) {
     let command = format!("{command} --dry-run=server");
     wait_for(words, async || {
-        try_run(environment, &command)
-            .1
-            .contains(words)
-            .then_some(())
+        let (_, output) = try_run(environment, &command);
+        output.contains(words).then_some(())
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! Responses that look like little load and are not, and the servers that send them.
+//! Tests that no replica is removed because of a response of Prometheus that only looks like little load, such as a partial or
+//! an old one. It also tests the checks of a MetricProfile, and servers that need special headers.
 
 use runtime_kit::{Clock, SystemClock};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Tests the objects with the alerts and the dashboard.
+//! Tests the chart's objects for monitoring: the PrometheusRule with the alerts, and the ConfigMap with the Grafana dashboard.
 
 use clap::Parser;
 use proxy_operator::args::Args;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{chart, find, printed, render, template};
 use crate::support::repository;
 
-/// Leaves out symbolic links, as Flux does.
+/// Copies a folder. It leaves out symbolic links, as Flux does.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -32,7 +32,8 @@ fn a_copy_without_links_is_whole_and_one_without_crds_or_roles_fails() {
         fs::remove_dir_all(folder.path().join(lost)).unwrap();
         let output = template(folder.path(), &[]).output().unwrap();
         let error = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && error.contains(lost), "{error}");
+        assert!(!output.status.success(), "{error}");
+        assert!(error.contains(lost), "{error}");
     }
 }
 
@@ -70,6 +71,7 @@ fn the_values_of_earlier_releases_get_the_defaults_of_today() {
     }
 }
 
+/// Each release's file has chart values, and for some rendered objects the texts that they must contain with these values.
 #[test]
 fn values_that_were_written_for_a_release_keep_their_effect() {
     for file in released("values.yaml") {

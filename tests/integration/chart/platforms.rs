@@ -1,4 +1,4 @@
-//! Tests the values that fit the pods to a platform.
+//! Tests the chart's values that fit the pods to a platform, such as OpenShift or EKS.
 
 use proxy_operator::providers::ProvidersFile;
 use serde_json::{Value, json};
@@ -24,9 +24,9 @@ fn the_values_of_a_server_override_the_shared_ones() {
         r#"operator.podSecurityContext={"runAsUser": null, "fsGroup": 1000660000}"#,
         r#"operator.serviceAccount.annotations.account="own""#,
     ]);
-    let own = pod(&all, "proxy-operator");
-    let shared = pod(&all, "lease-apiserver");
-    for (path, of_operator, of_other) in [
+    let operator = pod(&all, "proxy-operator");
+    let lease_apiserver = pod(&all, "lease-apiserver");
+    for (path, of_operator, of_lease_apiserver) in [
         ("/metadata/annotations/a", json!("6443"), json!("6443")),
         (
             "/metadata/annotations/b",
@@ -51,8 +51,9 @@ fn the_values_of_a_server_override_the_shared_ones() {
             json!(true),
         ),
     ] {
-        let found = [&own, &shared].map(|pod| pod.pointer(path).cloned().unwrap_or_default());
-        assert_eq!(found, [of_operator, of_other], "{path}");
+        let field = |pod: &Value| pod.pointer(path).cloned().unwrap_or_default();
+        assert_eq!(field(&operator), of_operator, "{path}");
+        assert_eq!(field(&lease_apiserver), of_lease_apiserver, "{path}");
     }
     let annotations = |name| find(&all, "ServiceAccount", name)["metadata"]["annotations"].take();
     assert_eq!(annotations("proxy-operator"), json!({"account": "own"}));
@@ -61,15 +62,15 @@ fn the_values_of_a_server_override_the_shared_ones() {
 
 #[test]
 fn lease_apiserver_leaves_a_dead_node_soon_unless_the_user_tolerates_that_taint() {
-    let of = |taint: &str, seconds: u32| {
+    let toleration = |taint: &str, seconds: u32| {
         let key = format!("node.kubernetes.io/{taint}");
         json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
     };
-    let both = vec![of("not-ready", 30), of("unreachable", 30)];
+    let both = vec![toleration("not-ready", 30), toleration("unreachable", 30)];
     for (own, added) in [
         (json!({"key": "spot", "operator": "Exists"}), &both[..]),
         (json!({"operator": "Exists", "effect": "NoSchedule"}), &both),
-        (of("unreachable", 600), &both[..1]),
+        (toleration("unreachable", 600), &both[..1]),
         (json!({"operator": "Exists"}), &[]),
     ] {
         let all = render(&[&format!("tolerations=[{own}]")]);
@@ -163,11 +164,12 @@ fn the_values_of_the_ec2_page_give_only_the_operator_a_role() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, values).unwrap();
     let all = printed(template(&chart(), &[]).arg("--values").arg(file.path()));
-    let has_role = ["proxy-operator", "lease-apiserver"].map(|name| {
+    let has_role = |name: &str| {
         let account = find(&all, "ServiceAccount", name);
         account["metadata"]["annotations"]["eks.amazonaws.com/role-arn"].is_string()
-    });
-    assert_eq!(has_role, [true, false]);
+    };
+    assert!(has_role("proxy-operator"));
+    assert!(!has_role("lease-apiserver"));
     let files = find(&all, "ConfigMap", "proxy-operator")["data"].take();
     std::fs::write(&file, files["providers.yaml"].as_str().unwrap()).unwrap();
     let providers = ProvidersFile::read(file.path()).unwrap().providers;

@@ -1,4 +1,5 @@
-//! Tests the injection of the sidecar with kube-apiserver, and the examples of docs/crawlers/sidecar.md. `make test-node` runs such pods.
+//! Tests the admission policies that add the forwarder as a sidecar to pods with the label `crawl.example.com/connect`, and the
+//! examples of docs/crawlers/sidecar.md. The pods are only admitted by kube-apiserver here, and `make test-node` runs them.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,9 @@ use crate::docs::{Commands, code_blocks};
 use crate::support::{kubectl, start_cluster, wait_for};
 
 const LABEL: &str = "crawl.example.com/connect";
+/// The address of the sidecar, which the containers get as their proxy.
 const PROXY: &str = "http://127.0.0.1:3129";
+/// The hosts that the containers reach without the sidecar by default, as in `NO_PROXY`.
 const DIRECT: &str = "localhost,127.0.0.1,::1,.svc,.cluster.local,kubernetes.default,10.96.0.1,\
     169.254.169.254,169.254.170.2,169.254.170.23,fd00:ec2::254,fd00:ec2::23,metadata.google.internal";
 
@@ -130,7 +133,7 @@ async fn pods_with_the_label_get_the_sidecar_or_are_refused() {
         .await
         .unwrap();
 
-    // As on a cluster without MutatingAdmissionPolicy.
+    // First there is only the check, as on a cluster without MutatingAdmissionPolicy.
     apply(&cluster, "sidecar-check.yaml", &[]);
     wait_for("the check", async || pods.try_admit(&plain).await.err()).await;
     pods.assert_refused(&plain, "the sidecar is not injected")
@@ -180,7 +183,7 @@ async fn check_containers(pods: &Pods) {
     );
     assert_eq!(usual["spec"]["initContainers"][0], *sidecar);
 
-    // As after a restore from a backup.
+    // A pod that already has the sidecar, as after a restore from a backup, stays as it is.
     assert_eq!(pods.admit(&admitted).await["spec"], *spec);
 
     let mut without_label = several;
@@ -253,7 +256,7 @@ async fn check_own_variables(pods: &Pods) {
         );
     }
 
-    // CEL has a budget.
+    // A large pod must fit into the budget that Kubernetes gives the policy's CEL expressions.
     let env: Vec<_> = (0..200)
         .map(|n| json!({"name": format!("V{n}"), "value": "x"}))
         .collect();
@@ -263,10 +266,14 @@ async fn check_own_variables(pods: &Pods) {
     let large = pods
         .admit(&labelled(json!({"containers": containers})))
         .await;
-    assert_eq!(names(&large["spec"]["containers"][19]["env"]).len(), 206);
+    // The policy adds three variables, each in upper and lower case.
+    assert_eq!(
+        names(&large["spec"]["containers"][19]["env"]).len(),
+        200 + 6
+    );
 }
 
-/// The snippet must say the same as the policy.
+/// The page shows a pod with the label, and one with a sidecar that is written out by hand. Both must end up the same.
 async fn check_examples(pods: &Pods) {
     let mut admitted = Vec::new();
     for (language, text) in code_blocks("docs/crawlers/sidecar.md") {
@@ -312,7 +319,7 @@ async fn check_refusals(pods: &Pods) {
     pods.assert_refused(&pod, "the ports 3128 and 3129").await;
 }
 
-/// It was created with the label before the policies.
+/// The pod `existing` got the label before the policies existed. It may be updated, but gets no sidecar and no new label.
 async fn check_existing_pod(pods: &Pods) {
     let label = async |labels: Value| {
         let change = Patch::Merge(json!({"metadata": {"labels": labels}}));

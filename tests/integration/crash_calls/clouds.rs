@@ -1,4 +1,4 @@
-//! The clouds that the crash test uses.
+//! The clouds of the crash test, which kills the operator around each of its calls: the mock cloud, and a fake of Compute Engine.
 
 use std::net::SocketAddr;
 
@@ -14,7 +14,7 @@ use crate::support::fake_cloud::CloudInstance;
 use crate::support::fake_gce::{FakeGce, key_file};
 use crate::support::{Environment, proxy, ready};
 
-/// The operator must not change instances of this cluster.
+/// The name of another cluster, whose instances the operator must not change.
 const FOREIGN: &str = "another-cluster";
 
 impl CloudInstance {
@@ -23,6 +23,7 @@ impl CloudInstance {
     }
 }
 
+/// What the crash test needs from a cloud.
 pub(crate) trait Cloud: Sized {
     /// Prefix of the operators' namespaces.
     const NAME: &str;
@@ -49,6 +50,7 @@ pub(crate) trait Cloud: Sized {
     async fn check(&self);
 }
 
+/// The name that the operator gives the instance of the Proxy with this UID.
 fn instance_name(uid: &str) -> String {
     let digest = Sha256::digest(uid.as_bytes());
     let text = data_encoding::BASE32_NOPAD.encode(&digest).to_lowercase();

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use crate::support::{self, Environment};
 
+/// A step in the life of a Proxy, during which the operator is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     Create,
@@ -28,7 +29,7 @@ pub(crate) enum Stage {
     CreateAndDelete,
 }
 
-/// Number of the set of faults, and stage.
+/// The number of the cloud's set of faults, and the stage that runs with them.
 type Scenario = (usize, Stage);
 
 /// Whether the operator is killed before or after the call.
@@ -46,7 +47,8 @@ pub(crate) struct Coverage(Mutex<BTreeMap<Scenario, BTreeMap<String, Kills>>>);
 struct Kills {
     /// True if operators make this call even if none was killed.
     is_regular: bool,
-    at: BTreeSet<When>,
+    /// The sides of this call on which an operator has been killed.
+    sides: BTreeSet<When>,
 }
 
 impl Coverage {
@@ -60,14 +62,19 @@ impl Coverage {
         if is_recovery && kills.is_regular {
             return None;
         }
-        let mut left = [When::Before, When::After].into_iter();
-        left.find(|when| kills.at.insert(*when))
+        let untried = [When::Before, When::After]
+            .into_iter()
+            .find(|when| !kills.sides.contains(when))?;
+        kills.sides.insert(untried);
+        Some(untried)
     }
 
-    pub(crate) fn has_both(&self, scenario: Scenario, call: &str) -> bool {
+    /// Whether operators were killed on both sides of this call, with the cloud's first set of faults.
+    pub(crate) fn was_killed_before_and_after(&self, stage: Stage, call: &str) -> bool {
+        let scenario: Scenario = (0, stage);
         let scenarios = self.0.lock().unwrap();
         let kills = scenarios.get(&scenario).and_then(|calls| calls.get(call));
-        kills.is_some_and(|kills| kills.at.len() == 2)
+        kills.is_some_and(|kills| kills.sides.len() == 2)
     }
 }
 
@@ -124,9 +131,9 @@ impl Relays {
         format!("killed at {:?}", self.state.lock().unwrap().kills)
     }
 
-    /// Returns true if only fields from probes have changed. Their time is random, so such a write
-    /// does not count as a step.
-    fn is_health_update(&self, path: &str, body: &[u8]) -> bool {
+    /// Remembers a written status, and returns whether that write is a step. It is none if only
+    /// fields from probes have changed, because those come at random times.
+    fn record_status(&self, path: &str, body: &[u8]) -> bool {
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let status = &body["status"];
         let written = json!([
@@ -140,7 +147,7 @@ impl Relays {
         ]);
         let mut state = self.state.lock().unwrap();
         let before = state.written.insert(path.to_owned(), written.clone());
-        before == Some(written)
+        before != Some(written)
     }
 
     /// Records a call. Returns when the operator must be killed.
@@ -191,16 +198,18 @@ fn describe_kubernetes_call(
 ) -> Option<String> {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let parts: Vec<_> = path.trim_matches('/').split('/').collect();
-    let is_list_or_watch = query.contains("watch=") || *method == Method::GET && parts.len() < 7;
-    let kind = if let Some(at) = parts.iter().position(|part| *part == "namespaces") {
-        let rest: Vec<_> = parts.iter().skip(at + 2).enumerate().collect();
+    // The path of one object has seven parts: apis/GROUP/VERSION/namespaces/NAMESPACE/RESOURCE/NAME.
+    let is_list = *method == Method::GET && parts.len() < 7;
+    let is_list_or_watch = is_list || query.contains("watch=");
+    let kind = if let Some(start) = parts.iter().position(|part| *part == "namespaces") {
+        let rest: Vec<_> = parts.iter().skip(start + 2).enumerate().collect();
         // Every second part of the path is a name, which differs between objects.
         let kinds = rest.iter().filter(|(index, _)| index % 2 == 0);
         kinds.map(|(_, part)| **part).collect::<Vec<_>>().join("/")
     } else {
         (*parts.get(3)?).to_owned()
     };
-    if kind.is_empty() || is_list_or_watch && kind != "apiservices" {
+    if kind.is_empty() || (is_list_or_watch && kind != "apiservices") {
         return None;
     }
     let detail = match (method.as_str(), kind.as_str()) {
@@ -289,11 +298,14 @@ pub(crate) async fn relay_kubernetes(env: &Environment, relays: &Arc<Relays>) ->
         async move {
             let uri = parts.uri.clone();
             let query = uri.query().unwrap_or_default();
-            let status = parts.method == Method::PUT && uri.path().ends_with("/status");
-            let call = if status && relays.is_health_update(uri.path(), &body) {
-                None
-            } else {
+            let mut is_step = true;
+            if parts.method == Method::PUT && uri.path().ends_with("/status") {
+                is_step = relays.record_status(uri.path(), &body);
+            }
+            let call = if is_step {
                 describe_kubernetes_call(&parts.method, uri.path(), query, &body)
+            } else {
+                None
             };
             let mut request = Request::builder().method(parts.method).uri(uri);
             for (name, value) in &parts.headers {

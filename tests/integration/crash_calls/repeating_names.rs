@@ -22,6 +22,7 @@ use crate::support::{Environment, fake_digitalocean, fake_ec2, proxy};
 /// What differs between the two clouds.
 pub(crate) trait Api {
     const NAME: &str;
+    /// Builds the entry of the providers file from its name, the cloud's URL and a folder for credentials.
     const ACCOUNT: fn(&str, &str, &Path) -> Value;
 
     /// Describes the calls that change something. A kill at a read leaves nothing to recover from.
@@ -55,10 +56,12 @@ impl Api for DigitalOcean {
     const ACCOUNT: fn(&str, &str, &Path) -> Value = fake_digitalocean::account;
 
     fn describe_write(method: &Method, path: &str, _: &str) -> Option<&'static str> {
-        match (method, path.starts_with("/v2/droplets")) {
-            (&Method::POST, true) => Some(CREATE),
-            (&Method::DELETE, true) => Some(DELETE),
-            (_, _) => None,
+        if !path.starts_with("/v2/droplets") {
+            None
+        } else if *method == Method::POST {
+            Some(CREATE)
+        } else {
+            (*method == Method::DELETE).then_some(DELETE)
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The objects that a user copies, read from where the user finds them.
+//! The MetricProfiles and AutoScalers of the closed-loop tests. They come from where a user would copy them: the docs, the
+//! sample, or the output of `kubectl px autoscaler import`.
 
 use devcluster::Cluster;
 use regex::Regex;
@@ -19,7 +20,8 @@ impl Manifests {
         let blocks = code_blocks("docs/scale/autoscaler.md");
         let applied = blocks.iter().filter_map(|(_, script)| {
             let (_, rest) = script.split_once("<<'END'\n")?;
-            Some(rest.split_once("\nEND\n")?.0)
+            let (yaml, _) = rest.split_once("\nEND\n")?;
+            Some(yaml)
         });
         Self::parse(&applied.collect::<Vec<_>>().join("\n---\n"))
     }
@@ -39,7 +41,7 @@ impl Manifests {
         example
     }
 
-    /// The sample, without the floors, which would make the result depend on the time of day.
+    /// The sample, without its scheduled minimums, which would make the result depend on the time of day.
     pub(super) fn sample() -> Self {
         let path = repository().join("config/samples/autoscaler.yaml");
         let mut sample = Self::parse(&std::fs::read_to_string(path).unwrap());

@@ -1,4 +1,7 @@
-//! A closed loop with real metric servers: each replica is a scrape target that comes and goes as the autoscaler acts.
+//! Tests the autoscaler with real Prometheus and VictoriaMetrics servers, in a closed loop: the replicas produce the metric, and
+//! the metric decides about the replicas. Each replica is a scrape target that comes and goes as the autoscaler acts.
+//!
+//! A `System` is one metric server with an operator. Its workloads differ in what scales them, and in a `Fault` of their metric.
 
 mod manifests;
 mod shop;
@@ -12,10 +15,11 @@ use futures::future::{join_all, join3};
 
 use self::manifests::Manifests;
 use self::shop::Fault;
-use self::system::{HIGH, LOW, Load, MEDIUM, Pace, SMALL, Scaler, System, Workload};
+use self::system::{HIGH, LOW, Load, MEDIUM, SMALL, Scaler, System, Timing, Workload};
 use crate::support::metrics_server::Backend;
 use crate::support::{external_metrics, start_cluster_with};
 
+/// The cases in which half of the pods are not in the metric, so that no replica may be removed.
 const HALF_MISSING: [(Scaler, Fault); 4] = [
     (Scaler::FirstExample, Fault::HalfFail),
     (Scaler::FirstExample, Fault::HalfNotListed),
@@ -26,7 +30,7 @@ const HALF_MISSING: [(Scaler, Fault); 4] = [
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: prometheus; needs: prometheus, victoria-metrics"]
 async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half_lack_the_metric() {
-    let systems = start_systems(Pace::Shortened).await;
+    let systems = start_systems(Timing::Shortened).await;
     join_all(systems.iter().map(rise_and_descend)).await;
     // The control plane is never dropped, and would use the processors until the last test ends.
     for process in systems[0].environment.cluster.processes() {
@@ -35,15 +39,17 @@ async fn on_prometheus_and_victoria_metrics_replicas_follow_the_load_unless_half
 }
 
 /// Starts both metric servers. They get a control plane of their own, because their many pods would delay other tests.
-async fn start_systems(pace: Pace) -> Vec<System> {
+async fn start_systems(timing: Timing) -> Vec<System> {
     let options = Options::default()
         .controller_manager_arg("--controllers=horizontal-pod-autoscaler-controller")
         .controller_manager_arg("--kube-api-qps=200");
     let cluster = &*Box::leak(Box::new(start_cluster_with(options).await));
     let backends = [Backend::Prometheus, Backend::VictoriaMetrics];
-    join_all(backends.map(|backend| System::start(cluster, backend, pace))).await
+    join_all(backends.map(|backend| System::start(cluster, backend, timing))).await
 }
 
+/// Raises the load of some workloads, lets the server lose its data, and then lowers the load.
+///
 /// A stall of the machine is a real outage of the scrapes, which rightly delays a descent. So this only waits for the end of each
 /// phase. The faults exist from the start, so no stall can make the metric of an incomplete workload look complete.
 async fn rise_and_descend(system: &System) {
@@ -91,7 +97,7 @@ async fn assert_nothing_was_removed(workload: &Workload<'_>) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it takes half an hour; `make test-autoscaler` runs it"]
 async fn with_the_documented_times_beside_a_real_hpa() {
-    let systems = start_systems(Pace::Documented).await;
+    let systems = start_systems(Timing::Documented).await;
     let cluster = systems[0].environment.cluster;
 
     // The HPAs get the query of the first example, as a metrics adapter would run it.
@@ -156,7 +162,8 @@ async fn measure_all(system: &System) {
 )]
 async fn measure(system: &System, scaler: Scaler, fault: Fault, from: Load, to: Load) {
     let workload = system.add(scaler, fault, from).await;
-    workload.wait_for_metric(from.0 * 0.92).await;
+    // The clock starts when the metric shows nearly all of the first load.
+    workload.wait_for_metric(from.per_second * 0.92).await;
     let minutes = workload.follow(to).await.as_secs_f64() / 60.0;
     let namespace = system.environment.namespace;
     let name = &workload.name;

@@ -32,7 +32,7 @@ pub(super) enum Fault {
     None,
     /// Every scrape of one pod fails. That pod is the last to be removed.
     OneFails,
-    /// The same, but only for 70 seconds in every four minutes, which hits at least one scrape at the default interval.
+    /// The scrapes of one pod fail for 70 seconds in every four minutes, which hits at least one scrape at the default interval.
     OneFlaps,
     /// Every scrape of every second pod fails.
     HalfFail,
@@ -125,9 +125,13 @@ impl State {
     /// Brings the counters up to date. Call this before the load or the ready pods change.
     fn count_requests(&mut self) {
         let now = Instant::now();
-        let seconds = (now - std::mem::replace(&mut self.counted_until, now)).as_secs_f64();
-        let replicas = self.replicas.values_mut();
-        let ready: Vec<_> = replicas.filter(|pod| pod.phase == Phase::Ready).collect();
+        let seconds = (now - self.counted_until).as_secs_f64();
+        self.counted_until = now;
+        let ready: Vec<_> = self
+            .replicas
+            .values_mut()
+            .filter(|pod| pod.phase == Phase::Ready)
+            .collect();
         let share = self.load * seconds / f64::from(u32::try_from(ready.len().max(1)).unwrap());
         for replica in ready {
             replica.requests += share;
@@ -140,12 +144,11 @@ impl State {
         let replica = self.replicas.get(pod)?;
         let is_first = replica.number == 0;
         let is_odd = replica.number % 2 == 1;
+        let is_in_flap = self.began.elapsed().as_secs() % 240 >= 170;
         let counter = match self.fault {
             _ if replica.phase != Phase::Ready => return None,
             Fault::OneFails if is_first => return None,
-            Fault::OneFlaps if is_first && self.began.elapsed().as_secs() % 240 >= 170 => {
-                return None;
-            },
+            Fault::OneFlaps if is_first && is_in_flap => return None,
             Fault::HalfFail if is_odd => return None,
             Fault::HalfRenamed if is_odd => "http_server_requests_total",
             Fault::None
@@ -197,6 +200,7 @@ impl Kubelet {
         }
     }
 
+    /// Starts an exporter for each new pod in `running`, and stops those of the pods that are gone.
     fn start_and_stop(&self, running: &[String]) {
         let mut state = self.state.lock();
         state.count_requests();
@@ -270,7 +274,7 @@ impl Kubelet {
         })
     }
 
-    /// If the request fails, the pod is still starting, so it is tried again.
+    /// Marks a pod as ready. If the request fails, the pod is still starting, so the next round tries again.
     async fn set_ready(&self, name: &str, number: u32) {
         // The ReplicaSet removes the pods with the lowest cost first.
         let cost = if number == 0 { "1" } else { "0" };
@@ -278,12 +282,9 @@ impl Kubelet {
             "metadata": {"annotations": {"controller.kubernetes.io/pod-deletion-cost": cost}},
             "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
         }));
-        if self
-            .pods
-            .patch_status(name, &PatchParams::default(), &ready)
-            .await
-            .is_ok()
-        {
+        let params = PatchParams::default();
+        let patched = self.pods.patch_status(name, &params, &ready).await;
+        if patched.is_ok() {
             let mut state = self.state.lock();
             state.count_requests();
             state.replicas.get_mut(name).unwrap().phase = Phase::Ready;

@@ -19,30 +19,50 @@ use crate::autoscaler::prometheus::QueryAnswer;
 use crate::support::metrics_server::{Backend, MetricsServer};
 use crate::support::{Operator, create, record_replicas};
 
-/// Requests per second, and the replicas that they need at 100 each.
+/// The requests that all pods of a workload get together.
 #[derive(Clone, Copy)]
-pub(super) struct Load(pub(super) f64, u32);
+pub(super) struct Load {
+    pub(super) per_second: f64,
+    /// The replicas that this load needs, if each serves 100 requests per second.
+    replicas: u32,
+}
 
-pub(super) const LOW: Load = Load(150.0, 2);
-pub(super) const SMALL: Load = Load(550.0, 6);
-pub(super) const MEDIUM: Load = Load(950.0, 10);
+pub(super) const LOW: Load = Load {
+    per_second: 150.0,
+    replicas: 2,
+};
+pub(super) const SMALL: Load = Load {
+    per_second: 550.0,
+    replicas: 6,
+};
+pub(super) const MEDIUM: Load = Load {
+    per_second: 950.0,
+    replicas: 10,
+};
 /// More than the maximum serves, so that no tolerance ends a rise early.
-pub(super) const HIGH: Load = Load(2200.0, 20);
+pub(super) const HIGH: Load = Load {
+    per_second: 2200.0,
+    replicas: 20,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum Timing {
     /// The times of the manifests, and the default scrape interval of Prometheus.
     Documented,
+    /// Times of seconds in place of minutes.
     Shortened,
 }
 
 /// What scales a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scaler {
+    /// The first example of docs/scale/autoscaler.md.
     FirstExample,
     /// The first example as users of 0.2.0 have it.
     OldExample,
+    /// The AutoScaler of config/samples.
     Sample,
+    /// What `kubectl px autoscaler import` makes of a HorizontalPodAutoscaler.
     Imported,
     /// A HorizontalPodAutoscaler with default settings. It reads the external metric `NAMESPACE.NAME`.
     Hpa,
@@ -51,7 +71,7 @@ pub(super) enum Scaler {
 pub(super) struct System {
     pub(super) environment: Environment,
     pub(super) server: Arc<MetricsServer>,
-    pace: Pace,
+    timing: Timing,
     _operator: Operator,
 }
 
@@ -63,12 +83,12 @@ pub(super) struct Workload<'a> {
 }
 
 impl System {
-    pub(super) async fn start(cluster: &'static Cluster, backend: Backend, pace: Pace) -> Self {
+    pub(super) async fn start(cluster: &'static Cluster, backend: Backend, timing: Timing) -> Self {
         let namespace = match backend {
             Backend::Prometheus => "loop-prometheus",
             Backend::VictoriaMetrics => "loop-victoria-metrics",
         };
-        let scrape_seconds = if pace == Pace::Documented { 60 } else { 5 };
+        let scrape_seconds = if timing == Timing::Documented { 60 } else { 5 };
         let server = MetricsServer::start(cluster, namespace, backend, scrape_seconds);
         let mut environment = Environment::new(cluster, namespace, 0, QueryAnswer::Empty).await;
         environment.prometheus.address = server.address;
@@ -76,7 +96,7 @@ impl System {
             _operator: environment.operator().await,
             environment,
             server: Arc::new(server),
-            pace,
+            timing,
         }
     }
 
@@ -85,11 +105,11 @@ impl System {
         let Environment {
             client, namespace, ..
         } = &self.environment;
-        let name = format!("{scaler:?}-{fault:?}-{}", load.1).to_lowercase();
+        let name = format!("{scaler:?}-{fault:?}-{}", load.replicas).to_lowercase();
         let deployment = json!({
             "metadata": {"name": name},
             "spec": {
-                "replicas": load.1,
+                "replicas": load.replicas,
                 "selector": {"matchLabels": {"app": name}},
                 "template": {
                     "metadata": {"labels": {"app": name}},
@@ -100,7 +120,11 @@ impl System {
         let deployments = self.environment.deployments();
         create(&deployments, &from_value(deployment).unwrap()).await;
         let pods = Api::namespaced(client.clone(), namespace);
-        let startup = Duration::from_secs(if self.pace == Pace::Documented { 10 } else { 1 });
+        let startup = Duration::from_secs(if self.timing == Timing::Documented {
+            10
+        } else {
+            1
+        });
         let workload = Workload {
             system: self,
             shop: Shop::start(pods, &name, Arc::clone(&self.server), fault, startup),
@@ -108,14 +132,14 @@ impl System {
             name,
         };
         workload.follow(load).await;
-        workload.wait_for_metric(load.0 / 3.0).await;
+        workload.wait_for_metric(load.per_second / 3.0).await;
         workload.create_scaler(scaler).await;
         workload
     }
 
     fn adapt(&self, mut manifests: Manifests, name: &str) -> Manifests {
         manifests.apply_to(self.environment.namespace, name);
-        if self.pace == Pace::Shortened {
+        if self.timing == Timing::Shortened {
             manifests.shorten();
         }
         manifests
@@ -161,8 +185,8 @@ impl Workload<'_> {
             "metadata": {"name": self.name},
             "spec": {
                 "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": self.name},
-                "minReplicas": LOW.1,
-                "maxReplicas": HIGH.1,
+                "minReplicas": LOW.replicas,
+                "maxReplicas": HIGH.replicas,
                 "metrics": [metric],
             },
         });
@@ -172,9 +196,10 @@ impl Workload<'_> {
     }
 
     /// Changes the load, and waits until exactly the replicas that it needs are ready. Returns how long that took.
-    pub(super) async fn follow(&self, Load(load, replicas): Load) -> Duration {
+    pub(super) async fn follow(&self, load: Load) -> Duration {
+        let replicas = load.replicas;
         let began = Instant::now();
-        self.shop.set_load(load);
+        self.shop.set_load(load.per_second);
         let deployments = self.system.environment.deployments();
         self.wait_for(&format!("{replicas} ready replicas"), async || {
             if self.counts.lock().last() != Some(&replicas) {
@@ -220,11 +245,10 @@ impl Workload<'_> {
 
     /// Checks only once a second, because many workloads wait for minutes.
     async fn wait_for(&self, what: &str, check: impl AsyncFn() -> Option<()>) {
-        let limit = Duration::from_mins(if self.system.pace == Pace::Documented {
-            40
-        } else {
-            15
-        });
+        let limit = match self.system.timing {
+            Timing::Documented => Duration::from_mins(40),
+            Timing::Shortened => Duration::from_mins(15),
+        };
         let waiting = async {
             while check().await.is_none() {
                 tokio::time::sleep(Duration::from_secs(1)).await;

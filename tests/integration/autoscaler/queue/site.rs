@@ -1,4 +1,5 @@
-//! An HTTPS site whose pages do not end before it opens. From then on, it limits the rate of each address.
+//! An HTTPS site that keeps workers busy. Until the test sets `is_open`, its responses never end. From then on they do, and the
+//! site limits the rate of each address.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -23,7 +24,8 @@ pub(super) struct Site {
     pub(super) requests: Mutex<Vec<(String, IpAddr)>>,
     pub(super) refusals: AtomicUsize,
     pub(super) is_open: AtomicBool,
-    next_turns: Mutex<HashMap<IpAddr, Duration>>,
+    /// When each address may get its next page.
+    next_allowed: Mutex<HashMap<IpAddr, Duration>>,
     clock: SystemClock,
     tls: TlsAcceptor,
 }
@@ -43,7 +45,7 @@ impl Site {
             requests: Mutex::default(),
             refusals: AtomicUsize::default(),
             is_open: AtomicBool::default(),
-            next_turns: Mutex::default(),
+            next_allowed: Mutex::default(),
             clock: SystemClock::default(),
             tls: Arc::new(config.unwrap()).into(),
         });
@@ -56,12 +58,15 @@ impl Site {
         site
     }
 
-    fn take_turn(&self, client: IpAddr) -> bool {
+    /// Returns whether the client may have a page now, and if so, starts its next interval.
+    fn try_admit(&self, client: IpAddr) -> bool {
         let now = self.clock.elapsed();
-        let mut turns = self.next_turns.lock();
-        let is_due = turns.get(&client).is_none_or(|turn| *turn <= now);
+        let mut next_allowed_times = self.next_allowed.lock();
+        let is_due = next_allowed_times
+            .get(&client)
+            .is_none_or(|time| *time <= now);
         if is_due {
-            turns.insert(client, now + INTERVAL);
+            next_allowed_times.insert(client, now + INTERVAL);
         }
         is_due
     }
@@ -72,18 +77,23 @@ impl Site {
         let Some(request) = lines.next_line().await? else {
             return Ok(());
         };
+        // Skips the headers.
         while lines
             .next_line()
             .await?
             .is_some_and(|line| !line.is_empty())
         {}
         let is_open = || self.is_open.load(Ordering::Relaxed);
-        let status = if is_open() && !self.take_turn(client) {
-            self.refusals.fetch_add(1, Ordering::Relaxed);
-            "429 Too Many Requests"
-        } else {
+        let mut is_admitted = true;
+        if is_open() {
+            is_admitted = self.try_admit(client);
+        }
+        let status = if is_admitted {
             self.requests.lock().push((request, client));
             "200 OK"
+        } else {
+            self.refusals.fetch_add(1, Ordering::Relaxed);
+            "429 Too Many Requests"
         };
         let head = format!("HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
         stream.write_all(head.as_bytes()).await?;
