@@ -1,4 +1,5 @@
-//! Runs the commands of docs/fleet/replace.md on the fakes of two clouds, while a crawler works and the operator is killed.
+//! Tests how a pool's owner replaces its machines. The first test runs the commands of docs/fleet/replace.md on the fakes of two
+//! clouds, while a crawler works and the operator is killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -103,7 +104,8 @@ impl Shell {
 
     async fn assert_refused(&self, commands: &str, message: &str) {
         let (is_ok, text) = self.try_run(commands).await;
-        assert!(!is_ok && text.contains(message), "{commands}: {text}");
+        assert!(!is_ok, "{commands}: {text}");
+        assert!(text.contains(message), "{commands}: {text}");
     }
 }
 
@@ -126,7 +128,7 @@ fn count_by_zone(members: &[Proxy]) -> Value {
 
 /// Runs commands that replace some members, and kills the operator when the first of these goes. Returns the output and the
 /// members afterwards.
-async fn roll(
+async fn replace_with_a_crash(
     env: &Environment,
     operator: &mut Operator,
     commands: impl Future<Output = String>,
@@ -150,8 +152,8 @@ async fn roll(
     let after = wait_for("the end of the rolling update", async || {
         let now = members(env).await;
         let kept = now.iter().filter(|it| is_old(it)).count();
-        (now.len() == REPLICAS && kept == REPLICAS - replaced && now.iter().all(is_serving))
-            .then_some(now)
+        let is_complete = now.len() == REPLICAS && now.iter().all(is_serving);
+        (is_complete && kept == REPLICAS - replaced).then_some(now)
     })
     .await;
     assert_eq!(
@@ -234,7 +236,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
         .run("echo '# A comment.' >>squid-per-lease.yaml")
         .await;
     let change = page.take("kubectl create secret");
-    let (_, after) = roll(&env, &mut operator, shell.run(&change), REPLICAS).await;
+    let (_, after) = replace_with_a_crash(&env, &mut operator, shell.run(&change), REPLICAS).await;
     assert_eq!(count_by_zone(&after), even);
 
     shell.run(&page.take("kubectl patch")).await;
@@ -252,7 +254,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
         "{findings}"
     );
     let leave = page.take("kubectl px replace --pool vms --provider");
-    let (output, after) = roll(&env, &mut operator, shell.run(&leave), 4).await;
+    let (output, after) = replace_with_a_crash(&env, &mut operator, shell.run(&leave), 4).await;
     assert_eq!(
         output.matches("would be replaced (dry run)").count(),
         4,
@@ -265,7 +267,7 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     assert_eq!(count_by_zone(&after), json!({"fra1": 6, "ams3": 6}));
 
     let renew = page.take("kubectl px replace --pool vms --wait");
-    let (_, after) = roll(&env, &mut operator, shell.run(&renew), REPLICAS).await;
+    let (_, after) = replace_with_a_crash(&env, &mut operator, shell.run(&renew), REPLICAS).await;
     assert_eq!(count_by_zone(&after), json!({"fra1": 6, "ams3": 6}));
     page.assert_empty();
 
@@ -281,7 +283,9 @@ async fn the_owner_changes_a_secret_leaves_a_cloud_and_renews_all_addresses_unde
     assert!(pages > 0);
     let instances = [ec2.instances().await, ocean.instances().await].concat();
     let running = instances.iter().filter(|it| it.deleted.is_none()).count();
-    assert_eq!((running, instances.len()), (REPLICAS, 3 * REPLICAS + 4));
+    assert_eq!(running, REPLICAS);
+    // The first machines were all replaced twice, and the four at EC2 once more.
+    assert_eq!(instances.len(), 3 * REPLICAS + 4);
     let pool = env.pools().get("vms").await.unwrap();
     assert_eq!(
         pool.spec.replace_requests.len(),
@@ -352,14 +356,18 @@ async fn a_drain_warns_of_an_empty_pool_and_one_member_can_be_replaced() {
         )
         .await;
 
-    for (zone, is_open) in [("local-a", true), ("local-b", false)] {
+    for (zone, is_still_listed) in [("local-a", true), ("local-b", false)] {
         let patch = json!({"spec": {"placements": [{"zone": zone}]}});
         let patch = format!("kubectl patch proxypool eu --type=merge -p '{patch}'");
         shell.run(&patch).await;
         let text = shell
             .run("kubectl px replace --zone local-a --dry-run")
             .await;
-        assert_eq!(text.contains("still has this placement"), is_open, "{text}");
+        assert_eq!(
+            text.contains("still has this placement"),
+            is_still_listed,
+            "{text}"
+        );
     }
 }
 

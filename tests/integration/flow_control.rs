@@ -1,4 +1,8 @@
-//! Tests the chart's FlowSchemas on a kube-apiserver that has few seats.
+//! Tests that the chart's FlowSchemas keep a burst of lease requests from stalling kube-apiserver.
+//!
+//! With API Priority and Fairness, each request in progress occupies a *seat* of its priority *level*. lease-apiserver authorizes a
+//! request with a *review*, which is a request to kube-apiserver too. If both have the same level, the lease requests can take all
+//! seats while they wait for their reviews.
 
 use devcluster::{Cluster, Options, Process, Signal};
 use futures::StreamExt;
@@ -93,7 +97,13 @@ async fn a_burst_of_lease_requests_stalls_only_without_the_flow_schemas() {
     // The reviews find no seat, because the requests that wait for them have all of them.
     let mut requests = fill_level(cluster, &server, &crawler, "workload-low").await;
     server.signal(Signal::SIGCONT).unwrap();
-    while requests.next().await.expect("a failure").unwrap() == StatusCode::NOT_FOUND {}
+    // 404 is the regular answer here, so any other status shows the stall.
+    loop {
+        let status = requests.next().await.expect("a failure").unwrap();
+        if status != StatusCode::NOT_FOUND {
+            break;
+        }
+    }
     requests.iter().for_each(JoinHandle::abort);
 
     run("apply -f manifests/install.yaml -l app.kubernetes.io/name=lease-flow-control");

@@ -1,4 +1,7 @@
-//! Tests `kubectl px connect` with the real control plane, lease-apiserver, the operator and the mock cloud.
+//! Tests the forwarder, `kubectl px connect`, with the real control plane, lease-apiserver, the operator and the mock cloud.
+//!
+//! A client chooses its lease with the proxy user name. A name such as `account-7` is a sticky session, and `site=…` names the
+//! site that the lease is for.
 
 mod bans;
 mod failures;
@@ -19,7 +22,7 @@ use std::path::PathBuf;
 use futures::future::join_all;
 use serde_json::json;
 
-use self::setup::{Fleet, site};
+use self::setup::{ANONYMOUS, Fleet, site};
 use crate::docs::Commands;
 use crate::support::{echo, program, wait_for};
 
@@ -37,6 +40,7 @@ async fn the_commands_of_the_page_work_if_only_the_banned_exit_is_free() {
     run_commands_of_page(&fleet).await;
 }
 
+/// Runs the commands of docs/crawlers/forwarder.md as one script, with a local site and a free port in place of the page's.
 async fn run_commands_of_page(fleet: &Fleet) {
     let cluster = fleet.env.cluster;
     let echo = echo(cluster).await;
@@ -112,14 +116,15 @@ async fn a_page_with_50_domains_has_one_exit_and_a_crawl_of_them_fits_into_a_sma
         let forwarder = fleet.forwarder(&[]).await;
         let tunnels = join_all(sites.iter().map(|site| forwarder.open(user, *site))).await;
         let exits: BTreeSet<_> = tunnels.iter().map(|tunnel| &tunnel.exit).collect();
-        assert_eq!((exits.len(), fleet.leases().await.len()), (1, 1), "{user}");
+        assert_eq!(exits.len(), 1, "{user}");
+        assert_eq!(fleet.leases().await.len(), 1, "{user}");
         assert!(forwarder.process.terminate().await.unwrap().success());
         assert!(fleet.leases().await.is_empty());
     }
 
     // The tunnels stay open, as with keep-alive.
     let forwarder = fleet.forwarder(&["--release-after=1h"]).await;
-    let tunnels = join_all(sites.iter().map(|site| forwarder.open("-", *site))).await;
+    let tunnels = join_all(sites.iter().map(|site| forwarder.open(ANONYMOUS, *site))).await;
     drop(tunnels);
     // There are six slots, so idle leases have to make room.
     for number in 0..7 {
@@ -137,7 +142,7 @@ async fn no_host_escapes_the_target_lists_of_the_proxy() {
     .await;
     let forwarder = fleet.forwarder(&["--ttl=30s"]).await;
     let excluded = "NoProxyAvailable TargetNotAllowed";
-    for user in ["site=shop.example.com", "account-7", "-"] {
+    for user in ["site=shop.example.com", "account-7", ANONYMOUS] {
         let mut open = forwarder.open(user, shop).await;
         forwarder.assert_refuses(user, denied, excluded).await;
         assert!(open.works().await);
@@ -199,10 +204,8 @@ async fn permissions_and_a_full_pool_are_refusals_with_their_reasons() {
     let head = stranger
         .assert_refuses("account-1", shop, "LeaseRefused Forbidden")
         .await;
-    assert!(
-        head.contains("stranger") && head.contains("cannot create"),
-        "{head}"
-    );
+    assert!(head.contains("stranger"), "{head}");
+    assert!(head.contains("cannot create"), "{head}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,8 +221,8 @@ async fn at_the_quota_idle_leases_make_room_and_busy_ones_are_shared_only_withou
     let other = site(2).await;
     let forwarder = fleet.forwarder(&["--wait=2s", "--release-after=1h"]).await;
     let open = (
-        forwarder.open("-", shop).await,
-        forwarder.open("-", other).await,
+        forwarder.open(ANONYMOUS, shop).await,
+        forwarder.open(ANONYMOUS, other).await,
     );
     forwarder
         .assert_refuses("account-7", shop, "QuotaExceeded")

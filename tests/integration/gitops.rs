@@ -1,4 +1,5 @@
-//! How GitOps tools judge our objects. Health comes from the library kstatus, with which Flux and Helm wait.
+//! Tests how GitOps tools judge our objects. The verdicts `InProgress`, `Current` and `Failed` come from the library kstatus, with
+//! which Flux and Helm wait.
 
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -60,6 +61,7 @@ impl Application {
         serde_json::from_str(&self.kubectl(&["get", object, "-o", "json"])).unwrap()
     }
 
+    /// Returns the verdict of kstatus for an object.
     fn judge(&self, object: &Value) -> String {
         let mut input = tempfile::tempfile().unwrap();
         writeln!(input, "{object}").unwrap();
@@ -197,11 +199,12 @@ async fn a_pool_is_in_progress_during_a_rollout_and_failed_when_that_halts() {
         let state = timeout(TIMEOUT, states.next()).await.unwrap();
         state.unwrap().unwrap().unwrap()
     };
-    while !next_state()
-        .await
-        .status
-        .is_some_and(|status| c::is_true(&status.conditions, c::READY))
-    {}
+    loop {
+        let status = next_state().await.status;
+        if status.is_some_and(|status| c::is_true(&status.conditions, c::READY)) {
+            break;
+        }
+    }
 
     spec.template
         .spec
@@ -218,12 +221,10 @@ async fn a_pool_is_in_progress_during_a_rollout_and_failed_when_that_halts() {
         let status = pool.status.as_ref().unwrap();
         let verdict = app.judge(&json!(pool));
         if verdict == "Current" {
-            let counts = (
-                status.replicas,
-                status.updated_replicas,
-                status.ready_replicas,
-            );
-            assert_eq!((status.observed_generation, counts), (Some(2), (2, 2, 2)));
+            assert_eq!(status.observed_generation, Some(2));
+            assert_eq!(status.replicas, 2);
+            assert_eq!(status.updated_replicas, 2);
+            assert_eq!(status.ready_replicas, 2);
             break;
         }
         assert_eq!(verdict, "InProgress", "{status:?}");

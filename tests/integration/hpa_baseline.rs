@@ -1,5 +1,7 @@
-//! Compares the HPA of `scaling::simulation` with the HorizontalPodAutoscaler controller of Kubernetes, count by count.
-//! Both get the same metric; the controller gets it from an external metrics API that this test serves.
+//! Tests that the simulated HorizontalPodAutoscaler (HPA) of `scaling::simulation` goes through the same numbers of replicas
+//! as the real controller of Kubernetes.
+//!
+//! Both get the same metric. The controller gets it from an external metrics API that this test serves.
 
 use std::sync::Arc;
 
@@ -21,6 +23,15 @@ const MAX: u32 = 20;
 const TARGET: f64 = 100.0;
 const WINDOW: SignedDuration = SignedDuration::from_secs(5);
 
+/// The metric that the real HPA reads.
+#[derive(Default)]
+struct ServedMetric {
+    /// None makes the metric fail.
+    value: Option<u32>,
+    /// How often it was read since it changed.
+    reads: u32,
+}
+
 /// Adds the counts that the simulated HPA goes through while the metric has this value.
 fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Vec<u32>) {
     let sample: Sample = value.map_or(Err(MetricFailure::Empty), |value| {
@@ -39,7 +50,7 @@ fn simulate(hpa: &mut Hpa, second: &mut i64, value: Option<u32>, counts: &mut Ve
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: conformance; needs: pinned-kubernetes"]
 async fn the_simulated_hpa_goes_through_the_same_counts_as_the_real_one() {
-    // Up in steps, within and beyond the tolerance, down after the window, a failure, and both limits.
+    // The load rises in steps, then within and beyond the tolerance. It falls, fails, and exceeds both limits.
     let values = [
         Some(1000),
         Some(1090),
@@ -67,7 +78,8 @@ async fn with_behavior_the_simulated_hpa_goes_through_the_same_counts_as_the_rea
     };
     behavior.scale_down_min_interval = SignedDuration::ZERO;
     let behavior = HpaBehavior::like(&behavior, SignedDuration::from_secs(2));
-    // Up by 4 pods and by 100 %, within and beyond the tolerance up, within that down, down by 40 % and by 3 pods.
+    // The replicas rise by 4 pods and by 100 %. The load then rises within and beyond the tolerance, and falls within it.
+    // At last the replicas fall by 40 % and by 3 pods.
     let values = [1500, 1520, 1550, 1300, 0].map(Some);
     let counts = compare(Some(behavior), &values).await;
     assert_eq!(counts, [2, 6, 12, 15, 16, 9, 5, 2]);
@@ -83,15 +95,14 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
             WINDOW.as_secs()
         ));
     let cluster = Cluster::start(options).await.unwrap();
-    // The value of the metric, and how often it was read since it changed.
-    let metric = Arc::new(Mutex::new((None, 0)));
+    let metric = Arc::new(Mutex::new(ServedMetric::default()));
     runtime_kit::tls::install_default_provider();
     let read = {
         let metric = Arc::clone(&metric);
         move |_| {
             let mut metric = metric.lock();
-            metric.1 += 1;
-            std::future::ready(metric.0)
+            metric.reads += 1;
+            std::future::ready(metric.value)
         }
     };
     external_metrics::serve(&cluster, read).await.unwrap();
@@ -146,7 +157,7 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
     let mut second = 0;
     let mut expected = vec![MIN];
     for value in values.iter().copied() {
-        *metric.lock() = (value, 0);
+        *metric.lock() = ServedMetric { value, reads: 0 };
         simulate(&mut hpa, &mut second, value, &mut expected);
         let last = expected.last().and_then(|count| i32::try_from(*count).ok());
         // The controller also reads the number of pods, which follows later.
@@ -154,7 +165,7 @@ async fn compare(behavior: Option<HpaBehavior>, values: &[Option<u32>]) -> Vec<u
             let found = deployments.get("shop").await.ok()?;
             let is_last = found.spec?.replicas == last && found.status?.replicas == last;
             // A value that changes nothing must have been read too.
-            (is_last && metric.lock().1 >= 3).then_some(())
+            (is_last && metric.lock().reads >= 3).then_some(())
         })
         .await;
     }

@@ -27,7 +27,7 @@ const OPERATOR_NAMESPACE: &str = "proxy-operator";
 #[ignore = "group: install; needs: namespaces"]
 async fn the_installation_works_as_the_docs_say() {
     program("lease-apiserver").await;
-    // It cannot be downloaded in a network namespace.
+    // Helm cannot be downloaded in a network namespace.
     Binaries::ensure(&[Binary::Helm]).unwrap();
     let this_program = std::env::current_exe().unwrap();
     let mut command = tokio::process::Command::from(node::isolated(this_program));
@@ -36,10 +36,8 @@ async fn the_installation_works_as_the_docs_say() {
     let output = command.output().await.unwrap();
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8_lossy(&text);
-    assert!(
-        output.status.success() && text.contains("1 passed"),
-        "{text}"
-    );
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("1 passed"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -150,7 +148,7 @@ fn the_quick_start_ends_with_a_usable_lease(cluster: &Cluster, docs: &mut Comman
     assert_eq!(seen.trim(), pod_address(cluster, "mock-cloud"));
 }
 
-/// The quick start replaces pods of `manifests/install.yaml`.
+/// Waits until the pods of `manifests/install.yaml` are gone, which the quick start has replaced.
 async fn the_first_pods_have_ended(cluster: &Cluster) {
     let rollout = "kubectl rollout status deployment proxy-operator -n proxy-operator";
     run(cluster, rollout);
@@ -203,7 +201,7 @@ fn the_commands_for_cooldowns_work(cluster: &Cluster) {
     for script in Commands::of(&["docs/sites/bans.md"]).take_all() {
         run(cluster, &script.replace("eu-1", proxy));
     }
-    // All instances have the same exit. So the lease gets another proxy when the exit does not rest any more.
+    // All instances have the same exit. So the lease gets another proxy when that exit's cooldown has ended.
     run(
         cluster,
         "kubectl wait --for=condition=Bound --timeout=1m proxylease shop-0",
@@ -317,7 +315,7 @@ async fn a_deleted_certificate_is_replaced(cluster: &Cluster) {
     .await;
 }
 
-/// The other steps use IPv4.
+/// Connects to each port of each pod over IPv6, which no other step uses.
 async fn all_ports_accept_ipv6(cluster: &Cluster) {
     if !Path::new("/proc/net/if_inet6").exists() {
         return; // The other steps have shown that the servers work on a kernel without IPv6.

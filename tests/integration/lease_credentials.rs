@@ -89,7 +89,8 @@ async fn a_lease_on_a_protected_proxy_works_at_once_and_hides_the_password_from_
     assert!(url(&created).contains(&password));
     let kubectl = |args: &[&str]| {
         let args = [args, &["-n", env.namespace]].concat();
-        try_kubectl(env.cluster, &args).1
+        let (_, output) = try_kubectl(env.cluster, &args);
+        output
     };
     let watch = "/apis/leases.crawl.example.com/v1alpha1/proxyleases?watch=1&timeoutSeconds=1";
     let mut shown = vec![
@@ -108,8 +109,10 @@ async fn a_lease_on_a_protected_proxy_works_at_once_and_hides_the_password_from_
         let file = env.cluster.log_folder().join(format!("{process}.log"));
         shown.push((process, std::fs::read_to_string(file).unwrap()));
     }
-    assert!(shown[0].1.contains("mine") && shown[2].1.contains("mine"));
     for (place, text) in shown {
+        if matches!(place, "leases" | "watch") {
+            assert!(text.contains("mine"), "the lease is not in {place}");
+        }
         assert!(!text.contains(&password), "the password is in {place}");
     }
 }

@@ -48,7 +48,7 @@ async fn write_list(secrets: &Api<Secret>, list: &str) {
     patch(secrets, "vendor", json!({"stringData": {"proxies": list}})).await;
 }
 
-/// Returns the message of ListValid when it has this reason.
+/// Returns a check that passes when the condition ListValid has this reason, and gives its message.
 fn list_valid(reason: &'static str) -> impl Fn(Option<&ProxyPool>) -> Option<String> {
     move |pool| {
         let condition = pool?.condition(c::LIST_VALID)?;
@@ -69,7 +69,7 @@ fn has_ready_members(count: i32) -> impl Fn(Option<&ProxyPool>) -> Option<()> {
     }
 }
 
-/// The members by their endpoint.
+/// The member of the pool `vendor` that has this endpoint.
 async fn member_at(env: &Environment, endpoint: &str) -> Option<Proxy> {
     let label = format!("{}=vendor", names::LABEL_POOL);
     let params = ListParams::default().labels(&label);
@@ -109,6 +109,7 @@ impl Server {
         }
     }
 
+    /// The proxy's line in a list: its URL with the login.
     fn line(&self) -> String {
         self.line_with(&self.password)
     }
@@ -244,7 +245,8 @@ async fn passwords_of_a_list_are_used_and_never_shown() {
     let missing = list_valid(c::REASON_SECRET_NOT_FOUND);
     wait_until(&pools, "vendor", "a missing list", missing).await;
     let kept = proxies.get(&name).await.unwrap();
-    assert_eq!((kept.uid(), kept.spec.drain), (member.uid(), false));
+    assert_eq!(kept.uid(), member.uid());
+    assert!(!kept.spec.drain);
 
     let get = |what| {
         kubectl(

@@ -85,6 +85,7 @@ pub(crate) fn check(servers: &[(&str, String)]) {
     }
 }
 
+/// Adds the string literals that look like names of our metrics, from all Rust files below a folder.
 fn add_names(folder: &Path, names: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -93,10 +94,10 @@ fn add_names(folder: &Path, names: &mut BTreeSet<String>) {
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let code = std::fs::read_to_string(&path).unwrap();
             let is_name = |text: &&str| {
-                PREFIXES
+                let has_prefix = PREFIXES
                     .iter()
-                    .any(|prefix| text.len() > prefix.len() && text.starts_with(prefix))
-                    && text.chars().all(|c| c.is_ascii_lowercase() || c == '_')
+                    .any(|prefix| text.len() > prefix.len() && text.starts_with(prefix));
+                has_prefix && text.chars().all(|c| c.is_ascii_lowercase() || c == '_')
             };
             names.extend(code.split('"').filter(is_name).map(str::to_owned));
         }

@@ -10,6 +10,10 @@ use serde_json::json;
 use crate::support::{cluster_with_lease_apiserver, create, kubectl, namespace, program, wait_for};
 
 const NAMESPACE: &str = "mistyped";
+/// The exit codes of the plugins.
+const SUCCEEDS: i32 = 0;
+const FAILS: i32 = 1;
+/// The errors for a missing pool and for a missing lease.
 const POOLS: &str = "\"ue\" not found. Namespace mistyped has these proxypools: eu.";
 const LEASES: &str = "not found. Namespace mistyped has these proxyleases: waiting.";
 
@@ -64,22 +68,20 @@ async fn a_name_that_does_not_exist_is_an_error() {
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.code(), text)
     };
-    let check = |line: &str, code, expected: &str| {
+    let check = |line: &str, exit_code: i32, expected: &str| {
         let (found, text) = run(line);
-        assert!(
-            found == Some(code) && text.contains(expected),
-            "{line}: {found:?}, {text}"
-        );
+        assert_eq!(found, Some(exit_code), "{line}: {text}");
+        assert!(text.contains(expected), "{line}: {text}");
     };
 
     for command in WITH_POOL {
         for flags in ["--pool ue -n mistyped", "--pool mistyped/ue"] {
-            check(&command.replace("POOL", flags), 1, POOLS);
+            check(&command.replace("POOL", flags), FAILS, POOLS);
         }
         let line = command.replace("POOL", "--pool mistpyed/eu");
-        check(&line, 1, "The cluster has these namespaces: ");
+        check(&line, FAILS, "The cluster has these namespaces: ");
         let line = command.replace("POOL", "--pool a/eu --pool-namespace b");
-        check(&line, 1, "name different pools");
+        check(&line, FAILS, "name different pools");
     }
     for (command, expected) in [
         ("px why ue", POOLS),
@@ -99,7 +101,7 @@ async fn a_name_that_does_not_exist_is_an_error() {
         ("px as boost a --end", "has no autoscalers."),
         ("px as import hpa/a", "has no horizontalpodautoscalers."),
     ] {
-        check(&format!("{command} -n mistyped"), 1, expected);
+        check(&format!("{command} -n mistyped"), FAILS, expected);
     }
     for line in [
         "create -n mistpyed",
@@ -109,15 +111,23 @@ async fn a_name_that_does_not_exist_is_an_error() {
         "px lease list -n mistpyed",
         "px version --operator-namespace mistpyed",
     ] {
-        check(line, 1, "\"mistpyed\" not found. The cluster has these");
+        check(line, FAILS, "\"mistpyed\" not found. The cluster has these");
     }
 
     // What exists is no error, even if it is empty.
-    check("px drain --pool mistyped/eu --wait", 0, "No proxies found");
-    check("px top --pool mistyped/eu", 0, "No requests were reported");
-    check("px why --pool mistyped/eu", 0, "0 of 0 proxies");
-    check("px lease list -A --pool mistyped/eu", 0, "Pending");
-    check("px version", 0, env!("CARGO_PKG_VERSION"));
+    check(
+        "px drain --pool mistyped/eu --wait",
+        SUCCEEDS,
+        "No proxies found",
+    );
+    check(
+        "px top --pool mistyped/eu",
+        SUCCEEDS,
+        "No requests were reported",
+    );
+    check("px why --pool mistyped/eu", SUCCEEDS, "0 of 0 proxies");
+    check("px lease list -A --pool mistyped/eu", SUCCEEDS, "Pending");
+    check("px version", SUCCEEDS, env!("CARGO_PKG_VERSION"));
 
     // A crawler may not list pools, but learns their names.
     wait_for("the role, and the pool in lease-apiserver", async || {
@@ -125,10 +135,14 @@ async fn a_name_that_does_not_exist_is_an_error() {
         text.contains(POOLS).then_some(())
     })
     .await;
-    check("create --pool ue -n mistyped --as jane", 1, POOLS);
+    check("create --pool ue -n mistyped --as jane", FAILS, POOLS);
 
     // One missing lease does not keep the others from being released.
     let both = "px lease release a proxylease.leases.crawl.example.com/waiting -n mistyped";
-    check(both, 1, "/waiting released");
-    check("px lease list -n mistyped", 0, "No proxyleases found");
+    check(both, FAILS, "/waiting released");
+    check(
+        "px lease list -n mistyped",
+        SUCCEEDS,
+        "No proxyleases found",
+    );
 }

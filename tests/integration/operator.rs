@@ -53,13 +53,15 @@ async fn a_managed_proxy_becomes_ready_then_nothing_is_written_until_it_is_delet
             .await
             > 0.0
     );
-    assert_eq!(operator.get("/healthz").await.0, 200);
-    assert_eq!(operator.get("/readyz").await.0, 200);
+    for path in ["/healthz", "/readyz"] {
+        let (code, _) = operator.get(path).await;
+        assert_eq!(code, 200, "{path}");
+    }
 
     for reason in ["Provisioning", "Created", "ProbeSucceeded"] {
         env.wait_for_event(reason, "").await;
     }
-    // It had a hash before it had a status, as a restored Proxy does.
+    // A new Proxy has its spec hash before it has a status, as a restored one does. It must not count as restored.
     let events = Api::<Event>::namespaced(env.client.clone(), env.namespace);
     let restored = ListParams::default().fields("reason=Restored");
     assert_eq!(events.list(&restored).await.unwrap().items, []);
@@ -215,10 +217,8 @@ async fn errors_of_the_cloud_are_in_the_status_until_the_spec_changes() {
     )
     .await;
     let message = &unknown.condition(conditions::PROVISIONED).unwrap().message;
-    assert!(
-        message.contains("elsewhere") && message.contains("known: local"),
-        "{message}"
-    );
+    assert!(message.contains("elsewhere"), "{message}");
+    assert!(message.contains("known: local"), "{message}");
     assert!(unknown.finalizers().is_empty());
     proxies
         .delete("unknown", &DeleteParams::default())
@@ -341,7 +341,8 @@ async fn a_standby_takes_over_when_the_leader_stops() {
         .unwrap();
     let second = env.operator_with(&["--leader-elect-namespace", OPERATOR]);
     wait_for("the standby to be ready", async || {
-        (second.get("/readyz").await.0 == 200).then_some(())
+        let (code, _) = second.get("/readyz").await;
+        (code == 200).then_some(())
     })
     .await;
     env.create_ready_proxy("first", ProxySpec::managed("local"))

@@ -30,6 +30,7 @@ fn use_provider(env: &mut Environment, entry: &Value) {
     env.set_flag("--providers-config", file.to_str().unwrap());
 }
 
+/// The number of droplets that have not been deleted.
 async fn count_droplets(fake: &FakeDigitalOcean) -> usize {
     let created = fake.created().await;
     created
@@ -63,7 +64,7 @@ async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
     let operator = env.operator_with(&OPERATOR_FLAGS);
     let first = env.wait_until_ready("p").await;
     assert_eq!(fake.created().await.len(), 1);
-    // The collector keeps a tag that its droplet does not have yet.
+    // Each droplet has a tag of its own. The search for orphans must keep a tag that its droplet does not show yet.
     let searches = fake.calls("tags_list").await;
     wait_for("two searches", async || {
         (fake.calls("tags_list").await > searches + 1).then_some(())
@@ -87,10 +88,8 @@ async fn a_kill_during_a_create_with_lagging_tags_doubles_and_leaks_nothing() {
         fake.instance_tags().await.is_empty().then_some(())
     })
     .await;
-    assert_eq!(
-        (fake.created().await.len(), count_droplets(&fake).await),
-        (2, 0)
-    );
+    assert_eq!(fake.created().await.len(), 2);
+    assert_eq!(count_droplets(&fake).await, 0);
     assert_eq!(fake.violations().await, json!([]));
     assert!(!operator.process.log().contains(TOKEN));
 }
@@ -142,9 +141,7 @@ async fn a_pool_of_100_stays_within_the_rate_limits_with_default_settings() {
     report("after three minutes at rest").await;
     patch(&env.pools(), "eu", json!({"spec": {"replicas": 0}})).await;
     wait_for_members(0).await;
-    assert_eq!(
-        (fake.created().await.len(), count_droplets(&fake).await),
-        (100, 0)
-    );
+    assert_eq!(fake.created().await.len(), 100);
+    assert_eq!(count_droplets(&fake).await, 0);
     assert_eq!(fake.calls("rate_limited").await, 0);
 }

@@ -1,4 +1,5 @@
-//! Tests of replacements, budgets, adoption and orphaned instances.
+//! Tests what the operator does with a Proxy's instance after its creation: when it replaces it, when it holds back, and which
+//! instances without a Proxy it deletes. The condition Withheld says why the operator does not act.
 
 use crawl_api::admin_api::{ProvidersView, ProxyView};
 use crawl_api::conditions as c;
@@ -39,6 +40,10 @@ async fn break_proxy(env: &Environment, proxy: &Proxy) {
 fn resume_now() -> Value {
     let now = SystemClock::new().now().to_string();
     json!({"metadata": {"annotations": {names::ANNOTATION_RESUME: now}}})
+}
+
+fn address_of(proxy: &Proxy) -> &str {
+    proxy.status.as_ref().unwrap().ip.as_deref().unwrap()
 }
 
 fn failure_reasons(proxy: &Proxy) -> Vec<&str> {
@@ -124,25 +129,15 @@ async fn a_reissued_address_is_replaced_once_and_then_used() {
     let mut spec = ProxySpec::managed("local");
     spec.unhealthy_timeout_seconds = 1;
     let first = env.create_ready_proxy("p", spec).await;
-    let ip = first
-        .status
-        .as_ref()
-        .unwrap()
-        .ip
-        .clone()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let ip = address_of(&first).parse().unwrap();
     add_create_faults(&env, 2, Fault::GiveAddress { ip }).await;
     break_proxy(&env, &first).await;
 
     let again = wait_until(&proxies, "p", "another instance", replaced(&first)).await;
     assert_eq!(again.status.as_ref().unwrap().ip, Some(ip.to_string()));
     let provisioned = again.condition(c::PROVISIONED).unwrap();
-    assert_eq!(
-        (provisioned.status.as_str(), provisioned.reason.as_str()),
-        ("True", "AddressReissued")
-    );
+    assert_eq!(provisioned.status, "True");
+    assert_eq!(provisioned.reason, "AddressReissued");
     assert_eq!(
         failure_reasons(&again),
         ["UnhealthyTimedOut", "AddressReissued"]
@@ -170,15 +165,7 @@ async fn a_proxy_with_the_address_of_another_one_keeps_its_own_instance() {
     })
     .await;
 
-    let ip = first
-        .status
-        .as_ref()
-        .unwrap()
-        .ip
-        .clone()
-        .unwrap()
-        .parse()
-        .unwrap();
+    let ip = address_of(&first).parse().unwrap();
     add_create_faults(&env, 1, Fault::GiveAddress { ip }).await;
     create(&proxies, &proxy("b", ProxySpec::managed("local"))).await;
     let second = wait_until(&proxies, "b", "the other proxy to be ready", ready).await;
@@ -190,10 +177,8 @@ async fn a_proxy_with_the_address_of_another_one_keeps_its_own_instance() {
     assert_eq!(provider_id(&kept), provider_id(&second));
     assert_eq!(env.instances_of(&first).await.len(), 2);
     let instances = env.instances_of(&second).await;
-    assert!(
-        instances.len() == 1 && instances[0].deleted_at.is_none(),
-        "{instances:?}"
-    );
+    assert_eq!(instances.len(), 1, "{instances:?}");
+    assert!(instances[0].deleted_at.is_none(), "{instances:?}");
 }
 
 /// Without accepted credentials there can be no instance, so the Proxy has no finalizer.
@@ -255,7 +240,12 @@ async fn changed_proxies_of_a_namespace_are_replaced_one_after_the_other() {
     }
     replacements.sort();
     for pair in replacements.windows(2) {
-        assert!(pair[0].1 <= pair[1].0, "two at once: {replacements:?}");
+        let (_, earlier_ended) = pair[0];
+        let (later_began, _) = pair[1];
+        assert!(
+            earlier_ended <= later_began,
+            "two at once: {replacements:?}"
+        );
     }
 }
 
@@ -445,10 +435,8 @@ async fn a_dry_run_changes_nothing_and_the_next_run_continues() {
     let operator = dry();
     env.patch("p", json!({"spec": {"port": 3300}})).await;
     let kept = wait_until(&proxies, "p", "the dry run", withheld(c::REASON_DRY_RUN)).await;
-    assert_eq!(
-        (provider_id(&kept), kept.is_healthy()),
-        (provider_id(&first), true)
-    );
+    assert_eq!(provider_id(&kept), provider_id(&first));
+    assert!(kept.is_healthy());
     proxies.delete("p", &DeleteParams::default()).await.unwrap();
     let would = format!("delete instance {} (Deleting)", provider_id(&first));
     wait_until(&proxies, "p", "the deletion", |proxy| {
@@ -477,12 +465,11 @@ async fn doctor_shows_the_instance_in_the_cloud() {
     assert_eq!(code, 200, "{text}");
     let view: ProxyView = serde_json::from_str(&text).unwrap();
     let instance = view.instance.unwrap();
-    assert_eq!(
-        (instance.id, instance.state.as_str()),
-        (provider_id(&found), "Running")
-    );
+    assert_eq!(instance.id, provider_id(&found));
+    assert_eq!(instance.state.as_str(), "Running");
     assert_eq!(view.probe.unwrap().healthy, Some(true));
-    assert_eq!(operator.get("/proxies/views/q").await.0, 404);
+    let (code, _) = operator.get("/proxies/views/q").await;
+    assert_eq!(code, 404);
 
     let url = format!("http://{}", operator.admin);
     let plugin = program("kubectl-px").await;

@@ -90,7 +90,7 @@ async fn env(namespace: &'static str) -> Environment {
     Environment::on(cluster_with_custom_lease_api().await, namespace).await
 }
 
-/// `maxSurge` is 1.
+/// The pool `eu`, which may have one member more than `replicas` during an update.
 fn pool(replicas: i32) -> ProxyPool {
     let mut spec = pool_spec(replicas);
     spec.strategy.max_surge = IntOrString::Int(1);

@@ -1,4 +1,4 @@
-//! What `kubectl px doctor` says about instances that no Proxy owns.
+//! Tests what `kubectl px doctor` says about *orphans*, which are instances that no Proxy owns.
 
 use std::process::Command;
 
@@ -13,7 +13,8 @@ use crate::support::{Environment, Operator, cluster_with_lease_apiserver, progra
 /// The doctor's findings about orphans, which are its last.
 async fn doctor(env: &Environment, operator: &Operator) -> String {
     wait_for("the operator to be ready", async || {
-        (operator.get("/readyz").await.0 == 200).then_some(())
+        let (code, _) = operator.get("/readyz").await;
+        (code == 200).then_some(())
     })
     .await;
     let output = Command::new(program("kubectl-px").await)
@@ -53,15 +54,19 @@ async fn the_doctor_names_new_orphans_and_says_whether_they_will_be_deleted() {
         assert!(parts.iter().all(|part| text.contains(part)), "{text}");
         assert_eq!(text.contains("orphans none"), parts.is_empty(), "{text}");
     };
-    let flags = ["--no-leader-elect", "--gc-allow-namespaced", "--gc-dry-run"];
-    let operator = env.operator_with(&flags[..2]);
+    let operator = env.operator_with(&["--no-leader-elect", "--gc-allow-namespaced"]);
     assert_says(&operator, &[]).await;
 
     create_orphan(&env, "left-1").await;
     assert_says(&operator, &["left-1", "deletes them once they are 1200 s"]).await;
     let kept = "will not delete them";
-    assert_says(&env.operator(), &[kept, "--gc-allow-namespaced"]).await;
-    assert_says(&env.operator_with(&flags), &[kept, "--gc-dry-run"]).await;
+    let without_permission = env.operator();
+    assert_says(&without_permission, &[kept, "--gc-allow-namespaced"]).await;
+    drop(without_permission);
+    let dry_run =
+        env.operator_with(&["--no-leader-elect", "--gc-allow-namespaced", "--gc-dry-run"]);
+    assert_says(&dry_run, &[kept, "--gc-dry-run"]).await;
+    drop(dry_run);
     create_orphan(&env, "left-2").await;
     assert_says(&operator, &["left-1", "left-2", kept, "a tenth"]).await;
 

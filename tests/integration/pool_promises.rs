@@ -1,4 +1,4 @@
-//! Tests the promises of a pool that depend on how Kubernetes really behaves. `src/simulation` only imitates that.
+//! Tests those promises of docs/fleet/pools.md that depend on how Kubernetes really behaves, which `src/simulation` only imitates.
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
@@ -72,13 +72,13 @@ async fn a_proxy_that_was_written_with_put_still_takes_its_machine_with_it() {
         let mut manifest = proxy("alone", spec.clone());
         manifest.metadata.resource_version =
             env.proxies().get("alone").await.unwrap().resource_version();
-        match env
-            .proxies()
-            .replace("alone", &PostParams::default(), &manifest)
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.is_conflict() => {},
-            result => break assert!(result.unwrap().finalizers().is_empty()),
+        let params = PostParams::default();
+        let result = env.proxies().replace("alone", &params, &manifest).await;
+        let is_conflict = matches!(&result, Err(kube::Error::Api(status)) if status.is_conflict());
+        if !is_conflict {
+            // The PUT has removed the operator's finalizer.
+            assert!(result.unwrap().finalizers().is_empty());
+            break;
         }
     }
     wait_until(
@@ -133,7 +133,8 @@ async fn a_mistyped_request_replaces_nothing_and_a_lone_token_replaces_all() {
             pool.status.clone()
         })
         .await;
-        assert_eq!((status.replicas, status.updated_replicas), (1, 1));
+        assert_eq!(status.replicas, 1);
+        assert_eq!(status.updated_replicas, 1);
     }
 
     patch(

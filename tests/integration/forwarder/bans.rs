@@ -1,9 +1,10 @@
-//! Reports, rotation, and the cooldowns of others.
+//! Tests how the forwarder changes exits: when a client reports a ban, when it asks for a rotation, and when somebody else
+//! starts a cooldown. The user name `account-7` is a sticky session. An exit that *rests* is in cooldown.
 
 use futures::future::join_all;
 use kube::ResourceExt;
 
-use super::setup::{Fleet, Tunnel, site};
+use super::setup::{ANONYMOUS, Fleet, Tunnel, site};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_it_is_reported() {
@@ -43,11 +44,12 @@ async fn a_ban_closes_the_tunnels_to_its_site_and_rests_one_exit_however_often_i
     forwarder.post(user, &report).await.unwrap();
     same.wait_until_closed().await;
     let third = elsewhere.open(user, shop).await.exit;
-    assert!(third != second.exit && third != to_shop.exit);
+    assert_ne!(third, second.exit);
+    assert_ne!(third, to_shop.exit);
 
     elsewhere.post(user, &report).await.unwrap();
     let head = elsewhere
-        .assert_refuses("-", shop, "NoProxyAvailable InCooldown")
+        .assert_refuses(ANONYMOUS, shop, "NoProxyAvailable InCooldown")
         .await;
     let retry_after = head
         .lines()
@@ -108,13 +110,15 @@ async fn rotation_changes_the_exit_and_rests_none() {
     assert_eq!(fleet.kubectl(&["get", "proxycooldowns", "-o=name"]), "");
 
     // A busy site gets both exits. Then the client has to say which one it means.
-    let mut first = forwarder.open("-", shop).await;
-    let mut second = forwarder.wait_for_other_exit("-", shop, &first.exit).await;
+    let mut first = forwarder.open(ANONYMOUS, shop).await;
+    let mut second = forwarder
+        .wait_for_other_exit(ANONYMOUS, shop, &first.exit)
+        .await;
     let rotate = format!("/rotate?target={}", shop.ip());
-    let unclear = forwarder.post("-", &rotate).await.unwrap_err();
+    let unclear = forwarder.post(ANONYMOUS, &rotate).await.unwrap_err();
     assert!(unclear.contains("several exits"), "{unclear}");
     forwarder
-        .post("-", &format!("{rotate}&exit={}", first.exit))
+        .post(ANONYMOUS, &format!("{rotate}&exit={}", first.exit))
         .await
         .unwrap();
     first.wait_until_closed().await;
@@ -126,7 +130,7 @@ async fn a_cooldown_moves_new_connections_to_its_site_and_no_others() {
     let fleet = Fleet::start("forwarder-cooldowns", |_| {}).await;
     let forwarder = fleet.forwarder(&[]).await;
     let unaffected = site(9).await;
-    for (number, user) in [(1, "account-7"), (2, "site=127.0.9.2"), (3, "-")] {
+    for (number, user) in [(1, "account-7"), (2, "site=127.0.9.2"), (3, ANONYMOUS)] {
         let shop = site(number).await;
         let mut open = forwarder.open(user, shop).await;
         let proxy = fleet.proxy_with(&open.exit).await.name_any();

@@ -1,4 +1,5 @@
-//! Drains, dead proxies, outages of the API, and the replacement of a pool.
+//! Tests that the forwarder keeps serving through drains, dead proxies, outages of the lease API, and the replacement of a whole
+//! pool. User names such as `account-7` are sticky sessions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use kube::ResourceExt;
 use mock_cloud::faults::Behaviour;
 use serde_json::json;
 
-use super::setup::{Fleet, site, web_site};
+use super::setup::{ANONYMOUS, Fleet, site, web_site};
 use crate::support::{
     TIMEOUT, patch, start_cluster, start_lease_apiserver_with, wait_for, zone_and_id,
 };
@@ -64,14 +65,15 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
     for (user, behaviour) in [
         ("account-7", Behaviour::Dead),
         ("site=shop.example.com", Behaviour::RejectAuth),
-        ("-", Behaviour::BlackHole),
+        (ANONYMOUS, Behaviour::BlackHole),
     ] {
         let forwarder = fleet.forwarder(&["--leases-per-site=1"]).await;
         let dead = forwarder.open(user, shop).await.exit;
         fleet.set_behaviour(&dead, behaviour).await;
         let tunnels = join_all((0..10).map(|_| forwarder.open(user, shop))).await;
         let exits: BTreeSet<_> = tunnels.iter().map(|tunnel| &tunnel.exit).collect();
-        assert!(exits.len() == 1 && !exits.contains(&dead), "{exits:?}");
+        assert_eq!(exits.len(), 1, "{exits:?}");
+        assert!(!exits.contains(&dead), "{exits:?}");
         fleet.set_behaviour(&dead, Behaviour::Normal).await;
         forwarder.process.terminate().await.unwrap();
         if user == "account-7" {
@@ -94,7 +96,7 @@ async fn a_dead_proxy_fails_no_connection_although_the_fleet_does_not_know_of_it
     fleet
         .forwarder(&[])
         .await
-        .assert_refuses("-", shop, "ProxyUnreachable")
+        .assert_refuses(ANONYMOUS, shop, "ProxyUnreachable")
         .await;
 }
 
@@ -174,7 +176,7 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
         }
         exits
     };
-    // Plain HTTP, on one connection with keep-alive.
+    // This client sends plain HTTP, on one connection with keep-alive.
     let fetch = async {
         let page = "page ".repeat(20_000);
         let url = web_site(page.clone()).await;
@@ -199,9 +201,9 @@ async fn a_rolling_replacement_of_the_whole_pool_under_load_fails_no_request() {
         exits
     };
     let users = [
-        "-",
-        "-",
-        "-",
+        ANONYMOUS,
+        ANONYMOUS,
+        ANONYMOUS,
         "account-1",
         "account-1",
         "account-2",

@@ -1,4 +1,6 @@
-//! More clients than the sample pool has slots, while a proxy is drained and a site bans an exit.
+//! Tests two forwarders with more clients than the sample pool has slots, while a proxy is drained and a site bans an exit.
+//!
+//! An *account* is a client with a sticky session, which may change its exit only if that is lost. A *crawl* has no session.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +11,9 @@ use futures::future::join_all;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-use super::setup::{Fleet, Forwarder, site};
+use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 
-/// Eleven clients take turns on one exit in the end, and on busy cores each turn takes seconds.
+/// The time limit of a wait. Eleven clients take turns on one exit in the end, and on busy cores each turn takes seconds.
 const PATIENCE: Duration = Duration::from_mins(5);
 
 /// A program that sends one request after the other.
@@ -36,7 +38,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Each refusal fails the test.
+    /// Requests its sites in turn until `is_done`. If the forwarder refuses a connection, the test fails.
     async fn crawl(&self, is_done: &AtomicBool) {
         for site in self.sites.iter().cycle() {
             if is_done.load(Ordering::Relaxed) {
@@ -44,10 +46,10 @@ impl<'a> Client<'a> {
             }
             let opened = self.forwarder.try_open(&self.user, *site).await;
             // The report of a ban closes the tunnels on that exit, also one that has only just been opened.
-            if opened
+            let was_closed = opened
                 .as_ref()
-                .is_err_and(|problem| !problem.starts_with("HTTP/"))
-            {
+                .is_err_and(|problem| !problem.starts_with("HTTP/"));
+            if was_closed {
                 continue;
             }
             let tunnel = opened.unwrap_or_else(|head| panic!("{}: {head}", self.user));
@@ -99,7 +101,8 @@ async fn accounts_a_crawl_and_a_second_forwarder_share_the_sample_pool_through_a
     let sites = join_all((1..=6).map(site)).await;
     let shop = &sites[..1];
     let accounts = (0..8).map(|number| Client::new(&first, &format!("account-{number}"), shop));
-    let crawls = [&first, &first, &second].map(|forwarder| Client::new(forwarder, "-", &sites));
+    let crawls =
+        [&first, &first, &second].map(|forwarder| Client::new(forwarder, ANONYMOUS, &sites));
     let clients: Vec<_> = accounts.chain(crawls).collect();
     let accounts = &clients[..8];
 

@@ -1,10 +1,12 @@
-//! Blocks and ceilings bind the clients that have not named their site.
+//! Tests that a blocked site, and a site's ceiling, also apply to the forwarder's clients whose user name does not name that site.
+//!
+//! The user name `account-7` is a sticky session. A ProxySite object sets the block or the ceiling.
 
 use k8s_openapi::api::rbac::v1::Role;
 use kube::Api;
 use serde_json::json;
 
-use super::setup::{Fleet, site};
+use super::setup::{ANONYMOUS, Fleet, site};
 use crate::support::{create, kubectl, wait_for};
 
 const BLOCKED: &str = "NoProxyAvailable SiteBlocked";
@@ -79,18 +81,17 @@ async fn under_a_ceiling_a_session_keeps_its_exit_with_one_slot_and_its_tunnels_
     let exit = forwarder.open(user, other).await.exit;
     wait_for("the tunnels in the status", async || {
         let to_shop = forwarder.open(user, shop).await;
-        assert_eq!(
-            [&to_shop.exit, &forwarder.open(user, other).await.exit],
-            [&exit; 2]
-        );
-        let [unpaced, rate] =
-            ["unpacedLeases", "requestsPerSecond"].map(|it| fleet.site_status(shop, it));
+        assert_eq!(to_shop.exit, exit);
+        assert_eq!(forwarder.open(user, other).await.exit, exit);
+        let unpaced = fleet.site_status(shop, "unpacedLeases");
+        let rate = fleet.site_status(shop, "requestsPerSecond");
         (unpaced == Some(1.0) && rate > Some(0.0)).then_some(())
     })
     .await;
     forwarder.post(user, "/rotate").await.unwrap();
     let next = forwarder.open(user, shop).await.exit;
-    assert!(next != exit && next == forwarder.open(user, other).await.exit);
+    assert_ne!(next, exit);
+    assert_eq!(forwarder.open(user, other).await.exit, next);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,20 +103,20 @@ async fn in_a_full_pool_only_a_site_without_a_limit_borrows_a_lease() {
     })
     .await;
     let first = site(1).await;
-    let open = site(2).await;
+    let unlimited = site(2).await;
     let shop = site(3).await;
     fleet
         .limit_site(&shop.ip().to_string(), json!({"maxRequestsPerSecond": 2}))
         .await;
     let forwarder = fleet.forwarder(&["--wait=2s"]).await;
-    let busy = forwarder.open("-", first).await;
-    forwarder.open("-", open).await;
+    let busy = forwarder.open(ANONYMOUS, first).await;
+    forwarder.open(ANONYMOUS, unlimited).await;
     forwarder
-        .assert_refuses("-", shop, "NoProxyAvailable AtCapacity")
+        .assert_refuses(ANONYMOUS, shop, "NoProxyAvailable AtCapacity")
         .await;
     drop(busy);
     let _tunnel = wait_for("its own lease", async || {
-        forwarder.try_open("-", shop).await.ok()
+        forwarder.try_open(ANONYMOUS, shop).await.ok()
     })
     .await;
     assert_eq!(
@@ -130,7 +131,7 @@ async fn a_new_ceiling_reaches_a_running_crawl_before_its_renewal() {
     let fleet = Fleet::start("forwarder-limits-new", |_| {}).await;
     let forwarder = fleet.forwarder(&["--ttl=20m"]).await;
     let shop = site(1).await;
-    let _tunnel = forwarder.open("-", shop).await;
+    let _tunnel = forwarder.open(ANONYMOUS, shop).await;
     fleet
         .limit_site(&shop.ip().to_string(), json!({"maxRequestsPerSecond": 2}))
         .await;

@@ -1,4 +1,4 @@
-//! Pools that replace banned members, and pools that count an IPv6 /64 as one exit.
+//! Tests pools that replace their banned members to get new addresses, and pools that count an IPv6 /64 as one exit.
 
 use std::net::SocketAddr;
 
@@ -11,9 +11,10 @@ use kube::{Api, ResourceExt};
 use mock_cloud::faults::Fault;
 use serde_json::json;
 
-use super::setup::{Fleet, Forwarder, site};
+use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{ban_member, create, deleted, namespace, patch, wait_for, wait_until};
 
+/// Starts a fleet whose pool replaces banned members.
 async fn start_replacing(namespace: &'static str, replicas: i32) -> Fleet {
     Fleet::start(namespace, |pool| {
         pool.replicas = replicas;
@@ -56,7 +57,7 @@ impl Fleet {
     }
 
     /// Waits until the member is gone or replacing has stopped, and returns whether it is gone.
-    async fn is_replaced(&self, member: &str) -> bool {
+    async fn wait_for_replacement_or_stop(&self, member: &str) -> bool {
         wait_for("the replacement or the stop", async || {
             let pool = self.env.pools().get("eu").await.unwrap();
             if pool.condition(c::BAN_REPLACEMENT)?.status == "False" {
@@ -77,8 +78,10 @@ async fn banned_members_are_replaced_until_the_site_refuses_new_addresses_and_af
     let shop = site(1).await;
     let mut banned = Vec::new();
     for _ in 0..6 {
-        banned.push(fleet.ban_through(&forwarder, "-", shop).await);
-        if !fleet.is_replaced(banned.last().unwrap()).await {
+        let member = fleet.ban_through(&forwarder, ANONYMOUS, shop).await;
+        let is_gone = fleet.wait_for_replacement_or_stop(&member).await;
+        banned.push(member);
+        if !is_gone {
             break;
         }
     }

@@ -1,4 +1,6 @@
-//! Sites that limit the rate of their clients, ceilings and blocks.
+//! Tests how the forwarder throttles: for sites that limit the rate of their clients, under a ceiling, and for a blocked site.
+//!
+//! In a user name, `session=a` or a plain name such as `account-7` is a sticky session, and `site=…` names the lease's site.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,14 +16,15 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use super::setup::{Fleet, Forwarder, site};
+use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{TIMEOUT, wait_for};
 
 const ALLOWED_RATE: f64 = 4.0;
 
 struct LimitedSite {
     address: SocketAddr,
-    /// The requests that it has accepted since its last refusal. The forwarder hides most refusals from its client.
+    /// The requests that it has accepted since its last refusal. It is `None` before the first refusal.
+    /// The site has to count this, because the forwarder hides most refusals from its client.
     in_a_row: Arc<Mutex<Option<usize>>>,
 }
 
@@ -38,9 +41,9 @@ async fn limited_site(number: u8) -> LimitedSite {
     let respond = async move |ConnectInfo(client): ConnectInfo<SocketAddr>| {
         let now = clock.elapsed().as_secs_f64();
         let mut buckets = buckets.lock();
-        let (tokens, at) = buckets.entry(client.ip()).or_insert((ALLOWED_RATE, now));
-        *tokens = ALLOWED_RATE.min(*tokens + (now - *at) * ALLOWED_RATE);
-        *at = now;
+        let (tokens, refilled_at) = buckets.entry(client.ip()).or_insert((ALLOWED_RATE, now));
+        *tokens = ALLOWED_RATE.min(*tokens + (now - *refilled_at) * ALLOWED_RATE);
+        *refilled_at = now;
         let mut counted = counted.lock();
         if *tokens < 1.0 {
             *counted = Some(0);
@@ -93,7 +96,7 @@ async fn plain_http_settles_at_the_rate_of_the_site_on_all_exits_and_a_session_s
     let other = limited_site(2).await;
     let account = format!("session=a,site={}", other.address.ip());
     tokio::join!(
-        crawl_until_it_fits(&forwarder, "-", &shop, 5),
+        crawl_until_it_fits(&forwarder, ANONYMOUS, &shop, 5),
         crawl_until_it_fits(&forwarder, &account, &other, 1)
     );
     assert_eq!(fleet.cooldowns(), "");
@@ -143,6 +146,7 @@ async fn without_pace_or_without_a_site_a_report_starts_a_cooldown() {
         let report = forwarder.post(user, "/report?result=RateLimited");
         report.await.unwrap();
         assert_ne!(forwarder.open(user, shop).await.exit, first);
+        // Each case has added one cooldown.
         assert_eq!(fleet.cooldowns().matches(';').count(), usize::from(number));
     }
 }
@@ -155,7 +159,9 @@ async fn a_connection_that_gets_no_turn_under_a_ceiling_is_told_so() {
     let shop = site(1).await;
     let ceiling = json!({"maxRequestsPerSecond": 0.01});
     fleet.limit_site(&shop.ip().to_string(), ceiling).await;
-    let head = forwarder.assert_refuses("-", shop, "PaceExceeded").await;
+    let head = forwarder
+        .assert_refuses(ANONYMOUS, shop, "PaceExceeded")
+        .await;
     assert!(head.contains("kubectl get proxysites"), "{head}");
     assert_eq!(fleet.leases().await.len(), 1);
 }
@@ -166,12 +172,12 @@ async fn a_block_closes_the_tunnels_to_its_site_and_refuses_new_ones() {
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let other = site(2).await;
-    let mut to_shop = forwarder.open("-", shop).await;
-    let mut to_other = forwarder.open("-", other).await;
+    let mut to_shop = forwarder.open(ANONYMOUS, shop).await;
+    let mut to_other = forwarder.open(ANONYMOUS, other).await;
     let name = shop.ip().to_string();
     fleet.limit_site(&name, json!({"blocked": true})).await;
     to_shop.wait_until_closed().await;
-    for user in ["-", &format!("session=a,site={name}")] {
+    for user in [ANONYMOUS, &format!("session=a,site={name}")] {
         let reason = "NoProxyAvailable SiteBlocked";
         let head = forwarder.assert_refuses(user, shop, reason).await;
         assert!(head.contains("kubectl get proxysites"), "{head}");

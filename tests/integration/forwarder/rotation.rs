@@ -1,4 +1,5 @@
-//! The leases of a crawl exchange their exits, give way to others, and leave surplus proxies.
+//! Tests how the forwarder moves a *crawl*, which is the traffic to one site without a sticky session. Its leases change their
+//! exits over time, let a waiting crawler have a turn, and leave a *surplus* proxy, which a shrinking pool wants to delete.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::setup::{Fleet, site};
+use super::setup::{ANONYMOUS, Fleet, site};
 use crate::support::{TIMEOUT, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,24 +24,27 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
         .forwarder(&["--leases-per-site=2", "--keep-exits"])
         .await;
     let session = forwarder.open("account-7", other).await.exit;
-    let mut open = forwarder.open("-", shop).await;
+    let mut open = forwarder.open(ANONYMOUS, shop).await;
     let early = forwarder
-        .wait_for_other_exit("-", shop, &open.exit)
+        .wait_for_other_exit(ANONYMOUS, shop, &open.exit)
         .await
         .exit;
     let mut exits = BTreeSet::from([open.exit.clone(), early.clone()]);
     let mut kept = BTreeSet::new();
     let crawl = async {
         while exits.len() < 4 {
-            exits.insert(forwarder.open("-", shop).await.exit);
-            kept.insert(keeping.open("-", other).await.exit);
+            exits.insert(forwarder.open(ANONYMOUS, shop).await.exit);
+            kept.insert(keeping.open(ANONYMOUS, other).await.exit);
             assert_eq!(forwarder.open("account-7", other).await.exit, session);
             let leases = fleet.leases().await;
-            let mut crawling = leases.iter().filter(|it| it.spec.crawl.is_some());
-            assert_eq!(crawling.clone().count(), 2);
-            assert!(
-                crawling.any(|it| it.status.as_ref().unwrap().exit_ip.as_ref() == Some(&open.exit))
-            );
+            let exits_of_crawl: Vec<_> = leases
+                .iter()
+                .filter(|lease| lease.spec.crawl.is_some())
+                .map(|lease| lease.status.as_ref().unwrap().exit_ip.as_ref())
+                .collect();
+            assert_eq!(exits_of_crawl.len(), 2);
+            // The open tunnel keeps its exit.
+            assert!(exits_of_crawl.contains(&Some(&open.exit)));
         }
     };
     timeout(2 * TIMEOUT, crawl).await.unwrap();
@@ -48,9 +52,9 @@ async fn a_crawl_visits_the_pool_while_a_tunnel_and_a_session_stay_and_a_late_re
 
     let report = format!("/report?target={}&exit={early}", shop.ip());
     let rate_limit = format!("{report}&result=RateLimited");
-    forwarder.post("-", &rate_limit).await.unwrap();
+    forwarder.post(ANONYMOUS, &rate_limit).await.unwrap();
     assert_eq!(fleet.cooldowns(), "", "an exit that was left only pauses");
-    forwarder.post("-", &report).await.unwrap();
+    forwarder.post(ANONYMOUS, &report).await.unwrap();
     assert_eq!(fleet.cooldowns(), format!("{early};"));
     assert!(open.works().await);
 }
@@ -66,15 +70,16 @@ async fn two_busy_forwarders_and_another_crawler_share_one_exit() {
     let client = LeaseClient::new(fleet.env.client.clone(), fleet.env.namespace);
     let spec = json!({"target": shop.ip(), "waitSeconds": 55, "crawl": {"id": "other"}});
     let spec: ProxyLeaseSpec = serde_json::from_value(spec).unwrap();
-    first.open("-", shop).await;
+    first.open(ANONYMOUS, shop).await;
+    // This keeps the first forwarder busy, and ends only by running out of time.
     let crawl = wait_for("the others", async || {
-        assert!(first.open("-", shop).await.works().await);
+        assert!(first.open(ANONYMOUS, shop).await.works().await);
         None::<()>
     });
     let others = async {
         client.hold(spec).await.unwrap().release().await;
         for forwarder in [&first, &second, &first] {
-            assert!(forwarder.open("-", shop).await.works().await);
+            assert!(forwarder.open(ANONYMOUS, shop).await.works().await);
         }
     };
     tokio::select! {
@@ -92,16 +97,21 @@ async fn busy_crawls_leave_a_surplus_proxy() {
         .await;
     let shop = site(1).await;
     let other = site(2).await;
-    let shares_exit =
-        async || forwarder.open("-", shop).await.exit == forwarder.open("-", other).await.exit;
-    if shares_exit().await {
+    // Opens a tunnel to each site, which keeps both crawls busy, and returns whether they have the same exit.
+    let open_both_and_compare = async || {
+        forwarder.open(ANONYMOUS, shop).await.exit == forwarder.open(ANONYMOUS, other).await.exit
+    };
+    let have_same_exit = open_both_and_compare().await;
+    if have_same_exit {
         let rotate = format!("/rotate?target={}", shop.ip());
-        forwarder.post("-", &rotate).await.unwrap();
+        forwarder.post(ANONYMOUS, &rotate).await.unwrap();
     }
-    assert!(!shares_exit().await);
+    let have_same_exit = open_both_and_compare().await;
+    assert!(!have_same_exit);
     fleet.kubectl(&["scale", "proxypool", "eu", "--replicas=1"]);
     wait_for("one proxy", async || {
-        (shares_exit().await && fleet.proxies().await.len() == 1).then_some(())
+        let have_same_exit = open_both_and_compare().await;
+        (have_same_exit && fleet.proxies().await.len() == 1).then_some(())
     })
     .await;
 }
@@ -116,8 +126,9 @@ async fn a_crawl_that_waits_for_a_rate_takes_extra_leases() {
     fleet.limit_site(&shop.ip().to_string(), ceiling).await;
     let exits = Mutex::new(BTreeSet::new());
     let work = async || {
+        // The crawl must exceed the usual limit of 16 leases for a throttled site, and use all 20 exits.
         while fleet.leases().await.len() <= 16 || exits.lock().len() < 20 {
-            let exit = forwarder.open("-", shop).await.exit;
+            let exit = forwarder.open(ANONYMOUS, shop).await.exit;
             exits.lock().insert(exit);
         }
     };

@@ -1,4 +1,5 @@
-//! The crate lease-client, as a Rust crawler uses it.
+//! Tests the crate lease-client as a Rust crawler uses it. The `released_…` modules are crawlers that were written for earlier
+//! releases, and must keep working unchanged.
 
 #[rustfmt::skip]
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
@@ -91,24 +92,15 @@ async fn a_held_lease_follows_bans_drains_and_its_end_and_nothing_is_left_behind
     };
     let lease = client.hold(spec.clone()).await.unwrap();
     let first = lease.proxy().await.unwrap();
-    assert!(
-        lease
-            .replace(&first, ReportResult::Banned)
-            .await
-            .unwrap()
-            .counted
-    );
+    let report = lease.replace(&first, ReportResult::Banned).await.unwrap();
+    assert!(report.counted);
     let second = timeout(TIMEOUT, lease.proxy()).await.unwrap().unwrap();
     assert_ne!(second.exit_ip, first.exit_ip);
     let password = &second.credentials.as_ref().unwrap().password;
-    assert!(second.url().contains(password) && !format!("{lease:?}").contains(password));
-    assert!(
-        !lease
-            .replace(&first, ReportResult::Banned)
-            .await
-            .unwrap()
-            .counted
-    );
+    assert!(second.url().contains(password));
+    assert!(!format!("{lease:?}").contains(password));
+    let repeated_report = lease.replace(&first, ReportResult::Banned).await.unwrap();
+    assert!(!repeated_report.counted);
     assert_eq!(lease.proxy().await.unwrap(), second);
 
     // No exit is left for the site. The wait is given up.
@@ -154,6 +146,7 @@ async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for
     let lease = client.hold(spec_for("shop.example.com")).await.unwrap();
     let first = lease.proxy().await.unwrap();
     let mut latest = Arc::clone(&first);
+    // Whether the lease is throttled. `rest_until` below is the end of a cooldown, if the report has started one.
     let has_rate = || {
         let outlook = first.pacer().unwrap().outlook();
         outlook.is_some_and(|outlook| !outlook.interval.is_zero())
@@ -171,7 +164,8 @@ async fn a_refusal_for_rate_pauses_the_exit_and_brings_a_pace_unless_it_asks_for
     };
     timeout(TIMEOUT, crawl).await.unwrap();
     let latest = lease.proxy().await.unwrap();
-    assert_eq!((&latest, fleet.cooldowns().as_str()), (&first, ""));
+    assert_eq!(latest, first);
+    assert_eq!(fleet.cooldowns(), "");
 
     let for_an_hour = LeaseReportSpec {
         result: ReportResult::RateLimited,
@@ -229,7 +223,7 @@ async fn two_leases_share_a_ceiling_until_the_site_is_blocked() {
     let leases = timeout(TIMEOUT, join_all([crawl(), crawl()]))
         .await
         .unwrap();
-    // A slow machine only makes it take longer.
+    // Forty requests at 20 per second take about two seconds. A slow machine only makes it take longer.
     assert!(clock.elapsed() >= Duration::from_millis(1900));
 
     let block = r#"--patch={"spec": {"blocked": true}}"#;

@@ -1,4 +1,5 @@
-//! The forwarder in a pool that grows and shrinks.
+//! Tests the forwarder in a pool that grows and shrinks. A *surplus* proxy is one that the pool no longer needs, but keeps until
+//! its leases have ended.
 
 use crawl_api::autoscale::auto_scaler::AutoScaler;
 use crawl_api::conditions::SHRINKING;

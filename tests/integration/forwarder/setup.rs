@@ -1,4 +1,7 @@
-//! A pool, a forwarder with the identity of a crawler, and sites that tell which exit they see.
+//! What the forwarder's tests share: a pool, a forwarder with the identity of a crawler, and sites that tell which exit they see.
+//!
+//! The `user` of a request is its proxy user name, with which a client chooses its lease. A name such as `account-7` is a sticky
+//! session, and `site=…` names the site that the lease is for.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,8 +26,13 @@ use crate::support::{
     program, wait_for,
 };
 
+/// The proxy user name of a client that names neither a session nor a site, so that any exit will do.
+pub(super) const ANONYMOUS: &str = "-";
+
+/// A namespace with an operator and the pool `eu`.
 pub(super) struct Fleet {
     pub(super) env: Environment,
+    /// The identity with which forwarders lease.
     pub(super) kubeconfig: PathBuf,
     /// It is `None` while a test has stopped it.
     pub(super) operator: Option<Operator>,
@@ -219,6 +227,7 @@ pub(super) async fn web_site(page: String) -> String {
     url
 }
 
+/// An open CONNECT tunnel to a site that [`site`] has started.
 #[derive(Debug)]
 pub(super) struct Tunnel {
     stream: BufReader<TcpStream>,
@@ -233,6 +242,7 @@ impl Tunnel {
         self.stream.get_ref().local_addr().unwrap().port()
     }
 
+    /// Sends a byte, and returns whether the site echoes it.
     pub(super) async fn works(&mut self) -> bool {
         if self.stream.write_all(b"x").await.is_err() {
             return false;
@@ -240,7 +250,8 @@ impl Tunnel {
         self.stream.read_u8().await.is_ok_and(|byte| byte == b'x')
     }
 
-    /// Asks the kernel without waiting, as a client does before it reuses a connection.
+    /// Whether the other side has closed the tunnel. It asks the kernel without waiting, as a client does before it reuses a
+    /// connection.
     pub(super) fn was_closed(self) -> bool {
         let stream = self.stream.into_inner().into_std().unwrap();
         matches!(stream.peek(&mut [0]), Ok(0))
@@ -269,12 +280,13 @@ impl Forwarder {
         let request = format!("{request} HTTP/1.1\r\nProxy-Authorization: Basic {login}\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut head = String::new();
-        while timeout(TIMEOUT, stream.read_line(&mut head))
-            .await
-            .unwrap()
-            .unwrap()
-            > 2
-        {}
+        loop {
+            let read = timeout(TIMEOUT, stream.read_line(&mut head)).await;
+            let line_length = read.unwrap().unwrap();
+            if line_length <= "\r\n".len() {
+                break;
+            }
+        }
         if head.starts_with("HTTP/1.1 200") {
             Ok((head, stream))
         } else {
@@ -306,7 +318,7 @@ impl Forwarder {
         self.try_open(user, site).await.unwrap()
     }
 
-    /// Returns the head of the response.
+    /// Asserts that the forwarder refuses a tunnel with a 503 and this reason. Returns the head of the response.
     pub(super) async fn assert_refuses(
         &self,
         user: &str,
@@ -321,7 +333,7 @@ impl Forwarder {
         head
     }
 
-    /// No connection fails meanwhile.
+    /// Opens tunnels until one has another exit than `exit`. None of them may fail.
     pub(super) async fn wait_for_other_exit(
         &self,
         user: &str,
@@ -340,7 +352,7 @@ impl Forwarder {
         response.map_or_else(|head| head, |(head, _)| head)
     }
 
-    /// Posts these fields to `/turn`, and returns the answer.
+    /// Posts these fields to `/turn`, where a client asks for permission to send a request or reports its response.
     pub(super) async fn turn(&self, user: &str, fields: &str) -> serde_json::Value {
         let request = format!("POST http://px.invalid/turn?{fields}");
         let (_, stream) = self.send(user, &request).await.unwrap();

@@ -1,10 +1,11 @@
-//! Connections without a session use all exits, and give them back when others need them.
+//! Tests that the forwarder spreads connections without a sticky session over all exits, and gives exits back when others
+//! need them.
 
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
 
-use super::setup::{Fleet, Tunnel, site};
+use super::setup::{ANONYMOUS, Fleet, Tunnel, site};
 use crate::support::wait_for;
 
 fn count_exits(tunnels: &[Tunnel]) -> usize {
@@ -18,22 +19,22 @@ async fn a_crawl_spreads_over_all_exits_and_gives_one_to_a_second_forwarder() {
     let first = fleet.forwarder(&[]).await;
     let shop = site(1).await;
     let mut tunnels = wait_for("a burst on all exits", async || {
-        let tunnels = join_all((0..6).map(|_| first.open("-", shop))).await;
+        let tunnels = join_all((0..6).map(|_| first.open(ANONYMOUS, shop))).await;
         (count_exits(&tunnels) == 3).then_some(tunnels)
     })
     .await;
 
     // The tunnels of the first forwarder stay open, as with keep-alive.
     let second = fleet.forwarder(&[]).await;
-    let taken = second.open("-", shop).await;
+    let taken = second.open(ANONYMOUS, shop).await;
     for tunnel in &mut tunnels {
         assert!(tunnel.works().await);
     }
-    let later = first.open("-", shop).await;
+    let later = first.open(ANONYMOUS, shop).await;
     assert_ne!(later.exit, taken.exit);
 
     first
-        .post("-", &format!("/report?port={}", later.local_port()))
+        .post(ANONYMOUS, &format!("/report?port={}", later.local_port()))
         .await
         .unwrap();
     let banned = fleet.kubectl(&["get", "proxycooldowns", "-o=jsonpath={..exitIP}"]);

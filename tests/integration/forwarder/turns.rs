@@ -1,4 +1,8 @@
-//! Clients that take a turn for each request, and report its response.
+//! Tests clients of the forwarder that take a *turn* for each request, as docs/reference/protocol.md describes.
+//!
+//! Such a client asks `/turn` before it sends a request, and reports the response there. The answer names an exit and an action:
+//! `Fetch` or `Retry` the page, `Stop`, or `Control`, which is a request for another page that shows whether the exit works at all.
+//! The user name `account-7` is a sticky session, and a *crawl* is the traffic to one site without a session.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -10,7 +14,7 @@ use runtime_kit::SystemClock;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::setup::{Fleet, Forwarder, site};
+use super::setup::{ANONYMOUS, Fleet, Forwarder, site};
 use crate::support::{TIMEOUT, wait_for};
 
 /// This status stands for a 429 with `Retry-After: 3600`.
@@ -20,28 +24,43 @@ fn text<'a>(turn: &'a Value, field: &str) -> &'a str {
     turn[field].as_str().unwrap()
 }
 
-/// Follows docs/reference/protocol.md for one page. `respond` gets the action and the exit that the site has seen, and
-/// returns a status.
-/// The result has the action, the exit and the status of each request.
+/// One request that a client has sent for a page.
+#[derive(Debug)]
+struct SentRequest {
+    action: String,
+    exit: String,
+    status: u16,
+}
+
+/// Takes turns for one page until the forwarder says `Stop`, and returns the requests. `respond` plays the site: it gets the
+/// action and the exit, and returns a status.
 async fn fetch(
     forwarder: &Forwarder,
     user: &str,
     site: SocketAddr,
     respond: impl Fn(&str, &str) -> u16,
-) -> Vec<(String, String, u16)> {
+) -> Vec<SentRequest> {
     let mut requests = Vec::new();
     let mut turn = forwarder.turn(user, &format!("target={site}")).await;
     while turn["action"] != "Stop" {
         let exit = forwarder.open(text(&turn, "user"), site).await.exit;
         assert_eq!(turn["exitIP"], exit);
         let status = respond(text(&turn, "action"), &exit);
-        requests.push((text(&turn, "action").to_owned(), exit, status));
-        let pause = if status == LIMITED_FOR_AN_HOUR {
+        let action = text(&turn, "action").to_owned();
+        requests.push(SentRequest {
+            action,
+            exit,
+            status,
+        });
+        let reported = if status == LIMITED_FOR_AN_HOUR {
             "429&retryAfterSeconds=3600".to_owned()
         } else {
             status.to_string()
         };
-        let report = format!("id={}&httpStatus={pause}&control=true", text(&turn, "id"));
+        let report = format!(
+            "id={}&httpStatus={reported}&control=true",
+            text(&turn, "id")
+        );
         turn = forwarder.turn(user, &report).await;
     }
     requests
@@ -54,23 +73,26 @@ async fn a_forbidden_page_blames_no_exit_and_a_page_that_comes_elsewhere_does() 
     let shop = site(1).await;
     let other = site(2).await;
     // The session knows what the crawl has learned about the host.
-    for (user, attempts) in [("-", 3), ("-", 2), ("account-7", 2)] {
+    for (user, attempts) in [(ANONYMOUS, 3), (ANONYMOUS, 2), ("account-7", 2)] {
         let forbids = |action: &str, _: &str| if action == "Control" { 200 } else { 403 };
         let requests = fetch(&forwarder, user, shop, forbids).await;
         assert_eq!(
-            requests.iter().filter(|it| it.2 == 403).count(),
+            requests.iter().filter(|it| it.status == 403).count(),
             attempts,
             "{requests:?}"
         );
-        assert!(user == "-" || requests.iter().all(|it| it.1 == requests[0].1));
+        if user != ANONYMOUS {
+            assert!(requests.iter().all(|it| it.exit == requests[0].exit));
+        }
     }
-    let banned = fetch(&forwarder, "-", other, |_, _| 200).await.remove(0).1;
+    let banned = fetch(&forwarder, ANONYMOUS, other, |_, _| 200)
+        .await
+        .remove(0)
+        .exit;
     wait_for("a refusal that counts", async || {
         let bans = |_: &str, exit: &str| if exit == banned { 403 } else { 200 };
-        assert_eq!(
-            fetch(&forwarder, "-", other, bans).await.pop().unwrap().2,
-            200
-        );
+        let requests = fetch(&forwarder, ANONYMOUS, other, bans).await;
+        assert_eq!(requests.last().unwrap().status, 200);
         fleet.site_status(other, "refusals").filter(|it| *it > 0.0)
     })
     .await;
@@ -84,7 +106,10 @@ async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
     let fleet = Fleet::start("forwarder-turns-hour", |_| {}).await;
     let forwarder = fleet.forwarder(&[]).await;
     let shop = site(1).await;
-    let limited = fetch(&forwarder, "-", shop, |_, _| 200).await.remove(0).1;
+    let limited = fetch(&forwarder, ANONYMOUS, shop, |_, _| 200)
+        .await
+        .remove(0)
+        .exit;
     let limits = |_: &str, exit: &str| {
         if exit == limited {
             LIMITED_FOR_AN_HOUR
@@ -93,8 +118,8 @@ async fn a_long_retry_after_of_one_exit_holds_up_no_page() {
         }
     };
     for _ in 0..5 {
-        for requests in join_all((0..4).map(|_| fetch(&forwarder, "-", shop, limits))).await {
-            assert_eq!(requests.last().unwrap().2, 200, "{requests:?}");
+        for requests in join_all((0..4).map(|_| fetch(&forwarder, ANONYMOUS, shop, limits))).await {
+            assert_eq!(requests.last().unwrap().status, 200, "{requests:?}");
         }
     }
 }
@@ -110,12 +135,12 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
     let clock = SystemClock::shared();
     let crawl = async |(number, user, status): (u8, &str, u16)| {
         let shop = site(number).await;
-        let next_turns = Mutex::new(HashMap::new());
+        let next_allowed = Mutex::new(HashMap::new());
         // One request a second, and a burst of three.
         let limits = |_: &str, exit: &str| {
             let now = clock.elapsed();
-            let mut next_turns = next_turns.lock();
-            let next = next_turns.entry(exit.to_owned()).or_insert(now);
+            let mut next_allowed = next_allowed.lock();
+            let next = next_allowed.entry(exit.to_owned()).or_insert(now);
             if *next > now + Duration::from_secs(2) {
                 return status;
             }
@@ -124,14 +149,20 @@ async fn reports_about_tunnels_teach_a_rate_and_no_page_is_lost() {
         };
         while fleet.learned_rate(shop).is_none() {
             for requests in join_all((0..12).map(|_| fetch(&forwarder, user, shop, limits))).await {
-                let page = requests.iter().rfind(|it| it.0 != "Control");
-                assert_eq!(page.unwrap().2, 200, "{requests:?}");
+                let page = requests.iter().rfind(|it| it.action != "Control");
+                assert_eq!(page.unwrap().status, 200, "{requests:?}");
             }
         }
         assert_eq!(fleet.site_status(shop, "unpacedLeases"), Some(0.0));
-        assert!(user == "-" || next_turns.lock().len() == 1);
+        if user != ANONYMOUS {
+            assert_eq!(next_allowed.lock().len(), 1, "a session keeps its exit");
+        }
     };
-    let cases = [(1, "-", 429), (2, "-", 503), (3, "account-7", 429)];
+    let cases = [
+        (1, ANONYMOUS, 429),
+        (2, ANONYMOUS, 503),
+        (3, "account-7", 429),
+    ];
     timeout(3 * TIMEOUT, join_all(cases.map(crawl)))
         .await
         .unwrap();
@@ -149,18 +180,14 @@ async fn a_late_or_repeated_report_leaves_the_next_exit_of_a_session_alone() {
     let mut tunnel = forwarder.open(user, shop).await;
     let report = format!("id={}&httpStatus=403", text(&late, "id"));
     let retry = forwarder.turn(user, &report).await;
-    assert_eq!(
-        (text(&retry, "action"), text(&retry, "exitIP")),
-        ("Retry", &*tunnel.exit)
-    );
+    assert_eq!(text(&retry, "action"), "Retry");
+    assert_eq!(text(&retry, "exitIP"), tunnel.exit);
     let repeated = forwarder.post(user, &format!("/turn?{report}")).await;
     assert!(repeated.unwrap_err().contains("404 UnknownTurn"));
     let success = format!("id={}&result=OK&target={shop}", text(&retry, "id"));
     let next = forwarder.turn(user, &success).await;
-    assert_eq!(
-        (text(&next, "action"), &next["exit"]),
-        ("Fetch", &retry["exit"])
-    );
+    assert_eq!(text(&next, "action"), "Fetch");
+    assert_eq!(next["exit"], retry["exit"]);
     assert!(tunnel.works().await);
     assert_eq!(fleet.cooldowns(), format!("{};", text(&late, "exitIP")));
     let unknown = forwarder.try_open("exit=px-0.1", shop).await.unwrap_err();
@@ -175,11 +202,11 @@ async fn a_crawl_rotates_although_its_tunnels_stay_open() {
     let shop = site(1).await;
     let mut tunnels = HashMap::new();
     wait_for("all exits", async || {
-        let turn = forwarder.turn("-", &format!("target={shop}")).await;
+        let turn = forwarder.turn(ANONYMOUS, &format!("target={shop}")).await;
         let tunnel = forwarder.open(text(&turn, "user"), shop).await;
         tunnels.entry(tunnel.exit.clone()).or_insert(tunnel);
         forwarder
-            .turn("-", &format!("id={}&result=OK", text(&turn, "id")))
+            .turn(ANONYMOUS, &format!("id={}&result=OK", text(&turn, "id")))
             .await;
         (tunnels.len() == 3).then_some(())
     })
@@ -199,9 +226,13 @@ async fn a_second_crawl_gets_half_of_the_exits() {
     fleet.limit_site(&shop.ip().to_string(), ceiling).await;
     let crawl = |forwarder| {
         join_all((0..10).map(move |_| async move {
-            while !fetch(forwarder, "-", shop, |_, _| 200).await.is_empty() {}
+            while !fetch(forwarder, ANONYMOUS, shop, |_, _| 200)
+                .await
+                .is_empty()
+            {}
         }))
     };
+    // Waits until the crawls hold these numbers of exits.
     let wait_for_shares = async |wanted: &[usize]| {
         wait_for("the shares", async || {
             let mut shares = HashMap::<_, HashSet<_>>::new();
@@ -255,7 +286,7 @@ async fn a_client_that_hangs_up_waits_for_no_turn() {
     let ceiling = json!({"maxRequestsPerSecond": 0.001});
     fleet.limit_site("shop.example", ceiling).await;
     tokio::select! {
-        turn = forwarder.turn("-", "target=shop.example") => panic!("{turn}"),
+        turn = forwarder.turn(ANONYMOUS, "target=shop.example") => panic!("{turn}"),
         () = fleet.wait_for_leases(1) => {},
     }
     fleet.wait_for_leases(0).await;

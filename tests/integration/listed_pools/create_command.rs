@@ -1,4 +1,4 @@
-//! `kubectl px pool create`.
+//! Tests `kubectl px pool create`, which makes a pool from a file with a list of proxies.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,13 +6,23 @@ use std::process::Command;
 use crawl_api::conditions as c;
 use serde_json::json;
 
+use self::Ending::{Fails, Succeeds};
 use super::{Server, has_ready_members};
 use crate::support::{
     Environment, cluster_with_lease_apiserver, kubectl, patch, program, wait_for, wait_until,
 };
 
+/// A line of a list with a proxy that nothing listens for. No output may show its password.
 const DEAD_PROXY: &str = "127.0.0.1:9:me:hunter2";
 
+/// How a command is expected to end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Succeeds,
+    Fails,
+}
+
+/// Somebody who runs the command in a namespace of their own.
 struct User {
     env: Environment,
     plugin: PathBuf,
@@ -50,19 +60,23 @@ impl User {
         ]);
         let output = command.args(arguments.split(' ')).output().unwrap();
         let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        assert!(
-            !out.contains("hunter2") && !errors.contains("hunter2"),
-            "{out}{errors}"
-        );
+        assert!(!out.contains("hunter2"), "{out}");
+        assert!(!errors.contains("hunter2"), "{errors}");
         (output.status.success(), out, errors)
     }
 
-    fn expect(&self, list: &str, arguments: &str, succeeds: bool, phrases: &[&str]) -> String {
-        let (ok, out, errors) = self.run(list, arguments);
+    /// Runs the command, and asserts how it ends and that it prints these phrases. Returns its standard output.
+    fn expect(&self, list: &str, arguments: &str, ending: Ending, phrases: &[&str]) -> String {
+        let (has_succeeded, out, errors) = self.run(list, arguments);
         let has_all = phrases
             .iter()
             .all(|it| out.contains(it) || errors.contains(it));
-        assert!(ok == succeeds && has_all, "{arguments}: {out}{errors}");
+        assert_eq!(
+            has_succeeded,
+            ending == Succeeds,
+            "{arguments}: {out}{errors}"
+        );
+        assert!(has_all, "{arguments}: {out}{errors}");
         out
     }
 
@@ -88,7 +102,7 @@ async fn a_list_becomes_a_working_pool_and_can_be_changed() {
         "0 of 1 proxies work",
         "1 ConnectionRefused, such as http://127.0.0.1:9",
     ];
-    user.expect(DEAD_PROXY, "vendor --price-per-gb 0.60", false, &phrases);
+    user.expect(DEAD_PROXY, "vendor --price-per-gb 0.60", Fails, &phrases);
 
     let line = Server::start(env, "server").await.line();
     let phrases = [
@@ -96,7 +110,7 @@ async fn a_list_becomes_a_working_pool_and_can_be_changed() {
         "proxypool/vendor unchanged",
         "1 of 1 proxies work",
     ];
-    user.expect(&line, "vendor", true, &phrases);
+    user.expect(&line, "vendor", Succeeds, &phrases);
     wait_until(&env.pools(), "vendor", "its member", has_ready_members(1)).await;
     let pool = env.pools().get("vendor").await.unwrap();
     assert_eq!(pool.spec.price_per_gb.as_deref(), Some("0.60"));
@@ -105,7 +119,7 @@ async fn a_list_becomes_a_working_pool_and_can_be_changed() {
     user.expect(
         &mixed,
         "mixed",
-        true,
+        Succeeds,
         &["1 of 2 proxies work", "skips line 3"],
     );
 }
@@ -115,26 +129,29 @@ async fn a_missing_fallback_pool_has_a_condition_until_it_is_created() {
     let user = User::new("pool-fallback").await;
     let _operator = user.env.operator();
     let pools = user.env.pools();
-    user.expect(DEAD_PROXY, "cheap --timeout 0", true, &[]);
+    user.expect(DEAD_PROXY, "cheap --timeout 0", Succeeds, &[]);
     patch(
         &pools,
         "cheap",
         json!({"spec": {"fallbackPools": ["dear"]}}),
     )
     .await;
-    let wait = async |is_missing: bool| {
+    let wait_until_missing_is = async |is_missing: bool| {
         wait_until(&pools, "cheap", "FallbackPoolsFound to change", |pool| {
             let found = pool?.condition(c::FALLBACK_POOLS_FOUND);
-            assert!(found.is_none_or(|it| it.status == "False" && it.message.contains("dear")));
+            if let Some(condition) = found {
+                assert_eq!(condition.status, "False");
+                assert!(condition.message.contains("dear"));
+            }
             (found.is_some() == is_missing).then_some(())
         })
         .await;
     };
-    wait(true).await;
-    user.expect(DEAD_PROXY, "dear --timeout 0", true, &[]);
-    wait(false).await;
+    wait_until_missing_is(true).await;
+    user.expect(DEAD_PROXY, "dear --timeout 0", Succeeds, &[]);
+    wait_until_missing_is(false).await;
     user.kubectl("delete proxypool dear");
-    wait(true).await;
+    wait_until_missing_is(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,9 +183,9 @@ async fn bad_input_and_foreign_objects_are_refused_before_anything_changes() {
             "cannot get resource \"secrets\"",
         ),
     ] {
-        user.expect(list, arguments, false, &[phrase]);
+        user.expect(list, arguments, Fails, &[phrase]);
     }
-    user.expect(DEAD_PROXY, "new --dry-run=server", true, &["dry run"]);
+    user.expect(DEAD_PROXY, "new --dry-run=server", Succeeds, &["dry run"]);
     assert_eq!(user.objects(), before);
 }
 
@@ -192,9 +209,9 @@ async fn a_user_who_may_not_bind_roles_learns_what_to_ask_for() {
     .await;
     let before = user.objects();
     let ask = "has to run: kubectl create rolebinding";
-    user.expect(DEAD_PROXY, "new --as reader", false, &[ask]);
+    user.expect(DEAD_PROXY, "new --as reader", Fails, &[ask]);
     assert_eq!(user.objects(), before);
-    let out = user.expect(DEAD_PROXY, "new --as editor --timeout 0", true, &[ask]);
+    let out = user.expect(DEAD_PROXY, "new --as editor --timeout 0", Succeeds, &[ask]);
     assert_eq!(out, "secret/new created\nproxypool/new created\n");
 }
 
@@ -204,13 +221,13 @@ async fn printed_manifests_can_be_applied_and_have_the_list_only_on_request() {
     let list = format!("# {}\n{DEAD_PROXY}", "long ".repeat(100));
     let arguments = "vendor --dry-run=client -o yaml --server 127.0.0.1:9 --price-per-gb 4.00 \
         --probe-url http://127.0.0.1:9/ok --default-scheme socks5";
-    let yaml = user.expect(&list, arguments, true, &["--with-secret"]);
+    let yaml = user.expect(&list, arguments, Succeeds, &["--with-secret"]);
     assert!(!yaml.contains("kind: Secret"), "{yaml}");
-    let yaml = user.expect(&list, &format!("{arguments} --with-secret"), true, &[]);
+    let yaml = user.expect(&list, &format!("{arguments} --with-secret"), Succeeds, &[]);
     user.kubectl(&format!("apply -f {}", user.file(&yaml)));
     let keys = "get secret vendor -o go-template={{range.data}}{{.|base64decode}}{{end}}";
     assert_eq!(user.kubectl(keys), format!("socks5{list}"));
     let settings = "get proxypool vendor -o jsonpath={.spec.pricePerGB},{..probeUrl}";
     assert_eq!(user.kubectl(settings), "4.00,http://127.0.0.1:9/ok");
-    user.expect(&list, "vendor", false, &["did not create it"]);
+    user.expect(&list, "vendor", Fails, &["did not create it"]);
 }

@@ -1,4 +1,4 @@
-//! Pools that download their list from a vendor.
+//! Tests pools that download their list of proxies from a vendor.
 
 use crawl_api::conditions as c;
 use crawl_api::proxy::ProxySpec;
@@ -65,7 +65,8 @@ async fn a_list_is_refreshed_from_its_url_and_a_bad_download_removes_nothing() {
         })
         .await;
         let kept = env.proxies().get(&member.name_any()).await.unwrap();
-        assert_eq!((kept.uid(), kept.spec.drain), (member.uid(), false));
+        assert_eq!(kept.uid(), member.uid());
+        assert!(!kept.spec.drain);
     }
     let objects = kubectl(
         env.cluster,
@@ -103,6 +104,7 @@ async fn working_members_stay_until_their_successors_pass_a_probe() {
         members.push(member_at(&env, &server.endpoint).await.unwrap());
     }
 
+    // The vendor's error has a URL in it, which could be taken for a proxy.
     let billing = env.cluster.free_port().unwrap();
     let error = json!({"message": "key expired", "url": format!("https://127.0.0.1:{billing}")});
     let masked = [&a, &b].map(|server| server.line_with("xxxx")).join("\n");
@@ -118,7 +120,8 @@ async fn working_members_stay_until_their_successors_pass_a_probe() {
         .await;
         for member in &members {
             let kept = proxies.get(&member.name_any()).await.unwrap();
-            assert_eq!((kept.uid(), kept.accepts_leases()), (member.uid(), Ok(())));
+            assert_eq!(kept.uid(), member.uid());
+            assert_eq!(kept.accepts_leases(), Ok(()));
         }
     }
     let secrets: Api<Secret> = Api::namespaced(env.client.clone(), env.namespace);

@@ -1,4 +1,4 @@
-//! Who may use a Secret as a list, and where the passwords of a list may go.
+//! Tests who may use a Secret as a pool's list of proxies, and that the passwords of a list go only to their own proxies.
 
 use crawl_api::conditions as c;
 use crawl_api::proxy::Proxy;
@@ -12,6 +12,7 @@ use crate::support::{
     Environment, create, patch, reason, start_cluster, try_kubectl, wait_for, wait_until,
 };
 
+/// The admission policy that checks whether the author of a pool may read its list.
 const POLICY: &str = "proxy-operator-list-secrets";
 const LABEL: &str = "crawl.example.com/proxy-list=true";
 const ANNOTATION: &str = "crawl.example.com/require-list-label";
@@ -103,20 +104,13 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
     let not_permitted = || list_valid(c::REASON_SECRET_REF_NOT_PERMITTED);
     let message = wait_until(&pools, "search", "a missing label", not_permitted()).await;
     assert!(message.contains(LABEL), "{message}");
-    assert_eq!(
-        run(&env, &["get", "proxies", "-o=name"])
-            .unwrap()
-            .lines()
-            .count(),
-        1
-    );
+    // The pool has no member, so the only Proxy is the server itself.
+    let proxies = run(&env, &["get", "proxies", "-o=name"]).unwrap();
+    assert_eq!(proxies.lines().count(), 1);
     for value in [json!(null), json!("false")] {
         let change = json!({"metadata": {"annotations": {ANNOTATION: value}}});
-        assert!(
-            patch_as_owner(&env, "search", &change)
-                .unwrap_err()
-                .contains(POLICY)
-        );
+        let refusal = patch_as_owner(&env, "search", &change).unwrap_err();
+        assert!(refusal.contains(POLICY));
     }
     run(&env, &["label", "secret", "search", LABEL]).unwrap();
     wait_until(&pools, "search", "its member", has_ready_members(1)).await;
@@ -130,11 +124,8 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
         json!({"key": "other"}),
     ] {
         let change = json!({"spec": {"external": {"listFrom": {"secretRef": reference}}}});
-        assert!(
-            patch_as_owner(&env, "vendor", &change)
-                .unwrap_err()
-                .contains(POLICY)
-        );
+        let refusal = patch_as_owner(&env, "vendor", &change).unwrap_err();
+        assert!(refusal.contains(POLICY));
     }
 
     // Without the policy, as before an upgrade, nobody has checked the author.
@@ -144,7 +135,8 @@ async fn a_list_is_used_only_if_the_author_of_the_pool_may_read_it_or_it_has_the
     let message = wait_until(&pools, "vendor", "a missing label", not_permitted()).await;
     assert!(message.contains(LABEL), "{message}");
     let kept = env.proxies().get(&member.name_any()).await.unwrap();
-    assert_eq!((kept.uid(), kept.accepts_leases()), (member.uid(), Ok(())));
+    assert_eq!(kept.uid(), member.uid());
+    assert_eq!(kept.accepts_leases(), Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

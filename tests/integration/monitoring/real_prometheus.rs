@@ -1,4 +1,5 @@
-//! Debian's Prometheus scrapes both servers and evaluates the alerts, while the incidents of the manual happen.
+//! Tests the alerts, the Grafana dashboard and the runbook with Debian's Prometheus, which scrapes both servers while the
+//! incidents of docs/operate/runbook.md happen.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -32,6 +33,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
+    /// Starts a Prometheus that scrapes these two addresses.
     fn start(env: &Environment, [first, second]: [String; 2]) -> Self {
         let job = |name: &str, target: String| json!({"job_name": name, "honor_labels": true, "static_configs": [{"targets": [target]}]});
         let name = format!("{}-prometheus", env.namespace);
@@ -86,6 +88,7 @@ fn lease_log(env: &Environment) -> String {
     file.to_str().unwrap().to_owned()
 }
 
+/// The address at which lease-apiserver serves its metrics, from its log.
 fn lease_admin(env: &Environment) -> String {
     let log = std::fs::read_to_string(lease_log(env)).unwrap();
     let admin = Regex::new(r"and /metrics address=(\S+)").unwrap();
@@ -285,14 +288,16 @@ fn ban(lease: &str) -> String {
     format!("kubectl px lease report {lease} -n NAMESPACE --result Banned --then Release")
 }
 
-/// The lease `a` ends, and `b` stays open.
+/// Tests the runbook's script that finds in the server's log which lease had an exit at a given time. The lease `a` ends
+/// here, and `b` stays open.
 async fn an_abuse_report_is_answered(env: &Environment, manual: &mut Commands) {
     let leases: Api<ProxyLease> = Api::namespaced(env.client.clone(), NAMESPACE);
     let ended = leases.get("a").await.unwrap().status.unwrap();
     let open = leases.get("b").await.unwrap().status.unwrap();
     run(env, &ban("a")).await;
 
-    // The server logs that it cannot read this owner.
+    // A crawler must not be able to forge a line of that log. This one hides it in the name of an owner, which the server
+    // logs because it cannot read it.
     let forged = json!({
         "message": "binding ended", "namespace": NAMESPACE, "lease": "forged", "exit_ip": ended.exit_ip,
         "start": "2000-01-01T00:00:00Z", "end": "2999-01-01T00:00:00Z",
@@ -357,6 +362,7 @@ async fn the_alerts_use_series_that_exist(prometheus: &Prometheus) {
         labels.extend(["__name__", "job", "instance"].map(String::from));
         assert_eq!(labels, real, "{name}");
     }
+    // This finds words with at least two underscores that are neither a label's value nor a function, with the next character.
     let metric = Regex::new(r"\b[a-z]+(_[a-z]+){2,}\b[^\x22(]").unwrap();
     for rule in rules() {
         for used in metric.find_iter(rule["expr"].as_str().unwrap()) {
