@@ -1,5 +1,8 @@
 //! Tests that all providers keep the contract of the trait `Provider`. Real providers run against
 //! fake clouds.
+//!
+//! The tests are generic functions in `suite`. Each provider has a *fixture*, which starts its cloud
+//! and injects faults. The macros below create one test for each pair of function and fixture.
 
 mod digitalocean;
 mod earlier_trait;
@@ -28,6 +31,7 @@ macro_rules! contract {
     };
 }
 
+/// Creates the tests that every provider must pass.
 macro_rules! contracts {
     ($($module:ident, $fixture:path);+ $(;)?) => {
         $(
@@ -63,6 +67,7 @@ contracts! {
     contract_ec2, crate::provider_contract::ec2::Ec2Fixture;
 }
 
+/// Creates the tests that need a fake cloud, because they run its scripts.
 macro_rules! fake_contracts {
     ($($module:ident, $fixture:path);+ $(;)?) => {
         $(
@@ -88,7 +93,7 @@ fake_contracts! {
     contract_fake_ec2, crate::provider_contract::ec2::Ec2Fixture;
 }
 
-/// For the fixtures with `IDEMPOTENT_CREATE`.
+/// Creates the tests for clouds that recognise a repeated create, whose fixtures have `IDEMPOTENT_CREATE`.
 macro_rules! idempotent_contracts {
     ($($module:ident, $fixture:path);+ $(;)?) => {
         $(

@@ -167,20 +167,18 @@ async fn probe_and_use(server: ProxyServer, scheme: Scheme, setup: Setup<'_>) {
     let exit_ip = setup.exit_ip.unwrap().to_string();
     let verdict = harness.first_verdict(&endpoint, Some(right_password)).await;
     assert_eq!(
-        (verdict.healthy, verdict.exit_ip.as_deref()),
-        (Some(true), Some(exit_ip.as_str())),
+        verdict.healthy,
+        Some(true),
         "{}\n{}",
         verdict.message,
         server.log()
     );
+    assert_eq!(verdict.exit_ip.as_deref(), Some(exit_ip.as_str()));
     for password in [Some("wrong"), None] {
         let verdict = harness.first_verdict(&endpoint, password).await;
-        assert_eq!(
-            (verdict.healthy, verdict.reason.as_str()),
-            (Some(false), "ProxyAuthFailed"),
-            "password {password:?}: {}",
-            verdict.message
-        );
+        let case = format!("password {password:?}: {}", verdict.message);
+        assert_eq!(verdict.healthy, Some(false), "{case}");
+        assert_eq!(verdict.reason, "ProxyAuthFailed", "{case}");
     }
     let ca = harness.files.path().join("ca.crt");
     assert_eq!(harness.curl(&endpoint, right_password, &ca), exit_ip);

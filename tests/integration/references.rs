@@ -1,4 +1,5 @@
-//! References in Proxies and pools that can name no object. The released CRDs accept them, so conditions have to explain them.
+//! Tests Proxies and pools that refer to another object by an invalid name. The released CRDs accept such names, so a condition
+//! has to explain the mistake. A line break in a name must not begin a new line in any output.
 
 use std::process::Command;
 
@@ -37,10 +38,8 @@ async fn an_invalid_reference_is_named_and_its_text_begins_no_line() {
 
     create_pool("key", json!({"name": "list", "key": "a\nforged"})).await;
     let message = message_of("key", c::LIST_VALID).await;
-    assert!(
-        message.contains(r"a\nforged") && !message.contains('\n'),
-        "{message}"
-    );
+    assert!(message.contains(r"a\nforged"), "{message}");
+    assert!(!message.contains('\n'), "{message}");
     env.wait_for_event(c::REASON_INVALID_REFERENCE, r"a\nforged")
         .await;
     let events: Api<Event> = Api::namespaced(env.client.clone(), env.namespace);
@@ -52,10 +51,8 @@ async fn an_invalid_reference_is_named_and_its_text_begins_no_line() {
         .env("KUBECONFIG", env.cluster.kubeconfig_path())
         .output();
     let doctor = String::from_utf8(doctor.unwrap().stdout).unwrap();
-    assert!(
-        doctor.contains(r"a\nforged") && !doctor.contains("\nforged"),
-        "{doctor}"
-    );
+    assert!(doctor.contains(r"a\nforged"), "{doctor}");
+    assert!(!doctor.contains("\nforged"), "{doctor}");
 
     // In a URL, this name would stand for the Secret `list`.
     create_pool("name", json!({"name": "list?x"})).await;

@@ -1,4 +1,5 @@
-//! Tests that nothing in the lists of `tests/released/` is gone, and runs the programs for crawl-api that are kept there.
+//! Tests that what was released still exists. `tests/released/` has lists of the released flags, metrics, names and fields, and
+//! programs that were written for each release of crawl-api, which run here as modules.
 
 #[rustfmt::skip]
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]
@@ -33,6 +34,7 @@ use crawl_api::lease::{LEASE_GROUP, LEASE_VERSION};
 use crate::support::crawler::python_folder;
 use crate::support::{cluster_with_lease_apiserver, program, repository, wait_for};
 
+/// Compares one of the lists with today's code. `input` is the file or folder from which that is read, if the script needs one.
 fn check(list: &str, input: Option<&Path>) {
     let output = Command::new(python_folder().join("python"))
         .current_dir(repository())

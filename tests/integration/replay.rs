@@ -1,4 +1,6 @@
-//! Runs `proxy-operator replay` on the files of `examples/replay/`, also as docs/scale/replay.md says.
+//! Tests `proxy-operator replay`, which runs an AutoScaler against a recorded load and compares it with a HorizontalPodAutoscaler
+//! (HPA). With `--tune`, it searches better settings for both. The tests use `examples/replay/`, and the commands of
+//! docs/scale/replay.md.
 
 use std::path::Path;
 use std::process::Command;
@@ -30,6 +32,11 @@ const EXAMPLE: [&str; 6] = [
     "load.csv",
 ];
 
+/// The positions of two columns in the table of `--tune`, whose columns are the default HPA, the tuned HPA, the present
+/// AutoScaler and the tuned one.
+const TUNED_HPA: usize = 1;
+const TUNED_AUTOSCALER: usize = 3;
+
 /// The numbers in the row of a table.
 fn row(text: &str, title: &str) -> Vec<f64> {
     let row = text.lines().find_map(|line| line.strip_prefix(title));
@@ -56,8 +63,10 @@ fn run_documented(flag: &str, more: &str) -> (TempDir, String) {
         .iter()
         .position(|(_, text)| text.contains(flag))
         .unwrap();
+    let (_, script) = &blocks[number];
+    let (_, excerpt) = &blocks[number + 1];
     // The page changes into this folder.
-    let command = blocks[number].1.replace("cd examples/replay\n", "");
+    let command = script.replace("cd examples/replay\n", "");
     let dir = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(repository().join("examples/replay")).unwrap() {
         let file = file.unwrap();
@@ -73,7 +82,7 @@ fn run_documented(flag: &str, more: &str) -> (TempDir, String) {
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{command}\n{error}");
     let text = String::from_utf8(output.stdout).unwrap();
-    assert_is_excerpt(&blocks[number + 1].1, &text);
+    assert_is_excerpt(excerpt, &text);
     (dir, text)
 }
 
@@ -109,7 +118,8 @@ fn assert_round_trip(tuned: &str, flags: &[&str]) {
     if let Some(target) = lines.find(|line| line.starts_with("targetPerReplica:")) {
         manifest = manifest.replace("targetPerReplica: \"100\"", target);
         let more = lines.find_map(|line| line.split_once("replay these settings with "));
-        flags.extend(more.unwrap().1.split(' '));
+        let (_, more_flags) = more.unwrap();
+        flags.extend(more_flags.split(' '));
     }
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("tuned.yaml");
@@ -124,7 +134,12 @@ fn assert_round_trip(tuned: &str, flags: &[&str]) {
     ] {
         let printed = row(tuned, title);
         let again = row(&replayed, title);
-        assert_eq!(printed[3..], again[..1], "{tuned}\n{replayed}");
+        // In a table without `--tune`, the AutoScaler is the first column.
+        assert_eq!(
+            printed[TUNED_AUTOSCALER..],
+            again[..1],
+            "{tuned}\n{replayed}"
+        );
     }
 }
 
@@ -145,7 +160,8 @@ fn both_sides_are_tuned_and_the_printed_settings_replay_to_the_printed_figures()
     let [default_hpa, tuned_hpa, _present, tuned] = row(&text, "Together")[..] else {
         panic!("{text}");
     };
-    assert!(tuned < default_hpa && tuned_hpa < default_hpa, "{text}");
+    assert!(tuned < default_hpa, "{text}");
+    assert!(tuned_hpa < default_hpa, "{text}");
     assert!(text.contains("stabilizationWindowSeconds"), "{text}");
     assert_round_trip(&text, &["--trace", "load.csv"]);
 }
@@ -157,7 +173,8 @@ fn a_raised_target_replays_to_the_printed_figures() {
     let load = write_load(&dir, 480, |minute| if minute % 8 == 0 { 3000 } else { 900 });
     let flags = ["--trace", &load, "--ready-after", "2m"];
     let (ok, text) = replay(&[&flags[..], &["--autoscaler", "autoscaler.yaml", "--tune"]].concat());
-    assert!(ok && text.contains("Also raise the targets"), "{text}");
+    assert!(ok, "{text}");
+    assert!(text.contains("Also raise the targets"), "{text}");
     assert!(!text.contains("coarse"), "{text}");
     assert_round_trip(&text, &flags);
 }
@@ -166,13 +183,21 @@ fn a_raised_target_replays_to_the_printed_figures() {
 #[ignore = "group: slow"]
 fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figures() {
     let dir = tempfile::tempdir().unwrap();
-    let job = |minute| u32::from(minute % 1440 / 60 % 5 == 2) * 1500;
+    // A job runs for an hour at 2:00, and then every five hours of each day.
+    let job = |minute: u32| -> u32 {
+        let hour_of_day = minute / 60 % 24;
+        if hour_of_day % 5 == 2 { 1500 } else { 0 }
+    };
     let load = write_load(&dir, 6 * 1440, |minute| 450 + job(minute));
     let flags = ["--trace", &load, "--ready-after", "5m"];
     let (ok, text) = replay(&[&flags[..], &["--autoscaler", "autoscaler.yaml", "--tune"]].concat());
-    assert!(ok && text.contains("lookAheadSeconds: 330"), "{text}");
+    assert!(ok, "{text}");
+    assert!(text.contains("lookAheadSeconds: 330"), "{text}");
     let missing = row(&text, "Together");
-    assert!(missing[3] < missing[1] / 2.0, "{text}");
+    assert!(
+        missing[TUNED_AUTOSCALER] < missing[TUNED_HPA] / 2.0,
+        "{text}"
+    );
     assert_round_trip(&text, &flags);
 }
 
@@ -180,7 +205,7 @@ fn a_forecast_beats_the_tuned_hpa_on_daily_jobs_and_replays_to_the_printed_figur
 fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
     let dir = tempfile::tempdir().unwrap();
     // For this load, a window of 60 s would be the best.
-    let peak = |minute: u32| minute.min(20) * 100 * u32::from(minute < 30);
+    let peak = |minute: u32| if minute < 30 { minute.min(20) * 100 } else { 0 };
     let load = write_load(&dir, 240, |minute| 300 + peak(minute % 60));
     let example = repository().join("examples/replay/metric-profile.yaml");
     let example = std::fs::read_to_string(example).unwrap();
@@ -203,7 +228,8 @@ fn no_tuned_window_is_shorter_than_the_range_of_the_query() {
             row(&text, "  scaleDownStabilizationSeconds:"),
             row(hpa, "    stabilizationWindowSeconds:"),
         ];
-        assert!(ok && windows.iter().all(|row| row[0] >= 150.0), "{text}");
+        assert!(ok, "{text}");
+        assert!(windows.iter().all(|row| row[0] >= 150.0), "{text}");
     }
 }
 
@@ -222,7 +248,8 @@ fn nothing_is_recommended_for_load_that_is_short_or_constant() {
             &load,
             "--tune",
         ]);
-        assert!(ok == succeeds && text.contains(message), "{text}");
+        assert_eq!(ok, succeeds, "{text}");
+        assert!(text.contains(message), "{text}");
         assert!(!text.contains("To use the tuned settings"), "{text}");
     }
 }
@@ -239,8 +266,10 @@ fn late_metrics_cost_both_sides_capacity() {
     let at_once = missing(&["--scrape-interval", "0s", "--rate-window", "0s"]);
     let usual = missing(&[]);
     let late = missing(&["--scrape-interval", "1m", "--rate-window", "5m"]);
+    // The first two columns are the AutoScaler and the HPA.
     for side in 0..2 {
-        assert!(at_once[side] < usual[side] && usual[side] < late[side]);
+        assert!(at_once[side] < usual[side]);
+        assert!(usual[side] < late[side]);
     }
 }
 
@@ -256,7 +285,8 @@ fn flags_that_make_no_sense_are_refused() {
     ] {
         let flags: Vec<_> = EXAMPLE.into_iter().chain(flags.split(' ')).collect();
         let (ok, text) = replay(&flags);
-        assert!(!ok && text.contains(message), "{flags:?}: {text}");
+        assert!(!ok, "{flags:?}: {text}");
+        assert!(text.contains(message), "{flags:?}: {text}");
     }
 }
 
@@ -315,6 +345,7 @@ fn errors_name_the_file_and_the_remedy() {
         ),
     ] {
         let (ok, text) = replay(&args);
-        assert!(!ok && text.contains(message), "{args:?}: {text}");
+        assert!(!ok, "{args:?}: {text}");
+        assert!(text.contains(message), "{args:?}: {text}");
     }
 }

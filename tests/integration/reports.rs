@@ -1,4 +1,4 @@
-//! Tests that reports of clients keep a proxy healthy.
+//! Tests that a proxy stays healthy although its probes fail, for as long as a crawler reports successful requests through it.
 
 use std::time::Duration;
 

@@ -33,6 +33,7 @@ fn with_password() -> ProxySpec {
     spec
 }
 
+/// Starts an operator that deletes orphaned instances within seconds.
 fn start_operator(env: &Environment, flags: &[&str]) -> Operator {
     let collect = [
         "--no-leader-elect",
@@ -135,10 +136,11 @@ async fn wait_for_fleet(env: &Environment) -> BTreeSet<String> {
         for proxy in &proxies {
             let accepted = proxy.status.as_ref()?.credentials_secret.as_ref()?;
             let secret = secrets(env).get(&accepted.name).await.ok()?;
-            let works = secret.owner_references().first()?.uid == proxy.uid()?
-                && secret.resource_version()? == accepted.resource_version
-                && (!proxy.is_managed() || ready(Some(proxy)).is_some());
-            if !works {
+            let owns_secret = secret.owner_references().first()?.uid == proxy.uid()?;
+            let has_present_password = secret.resource_version()? == accepted.resource_version;
+            // Nothing listens at the endpoints of the list, so only managed proxies become ready.
+            let is_starting = proxy.is_managed() && ready(Some(proxy)).is_none();
+            if !owns_secret || !has_present_password || is_starting {
                 return None;
             }
         }
@@ -250,7 +252,7 @@ async fn only_generated_secrets_are_marked_and_their_instances_stay() {
 
     let before = env.create_ready_proxy("p", with_password()).await;
     let generated = secrets.get("p-proxy-auth").await.unwrap();
-    // As 0.1.0 wrote it, and as `kubectl replace` from a backup leaves it.
+    // Release 0.1.0 wrote the Secret without the annotation, and `kubectl replace` from a backup leaves it without an owner.
     for field in ["annotations", "ownerReferences"] {
         patch(&secrets, "p-proxy-auth", json!({"metadata": {field: null}})).await;
         let marked = wait_until(&secrets, "p-proxy-auth", field, |secret| {

@@ -64,7 +64,7 @@ async fn change_secret(env: &Environment, name: &str, key: &str, value: &str) {
     patch(&secrets(env), name, json!({"stringData": {key: value}})).await;
 }
 
-/// The mock cloud does not run a cloud-init. Its next instances behave as if theirs had failed.
+/// Makes the next instances behave as if their cloud-init had failed. The mock cloud does not really run it.
 async fn break_new_instances(env: &Environment) {
     let behaviour = Behaviour::RejectAuth;
     let client = &env.cloud.client;
@@ -86,8 +86,8 @@ async fn wait_for_halt(env: &Environment, old: &[Proxy]) {
     wait_until(&env.pools(), "eu", "the halt", |pool| {
         let status = pool?.status.as_ref()?;
         let reason = &c::find(&status.conditions, c::PROGRESSING)?.reason;
-        let counts = (status.replicas, status.updated_replicas);
-        (reason == c::REASON_ROLLOUT_HALTED && counts == (4, 1)).then_some(())
+        let has_one_new_member = status.replicas == 4 && status.updated_replicas == 1;
+        (reason == c::REASON_ROLLOUT_HALTED && has_one_new_member).then_some(())
     })
     .await;
 }

@@ -1,4 +1,5 @@
-//! Pools whose instances have an address long before their proxies listen, and stay visible after a delete.
+//! Tests that a pool raises no alarm while its instances boot slowly: they have an address long before their proxies listen, and
+//! stay visible after a delete.
 
 use std::time::Duration;
 
@@ -27,13 +28,14 @@ use crate::support::{
 const REAL_DELAYS: [u64; 3] = [45, 200, 450];
 const SHORT_DELAYS: [u64; 3] = [2, 4, 8];
 
+/// An operator with the pool `eu`, whose three instances are booting.
 struct Boot {
     env: Environment,
     operator: Operator,
 }
 
 impl Boot {
-    /// Starts an operator and creates the pool. With the real delays, all their times are the defaults.
+    /// Starts an operator and creates the pool. With the real delays, both keep their default intervals.
     async fn start(mut env: Environment, mut account: Value, delays: [u64; 3]) -> Self {
         let mut check = json!({});
         if delays == REAL_DELAYS {
@@ -41,7 +43,8 @@ impl Boot {
             env.set_flag("--deletion-poll", "5s");
             env.set_flag("--drift-poll", "60s");
         } else {
-            // One ordinary probe would condemn a proxy, and the test would not see the next one.
+            // With these settings, the test passes only if the operator treats a booting proxy specially: one counted failure
+            // would make it unhealthy, and the next regular probe comes a day later.
             check = json!({"failureThreshold": 1, "intervalSeconds": 86_400});
             if account["type"] == "ec2" || account["type"] == "digitalocean" {
                 account = without_limits(account, 1);
@@ -135,6 +138,7 @@ async fn boot_on_fake(cloud: &'static str, delays: [u64; 3]) {
     let namespace = format!("boot-{cloud}-{}", delays[0]).leak();
     let env = Environment::on(cluster_with_lease_apiserver().await, namespace).await;
     let fake = FakeCloud::start(cloud, &["--proxy-port", "3128"]).await;
+    // The instances after the first three, which the rolling update creates, listen after two seconds.
     let listen: Vec<_> = delays.iter().chain(&[2]).map(|it| it * 1000).collect();
     let settings = json!({"listenMilliseconds": listen, "stopMilliseconds": delays[0] * 500});
     fake.apply(json!({"settings": settings})).await;

@@ -46,11 +46,11 @@ impl Shell {
     }
 
     /// Repeats a script until it succeeds, because the servers learn of new roles and pools with a delay.
-    async fn succeeds(&self, script: &str) -> String {
+    async fn wait_for_success(&self, script: &str) -> String {
         wait_for(script, async || self.run(script).ok()).await
     }
 
-    async fn is_refused(&self, script: &str, reason: &str) {
+    async fn wait_for_refusal(&self, script: &str, reason: &str) {
         let check = async || self.run(script).err().filter(|text| text.contains(reason));
         wait_for(script, check).await;
     }
@@ -103,7 +103,7 @@ async fn follow_the_page(namespaces: Namespaces, until: Until) {
     let mut page = Commands::of(&["docs/leases/rbac.md"]);
     admin.run(&page.take("kubectl create namespace")).unwrap();
     admin.run(&page.take("kubectl apply")).unwrap();
-    let trial = admin.succeeds(&page.take("crawler=")).await;
+    let trial = admin.wait_for_success(&page.take("crawler=")).await;
     let removal = page.take("kubectl delete rolebinding");
     let wait_for_the_end = page.take("holder=");
     page.assert_empty();
@@ -116,7 +116,7 @@ async fn follow_the_page(namespaces: Namespaces, until: Until) {
     let team = shell(kubeconfig.await.unwrap());
     let lease =
         "kubectl create lease mine -n shop-team --pool fleet/eu --site shop.example.com --ttl 1h";
-    team.succeeds(lease).await;
+    team.wait_for_success(lease).await;
     let listed = team
         .run("kubectl px lease list -n shop-team --site www.example.com")
         .unwrap();
@@ -132,27 +132,31 @@ async fn follow_the_page(namespaces: Namespaces, until: Until) {
         ("px why --pool fleet/us", "is not open to namespace"),
     ] {
         let script = format!("kubectl {command} -n shop-team");
-        team.is_refused(&script, reason).await;
+        team.wait_for_refusal(&script, reason).await;
     }
     let inside = "kubectl create lease -n fleet --pool eu";
-    team.is_refused(inside, "Forbidden").await;
+    team.wait_for_refusal(inside, "Forbidden").await;
 
     // What RBAC cannot limit: a crawler in the namespace of the pools, and a pool that allows the namespace.
     let own = "kubectl create lease -n fleet --pool us --dry-run=server";
-    shell(insider.kubeconfig.clone()).succeeds(own).await;
+    shell(insider.kubeconfig.clone())
+        .wait_for_success(own)
+        .await;
     let allow = r#"{"spec": {"allowedNamespaces": {"names": ["shop-team"]}}}"#;
     let allow = format!("kubectl patch proxypool us -n fleet --type=merge -p '{allow}'");
     admin.run(&allow).unwrap();
-    team.succeeds("kubectl create lease -n shop-team --pool fleet/us --dry-run=server")
+    team.wait_for_success("kubectl create lease -n shop-team --pool fleet/us --dry-run=server")
         .await;
 
     // Without the binding there are no new leases, and an existing one gets nothing more.
     admin.run(&removal).unwrap();
     let another = "kubectl create lease -n shop-team --pool fleet/eu --dry-run=server";
-    team.is_refused(another, "is not open to namespace").await;
+    team.wait_for_refusal(another, "is not open to namespace")
+        .await;
     for command in ["renew", "rotate"] {
         let script = format!("kubectl px lease {command} mine -n shop-team");
-        team.is_refused(&script, "is not open to namespace").await;
+        team.wait_for_refusal(&script, "is not open to namespace")
+            .await;
     }
     if until == Until::Revoked {
         let listed = admin.run(&wait_for_the_end).unwrap();

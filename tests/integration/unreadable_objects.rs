@@ -15,6 +15,7 @@ use crate::support::{
 };
 
 const NAMESPACE: &str = "odd";
+/// A time that kube-apiserver accepts, and that our type for times cannot hold.
 const TOO_LATE: &str = "9999-12-31T23:59:59Z";
 const SWEEPS: &str = r#"proxy_operator_gc_sweeps_total{result="done"}"#;
 
@@ -73,7 +74,8 @@ fn managed_fields(version: &str, time: &str, fields: &Value) -> Value {
         "fieldsType": "FieldsV1", "fieldsV1": fields}])
 }
 
-/// Creates the objects `late`, `deep` and `bytes` of each watched kind.
+/// Creates three objects of each watched kind with unreadable managedFields: `late` has a time that is too late, `deep` is
+/// nested too deeply, and `bytes` is not UTF-8.
 async fn create_odd_managed_fields(env: &Environment) {
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "none"});
     let ours = "crawl.example.com/v1alpha1";

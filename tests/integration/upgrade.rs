@@ -91,7 +91,7 @@ async fn restore_fleet(env: &Environment, gce: &FakeGce, release: &str) -> Vec<P
     fleet.proxies
 }
 
-/// Returns the providerID and the address.
+/// Creates the instance of a recorded Proxy in the mock cloud. Returns its providerID and its address.
 async fn create_at_mock(
     env: &Environment,
     proxy: &Proxy,
@@ -121,7 +121,8 @@ async fn create_at_mock(
     (format!("mock://{zone}/{id}"), ip.to_string())
 }
 
-/// The same at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0.
+/// Creates an instance at Compute Engine, with the machine type, image and disk that were the defaults of 0.5.0. Returns its
+/// providerID and its address.
 async fn create_at_gce(gce: &FakeGce, name: &str, labels: Labels) -> (String, String) {
     let body = json!({
         "name": name,
@@ -232,7 +233,7 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
     let at_mock = env.cloud.client.created_instances(&Labels::new()).await;
     assert_eq!(at_mock.unwrap().len(), 3);
 
-    // An old member rolls too, even one in a placement whose spec the pool has changed in place.
+    // A changed Secret replaces the members from before the upgrade too, even after the pool has changed their spec in place.
     let change = json!({"spec": {"template": {"spec": {"maxLeases": 7}}}});
     patch(&env.pools(), "shared", change).await;
     let is_shared = |proxy: &Proxy| proxy.pool().unwrap().name == "shared";
@@ -252,5 +253,6 @@ async fn upgrade_from(release: &str, namespace: &'static str) {
         assert_eq!(identity(&now), identity(proxy));
     }
     let at_gce = gce.instances().await;
-    assert_eq!((at_gce.len(), at_gce[0].deleted), (1, None));
+    assert_eq!(at_gce.len(), 1);
+    assert_eq!(at_gce[0].deleted, None);
 }

@@ -25,6 +25,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     spec.placements = serde_json::from_value(json!([{"pricePerHour": "2.5"}])).unwrap();
     create(&env.pools(), &ProxyPool::new("eu", spec)).await;
     let run = |line: &str| kubectl(env.cluster, &words(line));
+    // Posts to a path below a team's leases. Returns whether that has succeeded, and the answer.
     let post = |team: &str, path: &str, body: &Value| {
         let file = env.cluster.dir().join("costs.json");
         std::fs::write(&file, body.to_string()).unwrap();
@@ -42,7 +43,8 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
         ("costs", "closed.example", 0, 8000),
     ] {
         wait_for("a lease", async || {
-            post(team, "", &lease(site)).0.then_some(())
+            let (is_granted, _) = post(team, "", &lease(site));
+            is_granted.then_some(())
         })
         .await;
         let renewal = json!({"spec": {"ok": ok, "bytes": bytes}, "refusals": 8});
@@ -61,6 +63,7 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
         ));
     }
 
+    // Each user sees only the rows that their roles allow.
     let px = program("kubectl-px").await;
     let output = |flags: &str| {
         let mut command = Command::new(&px);
@@ -105,11 +108,11 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
     ] {
         let output = output(flags);
         let is_explained = String::from_utf8_lossy(&output.stderr).contains(message);
-        assert!(
-            !output.status.success() && is_explained,
-            "{flags}: {output:?}"
-        );
+        assert!(!output.status.success(), "{flags}: {output:?}");
+        assert!(is_explained, "{flags}: {output:?}");
     }
+
+    // A note on the standard error shows what the machines cost.
     let notes = |flags: &str| String::from_utf8(output(flags).stderr).unwrap();
     let machines = "The machines of pool costs/eu cost 60.00 a day (2.50 an hour).";
     for flags in [
@@ -160,9 +163,14 @@ async fn a_team_sees_its_own_cost_and_the_owner_sees_that_of_all() {
             "/shop.example/renew",
             &json!({"spec": {"bytes": 2_500_000_000_u64}}),
         );
-        dry_run().1.contains("BudgetSpent").then_some(())
+        let (_, answer) = dry_run();
+        answer.contains("BudgetSpent").then_some(())
     })
     .await;
     set_budget(1_000_000);
-    wait_for("a grant", async || dry_run().0.then_some(())).await;
+    wait_for("a grant", async || {
+        let (is_granted, _) = dry_run();
+        is_granted.then_some(())
+    })
+    .await;
 }

@@ -1,4 +1,5 @@
-//! The fixture for the provider `digitalocean` with the fake DigitalOcean, and tests of this provider only.
+//! Tests the provider `digitalocean` against the fake DigitalOcean. The file begins with the fixture through which the contract
+//! of all providers is tested, and goes on with the tests of this provider only.
 
 use std::sync::Arc;
 
@@ -210,11 +211,8 @@ async fn the_message_of_a_422_decides_its_class() {
         request.placement.machine_type = Some(size.into());
         request.placement.image = Some(image.into());
         let error = fixture.provider.create(&request).await.unwrap_err();
-        assert_eq!(
-            (error.class(), error.exhausted_zone()),
-            (class, zone),
-            "{size} {image}"
-        );
+        assert_eq!(error.class(), class, "{size} {image}");
+        assert_eq!(error.exhausted_zone(), zone, "{size} {image}");
     }
     fixture.finish().await;
 }
@@ -312,7 +310,8 @@ async fn the_documented_scopes_are_enough_and_the_check_names_each_missing_one()
     assert!(!runtime_kit::chain(&error).to_string().contains(TOKEN));
     // The check has changed nothing.
     let created = fixture.fake.created().await;
-    assert_eq!((created.len(), &created[0]["deleted"]), (1, &Value::Null));
+    assert_eq!(created.len(), 1);
+    assert_eq!(created[0]["deleted"], Value::Null);
     assert_eq!(fixture.fake.instance_tags().await.len(), 1);
     fixture.finish().await;
 }

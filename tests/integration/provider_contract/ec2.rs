@@ -1,4 +1,5 @@
-//! The fixture for the provider `ec2` with the fake EC2, and tests of this provider only.
+//! Tests the provider `ec2` against the fake EC2. The file begins with the fixture through which the contract of all providers
+//! is tested, and goes on with the tests of this provider only.
 
 use std::sync::Arc;
 
@@ -44,13 +45,14 @@ impl Ec2Fixture {
         build_entry(entry).await
     }
 
-    /// `event` is `interrupt`, `stop` or `forget`.
+    /// Lets something happen to an instance without the operator. `event` is `interrupt`, `stop` or `forget`.
     async fn cause(&self, event: &str, instance: &Instance) {
         let id = instance.id.rsplit('/').next().unwrap();
         let path = format!("{event}?instance={id}");
         self.fake.call(Method::POST, &path, String::new()).await;
     }
 
+    /// Makes this the only action that the account's policy forbids.
     async fn deny(&self, action: &str) {
         let actions = json!([action]).to_string();
         self.fake.call(Method::PUT, "denied", actions).await;
@@ -66,6 +68,7 @@ fn one_region(group: &str, subnet: &str) -> Value {
     json!({"regions": [{"name": "eu-west-1", "securityGroups": [group], "zones": zones}]})
 }
 
+/// A script with which the next create fails: at once if `kind` is `refuse`, and in its operation if it is `failOperation`.
 fn fail_create(kind: &str, status: u16, code: &str) -> Value {
     let field = if kind == "refuse" { "reason" } else { "code" };
     let fault = json!({"type": kind, "status": status, field: code, "message": "no"});
@@ -151,6 +154,7 @@ async fn every_error_of_a_create_has_its_class() {
     use ErrorClass::{AlreadyExists, Forbidden, Invalid, Quota, RateLimited, Transient};
     let fixture = Ec2Fixture::start().await;
     let no_role = "AuthFailure.ServiceLinkedRoleCreationNotPermitted";
+    // A row has EC2's status and code, the class, whether the error names an exhausted zone, and a part of the remedy.
     let errors = [
         (
             500,
@@ -179,10 +183,15 @@ async fn every_error_of_a_create_has_its_class() {
         let script = fail_create("refuse", status, code);
         fixture.fake.apply(script).await;
         let error = fixture.provider.create(&request("a")).await.unwrap_err();
-        let wanted = (class, names_zone.then_some(ZONES[0]));
-        assert_eq!((error.class(), error.exhausted_zone()), wanted, "{code}");
+        assert_eq!(error.class(), class, "{code}");
+        assert_eq!(
+            error.exhausted_zone(),
+            names_zone.then_some(ZONES[0]),
+            "{code}"
+        );
         let text = runtime_kit::chain(&error).to_string();
-        assert!(text.contains(code) && text.contains(remedy), "{text}");
+        assert!(text.contains(code), "{text}");
+        assert!(text.contains(remedy), "{text}");
     }
     // The provider must not retry; the controllers decide.
     assert_eq!(fixture.count_received_creates().await, errors.len());
@@ -409,7 +418,8 @@ async fn a_region_that_cannot_be_read_is_not_taken_for_empty() {
         .list_all_zones(&cluster_tag())
         .await
         .unwrap();
-    assert_eq!((listing.instances.len(), listing.calls), (1, 2));
+    assert_eq!(listing.instances.len(), 1);
+    assert_eq!(listing.calls, 2);
     assert_eq!(listing.unreadable_zones[0].zone, "us-east-2");
     let error = fixture.provider.list(&request("b").tags).await.unwrap_err();
     assert_eq!(error.class(), ErrorClass::Transient);

@@ -15,6 +15,7 @@ use crate::docs::code_blocks;
 use crate::support::crawler::python_folder;
 use crate::support::{fake_ec2, repository};
 
+/// The actions that the IAM policy in docs/providers/ec2.md allows.
 pub(crate) fn documented_actions() -> Vec<String> {
     let mut blocks = code_blocks("docs/providers/ec2.md").into_iter();
     let (_, text) = blocks.find(|(language, _)| language == "json").unwrap();
@@ -24,7 +25,7 @@ pub(crate) fn documented_actions() -> Vec<String> {
     actions.map(|each| each.as_str().unwrap().into()).collect()
 }
 
-/// The process ends when this is dropped.
+/// The process of moto. It ends when this is dropped.
 pub(crate) struct Moto(Child);
 
 impl Drop for Moto {
@@ -56,6 +57,8 @@ pub(crate) fn run_boto(dir: &Path, url: &str, arguments: &[String]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
+/// The script that starts moto.
+///
 /// moto would give its instances real addresses of AWS, which no test may probe. They get those of the file `addresses` instead.
 const SERVE_WITH_LOOPBACK_ADDRESSES: &str = "
 import itertools, pathlib, moto.server
@@ -154,10 +157,8 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
             .id;
         assert_eq!(provider.warning(&request), None);
         let running = patiently(|| provider.get(&id)).await.unwrap().unwrap();
-        assert_eq!(
-            (&running.name, &running.tags),
-            (&request.name, &request.tags)
-        );
+        assert_eq!(running.name, request.name);
+        assert_eq!(running.tags, request.tags);
         assert_eq!(running.ip.as_deref(), Some("127.8.0.1"));
         let listed = patiently(|| provider.list(&request.tags)).await.unwrap();
         assert!(listed.contains(&running), "{listed:?}");
@@ -176,6 +177,7 @@ async fn moto_accepts_the_requests_and_the_provider_reads_its_responses() {
     let seen = with_boto(&[]);
     let plain = request("a").cloud_init;
     let unusual = spot.cloud_init;
+    // Each instance has its image, type, zone, lifecycle, user data and state.
     let wanted = json!({
         "a": ["ami-000000a1", "t4g.nano", "eu-west-1a", null, plain, "running"],
         "b": ["ami-000000a2", "t3.nano", "us-east-2b", "spot", unusual, "running"],

@@ -1,4 +1,5 @@
-//! The fixture for the provider `gcp` with the fake Compute Engine, and tests of this provider only.
+//! Tests the provider `gcp` against the fake Compute Engine. The file begins with the fixture through which the contract of all
+//! providers is tested, and goes on with the tests of this provider only.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -242,10 +243,8 @@ async fn a_revoked_key_is_reported_and_a_new_one_is_used_at_once() {
     fixture.fake.accept_keys(&["key-2"]).await;
     for _ in 0..2 {
         let error = fixture.provider.check().await.unwrap_err();
-        assert_eq!(
-            (error.class(), error.reason()),
-            (ErrorClass::Unauthenticated, "CredentialsRejected")
-        );
+        assert_eq!(error.class(), ErrorClass::Unauthenticated);
+        assert_eq!(error.reason(), "CredentialsRejected");
     }
     // Replace the file by a rename, as a mounted Secret does.
     let fresh = fixture.dir.path().join("fresh.json");

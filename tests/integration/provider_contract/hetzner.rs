@@ -1,5 +1,6 @@
-//! The fixture for the provider `hetzner` with the fake Hetzner Cloud, and tests of this provider
-//! only.
+//! Tests the provider `hetzner` against the fake Hetzner Cloud. The file begins with the fixture
+//! through which the contract of all providers is tested, and goes on with the tests of this
+//! provider only.
 
 use std::error::Error as _;
 use std::io::{Read, Write};
@@ -203,10 +204,8 @@ async fn unsupported_fields_are_refused_without_a_call() {
     let mut spot = request("a");
     spot.placement.spot = true;
     let error = fixture.provider.create(&spot).await.unwrap_err();
-    assert_eq!(
-        (error.class(), error.reason()),
-        (ErrorClass::Invalid, "InvalidSpec")
-    );
+    assert_eq!(error.class(), ErrorClass::Invalid);
+    assert_eq!(error.reason(), "InvalidSpec");
     assert!(error.to_string().contains("placement.spot"), "{error}");
     assert_eq!(fixture.fake.calls("create_server").await, 0);
     // Only the cloud can validate the server type.
@@ -273,10 +272,8 @@ async fn the_error_for_a_protected_server_names_the_remedy() {
     let id = fixture.create("a").await.id;
     fixture.fake.run_script("protected").await;
     let error = fixture.provider.delete(&id).await.unwrap_err();
-    assert_eq!(
-        (error.class(), error.reason()),
-        (ErrorClass::Forbidden, "Forbidden")
-    );
+    assert_eq!(error.class(), ErrorClass::Forbidden);
+    assert_eq!(error.reason(), "Forbidden");
     assert!(error.to_string().contains("delete protection"), "{error}");
     fixture.finish().await;
 }
@@ -372,8 +369,8 @@ async fn a_revoked_token_is_reported_and_a_new_one_is_used_at_once() {
     fixture.fake.accept_tokens(tokens).await;
     for _ in 0..2 {
         let error = fixture.provider.check().await.unwrap_err();
-        let found = (error.class(), error.reason());
-        assert_eq!(found, (ErrorClass::Unauthenticated, "CredentialsRejected"));
+        assert_eq!(error.class(), ErrorClass::Unauthenticated);
+        assert_eq!(error.reason(), "CredentialsRejected");
         let text = runtime_kit::chain(&error).to_string();
         assert!(!text.contains("token-1"), "{text}");
     }

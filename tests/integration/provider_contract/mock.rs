@@ -1,4 +1,4 @@
-//! The fixture for the provider `mock` with mock-cloud.
+//! The fixture through which the contract of all providers is tested for the provider `mock`. It runs mock-cloud in this process.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

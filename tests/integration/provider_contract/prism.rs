@@ -28,7 +28,7 @@ impl Drop for Prism {
     }
 }
 
-/// Returns also the URL.
+/// Starts Prism, and returns its process and its URL.
 async fn start_prism(log: &Path) -> (Prism, String) {
     // This comes first, because the script would only say that it does not find npm.
     let mut node = Software::Node.command();

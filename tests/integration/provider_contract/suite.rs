@@ -1,4 +1,8 @@
-//! The tests of the contract. They call the cloud only through the trait `Provider`.
+//! The tests that every provider must pass, and the traits of the fixtures that run them. They call the cloud only through the
+//! trait `Provider`.
+//!
+//! An *operation* is the work that a cloud does after it has accepted a create, and which may still fail. A *script* tells a
+//! fake cloud which faults and delays it has.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -35,6 +39,7 @@ pub(crate) enum InjectedFault {
     Read(RefusedCall),
 }
 
+/// Why a cloud refuses a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RefusedCall {
     Invalid,
@@ -288,10 +293,8 @@ pub(crate) async fn a_foreign_instance_with_the_same_name_is_never_adopted<S: Fi
             continue;
         }
         let error = created.unwrap_err();
-        assert_eq!(
-            (error.class(), error.reason()),
-            (ErrorClass::Conflict, "NameTaken")
-        );
+        assert_eq!(error.class(), ErrorClass::Conflict);
+        assert_eq!(error.reason(), "NameTaken");
         assert!(
             error.to_string().contains("not created for this Proxy"),
             "{error}"
@@ -420,14 +423,9 @@ pub(crate) async fn a_quota_error_of_a_create_names_the_zone<S: Fixture>(fixture
     let [_, zone] = S::ZONES;
     fixture.inject(InjectedFault::QuotaAtOnce).await;
     let error = provider.create(&request_in("a", zone)).await.unwrap_err();
-    assert_eq!(
-        (error.class(), error.reason(), error.exhausted_zone()),
-        (
-            ErrorClass::Quota,
-            "QuotaExceeded",
-            S::QUOTA_NAMES_ZONE.then_some(zone)
-        )
-    );
+    assert_eq!(error.class(), ErrorClass::Quota);
+    assert_eq!(error.reason(), "QuotaExceeded");
+    assert_eq!(error.exhausted_zone(), S::QUOTA_NAMES_ZONE.then_some(zone));
     assert_eq!(stock::find_remedy(&error.to_string()), None);
     provider.create(&request_in("a", zone)).await.unwrap();
     assert_eq!(fixture.count_created().await, 1);
@@ -471,11 +469,8 @@ pub(crate) async fn every_error_has_its_class_and_source<S: Fixture>(fixture: &S
         };
         fixture.inject(InjectedFault::Read(refusal)).await;
         let error = provider.get(&id).await.unwrap_err();
-        assert_eq!(
-            (error.class(), error.reason()),
-            (class, reason),
-            "{refusal:?}"
-        );
+        assert_eq!(error.class(), class, "{refusal:?}");
+        assert_eq!(error.reason(), reason, "{refusal:?}");
         assert!(error.source().is_some(), "{refusal:?}: {error}");
     }
 }
@@ -610,10 +605,12 @@ pub(crate) async fn the_instance_of_a_lost_reply_is_found_although_reads_lag<F: 
     let restarted = fixture.build_provider().await;
     assert_eq!(restarted.list(&request.tags).await.unwrap(), []);
     assert!(F::UNIQUE_NAMES || !restarted.consistency_delay().is_zero());
-    if F::IDEMPOTENT_CREATE
-        && let Err(error) = restarted.create(&request).await
-    {
-        assert_eq!(error.class(), ErrorClass::Transient);
+    if F::IDEMPOTENT_CREATE {
+        // The repeated create may fail while the instance is hidden, but it must not create another.
+        let repeated = restarted.create(&request).await;
+        if let Err(error) = repeated {
+            assert_eq!(error.class(), ErrorClass::Transient);
+        }
     }
     fixture.fake().apply(json!({"settings": {}})).await;
     let found = restarted.list(&request.tags).await.unwrap();

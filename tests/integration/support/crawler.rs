@@ -1,4 +1,4 @@
-//! A pool of proxies, and a pod that may lease them.
+//! Sets up what the examples in the docs assume: a pool of proxies, and a crawler's pod that may lease them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,6 +19,7 @@ pub(crate) struct Crawler {
     pub(crate) account: PathBuf,
     /// Folders of kubectl, its plugins, and Python with hack/setup/requirements.txt.
     pub(crate) programs: Vec<PathBuf>,
+    /// A URL to request through a proxy. It answers with the address that it sees.
     pub(crate) target: String,
     pub(crate) target_ca: PathBuf,
 }
@@ -87,6 +88,7 @@ async fn create_account_folder(env: &Environment) -> PathBuf {
     folder
 }
 
+/// The folder with the programs of the tests' Python environment.
 pub(crate) fn python_folder() -> PathBuf {
     let output = Command::new(repository().join("hack/setup/python.sh"))
         .output()

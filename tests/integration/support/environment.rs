@@ -1,4 +1,5 @@
-//! The processes of an operator test: the operator, its cloud and an echo target.
+//! The processes of an operator test: the operator, its mock cloud, and an *echo target*, which is the server that probes
+//! request. It answers with the address that it sees.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -208,7 +209,7 @@ impl Environment {
         self.allow_secrets_for("proxy-operator");
     }
 
-    /// The same for lease-apiserver.
+    /// Lets lease-apiserver read Secrets in the namespace.
     pub(crate) fn allow_secrets_for_leases(&self) {
         self.allow_secrets_for("lease-apiserver");
     }
@@ -278,7 +279,7 @@ impl Operator {
         (code, String::from_utf8_lossy(&body).into_owned())
     }
 
-    /// `metric` has all labels, as in the text format. Returns 0 if there is no such metric.
+    /// Reads a metric of the operator. `metric` has all labels, as in the text format. Returns 0 if there is no such metric.
     pub(crate) async fn metric(&self, metric: &str) -> f64 {
         let (_, text) = self.get("/metrics").await;
         let value = text.lines().find_map(|line| line.strip_prefix(metric));

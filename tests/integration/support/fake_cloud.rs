@@ -36,7 +36,7 @@ pub(crate) fn without_limits(mut account: Value, delay_seconds: u64) -> Value {
     account
 }
 
-/// The process ends when this is dropped.
+/// The process of a fake cloud. It ends when this is dropped.
 pub(crate) struct FakeCloud {
     process: Child,
     cloud: &'static str,
@@ -52,6 +52,7 @@ impl Drop for FakeCloud {
 
 impl FakeCloud {
     pub(crate) async fn start(cloud: &'static str, flags: &[&str]) -> Self {
+        // The program fake-hetzner also plays the clouds that have no program of their own.
         let (name, selection) = match cloud {
             "gce" | "hetzner" => (cloud, None),
             _ => ("hetzner", Some(format!("--cloud={cloud}"))),
@@ -110,6 +111,7 @@ impl FakeCloud {
         self.call(Method::PUT, "script", text).await;
     }
 
+    /// Applies a script, which sets the cloud's faults and delays.
     pub(crate) async fn apply(&self, script: Value) {
         let script: Script = serde_json::from_value(script).unwrap();
         let text = serde_json::to_string(&script).unwrap();

@@ -1,11 +1,11 @@
-//! The account that the fake EC2 has.
+//! The zones and credentials of the fake EC2, and the provider settings that use them.
 
 use std::path::Path;
 
 use fake_clouds::ec2::{ACCESS_KEY, GROUP, subnet};
 use serde_json::{Value, json};
 
-/// They are in different regions.
+/// Two zones in different regions.
 pub(crate) const ZONES: [&str; 2] = ["eu-west-1a", "us-east-2b"];
 pub(crate) const SECRET_KEY: &str = "a-secret-access-key";
 

@@ -1,5 +1,15 @@
-//! Writes small databases in the MaxMind DB format 2.0.
+//! Writes small GeoIP databases in the MaxMind DB format 2.0. Such a file has a binary search tree over the bits of an address,
+//! a separator, the data that the tree points to, and metadata.
 
+// The format's numbers for the types of fields.
+const STRING: u8 = 2;
+const UINT16: u8 = 5;
+const UINT32: u8 = 6;
+const MAP: u8 = 7;
+const UINT64: u8 = 9;
+const ARRAY: u8 = 11;
+
+/// A field of the data or the metadata.
 pub(crate) enum Value<'a> {
     Text(&'a str),
     Short(u16),
@@ -9,9 +19,10 @@ pub(crate) enum Value<'a> {
     Texts(&'a [&'a str]),
 }
 
+/// Writes the control byte, which has the type and the size of the next field. A type above 7 takes a second byte.
 fn control(kind: u8, size: usize, out: &mut Vec<u8>) {
     let size = u8::try_from(size).unwrap();
-    assert!(size < 29);
+    assert!(size < 29, "a larger size needs more bytes");
     if kind < 8 {
         out.push(kind << 5 | size);
     } else {
@@ -22,30 +33,30 @@ fn control(kind: u8, size: usize, out: &mut Vec<u8>) {
 fn encode(value: &Value<'_>, out: &mut Vec<u8>) {
     match value {
         Value::Text(text) => {
-            control(2, text.len(), out);
+            control(STRING, text.len(), out);
             out.extend(text.as_bytes());
         },
         Value::Short(number) => {
-            control(5, 2, out);
+            control(UINT16, 2, out);
             out.extend(number.to_be_bytes());
         },
         Value::Long(number) => {
-            control(9, 8, out);
+            control(UINT64, 8, out);
             out.extend(number.to_be_bytes());
         },
         Value::Number(number) => {
-            control(6, 4, out);
+            control(UINT32, 4, out);
             out.extend(number.to_be_bytes());
         },
         Value::Map(pairs) => {
-            control(7, pairs.len(), out);
+            control(MAP, pairs.len(), out);
             for (key, value) in *pairs {
                 encode(&Value::Text(key), out);
                 encode(value, out);
             }
         },
         Value::Texts(texts) => {
-            control(11, texts.len(), out);
+            control(ARRAY, texts.len(), out);
             for text in *texts {
                 encode(&Value::Text(text), out);
             }
@@ -61,16 +72,21 @@ pub(crate) fn database(
 ) -> Vec<u8> {
     let bits = u32::from_be_bytes(network);
     let mut out = Vec::new();
+    // Each node has two pointers of three bytes, for the bits 0 and 1. A pointer that equals `nodes` means "no data".
     for depth in 0..nodes {
         let next = if depth + 1 == nodes {
             nodes + 16 // the first record of the data
         } else {
             depth + 1
         };
-        let set = bits >> (31 - depth) & 1 == 1;
-        let pair = if set { [nodes, next] } else { [next, nodes] };
-        for record in pair {
-            out.extend(&record.to_be_bytes()[1..]);
+        let is_bit_set = bits >> (31 - depth) & 1 == 1;
+        let pointers = if is_bit_set {
+            [nodes, next]
+        } else {
+            [next, nodes]
+        };
+        for pointer in pointers {
+            out.extend(&pointer.to_be_bytes()[1..]);
         }
     }
     out.extend([0; 16]);

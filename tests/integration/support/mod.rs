@@ -74,7 +74,8 @@ pub(crate) async fn cluster_with_lease_apiserver() -> &'static Cluster {
         let lease_apiserver = start_lease_apiserver(&cluster).await;
         (cluster, lease_apiserver)
     };
-    &CLUSTER.get_or_init(start).await.0
+    let (cluster, _) = CLUSTER.get_or_init(start).await;
+    cluster
 }
 
 /// A shared control plane without lease-apiserver. ProxyEndpoints are custom resources, and the tests
@@ -262,6 +263,8 @@ async fn start_lease_apiserver(cluster: &Cluster) -> Process {
     start_lease_apiserver_with(cluster, "lease-apiserver", "memory").await
 }
 
+/// Gives lease-apiserver its roles, and starts it.
+///
 /// `name` is that of the process and its log. `store` is the value of `--store`.
 pub(crate) async fn start_lease_apiserver_with(
     cluster: &Cluster,

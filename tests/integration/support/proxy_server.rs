@@ -22,16 +22,17 @@ use super::{isolated_network, repository};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) const DEADLINE: Duration = Duration::from_mins(1);
 
-/// A copy of the configuration from before the test adapted it.
+/// The name of the file that keeps the configuration as it was before the test adapted it.
 const RENDERED: &str = "rendered.conf";
 
 /// The script with which a template loads its firewall.
 pub(crate) const FIREWALL: &str = "/usr/local/sbin/proxy-firewall";
 
-/// Only root may give files away, and only a server that root starts changes its user.
+/// A stand-in for `chown` that does nothing unless the test runs as root. Only root may give files away, and only a server
+/// that root starts changes its user.
 const CHOWN: (&str, &str) = ("chown", r#"[ "$(id -u)" != 0 ] || command -p chown "$@""#);
 
-/// The server stops when this is dropped.
+/// A running proxy server. It stops when this is dropped.
 pub(crate) struct ProxyServer {
     process: Child,
     port: ReservedPort,
@@ -86,7 +87,7 @@ impl ProxyServer {
         self.port.number()
     }
 
-    /// The connection has a read timeout.
+    /// Opens a connection to the server, with a read timeout.
     pub(crate) fn connect(&self) -> std::io::Result<TcpStream> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port()))?;
         stream.set_read_timeout(Some(DEADLINE))?;
@@ -103,6 +104,7 @@ impl ProxyServer {
     }
 }
 
+/// The settings with which a template is rendered and its server is started.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Setup<'a> {
     /// User name and password.
@@ -116,7 +118,7 @@ pub(crate) fn squid(setup: &Setup<'_>) -> ProxyServer {
     start_squid("squid", setup)
 }
 
-/// Requires no credentials.
+/// Starts squid from the template that admits clients by their network, and requires no credentials.
 pub(crate) fn squid_allowlist(setup: &Setup<'_>) -> ProxyServer {
     start_squid("squid-allowlist", setup)
 }
@@ -194,6 +196,8 @@ fn run_shell(script: &str, argument: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Starts dante from its template.
+///
 /// dante uses the system's users. The stubs write them to files in the test's directory, and
 /// nss_wrapper makes dante read these.
 pub(crate) fn dante(setup: &Setup<'_>) -> ProxyServer {
@@ -262,7 +266,7 @@ fn allow_loopback(config: &str) -> String {
         .collect()
 }
 
-/// Debian installs servers in /usr/sbin, which is not on every PATH.
+/// The path of a server's program. Debian installs servers in /usr/sbin, which is not on every PATH.
 fn program(name: &str) -> PathBuf {
     let paths = ["/usr/sbin", "/usr/bin"].map(|directory| Path::new(directory).join(name));
     let found = paths.into_iter().find(|path| path.exists());
