@@ -1,5 +1,10 @@
-//! May this lease use this proxy? [`check`] decides it for the choice, the binding of a waiting lease, the refusal, the
-//! review (`kubectl px why`), the dry run and the demand.
+//! Decides whether a lease may use a proxy. Everything that needs the answer calls [`check`]: the choice of a proxy,
+//! the lease that has waited for one, the message of a denial, `kubectl px why`, a dry run, and the demand for
+//! autoscalers.
+//!
+//! The *candidates* of a lease are the proxies that it chooses from. A *fair share* is the part of a shared pool that
+//! one namespace can count on. A target is *paced* if it has banned most exits, so that new leases for it are spaced
+//! out.
 //!
 //! A new limit is a row in the table of [`crawl_api::lease::denial`] and a line in [`check`].
 
@@ -54,7 +59,8 @@ pub(crate) fn check(lease: &LeaseFacts<'_>, proxy: &ProxyFacts<'_>) -> Result<()
     check_holdback(lease, lease.shares_exit_of(proxy.id))
 }
 
-/// The limits that are the same for all candidates.
+/// Checks the limits that are the same for all candidates. `shares_exit` says that the lease's session already uses
+/// this exit for the target, so that the lease takes no further exit.
 fn check_holdback(lease: &LeaseFacts<'_>, shares_exit: bool) -> Result<(), Reason> {
     let Holdback {
         missing_slots,
@@ -75,15 +81,16 @@ pub(crate) fn limits_leases_per_target(proxy: &ProxyInfo) -> bool {
     !proxy.is_gateway()
 }
 
-/// Narrows a choice: `false` if [`check`] refuses every exit that the session of the lease does not have already.
+/// Whether the lease may get an exit that its session does not have already. If not, a choice need not search at all.
 pub(crate) fn may_take_new_exit(lease: &LeaseFacts<'_>) -> bool {
     lease.exits == AcceptedExits::Any && check_holdback(lease, false).is_ok()
 }
 
-/// Narrows a choice: `false` if [`check`] refuses the proxy as a new exit for all leases of a class.
+/// Whether a proxy is worth ranking for a class of leases. It is `false` if [`check`] would refuse the proxy as a new
+/// exit for all of them.
 ///
-/// Rankings keep the result until the proxy, its pool, or the leases or cooldowns of its exit change. A limit need not
-/// be here; then choices skip the proxies that it excludes one by one.
+/// Rankings keep the result until the proxy, its pool, or the leases or cooldowns of its exit change. A limit may be
+/// left out here, but then each choice skips the proxies that it excludes one by one.
 pub(crate) fn may_serve(class: &LeaseClass, proxy: &ProxyFacts<'_>) -> bool {
     let target = class.target.as_deref();
     let namespace = class.namespace.as_deref().unwrap_or_default();
@@ -126,7 +133,7 @@ pub(crate) enum AcceptedExits {
 pub(crate) struct Holdback {
     /// How many more slots of the pool that it names must become free, so that others get their share.
     pub(crate) missing_slots: usize,
-    /// The same for the exits for its target.
+    /// How many more exits must become free for its target, so that others get their share.
     pub(crate) missing_exits: usize,
     /// When the next lease for its target may be granted, if that is in the future.
     pub(crate) paced_until: Option<Duration>,
@@ -155,17 +162,19 @@ pub(crate) struct LeaseClass {
     pub(crate) host: Option<Arc<str>>,
     /// Registrable domain.
     pub(crate) target: Option<Arc<str>>,
-    /// Namespace of the leases, if an exit may rest for them that does not rest for others.
+    /// Namespace of the leases, if there may be cooldowns that apply only to it.
     pub(crate) namespace: Option<Arc<str>>,
     /// Whether the leases have a session and some members cannot keep its exit.
     pub(crate) has_session: bool,
     /// Whether the leases get the exit that was least recently used for the target, whatever its load and its latency.
     pub(crate) spreads: bool,
-    /// Namespace of the leases, if it may have bad exits for the target.
+    /// Namespace of the leases, if it may have reported bad results of some exits for the target. Those exits rank
+    /// last.
     pub(crate) bad_exits_of: Option<Arc<str>>,
 }
 
 impl LeaseClass {
+    /// This class without the cooldowns that apply only to its namespace.
     pub(crate) fn in_all_namespaces(&self) -> Self {
         Self {
             namespace: None,
@@ -209,6 +218,7 @@ impl ProxyFacts<'_> {
         self.exits.leases(self.exit, target)
     }
 
+    /// How many of the `leases` that the exit has for a target must end before it has room for another.
     fn target_excess(&self, leases: usize) -> usize {
         if !limits_leases_per_target(self.info) {
             return 0;

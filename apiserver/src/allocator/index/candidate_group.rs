@@ -1,4 +1,9 @@
 //! The proxies that a lease can choose from: those of a pool, of a namespace, or with certain labels.
+//!
+//! A group keeps its members with a free slot in a *ranking*, best first. A choice walks the ranking and skips the
+//! members that cannot serve the lease. If it might have to skip many, the *class* of the lease (all leases with the
+//! same target and needs) gets a ranking of its own. A lease *spreads* if it wants the exit that its site has not
+//! seen for longest. The age of a ranking is measured in choices, not in time.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -28,7 +33,8 @@ pub(super) const MAX_SEARCHED: usize = 128;
 const MAX_CLASS_RANKINGS: usize = 64;
 /// The number of choices that must not have used a ranking before it can be replaced.
 const MIN_UNUSED: u64 = 1000;
-/// The same for each member of a large group, so that the time for sorting is a small part of each choice.
+/// The number of choices for each member that must not have used a ranking, if that is more than [`MIN_UNUSED`]. So
+/// the time for sorting a large group is a small part of each choice.
 const UNUSED_PER_MEMBER: u64 = 8;
 
 /// The members of one set of candidates, with their rankings and with sums over all of them.
@@ -48,8 +54,8 @@ pub(super) struct CandidateGroup {
     pub(super) free: RankedProxies,
     /// Cooldowns of the exits of all members, by target.
     pub(super) cooldowns: Counts,
-    /// Number of members that rest for everybody, by target. Those that rest for all targets count only for
-    /// [`ALL_TARGETS`].
+    /// Number of members that are in cooldown for everybody, by target. Those whose cooldown applies to all targets
+    /// count only for [`ALL_TARGETS`].
     pub(super) resting: Counts,
     /// Sessions that remember the exits of all members, by target.
     pub(super) sessions: Counts,
@@ -118,15 +124,15 @@ impl CandidateGroup {
         }
     }
 
-    /// Adds a ranking for a class of leases if it needs one. `now` is the number of choices. If this returns `true`, the
-    /// caller must update the ranks of all members.
+    /// Adds an empty ranking for a class of leases if it needs one. If this returns `true`, the caller must update
+    /// the ranks of all members.
     pub(super) fn add_class_ranking(
         &mut self,
         class: &LeaseClass,
-        now: u64,
+        choice_number: u64,
         limits: &ExitLimits,
     ) -> bool {
-        self.last_used = now;
+        self.last_used = choice_number;
         if !self.may_skip(class, MAX_SKIPPED, limits) || self.free_by_class.contains_key(class) {
             return false;
         }
@@ -144,7 +150,7 @@ impl CandidateGroup {
             self.free_by_class.remove(&unused);
         }
         let ranking = self.free_by_class.entry(class.clone()).or_default();
-        ranking.last_used = now;
+        ranking.last_used = choice_number;
         true
     }
 
@@ -154,19 +160,19 @@ impl CandidateGroup {
         ranking.last_used + choices <= self.last_used
     }
 
-    /// The ranking for a class of leases, or the one for the same leases in all namespaces. The latter also has members that
-    /// rest for this namespace only.
+    /// The ranking for a class of leases, or the one for the same leases in all namespaces. The latter also has
+    /// members that are in cooldown for this namespace only.
     pub(super) fn ranking(&self, class: &LeaseClass) -> Option<&RankedProxies> {
         let own = self.free_by_class.get(class);
         own.or_else(|| self.free_by_class.get(&class.in_all_namespaces()))
     }
 
-    /// A lease is chosen from [`Self::ranking`]. `now` is the number of choices.
-    pub(super) fn mark_used(&mut self, class: &LeaseClass, now: u64) {
-        self.last_used = now;
+    /// Records that a choice has used the ranking that [`Self::ranking`] returns for this class.
+    pub(super) fn mark_used(&mut self, class: &LeaseClass, choice_number: u64) {
+        self.last_used = choice_number;
         for class in [class, &class.in_all_namespaces()] {
             if let Some(ranking) = self.free_by_class.get_mut(class) {
-                ranking.last_used = now;
+                ranking.last_used = choice_number;
                 break;
             }
         }

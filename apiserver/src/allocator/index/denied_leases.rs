@@ -1,4 +1,5 @@
-//! Leases that were denied and are still wanted.
+//! Remembers the leases that were denied a proxy and whose clients are expected to try again. They count as demand
+//! for autoscalers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl DeniedLeases {
             .extend(session.map(|session| (session, id)));
         pool.leases.insert(id, lease);
         if pool.leases.len() > MAX_LEASES {
-            pool.remove_first();
+            pool.remove_soonest_ending();
         }
     }
 
@@ -88,12 +89,13 @@ impl DeniedLeases {
         leases.filter(|it| it.ends_at > now).cloned().collect()
     }
 
+    /// Forgets the denied leases of a pool that nobody wants any more, and returns the others.
     pub(crate) fn of_pool(&mut self, pool: &PoolKey, now: Duration) -> Vec<DeniedLease> {
         let Some(denied) = self.0.get_mut(pool) else {
             return Vec::new();
         };
         while denied.ends.first().is_some_and(|(end, _)| *end <= now) {
-            denied.remove_first();
+            denied.remove_soonest_ending();
         }
         denied.leases.values().cloned().collect()
     }
@@ -109,7 +111,7 @@ impl DeniedLeasesOfPool {
         }
     }
 
-    fn remove_first(&mut self) {
+    fn remove_soonest_ending(&mut self) {
         if let Some((_, id)) = self.ends.pop_first() {
             self.remove(id);
         }
@@ -149,7 +151,8 @@ mod tests {
             leases.add(&pool, id, ending_at(id));
         }
         let kept = leases.0.get(&pool).expect("denied leases");
-        assert_eq!((kept.leases.len(), kept.ends.len()), (5_000, 5_000));
+        assert_eq!(kept.leases.len(), 5_000);
+        assert_eq!(kept.ends.len(), 5_000);
         assert!(!kept.leases.contains_key(&999));
     }
 }

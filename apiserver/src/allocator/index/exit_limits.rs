@@ -1,4 +1,7 @@
 //! The pools, leases, cooldowns and bad results that decide whether a proxy can serve a lease, and how it ranks.
+//!
+//! A *bad* exit is one whose latest result for a site was bad, so it ranks last. A *class* is a set of leases that
+//! the same proxies can serve. Its leases *spread* if they want the exit that their site has not seen for longest.
 
 use std::collections::HashMap;
 
@@ -24,6 +27,7 @@ pub(super) struct ExitLimits {
 }
 
 impl ExitLimits {
+    /// Gathers what the rules need to know of a proxy. Returns `None` if its object is not known.
     pub(super) fn facts<'a>(
         &'a self,
         id: ProxyId,
@@ -48,7 +52,7 @@ impl ExitLimits {
         self.exits.proxies(exit).chain(self.aliases.proxies(exit))
     }
 
-    /// The number of cooldowns that cover a proxy and that `is_counted`, by target.
+    /// Counts, by target, the cooldowns that cover a proxy and for which `is_counted` is true.
     pub(super) fn count_cooldowns(
         &self,
         proxy: &TrackedProxy,

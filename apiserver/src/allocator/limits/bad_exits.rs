@@ -1,7 +1,11 @@
-//! The exits whose latest result for a site was bad. They come last for the leases of the namespace that has reported it.
+//! Remembers the *bad exits* of each site: those whose latest result was a failure, a refusal, slowness or a ban.
+//! They are chosen last, but only for the namespace that reported the result, so a wrong report takes no exit from
+//! anybody.
 //!
-//! So a wrong report takes no exit from anybody. The client decides what is slow, because only it knows its own pages.
-//! Good exits are not ranked by speed, because the quickest ones would get most requests and be banned.
+//! Now and then, one lease gets a bad exit as a *trial*, to find out whether it works again.
+//!
+//! The client decides what is slow, because only it knows its own pages. Good exits are not ranked by speed, because
+//! the quickest ones would get most requests and be banned.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
@@ -105,8 +109,9 @@ impl SiteExits {
         ranges.into_iter().flatten().map(|(exit, _)| exit)
     }
 
-    /// The exits that come first because one after another has failed. If a site bans most of a pool, the untried exits are
-    /// probably banned too, and a crawl that went on to them would take the site for dead.
+    /// The exits that have recently served pages, but only after [`BAD_IN_A_ROW`] bad results in a row. They are then
+    /// chosen first. If a site bans most of a pool, the untried exits are probably banned too, and a crawler that
+    /// went on to them would take the site for dead.
     pub(crate) fn proven_exits(&self) -> Vec<Arc<str>> {
         if self.bad_in_a_row < BAD_IN_A_ROW {
             return Vec::new();
@@ -114,7 +119,8 @@ impl SiteExits {
         self.working.iter().cloned().collect()
     }
 
-    /// Only one trial runs at a time. `has_exit` says whether the lease with a uid still has an exit.
+    /// Whether a lease should try a bad exit now. Only one trial runs at a time, so `has_exit(lease_uid, exit)` is
+    /// asked whether the lease of the last trial still has its exit.
     pub(crate) fn is_trial_due(
         &self,
         now: Duration,
@@ -148,7 +154,7 @@ impl BadExits {
             BadResult::Banned => BAN_MEMORY,
         };
         let end = now + memory;
-        let (kept, end) = match self.get(key) {
+        let (kept_result, end) = match self.get(key) {
             // One ban causes several refusals. The first has stored its end, so the others need no write.
             Some(old) if old.result == BadResult::Banned && end < old.forgotten_at + MEMORY => {
                 (old.result, old.forgotten_at)
@@ -160,8 +166,10 @@ impl BadExits {
                 (result, old.map_or(end, |old| old.forgotten_at.max(end)))
             },
         };
-        let site = self.insert(key, kept, end);
-        site.bad_in_a_row += usize::from(result != BadResult::Slow);
+        let site = self.insert(key, kept_result, end);
+        if result != BadResult::Slow {
+            site.bad_in_a_row += 1;
+        }
         site.working.retain(|exit| *exit != key.exit);
         if site.len() == 1 || site.last_tried == key.exit {
             site.next_trial = now + TRIAL_INTERVAL;
@@ -190,7 +198,7 @@ impl BadExits {
         site
     }
 
-    /// If the exit was on trial, the next trial may begin at once.
+    /// Forgets the bad result of an exit. If the exit was on trial, the next trial may begin at once.
     pub(crate) fn remove(&mut self, key: &ExitKey) {
         let Some(NamespaceExits { sites, by_end }) = self.namespaces.get_mut(&key.namespace) else {
             return;
@@ -233,6 +241,7 @@ impl BadExits {
 
 /// These changes do not affect the ranks of the exits.
 impl BadExits {
+    /// Records that an exit has served a page.
     pub(crate) fn count_page(&mut self, key: &ExitKey) {
         if let Some(site) = self.site_mut(key) {
             site.bad_in_a_row = 0;
@@ -244,6 +253,7 @@ impl BadExits {
         }
     }
 
+    /// Records that a lease has got this bad exit as a trial.
     pub(crate) fn start_trial(&mut self, key: &ExitKey, lease_uid: &str, now: Duration) {
         if let Some(site) = self.site_mut(key) {
             site.last_tried = Arc::clone(&key.exit);

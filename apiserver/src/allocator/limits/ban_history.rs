@@ -1,8 +1,9 @@
-//! How long an exit rests after a ban, by the bans before it.
+//! Decides how long the cooldown of an exit lasts, from the bans and rate limits that it has had before.
 //!
-//! Each ban in a row doubles the time, and each success after the rest undoes one. Many requests are in flight
-//! when a site bans an exit, and all of them may be reported. They count as one ban: a report counts only if its
-//! lease could still use the exit when the last rest had ended.
+//! The *level* of an exit is its number of bans in a row. Each level doubles the cooldown, and each success after the
+//! cooldown takes one level off. Many requests are in flight when a site bans an exit, and all of them may be
+//! reported. They count as one ban: a report counts only if its lease could still use the exit when the last cooldown
+//! had ended.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
@@ -12,9 +13,9 @@ use std::time::Duration;
 use crawl_api::pace::MAX_PAUSE;
 use serde::{Deserialize, Serialize};
 
-/// How long the bans of an exit are remembered after its rest.
+/// How long the bans of an exit are remembered after its cooldown.
 const MEMORY: Duration = Duration::from_hours(24);
-/// The most exits whose bans are remembered. Beyond it, those whose rest ended first are forgotten.
+/// The most exits whose bans are remembered. Beyond it, those whose cooldown ended first are forgotten.
 const MAX_EXITS: usize = 100_000;
 
 /// No cooldown after a ban lasts longer.
@@ -91,11 +92,11 @@ struct Refusals {
 struct Streak {
     /// Refusals in a row; 0 if there was none.
     level: u32,
-    rest_end: Duration,
+    cooldown_end: Duration,
 }
 
 impl BanKind {
-    /// Shortest and longest rest.
+    /// The shortest and the longest cooldown.
     fn limits(self, times: BanTimes) -> (Duration, Duration) {
         match self {
             Self::RateLimited => (Duration::from_mins(1), Duration::from_mins(15)),
@@ -103,9 +104,9 @@ impl BanKind {
         }
     }
 
-    /// How long an exit rests after `level` refusals in a row: half of the time is fixed, and half random, so
+    /// The length of the cooldown after `level` refusals in a row. Half of the time is fixed and half is random, so
     /// that exits that were banned together do not return together. `random` is between 0 and 1.
-    fn rest(self, times: BanTimes, level: u32, random: f64) -> Duration {
+    fn cooldown(self, times: BanTimes, level: u32, random: f64) -> Duration {
         let (min, max) = self.limits(times);
         let longest = min.saturating_mul(2_u32.saturating_pow(level)).min(max);
         let half = longest / 2;
@@ -114,15 +115,15 @@ impl BanKind {
 }
 
 impl Refusals {
-    fn streak(&mut self, refusal: BanKind) -> &mut Streak {
-        match refusal {
+    fn streak(&mut self, kind: BanKind) -> &mut Streak {
+        match kind {
             BanKind::RateLimited => &mut self.rate_limits,
             BanKind::Banned => &mut self.bans,
         }
     }
 
-    fn rest_end(&self) -> Duration {
-        self.rate_limits.rest_end.max(self.bans.rest_end)
+    fn cooldown_end(&self) -> Duration {
+        self.rate_limits.cooldown_end.max(self.bans.cooldown_end)
     }
 }
 
@@ -131,41 +132,41 @@ impl BanHistory {
     pub(crate) fn is_repeated(
         &self,
         key: &HistoryKey,
-        refusal: BanKind,
+        kind: BanKind,
         used_until: Duration,
     ) -> bool {
         let refusals = self.get(key);
         // A ban counts although a rate limit was reported just before it.
-        let rest_end = match refusal {
-            BanKind::RateLimited => refusals.rest_end(),
-            BanKind::Banned => refusals.bans.rest_end,
+        let cooldown_end = match kind {
+            BanKind::RateLimited => refusals.cooldown_end(),
+            BanKind::Banned => refusals.bans.cooldown_end,
         };
-        used_until < rest_end
+        used_until < cooldown_end
     }
 
-    /// Counts a refusal. Returns its level and when the rest ends.
+    /// Counts a refusal. Returns its level and when the cooldown ends.
     pub(crate) fn add(
         &mut self,
         key: HistoryKey,
-        refusal: BanKind,
+        kind: BanKind,
         retry_after: Duration,
         now: Duration,
         random: f64,
     ) -> (u32, Duration) {
         self.forget_old(now);
-        let level = self.get(&key).streak(refusal).level + 1;
-        let rest_end = now + refusal.rest(self.times, level, random).max(retry_after);
-        self.set(key, refusal, level, rest_end);
-        (level, rest_end)
+        let level = self.get(&key).streak(kind).level + 1;
+        let cooldown_end = now + kind.cooldown(self.times, level, random).max(retry_after);
+        self.set(key, kind, level, cooldown_end);
+        (level, cooldown_end)
     }
 
-    /// How long an exit rests after its first ban.
+    /// The length of the cooldown after the first ban of an exit.
     pub(crate) fn first_ban_rest(&self, random: f64) -> Duration {
-        BanKind::Banned.rest(self.times, 1, random)
+        BanKind::Banned.cooldown(self.times, 1, random)
     }
 
     /// Counts a ban that the namespace of the proxy or a trusted one has reported, after [`Self::add`] has counted it for
-    /// everybody. Returns how long the exit would rest if no other namespace had ever reported a ban.
+    /// everybody. Returns how long the cooldown would be if no other namespace had ever reported a ban.
     pub(crate) fn add_owner_ban(&mut self, key: &HistoryKey, random: f64) -> Duration {
         let mut level = 1;
         if let Some(refusals) = self.exits.get_mut(key) {
@@ -173,44 +174,47 @@ impl BanHistory {
             level = refusals.owner_bans;
             self.changed.insert(key.clone());
         }
-        BanKind::Banned.rest(self.times, level, random)
+        BanKind::Banned.cooldown(self.times, level, random)
     }
 
-    /// Extends a rest without counting another refusal. Returns its level.
-    pub(crate) fn extend(&mut self, key: HistoryKey, refusal: BanKind, rest_end: Duration) -> u32 {
-        let level = self.get(&key).streak(refusal).level.max(1);
-        self.set(key, refusal, level, rest_end);
+    /// Extends a cooldown without counting another refusal. Returns its level.
+    pub(crate) fn extend(&mut self, key: HistoryKey, kind: BanKind, cooldown_end: Duration) -> u32 {
+        let level = self.get(&key).streak(kind).level.max(1);
+        self.set(key, kind, level, cooldown_end);
         level
     }
 
-    /// When the last rest ends; zero if there was none.
+    /// When the last cooldown ends; zero if there was none.
     pub(crate) fn rest_end(&self, key: &HistoryKey) -> Duration {
-        self.get(key).rest_end()
+        self.get(key).cooldown_end()
     }
 
     fn get(&self, key: &HistoryKey) -> Refusals {
         self.exits.get(key).copied().unwrap_or_default()
     }
 
-    fn set(&mut self, key: HistoryKey, refusal: BanKind, level: u32, rest_end: Duration) {
+    fn set(&mut self, key: HistoryKey, kind: BanKind, level: u32, cooldown_end: Duration) {
         self.changed.insert(key.clone());
-        self.restore_rest(key, refusal, level, rest_end);
+        self.restore_rest(key, kind, level, cooldown_end);
     }
 
-    /// Adds what a cooldown says.
+    /// Sets the level and the end of the cooldown, as a `ProxyCooldown` object has them.
     pub(crate) fn restore_rest(
         &mut self,
         key: HistoryKey,
-        refusal: BanKind,
+        kind: BanKind,
         level: u32,
-        rest_end: Duration,
+        cooldown_end: Duration,
     ) {
         let mut refusals = self.remove(&key).unwrap_or_default();
-        if refusals.streak(refusal).level != level {
+        if refusals.streak(kind).level != level {
             self.changed.insert(key.clone());
         }
-        *refusals.streak(refusal) = Streak { level, rest_end };
-        refusals.forgotten_at = refusals.rest_end() + MEMORY;
+        *refusals.streak(kind) = Streak {
+            level,
+            cooldown_end,
+        };
+        refusals.forgotten_at = refusals.cooldown_end() + MEMORY;
         self.insert(key, refusals);
     }
 
@@ -229,7 +233,7 @@ impl BanHistory {
         self.insert(key, refusals);
     }
 
-    /// What must be stored, and until when.
+    /// The levels that must be stored, and the time at which they are forgotten.
     pub(crate) fn levels(&self, key: &HistoryKey) -> Option<(BanLevels, Duration)> {
         let refusals = self.exits.get(key)?;
         let levels = BanLevels {
@@ -254,11 +258,11 @@ impl BanHistory {
         self.exits.insert(key, refusals);
     }
 
-    /// A request succeeded. Returns whether that undoes a refusal, which it cannot before the rest has ended.
+    /// Counts a successful request. Returns whether that has lowered a level, which it does only after the cooldown.
     pub(crate) fn add_success(&mut self, key: &HistoryKey, now: Duration) -> bool {
         let mut is_undone = false;
         if let Some(refusals) = self.exits.get_mut(key)
-            && refusals.rest_end() <= now
+            && refusals.cooldown_end() <= now
         {
             for streak in [&mut refusals.rate_limits, &mut refusals.bans] {
                 is_undone |= streak.level > 0;
@@ -308,9 +312,9 @@ mod tests {
         }
     }
 
-    fn minutes(refusal: BanKind, random: f64) -> Vec<u64> {
-        let rests = (1..10).map(|level| refusal.rest(BanTimes::default(), level, random));
-        rests.map(|rest| rest.as_secs() / 60).collect()
+    fn minutes(kind: BanKind, random: f64) -> Vec<u64> {
+        let cooldowns = (1..10).map(|level| kind.cooldown(BanTimes::default(), level, random));
+        cooldowns.map(|cooldown| cooldown.as_secs() / 60).collect()
     }
 
     #[test]
@@ -332,7 +336,7 @@ mod tests {
             [20, 40, 80, 160, 320, 640, 1280, 1440, 1440]
         );
         assert_eq!(
-            BanKind::Banned.rest(BanTimes::default(), u32::MAX, 1.0),
+            BanKind::Banned.cooldown(BanTimes::default(), u32::MAX, 1.0),
             MINUTE * 1440
         );
     }
@@ -343,27 +347,27 @@ mod tests {
             first_cooldown: MINUTE / 2,
             ..BanTimes::default()
         };
-        let rests = [(1, 0.0), (1, 1.0), (2, 0.0)]
-            .map(|(level, random)| BanKind::Banned.rest(times, level, random));
-        assert_eq!(rests, [MINUTE / 2, MINUTE, MINUTE]);
-        assert_eq!(BanKind::RateLimited.rest(times, 1, 0.0), MINUTE);
+        let cooldowns = [(1, 0.0), (1, 1.0), (2, 0.0)]
+            .map(|(level, random)| BanKind::Banned.cooldown(times, level, random));
+        assert_eq!(cooldowns, [MINUTE / 2, MINUTE, MINUTE]);
+        assert_eq!(BanKind::RateLimited.cooldown(times, 1, 0.0), MINUTE);
     }
 
     #[test]
     fn a_ban_counts_again_only_for_a_lease_that_had_the_exit_after_the_rest() {
         let mut history = BanHistory::default();
         assert!(!history.is_repeated(&key(), BanKind::Banned, MINUTE));
-        let add = |history: &mut BanHistory, refusal, now| {
-            history.add(key(), refusal, Duration::ZERO, now, 0.0)
+        let add = |history: &mut BanHistory, kind, now| {
+            history.add(key(), kind, Duration::ZERO, now, 0.0)
         };
         let limited = add(&mut history, BanKind::RateLimited, MINUTE);
         assert_eq!(limited, (1, MINUTE * 2));
         assert!(history.is_repeated(&key(), BanKind::RateLimited, MINUTE));
         assert!(!history.is_repeated(&key(), BanKind::Banned, MINUTE));
         assert_eq!(add(&mut history, BanKind::Banned, MINUTE), (1, MINUTE * 11));
-        for refusal in [BanKind::RateLimited, BanKind::Banned] {
-            assert!(history.is_repeated(&key(), refusal, MINUTE * 10));
-            assert!(!history.is_repeated(&key(), refusal, MINUTE * 11));
+        for kind in [BanKind::RateLimited, BanKind::Banned] {
+            assert!(history.is_repeated(&key(), kind, MINUTE * 10));
+            assert!(!history.is_repeated(&key(), kind, MINUTE * 11));
         }
         let again = add(&mut history, BanKind::Banned, MINUTE * 11);
         assert_eq!(again, (2, MINUTE * 31));
@@ -372,17 +376,17 @@ mod tests {
     #[test]
     fn a_success_after_the_rest_undoes_one_ban() {
         let mut history = BanHistory::default();
+        // Reports some successes and then a ban, and returns the level of that ban.
         let mut ban = |successes: usize, now: Duration| {
             for _ in 0..successes {
                 history.add_success(&key(), now);
             }
-            history
-                .add(key(), BanKind::Banned, Duration::ZERO, now, 0.0)
-                .0
+            let (level, _) = history.add(key(), BanKind::Banned, Duration::ZERO, now, 0.0);
+            level
         };
         let hour = Duration::from_hours(1);
         assert_eq!(ban(0, hour), 1);
-        assert_eq!(ban(1, hour), 2, "it rests");
+        assert_eq!(ban(1, hour), 2, "the cooldown has not ended");
         assert_eq!(ban(0, hour * 2), 3);
         assert_eq!(ban(2, hour * 4), 2);
         assert_eq!(ban(9, hour * 6), 1);

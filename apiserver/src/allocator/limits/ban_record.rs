@@ -1,5 +1,5 @@
-//! What is stored of a ban beyond the end of its cooldown: its level, that it counts for its reporter, and that its exit
-//! comes last.
+//! The stored records of bans. They outlive the cooldown, so that a restarted server still knows three kinds of
+//! facts.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -11,10 +11,12 @@ use super::report_limit::ReportedExit;
 use crate::allocator::model::record_op::RecordOp;
 
 const KEY_PREFIX: &str = "/internal/bans/";
-/// Releases before 0.5.0 would refuse to start if they found these records among the others.
+/// The prefix of the records of bad exits. It differs from [`KEY_PREFIX`], where releases before 0.5.0 would find
+/// these records and refuse to start.
 const BAD_EXIT_PREFIX: &str = "/internal/bad-exits/";
 pub(crate) const KEY_PREFIXES: [&str; 2] = [KEY_PREFIX, BAD_EXIT_PREFIX];
 
+/// Identifies a record. The variants are those of [`BanFact`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum BanKey {
@@ -26,8 +28,11 @@ pub(crate) enum BanKey {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum BanFact {
+    /// How often a site has refused the exit in a row, which decides the length of its next cooldown.
     Levels(HistoryKey, BanLevels),
+    /// The exit counts against the limit on how many exits one namespace can put in cooldown for everybody.
     Reported(ReportedExit),
+    /// The exit is chosen last for this site and namespace.
     BadExit(ExitKey),
 }
 
@@ -45,7 +50,7 @@ impl BanRecord {
 }
 
 impl BanKey {
-    /// Writes the record of this key, or deletes it.
+    /// The operation that stores `record` under this key, or deletes the stored one if `record` is `None`.
     pub(crate) fn write(&self, record: Option<&BanRecord>) -> RecordOp {
         let digest = Sha256::digest(json(self));
         let hex_bytes = digest.iter().map(|byte| format!("{byte:02x}"));

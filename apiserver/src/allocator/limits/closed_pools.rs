@@ -7,6 +7,9 @@
 //!                                     ^── a refusal ─────┘
 //! ```
 //!
+//! A *proof* shows that the pool is the cause of the refusals: an exit is banned, or a fallback pool has got the page.
+//! While a pool is *on trial*, leases may use it again, but a single refusal closes it.
+//!
 //! A *plain* client sends its requests through tunnels, and reports only its bans. A tunnel may have carried a page or a
 //! refusal, so it counts against the bans of plain clients and against nothing else.
 //!
@@ -35,7 +38,7 @@ pub enum Observation {
     Success,
     /// Tunnels have carried responses that nobody has seen.
     Tunnels,
-    /// It may still be an outage, or a rate limit that does not say so.
+    /// A refusal without a proof. It may still be an outage, or a rate limit that does not say so.
     Refusal,
     /// A refusal of a page that has then come through a fallback pool.
     FallbackWorked,
@@ -68,7 +71,8 @@ impl Streak {
         self.refusals = self.refusals.saturating_add(1);
     }
 
-    /// Waiting cures a rate limit within `patience` seconds, so a pool that has worked in that time stays open.
+    /// Whether there are enough refusals to close the pool. Waiting cures a rate limit within `patience` seconds, so
+    /// a pool that has worked in that time stays open.
     fn is_lasting(self, now: f64, patience: f64) -> bool {
         self.refusals >= REFUSALS_TO_CLOSE
             && self.interrupted_at.is_none_or(|at| now >= at + patience)
@@ -89,6 +93,8 @@ pub(crate) struct RefusedPool {
 }
 
 impl RefusedPool {
+    /// Counts one observation. A success opens the pool. A refusal closes it if it was on trial, or if the refusals
+    /// are lasting and this one is a proof.
     fn observe(&mut self, seen: Observation, now: f64, patience: f64) {
         let is_plain = matches!(seen, Observation::PlainBan(_));
         let proof = match seen {
@@ -120,13 +126,16 @@ impl RefusedPool {
         }
     }
 
-    /// Plain clients cannot pass a trial with a success. So after tunnels in a trial, their bans count as in an open pool.
+    /// The closure as it applies to a report of a plain client or of another one. Plain clients report no successes,
+    /// so they cannot end a trial. For them, the pool counts as open once tunnels have carried responses during the
+    /// trial.
     pub(crate) fn closure_for(&self, is_plain: bool) -> Option<Closure> {
         let last_tunnels = self.of_all_clients.interrupted_at.filter(|_| is_plain);
         self.closure
             .filter(|it| last_tunnels.is_none_or(|at| at < it.next_trial))
     }
 
+    /// Closes the pool until its next trial, unless it is closed already.
     pub(crate) fn close(&mut self, cause: ClosingCause, now: f64, patience: f64) {
         self.of_all_clients.refusals = 0;
         self.of_reporting_clients.refusals = 0;
@@ -165,7 +174,7 @@ impl ClosedPools {
             .get_mut(&(Arc::clone(&site.domain), pool.clone()))
     }
 
-    /// Returns whether the pool has been closed or opened.
+    /// Counts what a site has done with requests through a pool. Returns whether the pool has been closed or opened.
     pub(crate) fn observe(
         &mut self,
         site: &SiteKey,

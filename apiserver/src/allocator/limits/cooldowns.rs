@@ -1,4 +1,4 @@
-//! Exits that rest for a target: no proxy behind them is leased for it.
+//! The cooldowns in memory. While an exit is in cooldown for a target, no proxy behind it is leased for that target.
 //!
 //! Each `ProxyCooldown` object is one [`Cooldown`]. They are kept by exit, not by proxy, so they outlive a proxy
 //! and concern the next proxy that gets its exit IP.
@@ -15,11 +15,12 @@ use sha2::{Digest, Sha256};
 use super::ban_history::BanKind;
 use crate::allocator::model::counts::{Counts, NestedCounts};
 
-/// [`Cooldown::target`] of an exit that rests for all targets.
+/// [`Cooldown::target`] of a cooldown that applies to all targets.
 pub const ALL_TARGETS: &str = "";
 /// How long the leases of a namespace avoid an exit that one of them has given up.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
-/// How the name of such a cooldown begins. It has no object, and no object can have this name.
+/// How the name of a cooldown begins that lasts for [`REPLACEMENT_TIME`]. It has no object, and no object can have
+/// this name.
 pub(crate) const REPLACEMENT_PREFIX: &str = "replaced/";
 
 /// Namespace and name of a `ProxyCooldown`.
@@ -44,7 +45,8 @@ pub struct Cooldown {
     /// Whether it was reported for everybody who leases the proxies of its namespace. Otherwise it concerns these proxies
     /// and also the leases of its namespace.
     pub shared: bool,
-    /// The reported refusal that caused it, with its level; `None` if a user created it.
+    /// The kind of the reported refusal that caused it, and the number of such refusals in a row. It is `None` if a
+    /// user created the cooldown.
     pub cause: Option<(BanKind, u32)>,
     /// Namespace of the lease whose holder reported it.
     pub reporter: Option<Arc<str>>,
@@ -61,6 +63,7 @@ pub struct ReportedBan {
     pub ends_at: Duration,
     /// The proxy for which the ban was reported.
     pub proxy_uid: Arc<str>,
+    /// Whether the site banned the proxy soon after its first lease, without ever accepting it.
     pub refused_at_once: bool,
 }
 
@@ -96,7 +99,8 @@ impl CooldownKey {
 }
 
 impl Cooldown {
-    /// The owner of the proxy or the holder of the lease has the object, so one of them can see and delete it.
+    /// Whether the cooldown applies when this lease asks for this proxy. It does only if its object is in the
+    /// namespace of one of them, so that the owner of the proxy or the holder of the lease can see and delete it.
     pub(crate) fn concerns(&self, parties: Parties<'_>) -> bool {
         let namespace = &*self.key.namespace;
         namespace == parties.proxy || (!self.shared && namespace == parties.lease)
@@ -127,7 +131,7 @@ impl Cooldowns {
         self.by_key.len()
     }
 
-    /// The caller removes an earlier cooldown with the same key first.
+    /// Adds a cooldown. The caller must first remove an earlier one with the same key.
     pub(crate) fn insert(&mut self, cooldown: Cooldown) {
         let Cooldown {
             key, exit, target, ..
@@ -168,7 +172,7 @@ impl Cooldowns {
         Some(cooldown)
     }
 
-    /// When an exit can be leased for a target again; `None` if it does not rest.
+    /// When an exit can be leased for a target again; `None` if it is not in cooldown.
     pub(crate) fn end(
         &self,
         exit: &str,
@@ -196,7 +200,7 @@ impl Cooldowns {
         targets.flatten()
     }
 
-    /// Number of cooldowns of an exit that `is_counted`, by target.
+    /// Counts, by target, the cooldowns of an exit for which `is_counted` is true.
     pub(crate) fn of_exit(&self, exit: &str, is_counted: impl Fn(&Cooldown) -> bool) -> Counts {
         let mut counts = Counts::default();
         for cooldown in self.all_of(exit) {
@@ -207,7 +211,7 @@ impl Cooldowns {
         counts
     }
 
-    /// For how many targets an exit rests because of reports from a namespace.
+    /// For how many targets an exit is in cooldown because of reports from a namespace.
     pub(crate) fn reported_targets(&self, exit: &str, reporter: &str) -> usize {
         let targets = self.by_exit.get(exit).into_iter().flat_map(HashMap::values);
         let is_reported = |cooldown: &Cooldown| cooldown.reporter.as_deref() == Some(reporter);
@@ -216,7 +220,7 @@ impl Cooldowns {
             .count()
     }
 
-    /// Whether exits may rest for leases of this namespace that do not rest for others.
+    /// Whether this namespace has cooldowns for the target that do not apply to other namespaces.
     pub(crate) fn differ_for(&self, lease_namespace: &str, target: Option<&str>) -> bool {
         let targets = self.unshared.get(lease_namespace);
         targets.is_some_and(|targets| targets.get(Some(ALL_TARGETS)) > 0 || targets.get(target) > 0)
@@ -285,6 +289,7 @@ mod tests {
         assert_eq!(end(&cooldowns, exit, shop, "others"), None);
         let last = cooldown("crawlers", "shop.example", 20, false);
         assert_eq!(cooldowns.remove(&last.key), Some(last));
-        assert!(cooldowns.by_exit.is_empty() && cooldowns.unshared.is_empty());
+        assert!(cooldowns.by_exit.is_empty());
+        assert!(cooldowns.unshared.is_empty());
     }
 }

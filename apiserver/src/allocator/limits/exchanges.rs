@@ -1,11 +1,12 @@
-//! Limits how often crawls exchange their exits, because each binding is logged and is kept for late reports.
+//! Limits how often leases exchange their exit for another one, as they do when they rotate through a pool. Each
+//! exchange costs a line in the log, and memory for reports that arrive after it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::allocator::model::counts::Counts;
 
-/// The limit for the whole server. Each namespace whose crawls exchange exits gets an equal part of it.
+/// The most exchanges a second in the whole server. Each namespace that exchanges exits gets an equal part of them.
 const EXCHANGES_PER_SECOND: usize = 100;
 
 #[derive(Debug, Default)]
@@ -22,9 +23,10 @@ impl Exchanges {
     /// How long a namespace has to wait, if it has had its exchanges of this second.
     pub(crate) fn wait(&self, namespace: &str, now: Duration) -> Option<Duration> {
         let namespaces = self.counts.len().max(self.earlier_namespaces);
-        let has_share = self.counts.get(Some(namespace)) * namespaces >= EXCHANGES_PER_SECOND;
-        let left = Duration::from_secs(self.second + 1).saturating_sub(now);
-        (has_share && !left.is_zero()).then_some(left)
+        let has_used_its_part =
+            self.counts.get(Some(namespace)) * namespaces >= EXCHANGES_PER_SECOND;
+        let until_next_second = Duration::from_secs(self.second + 1).saturating_sub(now);
+        (has_used_its_part && !until_next_second.is_zero()).then_some(until_next_second)
     }
 
     pub(crate) fn count(&mut self, namespace: &Arc<str>, now: Duration) {
@@ -52,8 +54,10 @@ mod tests {
             }
             taken
         };
-        assert_eq!([take_all("a", 1), take_all("a", 2)], [100, 100]);
+        assert_eq!(take_all("a", 1), 100);
+        assert_eq!(take_all("a", 2), 100);
         assert_eq!(take_all("b", 2), 50);
-        assert_eq!([take_all("a", 3), take_all("b", 3)], [50, 50]);
+        assert_eq!(take_all("a", 3), 50);
+        assert_eq!(take_all("b", 3), 50);
     }
 }

@@ -18,12 +18,14 @@ use crate::allocator::model::proxy_info::ProxyId;
 
 /// The most slots or exits that stay free for others.
 const MAX_KEPT: usize = 50;
+/// The divisor for the part of a pool that stays free for others: 10 keeps a tenth.
+const KEPT_DIVISOR: usize = 10;
 
 /// How much of a pool is free, and how much is used by a namespace and by all.
 pub(crate) struct PoolUsage {
     free: usize,
-    own: usize,
-    all: usize,
+    used_by_namespace: usize,
+    used_by_all: usize,
     /// Number of namespaces that use it.
     namespaces: usize,
 }
@@ -36,15 +38,16 @@ impl PoolUsage {
         }
         self.free = count_free(MAX_KEPT + 1);
         // Rounded down, so that one namespace can use all exits of a small pool.
-        self.missing(self.size() / 10)
+        self.missing(self.size() / KEPT_DIVISOR)
     }
 
     fn size(&self) -> usize {
-        self.all + self.free
+        self.used_by_all + self.free
     }
 
+    /// Whether the namespace already uses its whole share.
     fn has_share(&self) -> bool {
-        self.own * self.namespaces.max(2) >= self.size()
+        self.used_by_namespace * self.namespaces.max(2) >= self.size()
     }
 
     /// How much more must become free before the namespace may use more, if `kept` stays free for others.
@@ -112,8 +115,8 @@ impl LeasedExits {
         let namespaces = self.0.get(&(pool.clone(), Arc::clone(target)))?;
         Some(PoolUsage {
             free: 0,
-            own: namespaces.get(namespace).map_or(0, Counts::len),
-            all: namespaces.iter().map(|(_, exits)| exits.len()).sum(),
+            used_by_namespace: namespaces.get(namespace).map_or(0, Counts::len),
+            used_by_all: namespaces.iter().map(|(_, exits)| exits.len()).sum(),
             namespaces: namespaces.iter().len(),
         })
     }
@@ -161,7 +164,7 @@ impl SlotUsage {
     /// How many more slots must become free before a namespace may take one.
     pub(crate) fn missing(&self, namespace: &str) -> usize {
         let usage = self.usage(namespace);
-        usage.missing(usage.size().div_ceil(10))
+        usage.missing(usage.size().div_ceil(KEPT_DIVISOR))
     }
 
     pub(crate) fn has_share(&self, namespace: &str) -> bool {
@@ -171,8 +174,8 @@ impl SlotUsage {
     fn usage(&self, namespace: &str) -> PoolUsage {
         PoolUsage {
             free: self.total.free,
-            own: self.by_namespace.get(Some(namespace)),
-            all: self.total.used,
+            used_by_namespace: self.by_namespace.get(Some(namespace)),
+            used_by_all: self.total.used,
             namespaces: self.by_namespace.len(),
         }
     }

@@ -1,5 +1,8 @@
 //! Remembers whether each host has recently worked for a namespace, and what has failed since. Times are seconds of the
 //! monotonic clock.
+//!
+//! The server uses this to tell a failing host from a failing proxy. The *owner* of a failure is the one that is at
+//! fault.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +14,8 @@ use super::sites::SiteKey;
 
 /// The seconds for which a success or a failure is remembered.
 pub(crate) const MEMORY_SECONDS: f64 = 600.0;
-/// The seconds after a failure in which counts may be the last ones of a crawl that has ended with that failure.
+/// The seconds after a failure of a host in which a report of mixed counts does not clear that failure. Such counts
+/// may be the last report of a crawler that has stopped because of the failure.
 pub(crate) const LAST_COUNTS_SECONDS: f64 = 30.0;
 /// The most records of a namespace. When it is reached, the older half is forgotten.
 const MAX_RECORDS: usize = 5000;
@@ -43,7 +47,7 @@ struct Record {
     last_page: Option<f64>,
     /// The last page or unconfirmed response. A failure of the host erases it.
     last_success: Option<f64>,
-    /// It has at most one for each owner.
+    /// The latest failure of each owner.
     failures: Vec<LastFailure>,
 }
 
@@ -95,9 +99,9 @@ impl HostRecords {
         }
         let records = self.0.entry(Arc::clone(namespace)).or_default();
         if records.len() >= MAX_RECORDS {
-            let mut all: Vec<_> = records.drain().collect();
-            all.sort_by(|a, b| b.1.last_report.total_cmp(&a.1.last_report));
-            records.extend(all.into_iter().take(MAX_RECORDS / 2));
+            let mut newest_first: Vec<_> = records.drain().collect();
+            newest_first.sort_by(|(_, a), (_, b)| b.last_report.total_cmp(&a.last_report));
+            records.extend(newest_first.into_iter().take(MAX_RECORDS / 2));
         }
         records.entry(host.into()).or_default().observe(news, now);
     }
@@ -118,7 +122,7 @@ impl HostRecords {
     pub(crate) fn has_any_success(&self, namespace: &str, host: &str, now: f64) -> bool {
         let records = self.0.get(namespace).into_iter().flatten();
         records
-            .filter(|(of, _)| target::may_concern(of, host))
+            .filter(|(lease_host, _)| target::may_concern(lease_host, host))
             .filter_map(|(_, record)| record.last_success.or(record.last_page))
             .any(|at| is_recent(at, now))
     }

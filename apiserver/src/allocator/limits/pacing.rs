@@ -1,12 +1,13 @@
-//! Paces the leases for a site that has banned most exits.
+//! Spaces out the new leases for a site that has banned most exits. Such a site is *paced*.
 //!
-//! If all its leases went to the few exits that are left, the site would soon ban these, too. So when more than half of
-//! the candidates rest for a target, each of the others gets one lease for it in each [`INTERVAL`], on average.
+//! If all its leases went to the few exits that are left, the site would soon ban these, too. So when more than half
+//! of the proxies that a lease chooses from are in cooldown for a target, each of the others gets one lease for it in
+//! each [`INTERVAL`], on average.
 //!
-//! When the exits of a pool return, the site may still refuse them. So the pool is *half-open*: its
-//! leases stay paced until a request through one of these exits succeeds, or for one more [`INTERVAL`].
-//! That time limit is needed because reports of success are optional. Pacing does not end as soon as the exits return,
-//! because exits with the same `Retry-After` return together, and all crawlers would reach the site in the same second.
+//! When the cooldowns end, the site may still refuse the exits. So the pool is *half-open*, like a circuit breaker:
+//! its leases stay paced until a request through one of these exits succeeds, or for one more [`INTERVAL`]. That time
+//! limit is needed because reports of success are optional. Pacing does not end together with the cooldowns, because
+//! exits with the same `Retry-After` return together, and all crawlers would reach the site in the same second.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::allocator::model::constraints::Candidates;
 /// The average time between two paced leases on one exit.
 const INTERVAL: Duration = Duration::from_mins(1);
 
-/// Candidates and target.
+/// The proxies that the leases choose from, and their target.
 pub(crate) type PacingKey = (Candidates, Arc<str>);
 
 /// The targets whose leases are paced, or have been.
@@ -51,6 +52,7 @@ impl Pacing {
         Some(next.min(self.end(key, exits())?))
     }
 
+    /// Records that a lease has got a proxy. If its target is paced, the next lease has to wait.
     pub(crate) fn count_grant(&mut self, key: PacingKey, exits: RestingExits, now: Duration) {
         if self.end(&key, exits).is_some_and(|end| end > now) {
             self.next_grant.retain(|_, next| *next > now);
@@ -62,19 +64,20 @@ impl Pacing {
         self.next_grant.remove(key);
     }
 
-    /// One of the resting `exits` returns at this time.
+    /// Makes the pool half-open if most `exits` are in cooldown. `at` is the time at which one of these cooldowns
+    /// ends.
     pub(crate) fn start_half_open(&mut self, key: PacingKey, exits: RestingExits, at: Duration) {
         if exits.are_most() && self.half_open_until.insert(key, at + INTERVAL).is_none() {
             self.half_open_until.retain(|_, until| *until > at);
         }
     }
 
-    /// Returns whether the pool was half-open.
+    /// Ends the half-open state after a success. Returns whether the pool was half-open.
     pub(crate) fn end_half_open(&mut self, key: &PacingKey) -> bool {
         self.half_open_until.remove(key).is_some()
     }
 
-    /// When the pacing ends. That is [`Duration::MAX`] while most exits rest.
+    /// When the pacing ends. That is [`Duration::MAX`] while most exits are in cooldown.
     fn end(&self, key: &PacingKey, exits: RestingExits) -> Option<Duration> {
         if exits.are_most() {
             return Some(Duration::MAX);
@@ -83,7 +86,7 @@ impl Pacing {
     }
 }
 
-/// The time between two paced leases. `exits` is the number of exits that do not rest.
+/// The time between two paced leases. `exits` is the number of exits that are not in cooldown.
 fn pace(exits: usize) -> Duration {
     INTERVAL / u32::try_from(exits).unwrap_or(u32::MAX).max(1)
 }

@@ -1,4 +1,5 @@
-//! The leases that use one proxy.
+//! Counts the leases that use one proxy. Memory runs ahead of the store here: a lease counts as soon as it is
+//! granted, and is *releasing* from the moment it ends until that write has committed.
 
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ pub(crate) struct ProxyUsage {
     /// Leases that hold a slot once all pending writes have committed.
     leases: usize,
     /// Leases whose release is pending or may have failed. Their slots can be granted again at once, because the
-    /// next write of the record commits only after the release. Their targets cannot, because another proxy with the
-    /// same exit IP has another record, whose writes do not wait for the release.
+    /// writes for one proxy commit in order. But they still count for `maxLeasesPerTarget`, because a grant on
+    /// another proxy with the same exit IP would not wait for the release.
     releasing: usize,
     /// Slots that are reserved for waiting leases.
     reserved: usize,

@@ -22,8 +22,9 @@ pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
 /// while all other leases wait.
 pub const MAX_WAITING_SELECTORS: usize = 64;
 
-/// The divisor for the part of each quota that the extra leases of crawls leave to others: 8 leaves an eighth.
-const LEFT_BY_EXTRAS: usize = 8;
+/// The divisor for the part of each quota that extra leases leave to others: 8 leaves an eighth. An *extra* lease is
+/// one that a crawler holds beyond the number that it needs.
+const EXTRA_LEASE_MARGIN_DIVISOR: usize = 8;
 
 /// Limits for every namespace and every pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,18 +112,18 @@ impl Quotas {
         }
     }
 
-    /// The first limit that another lease would exceed. Its namespace has `used` leases, and its pod `of_pod`.
+    /// The first limit that another lease would exceed. Its namespace has `used` leases, and its pod `used_by_pod`.
     pub(crate) fn exceeded(
         &self,
-        new: &NewLease,
+        lease: &NewLease,
         used: usize,
-        of_pod: Option<usize>,
+        used_by_pod: Option<usize>,
     ) -> Option<ExceededQuota> {
-        let namespace = &new.key.namespace;
-        if new.terminating >= self.limits.per_namespace {
+        let namespace = &lease.key.namespace;
+        if lease.terminating >= self.limits.per_namespace {
             return Some(ExceededQuota::Finalizers {
                 namespace: Arc::clone(namespace),
-                kept: new.terminating,
+                kept: lease.terminating,
             });
         }
         let quotas = self.by_namespace.get(namespace).into_iter().flatten();
@@ -140,7 +141,7 @@ impl Quotas {
                 used,
                 limit,
             })
-            .or_else(|| self.exceeded_by_pod(of_pod?))
+            .or_else(|| self.exceeded_by_pod(used_by_pod?))
     }
 
     /// How many extra leases the quotas have room for. It is `None` if there are too many already.
@@ -148,14 +149,17 @@ impl Quotas {
         &self,
         namespace: &str,
         used: usize,
-        of_pod: Option<usize>,
+        used_by_pod: Option<usize>,
     ) -> Option<usize> {
-        let room = |limit: usize, used| (limit - limit.div_ceil(LEFT_BY_EXTRAS)).checked_sub(used);
+        let room = |limit: usize, used| {
+            let margin = limit.div_ceil(EXTRA_LEASE_MARGIN_DIVISOR);
+            (limit - margin).checked_sub(used)
+        };
         let quotas = self.by_namespace.get(namespace).into_iter().flatten();
         let limit = quotas
             .map(|(_, limit)| *limit)
             .fold(self.limits.per_namespace, usize::min);
-        let in_pod = of_pod.map_or(Some(usize::MAX), |used| room(self.limits.per_pod, used));
+        let in_pod = used_by_pod.map_or(Some(usize::MAX), |used| room(self.limits.per_pod, used));
         Some(room(limit, used)?.min(in_pod?))
     }
 
@@ -168,6 +172,7 @@ impl Quotas {
         })
     }
 
+    /// Sets the limit of a `ResourceQuota`, or removes it if `limit` is `None`.
     pub(crate) fn set(&mut self, (namespace, name): QuotaKey, limit: Option<usize>) {
         let quotas = self.by_namespace.entry(Arc::clone(&namespace)).or_default();
         match limit {
@@ -179,6 +184,7 @@ impl Quotas {
         }
     }
 
+    /// Forgets the quotas that a complete list of their namespace no longer contains.
     pub(crate) fn retain(&mut self, existing: &CompleteList<QuotaKey>) {
         self.by_namespace.retain(|namespace, quotas| {
             if existing.scope.contains(namespace) {

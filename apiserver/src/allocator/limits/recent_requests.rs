@@ -16,12 +16,15 @@ use crate::allocator::model::constraints::Candidates;
 const WINDOW: f64 = 60.0;
 /// The length in seconds of the slices in which requests are counted.
 const SLICE: f64 = 5.0;
+/// The seconds that a batch lasts at least, so that its length can be divided by.
+const SHORTEST_BATCH: f64 = 0.001;
 /// The most sites of a namespace. When it is reached, the half that has been silent for longest is forgotten.
 const MAX_SITES: usize = 5000;
 /// The most statuses or names of block pages that one [`ResponseKinds`] holds.
 const MAX_RESPONSE_KINDS: usize = 3;
 
-/// Numbers of requests by their result. The tunnels and the error pages are among the pages.
+/// Numbers of requests by their result. `pages` includes `error_pages`, and also `tunnels`, whose responses nobody
+/// saw.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Requests {
     pub(crate) pages: f64,
@@ -118,7 +121,8 @@ impl ResponseKinds {
 /// The requests of the last minute.
 #[derive(Debug, Default)]
 pub(crate) struct Speed {
-    /// When the present crawl began, and when its last batch ended. A crawl that is younger than the window is not diluted.
+    /// When the present series of batches began, and when its last batch ended. If the series is younger than the
+    /// window, its speed is averaged over its own age only.
     crawl: Option<(f64, f64)>,
     /// The requests of each slice, with the time at which the slice begins.
     slices: VecDeque<(f64, Requests)>,
@@ -130,15 +134,18 @@ fn window_start(now: f64) -> f64 {
 }
 
 impl Speed {
-    /// Returns the batch, with a length that is not zero.
+    /// Spreads the requests of a batch over the slices. Returns the batch, with a length that is not zero.
     pub(crate) fn add(&mut self, mut batch: Batch) -> Batch {
-        batch.start = batch.start.min(batch.end - 0.001);
+        batch.start = batch.start.min(batch.end - SHORTEST_BATCH);
         let running = self.crawl.filter(|(_, end)| batch.start < end + WINDOW);
         let since = running.map_or(batch.start, |(since, _)| since.min(batch.start));
         self.crawl = Some((since, batch.end));
         let oldest = window_start(batch.end);
         self.slices.retain(|(start, _)| *start >= oldest);
-        let mut next = self.slices.back().map_or(oldest, |it| it.0 + SLICE);
+        let mut next = self
+            .slices
+            .back()
+            .map_or(oldest, |(start, _)| start + SLICE);
         while next <= batch.end {
             self.slices.push_back((next, Requests::default()));
             next += SLICE;
@@ -179,7 +186,7 @@ pub(crate) struct RecentRequests {
 }
 
 impl RecentRequests {
-    /// The record in which a report counts.
+    /// Finds or creates the record of a site, and notes that a report about it has arrived.
     pub(crate) fn site(
         &mut self,
         namespace: &Arc<str>,
@@ -192,9 +199,9 @@ impl RecentRequests {
         }
         let sites = self.sites.entry(Arc::clone(namespace)).or_default();
         if sites.len() >= MAX_SITES {
-            let mut all: Vec<_> = sites.drain().collect();
-            all.sort_by(|a, b| b.1.last_report.total_cmp(&a.1.last_report));
-            sites.extend(all.into_iter().take(MAX_SITES / 2));
+            let mut newest_first: Vec<_> = sites.drain().collect();
+            newest_first.sort_by(|(_, a), (_, b)| b.last_report.total_cmp(&a.last_report));
+            sites.extend(newest_first.into_iter().take(MAX_SITES / 2));
         }
         let record = sites.entry(site.into()).or_insert_with(|| SiteRequests {
             pool: pool.clone(),

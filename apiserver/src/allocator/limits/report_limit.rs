@@ -1,6 +1,7 @@
-//! Limits how many exits of a pool can rest for everybody because of the reports of one other namespace.
+//! Limits how many exits of a pool one namespace can put in cooldown for everybody, if the pool is not its own.
 //!
-//! Otherwise one crawler with a wrong rule for bans could take all exits from the others.
+//! Otherwise one crawler with a wrong rule for bans could take all exits from the others. An exit *counts* against
+//! the limit of the namespace that reported its ban, for at least [`WINDOW`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::allocator::model::constraints::Candidates;
 
-/// Shortest time for which an exit counts. It counts longer if it rests longer.
+/// Shortest time for which an exit counts. It counts longer if its cooldown lasts longer.
 const WINDOW: Duration = Duration::from_hours(1);
 /// The most exits that count for one namespace, in percent of the proxies of a pool. One exit is always allowed.
 const MAX_PERCENT: usize = 20;
 
 /// Until when each exit counts.
-type RestedExits = HashMap<Arc<str>, Duration>;
+type CountedExits = HashMap<Arc<str>, Duration>;
 
 /// An exit of a pool that counts for the namespace that reported it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(crate) struct ReportedExit {
 #[derive(Debug, Default)]
 pub(crate) struct ReportLimit {
     /// By the namespace of the lease and by pool.
-    exits: HashMap<(Arc<str>, Candidates), RestedExits>,
+    exits: HashMap<(Arc<str>, Candidates), CountedExits>,
     by_end: BTreeSet<(Duration, ReportedExit)>,
     /// The exits whose stored record is outdated.
     changed: BTreeSet<ReportedExit>,
@@ -42,26 +43,27 @@ impl ReportedExit {
 }
 
 impl ReportLimit {
-    /// Counts an exit in all its pools, unless that exceeds the limit for one. They come with their number of proxies.
+    /// Counts an exit in all its pools, and returns `true`. If that would exceed the limit in one of them, it counts
+    /// nothing and returns `false`. `pools` has the exit in each pool, with the number of proxies of that pool.
     pub(crate) fn try_add(&mut self, pools: &[(ReportedExit, usize)], now: Duration) -> bool {
         self.forget_old(now);
-        let new: Vec<_> = pools
+        let uncounted: Vec<_> = pools
             .iter()
             .filter(|(exit, _)| self.until(exit).is_none())
             .collect();
-        let fits = new.iter().all(|(exit, proxies)| {
+        let fits = uncounted.iter().all(|(exit, proxies)| {
             let counted = self.exits.get(&exit.group()).map_or(0, HashMap::len);
             counted < (proxies * MAX_PERCENT / 100).max(1)
         });
         if fits {
-            for (exit, _) in new {
+            for (exit, _) in uncounted {
                 self.extend(exit, now + WINDOW);
             }
         }
         fits
     }
 
-    /// An exit counts at least until `end`.
+    /// Makes an exit count at least until `end`.
     pub(crate) fn extend(&mut self, exit: &ReportedExit, end: Duration) {
         if self.until(exit) < Some(end) {
             self.changed.insert(exit.clone());
@@ -122,7 +124,8 @@ mod tests {
             let exit = reported(namespace, &format!("203.0.113.{exit}"));
             limit.try_add(&[(exit, proxies)], Duration::from_mins(minute))
         };
-        assert!(add("a", 1, 10, 0) && add("a", 2, 10, 30));
+        assert!(add("a", 1, 10, 0));
+        assert!(add("a", 2, 10, 30));
         assert!(!add("a", 3, 10, 31));
         assert!(add("a", 2, 10, 31), "it counts once");
         assert!(add("b", 3, 10, 31), "others have a limit of their own");
@@ -135,11 +138,11 @@ mod tests {
     #[test]
     fn an_exit_counts_as_long_as_it_rests() {
         let mut limit = ReportLimit::default();
-        let mut add = |exit: &str, hour, rest_end| {
+        let mut add = |exit: &str, hour, cooldown_end| {
             let exit = reported("a", exit);
             let is_counted = limit.try_add(&[(exit.clone(), 5)], Duration::from_hours(hour));
             if is_counted {
-                limit.extend(&exit, Duration::from_hours(rest_end));
+                limit.extend(&exit, Duration::from_hours(cooldown_end));
             }
             is_counted
         };
@@ -148,7 +151,7 @@ mod tests {
         assert!(add("second", 24, 24));
         assert!(
             add("first", 25, 26),
-            "the second one rested for less than an hour"
+            "the cooldown of the second one lasted less than an hour"
         );
     }
 }

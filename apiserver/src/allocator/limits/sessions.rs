@@ -1,4 +1,4 @@
-//! Remembers which exit each session has, so that its next lease gets the same one.
+//! Remembers which exit each sticky session has, so that its next lease gets the same one.
 //!
 //! Each session has a stored [`SessionRecord`]. The transaction of a grant that changes the record also writes it. A
 //! controller writes all other changes, and deletes the records of sessions that have ended.
@@ -31,7 +31,8 @@ pub struct SessionRecord {
     /// Registrable domains, or [`ALL_TARGETS`](super::cooldowns::ALL_TARGETS).
     pub targets: Vec<Arc<str>>,
     pub ttl: Duration,
-    /// At a gateway, the session has another exit with another number.
+    /// The number from which the user name at a gateway is derived. With another number, the vendor gives another
+    /// exit.
     pub vendor_session: i64,
 }
 
@@ -103,7 +104,7 @@ impl SessionRecord {
         }
     }
 
-    /// The exits that others avoid, each with the target for which they do.
+    /// The exits that leases of other sessions should avoid, as pairs of exit and target.
     pub(crate) fn avoided(&self) -> BTreeSet<(Arc<str>, Arc<str>)> {
         std::iter::once(&self.exit)
             .chain(&self.substitute)
@@ -144,7 +145,7 @@ impl Sessions {
         }
     }
 
-    /// The time for which the session is remembered begins again.
+    /// Restarts the time for which the session is remembered.
     pub(crate) fn touch(&mut self, key: &Arc<SessionKey>, now: Duration) {
         let Some(session) = self.by_key.get_mut(key) else {
             return;
@@ -186,7 +187,7 @@ impl Sessions {
         self.by_key.get(key)?.moved.as_ref()
     }
 
-    /// A lease says that the session has moved.
+    /// Forgets the move of a session, once the status of a lease shows it.
     pub(crate) fn clear_moved(&mut self, key: &SessionKey) {
         if let Some(session) = self.by_key.get_mut(key) {
             session.moved = None;
@@ -223,7 +224,7 @@ impl Sessions {
         })
     }
 
-    /// `committed` is false if the write failed or its outcome is unknown.
+    /// Ends a write. `committed` is false if the write failed or its outcome is unknown, and then it is repeated.
     pub(crate) fn finish_write(&mut self, key: &Arc<SessionKey>, committed: bool) {
         let Some(session) = self.by_key.get_mut(key) else {
             return;
@@ -237,7 +238,7 @@ impl Sessions {
         }
     }
 
-    /// A controller must write the record, because no grant does.
+    /// Asks the controller to write a record that no grant will write.
     pub(crate) fn request_write(&mut self, key: &Arc<SessionKey>) {
         self.outdated.insert(Arc::clone(key));
     }
@@ -246,7 +247,7 @@ impl Sessions {
         !self.outdated.is_empty()
     }
 
-    /// Starts the writes for the controller.
+    /// Starts the writes of all records whose stored copy is outdated.
     pub(crate) fn start_outdated(&mut self) -> Vec<(Arc<SessionKey>, RecordOp)> {
         let mut writes = Vec::new();
         for key in std::mem::take(&mut self.outdated) {
@@ -329,6 +330,7 @@ mod tests {
         assert!(sessions.has_outdated(), "it is repeated");
         assert_eq!(sessions.start_outdated().len(), 1);
         sessions.finish_write(&key, true);
-        assert!(sessions.by_key.is_empty() && !sessions.has_outdated());
+        assert!(sessions.by_key.is_empty());
+        assert!(!sessions.has_outdated());
     }
 }

@@ -1,4 +1,5 @@
-//! Which proxies a lease accepts.
+//! What a lease asks of its proxy: the proxies to choose from (its *candidates*), the site, the schemes and the
+//! session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,19 +27,20 @@ pub struct LeaseConstraints {
     pub pools: Vec<PoolKey>,
 }
 
-/// Identifies the leases that one process has for one site, and that rotate.
+/// Identifies a *crawl*: the leases that one process has for one site, and that take turns on the exits of a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CrawlKey {
     pub namespace: Arc<str>,
     pub id: Arc<str>,
-    /// Its leases beyond this number are extra ones, which it has only while nobody needs them.
+    /// The number of leases that the crawl needs. Any further ones are *extra* leases, which it keeps only while
+    /// nobody else needs their exits.
     pub needed_leases: usize,
-    /// Whether its holder keeps pace, and so reports its successes.
+    /// Whether the holder follows the rate that the server tells it. Such a holder also reports its successes.
     pub keeps_pace: bool,
 }
 
 impl LeaseConstraints {
-    /// The same lease, if this pool serves it.
+    /// Returns these constraints with `pool` as their candidates.
     pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
         Self {
             candidates: Candidates::Pool(pool.clone()),
@@ -53,7 +55,7 @@ impl LeaseConstraints {
     }
 }
 
-/// The lease gets the exit that earlier leases of its session had.
+/// The sticky session of a lease. The lease gets the exit that earlier leases of the session had.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SessionConstraint {
     pub key: Arc<SessionKey>,
@@ -66,7 +68,7 @@ pub struct SessionConstraint {
 }
 
 impl SessionConstraint {
-    /// A session has another exit in each pool.
+    /// Returns the session of the same name in `pool`. A session has a separate exit in each pool.
     pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
         let mut session = self.clone();
         Arc::make_mut(&mut session.key).candidates = Candidates::Pool(pool.clone());
@@ -161,6 +163,7 @@ impl Candidates {
         })
     }
 
+    /// The label selector that a candidate must match. It is `None` for a whole pool or namespace.
     pub(crate) fn selector(&self) -> Option<Selector> {
         match self {
             Self::Pool(_) | Self::Namespace(_) => None,

@@ -11,7 +11,7 @@ pub(crate) struct Counts(HashMap<Arc<str>, usize>);
 #[derive(Debug, Default)]
 pub(crate) struct NestedCounts(HashMap<Arc<str>, Counts>);
 
-/// [`Counts::add`] or [`Counts::subtract`].
+/// The direction in which a count changes: either [`Counts::add`] or [`Counts::subtract`].
 pub(crate) type Change = fn(&mut Counts, &Arc<str>, usize);
 
 impl Counts {
@@ -28,6 +28,7 @@ impl Counts {
         self.0.len()
     }
 
+    /// The number for a name. It is 0 for an unknown name and for `None`.
     pub(crate) fn get(&self, name: Option<&str>) -> usize {
         let count = name.and_then(|name| self.0.get(name));
         count.copied().unwrap_or(0)
@@ -59,12 +60,14 @@ impl Counts {
         }
     }
 
+    /// Subtracts 1 for every name in `other`.
     pub(crate) fn subtract_each(&mut self, other: &Self) {
         for name in other.0.keys() {
             self.subtract(name, 1);
         }
     }
 
+    /// Adds the number that each name has in `other`.
     pub(crate) fn add_all(&mut self, other: &Self) {
         for (name, number) in &other.0 {
             self.add(name, *number);
@@ -99,6 +102,7 @@ impl NestedCounts {
         Counts(sums.collect())
     }
 
+    /// Changes the numbers under one first name, and removes that name if none is left.
     pub(crate) fn change(&mut self, first: &Arc<str>, change: impl FnOnce(&mut Counts)) {
         let counts = self.0.entry(Arc::clone(first)).or_default();
         change(counts);

@@ -1,4 +1,5 @@
-//! Why a lease gets no proxy, as clients are told. Reasons appear by their names in the API.
+//! Why a lease gets no proxy, as clients are told. The *candidates* of a lease are the proxies that it chooses from,
+//! and each of them is excluded for one reason, which appears by its name in the API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use crawl_api::lease::denial::Reason;
 
 /// Seconds until the next attempt if it is unknown when a slot becomes free.
 const DEFAULT_RETRY_SECONDS: u32 = 5;
-/// Stands for the reason if there is no proxy to exclude.
+/// The reason that is given if the lease has no candidates at all.
 pub(crate) const NO_CANDIDATES: &str = "NoCandidates";
 
 /// Why none of its candidates can serve a lease, and when that may change.
@@ -16,7 +17,8 @@ pub(crate) const NO_CANDIDATES: &str = "NoCandidates";
 pub struct Denial {
     /// The number of proxies that the lease chooses from.
     pub candidates: usize,
-    /// Candidates by the reason that excludes them; adds up to `candidates`. A block is named even without candidates.
+    /// The number of candidates that each reason excludes. The numbers add up to `candidates`. If the site is
+    /// blocked, that reason is listed even without candidates.
     pub counts: BTreeMap<&'static str, usize>,
     /// Monotonic time at which a slot becomes free if no lease is renewed, if known.
     pub free_at: Option<Duration>,
@@ -35,7 +37,7 @@ pub struct Exclusion {
     pub ends_at: Option<Duration>,
 }
 
-/// Whether a lease could get one proxy, as a review shows it.
+/// Whether a lease could get one proxy, as `kubectl px why` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyVerdict {
     pub namespace: Arc<str>,

@@ -6,8 +6,10 @@ use crawl_api::conditions;
 use crawl_api::proxy::{NotAccepting, Proxy};
 use jiff::Timestamp;
 
+/// What the state of a proxy means for the leases that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LeaseDisposition {
+    /// The leases are not affected.
     #[default]
     Keep,
     /// The leases stay. Their condition `Draining` advises the holders to create another lease.
@@ -19,7 +21,8 @@ pub enum LeaseDisposition {
 }
 
 impl LeaseDisposition {
-    /// `current` is the disposition of an earlier state of this proxy. It has the deadline of a drain that has begun.
+    /// Derives the disposition from a proxy. `current` is the disposition of an earlier state of this proxy, and
+    /// supplies the deadline of a drain that has already begun.
     pub fn of(proxy: &Proxy, current: Option<&Self>, now: Timestamp) -> Self {
         let provisioned = proxy.condition(conditions::PROVISIONED);
         if let Some(lost) = provisioned.filter(|condition| condition.status == "False") {
@@ -56,6 +59,7 @@ impl LeaseDisposition {
     }
 }
 
+/// When the leases of a draining proxy must end: its drain timeout after the drain began.
 fn drain_deadline(proxy: &Proxy, current: Option<&LeaseDisposition>, now: Timestamp) -> Timestamp {
     let started = match (proxy.condition(conditions::DRAINED), current) {
         (Some(drained), _) => drained.last_transition_time.0,
@@ -89,7 +93,7 @@ mod tests {
 
     #[test]
     fn the_leases_of_a_surplus_proxy_end_only_at_the_deadline_of_its_pool_or_in_a_drain() {
-        let of = |healthy: &str, deadline: Option<&str>, drain: bool| {
+        let disposition = |healthy: &str, deadline: Option<&str>, drain: bool| {
             let proxy = serde_json::json!({
                 "metadata": {
                     "annotations": {"crawl.example.com/surplus-since": "1970-01-01T00:00:00Z"},
@@ -113,11 +117,21 @@ mod tests {
         };
         let soon = Some("1970-01-01T00:02:00Z");
         let late = Some("1970-01-01T00:05:00Z");
-        assert_eq!(of("True", None, false), LeaseDisposition::Keep);
-        assert_eq!(of("True", late, false), until(300));
-        assert_eq!(of("True", late, true), until(160));
-        assert_eq!(of("True", soon, true), until(120));
-        let reason = "Unhealthy";
-        assert_eq!(of("False", None, false), LeaseDisposition::Warn { reason });
+        let healthy = |deadline| disposition("True", deadline, false);
+        assert_eq!(healthy(None), LeaseDisposition::Keep);
+        assert_eq!(healthy(late), until(300));
+
+        // The drain begins at second 100 and may take 60 seconds. The earlier deadline counts.
+        let draining = |deadline| disposition("True", deadline, true);
+        assert_eq!(draining(late), until(160));
+        assert_eq!(draining(soon), until(120));
+
+        let unhealthy = disposition("False", None, false);
+        assert_eq!(
+            unhealthy,
+            LeaseDisposition::Warn {
+                reason: "Unhealthy"
+            }
+        );
     }
 }

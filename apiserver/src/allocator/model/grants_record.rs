@@ -1,8 +1,9 @@
-//! The grants record of a proxy: the limits under which it is leased, and the last fencing token.
+//! The grants record of a proxy: the limits under which it is leased, and its last fencing token. A *grant* gives a
+//! lease a slot of the proxy, and the *fencing token* is the serial number of that grant.
 //!
-//! Each proxy has one, which is not an API object. The transaction of every grant and release compares its version and
-//! writes it again. This enforces `maxLeases`, stops grants during a drain, and keeps the tokens in order. The record
-//! does not list the leases, so its size does not depend on their number.
+//! Each proxy has one record in the store, which is not an API object. The transaction of every grant and release
+//! compares its version and writes it again. This enforces `maxLeases`, stops grants during a drain, and keeps the
+//! tokens in order. The record does not list the leases, so its size does not depend on their number.
 
 use std::sync::Arc;
 

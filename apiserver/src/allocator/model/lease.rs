@@ -1,4 +1,7 @@
 //! Leases in the allocator: new ones, stored ones, and those in memory.
+//!
+//! A lease is *bound* while it holds a slot of a proxy. Each such assignment is a *binding*, and its serial number is
+//! the *fencing token*. A *disposition* says whether the leases of a proxy stay, are warned, or must end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,8 +52,9 @@ pub struct StoredLease {
     pub state: StoredState,
     /// The fencing token of its last binding.
     pub token: Option<i64>,
-    /// Registrable domain, and the host in it that the lease names.
+    /// The registrable domain of `host`.
     pub target: Option<Arc<str>>,
+    /// The host that the lease names.
     pub host: Option<Arc<str>>,
     pub ttl: Duration,
     pub renewed_at: Option<Timestamp>,
@@ -82,12 +86,13 @@ pub struct TrackedLease {
     pub proxy: Option<ProxyId>,
     /// The fencing token of its last binding.
     pub token: Option<i64>,
-    /// Whether the store has the lease. Otherwise it does not expire.
+    /// Whether the store has the lease. Until it does, the lease cannot expire.
     pub committed: bool,
     /// Whether the write that ends the lease is pending or may have failed.
     pub releasing: bool,
-    /// Registrable domain, and the host in it that the lease names.
+    /// The registrable domain of `host`.
     pub target: Option<Arc<str>>,
+    /// The host that the lease names.
     pub host: Option<Arc<str>>,
     /// When the lease ends unless it is renewed, or when it has waited for too long.
     pub expires_at: Duration,
@@ -101,7 +106,7 @@ pub struct TrackedLease {
     pub session: Option<Arc<SessionKey>>,
     pub keeps_pace: bool,
     pub crawl: Option<Arc<CrawlKey>>,
-    /// The share that its object had when it was last read from the store.
+    /// Its share of the site's ceiling, as its object had it when it was last read from the store.
     pub share_of_ceiling: Option<Rate>,
     /// The disposition that the conditions of its object were written for.
     pub shown_disposition: LeaseDisposition,

@@ -21,17 +21,20 @@ pub struct PoolInfo {
     pub max_leases_per_target: usize,
     /// Whether other namespaces may lease from it.
     pub is_shared: bool,
+    /// Whether the pool replaces members whose address a site has banned.
     pub replaces_banned: bool,
     pub ipv6_prefix_length: Option<u8>,
     /// Whether an AutoScaler adds proxies for leases that find the exits in cooldown.
     pub grows_for_cooldowns: bool,
 }
 
-/// A site refuses a pool. The times are seconds of the monotonic clock, and may be negative.
+/// Says that a pool is *closed* for a site: the site keeps refusing it, so leases go to a fallback pool. The times
+/// are seconds of the monotonic clock, and may be negative.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Closure {
     pub cause: ClosingCause,
     pub since: f64,
+    /// When leases may try the pool again.
     pub next_trial: f64,
 }
 

@@ -8,6 +8,7 @@ use crawl_api::proxy_credentials::Credentials;
 use crawl_api::proxy_secret::ProxySecret;
 use sha2::{Digest, Sha512};
 
+/// How clients log in to one proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyAuth {
     pub secret: SecretVersion,
@@ -22,7 +23,8 @@ pub struct ProxyAuth {
 }
 
 impl ProxyAuth {
-    /// `None` if the proxy needs no credentials.
+    /// Describes the login of a proxy whose Secret has not been read yet. Returns `None` if the proxy needs no
+    /// credentials.
     pub(crate) fn unread(proxy: &Proxy) -> Option<Self> {
         let secret = proxy.status.as_ref()?.credentials_secret.clone()?;
         let problem = format!("Secret {} has not been read yet", secret.name);
@@ -36,7 +38,8 @@ impl ProxyAuth {
         })
     }
 
-    /// What the holder of the binding with this token sends. At a gateway, clients with the same `seed` have the same exit.
+    /// The user name and password for the holder of a lease. `token` is the serial number under which the lease got
+    /// the proxy. At a gateway, clients with the same `seed` have the same exit.
     pub fn credentials_of(
         &self,
         proxy_uid: &str,
@@ -54,6 +57,7 @@ impl ProxyAuth {
         }
     }
 
+    /// Why the Secret cannot be used, if it cannot.
     pub fn problem(&self) -> Option<Arc<str>> {
         self.credentials.as_ref().err().cloned()
     }

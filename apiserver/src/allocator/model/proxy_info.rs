@@ -53,7 +53,8 @@ pub struct ProxyInfo {
     pub lifecycle: Lifecycle,
 }
 
-/// Tells a proxy that comes or goes from one that is broken. Only the demand depends on it.
+/// The stage of a proxy's life. It tells a proxy that is starting or leaving from one that is broken, which matters
+/// only for the demand that is reported to autoscalers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifecycle {
     /// No probe of its present instance has succeeded yet.
@@ -83,8 +84,8 @@ impl Lifecycle {
 }
 
 impl ProxyInfo {
-    /// `None` if the object has no uid, name or resourceVersion, which every stored object has.
-    /// `current` is for [`LeaseDisposition::of`].
+    /// Reads the fields of a proxy. Returns `None` if the object has no uid, name or resourceVersion, which every
+    /// stored object has. `current` is the disposition of the proxy's previous state.
     pub fn of(proxy: &Proxy, current: Option<&LeaseDisposition>, now: Timestamp) -> Option<Self> {
         let namespace: Arc<str> = proxy.metadata.namespace.as_deref()?.into();
         let pool = proxy.pool().map(|pool| PoolKey {
@@ -146,7 +147,7 @@ impl ProxyInfo {
         target::is_allowed(target, &self.allowed_targets, &self.denied_targets)
     }
 
-    /// The target for a control CONNECT, if the target lists permit it.
+    /// The probe target, if the target lists permit it. A client can connect to it to test the proxy itself.
     pub(crate) fn allowed_probe_target(&self) -> Option<&str> {
         let is_allowed =
             |text: &&str| target::host(text).is_ok_and(|host| self.allows_target(Some(&host)));
@@ -222,8 +223,8 @@ fn latency_bucket(milliseconds: Option<i64>) -> u32 {
         .unwrap_or(0)
 }
 
-/// Labels for the location of the exit are computed from the status. Those on the object are ignored, because they may
-/// be wrong.
+/// The labels of a proxy, with the country and the ASN of its exit taken from the status. Labels of these names on
+/// the object are ignored, because they may be wrong.
 fn labels_with_exit(proxy: &Proxy) -> BTreeMap<String, String> {
     let mut labels = proxy.labels().clone();
     labels.retain(|label, _| !label.starts_with(names::LABELS_EXIT));

@@ -13,7 +13,7 @@ use super::pool_info::PoolKey;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaseRequest {
     pub(crate) candidates: Candidates,
-    /// What target lists match.
+    /// The host that the lease names. A proxy's `allowedTargets` and `deniedTargets` are matched against it.
     pub(crate) host: Option<Arc<str>>,
     /// Registrable domain of the host. All other limits apply to it.
     pub(crate) target: Option<Arc<str>>,
@@ -49,7 +49,7 @@ impl LeaseRequest {
         }
     }
 
-    /// The same lease, if this pool serves it.
+    /// Returns this request with `pool` as its candidates.
     pub(crate) fn in_pool(&self, pool: &PoolKey) -> Self {
         Self {
             candidates: Candidates::Pool(pool.clone()),

@@ -1,4 +1,5 @@
-//! The numbers above which fencing tokens begin, so that no token is given twice although a store has lost grants.
+//! The numbers above which fencing tokens begin. A *fencing token* is the serial number under which a lease got its
+//! proxy. The floors make sure that no token is given twice, even if the store has lost its latest writes.
 
 use super::proxy_info::ProxyInfo;
 
@@ -10,6 +11,7 @@ pub struct TokenFloors {
 }
 
 impl TokenFloors {
+    /// The floor that applies to one proxy.
     pub(crate) fn of(self, proxy: Option<&ProxyInfo>) -> i64 {
         if proxy.is_some_and(ProxyInfo::has_login_per_lease) {
             self.of_logins.max(self.of_all_proxies)

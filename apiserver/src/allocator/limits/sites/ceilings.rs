@@ -1,4 +1,9 @@
-//! Divides the ceilings of a site among its leases.
+//! Divides the ceilings of a site among its leases. A namespace can set one ceiling for all exits together and one
+//! for each exit.
+//!
+//! A [`Claim`] is the rate that one lease holds and the rate that it could use. A [`Division`] turns the claims on
+//! one ceiling into shares. Only leases that *keep pace*, which means that they follow the rate they are told, take
+//! part.
 
 use std::sync::Arc;
 
@@ -20,6 +25,7 @@ impl Site {
             .min_by(f64::total_cmp)
     }
 
+    /// The highest rate that a lease may be using, if a ceiling applies to it.
     pub(super) fn share_of_ceiling(&self, uid: &str) -> Option<f64> {
         let Holder { lease, held, .. } = self.holders.get(uid)?;
         let mut scopes = self.scopes_of(&lease.namespace, &lease.proxy_namespace);
@@ -28,15 +34,14 @@ impl Site {
     }
 
     /// The name of the lease that holds most of a ceiling, if it is in the same namespace as this one.
-    pub(super) fn largest_holder(&self, own: &Holder) -> Option<String> {
-        let largest = &self
+    pub(super) fn largest_holder(&self, holder: &Holder) -> Option<String> {
+        let largest = self
             .holders
             .values()
-            .filter(|other| !std::ptr::eq(*other, own))
-            .filter(|other| other.shares_ceiling_of(&own.lease.proxy_namespace))
-            .max_by(|a, b| a.held.most().total_cmp(&b.held.most()))?
-            .lease;
-        (largest.namespace == own.lease.namespace).then(|| largest.name.to_string())
+            .filter(|other| !std::ptr::eq(*other, holder))
+            .filter(|other| other.shares_ceiling_of(&holder.lease.proxy_namespace))
+            .max_by(|a, b| a.held.most().total_cmp(&b.held.most()))?;
+        (largest.lease.namespace == holder.lease.namespace).then(|| largest.lease.name.to_string())
     }
 
     /// What a holder has and could use of the ceiling that a namespace has set for the whole fleet.
@@ -68,17 +73,14 @@ impl Site {
             self.divisions.clear();
             self.divided_at = now;
         }
-        let Some(own) = self.holders.get(uid).filter(|own| own.lease.keeps_pace) else {
+        let Some(holder) = self.holders.get(uid).filter(|it| it.lease.keeps_pace) else {
             return;
         };
-        let scopes = self.scopes_of(&own.lease.namespace, &own.lease.proxy_namespace);
+        let scopes = self.scopes_of(&holder.lease.namespace, &holder.lease.proxy_namespace);
         let ceilings = scopes.filter_map(|(name, it)| Some((Arc::clone(name), it.limits.ceiling?)));
         for (namespace, rate) in ceilings.collect::<Vec<_>>() {
-            if self
-                .divisions
-                .get(&namespace)
-                .is_some_and(|it| it.fits(rate))
-            {
+            let division = self.divisions.get(&namespace);
+            if division.is_some_and(|it| it.fits(rate)) {
                 continue;
             }
             let claims: Vec<_> = self
@@ -97,25 +99,26 @@ impl Site {
     }
 
     /// The rate that each ceiling leaves to a lease. [`Self::divide_ceilings`] must come first.
-    pub(super) fn shares_of_ceilings(&self, own: &Holder) -> Vec<(f64, RateLimit)> {
+    pub(super) fn shares_of_ceilings(&self, holder: &Holder) -> Vec<(f64, RateLimit)> {
         let share =
             |division: &Division, claim| division.fair_share(claim).min(division.available(claim));
         let mut rates = Vec::new();
-        for (name, scope) in self.scopes_of(&own.lease.namespace, &own.lease.proxy_namespace) {
+        for (name, scope) in self.scopes_of(&holder.lease.namespace, &holder.lease.proxy_namespace)
+        {
             if let Some(ceiling) = scope.limits.ceiling_per_exit
-                && own.lease.exit.is_some()
+                && holder.lease.exit.is_some()
             {
-                let holders = self.sharing_exit(own).filter(|it| it.lease.is_in(name));
-                let claim = |holder: &Holder| holder.claim(scope.limits.share_timeout);
+                let holders = self.sharing_exit(holder).filter(|it| it.lease.is_in(name));
+                let claim = |it: &Holder| it.claim(scope.limits.share_timeout);
                 let claims: Vec<_> = holders.map(claim).collect();
-                let rate = share(&Division::new(ceiling, &claims), claim(own));
+                let rate = share(&Division::new(ceiling, &claims), claim(holder));
                 rates.push((rate, RateLimit::CeilingPerExit));
             }
             if scope.limits.ceiling.is_some()
                 && let Some(division) = self.divisions.get(name)
             {
                 rates.push((
-                    share(division, self.claim_of_total(own, name)),
+                    share(division, self.claim_of_total(holder, name)),
                     RateLimit::Ceiling,
                 ));
             }

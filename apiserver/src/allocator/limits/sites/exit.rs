@@ -1,4 +1,8 @@
-//! What one host has done with the requests of one exit. Times are seconds of the monotonic clock.
+//! Tracks what one host has done with the requests of one exit. Times are seconds of the monotonic clock.
+//!
+//! An exit alternates between a *run* of successes and a *pause*, in which it sends nothing because it was refused. A
+//! run and the wait after it form a *cycle*, from which the rate of the host is learned. A *burst* is the number of
+//! requests that a host accepts at once from an exit that has been idle.
 
 use std::time::Duration;
 
@@ -6,7 +10,8 @@ use crawl_api::pace::{MAX_PAUSE, pause_after};
 
 /// The seconds without a request after which an exit begins a new run.
 const IDLE_SECONDS: f64 = 10.0;
-/// The same for a crawl that rotates. The time between two visits belongs to the run if a window of the host may cover both.
+/// The idle seconds that begin a new run if leases rotate through the exits. It is longer, because the host may count
+/// two visits of one exit in the same window of its rate limit.
 const IDLE_SECONDS_IN_ROTATION: f64 = 70.0;
 /// The number of pauses within which most rate limits end.
 const PAUSES_OF_LIMIT: u32 = 4;
@@ -48,7 +53,8 @@ pub(super) struct Pause {
     pub(super) began: f64,
     pub(super) ends: f64,
     pub(super) refusals: u32,
-    /// When the host probably accepts requests again: at the time that it has named, or in the middle of the last pause.
+    /// When the host probably accepts requests again: at the time that it has named, or else at the end of the first
+    /// pause or in the middle of a later one.
     reopens: f64,
     /// The run that the first refusal has ended.
     run: Run,
@@ -65,23 +71,38 @@ pub(super) struct Cycle {
 }
 
 impl Cycle {
+    /// The successes of the run, over the time of the run and the wait together.
     pub(super) fn whole(self) -> Stretch {
         self.run.plus(0.0, self.wait)
     }
 }
 
 impl Pause {
+    /// Whether a report shows that the exit works again: it has successes, and they are not from before the pause.
+    fn is_ended_by(self, sent: Stretch, now: f64) -> bool {
+        let is_after_refusal = now - sent.seconds >= self.began - REPORT_SECONDS;
+        sent.successes > 0.0 && now >= self.ends && is_after_refusal
+    }
+
+    /// Whether the refusals look like a rate limit: the exit has worked before, and has needed only a few pauses.
     pub(super) fn looks_like_limit(self) -> bool {
         self.run.successes > 0.0 && self.refusals <= PAUSES_OF_LIMIT
     }
 }
 
 impl Run {
-    fn new(began: f64, follows_refusal: bool) -> Self {
+    fn after_idle(began: f64) -> Self {
         Self {
             began,
             successes: 0.0,
-            follows_refusal,
+            follows_refusal: false,
+        }
+    }
+
+    fn after_refusal(began: f64) -> Self {
+        Self {
+            follows_refusal: true,
+            ..Self::after_idle(began)
         }
     }
 
@@ -98,7 +119,7 @@ impl Run {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Working(Run),
-    /// It stays so after the end of the pause, until a request has worked.
+    /// The exit was refused. It stays in this state after the end of the pause, until a request has worked.
     Refused(Pause),
 }
 
@@ -111,7 +132,7 @@ pub(super) struct Exit {
 impl Exit {
     pub(super) fn new(began: f64) -> Self {
         Self {
-            state: State::Working(Run::new(began, false)),
+            state: State::Working(Run::after_idle(began)),
             last_report: began,
         }
     }
@@ -123,7 +144,7 @@ impl Exit {
         }
     }
 
-    /// Adds what a report covers. Returns the cycle whose pause its successes have ended.
+    /// Adds the successes of a report. If they end a pause, it returns the completed cycle.
     pub(super) fn add(
         &mut self,
         sent: Stretch,
@@ -141,23 +162,20 @@ impl Exit {
         match &mut self.state {
             State::Working(run) => {
                 if has_gap {
-                    *run = Run::new(now - sent.seconds, false);
+                    *run = Run::after_idle(now - sent.seconds);
                 } else if is_idle && sent.seconds >= IDLE_SECONDS / 2.0 {
-                    *run = Run::new(now, false);
+                    *run = Run::after_idle(now);
                 }
                 run.successes += sent.successes;
                 None
             },
-            State::Refused(pause)
-                if sent.successes > 0.0
-                    && now >= pause.ends
-                    && now - sent.seconds >= pause.began - REPORT_SECONDS =>
-            {
+            State::Refused(pause) if pause.is_ended_by(sent, now) => {
                 let cycle = pause.run.cycle(pause.began, pause.reopens - pause.began);
                 let began = pause.ends.max(now - sent.seconds);
                 self.state = State::Working(Run {
+                    began,
                     successes: sent.successes,
-                    ..Run::new(began, began < pause.ends + IDLE_SECONDS)
+                    follows_refusal: began < pause.ends + IDLE_SECONDS,
                 });
                 Some(cycle)
             },
@@ -170,11 +188,12 @@ impl Exit {
         let State::Working(run) = &mut self.state else {
             return None;
         };
-        Some(std::mem::replace(run, Run::new(now, true)).cycle(now, 0.0))
+        let ended = std::mem::replace(run, Run::after_refusal(now));
+        Some(ended.cycle(now, 0.0))
     }
 
     /// Pauses the exit. A refusal during a pause was on its way when that began, and can only lengthen it.
-    pub(super) fn refuse(&mut self, asked: Duration, now: f64) -> Pause {
+    pub(super) fn refuse(&mut self, retry_after: Duration, now: f64) -> Pause {
         let mut pause = match self.state {
             State::Refused(pause) => pause,
             State::Working(run) => Pause {
@@ -185,7 +204,7 @@ impl Exit {
                 run,
             },
         };
-        let asked = asked.min(MAX_PAUSE);
+        let retry_after = retry_after.min(MAX_PAUSE);
         if now >= pause.ends {
             pause.refusals += 1;
             let seconds = pause_after(pause.refusals, None).as_secs_f64();
@@ -197,8 +216,8 @@ impl Exit {
             };
             pause.reopens = now + until_reopening;
         }
-        pause.ends = pause.ends.max(now + asked.as_secs_f64());
-        pause.reopens = pause.reopens.max(now + asked.as_secs_f64());
+        pause.ends = pause.ends.max(now + retry_after.as_secs_f64());
+        pause.reopens = pause.reopens.max(now + retry_after.as_secs_f64());
         self.state = State::Refused(pause);
         pause
     }

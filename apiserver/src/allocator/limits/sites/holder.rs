@@ -1,4 +1,8 @@
-//! One lease of a site: the pace that its holder was told, and how much of it the holder uses.
+//! One lease of a site: the pace that its holder was told, and how much of it the holder uses. Times are seconds of
+//! the monotonic clock.
+//!
+//! A holder *keeps pace* if it follows the rate that it is told. A *turn* is the permission to send one request at
+//! that rate. A holder is *silent* if its report is overdue.
 
 use std::sync::Arc;
 
@@ -28,13 +32,14 @@ pub(crate) struct SiteLease {
 #[derive(Debug)]
 pub(super) struct Holder {
     pub(super) lease: SiteLease,
+    /// The highest rate that the holder may be keeping.
     pub(super) held: Held,
     /// The last pace that it got, and when.
     pub(super) told: Option<(Pace, f64)>,
     pub(super) demand: Demand,
     /// The turns in its last report, which may have been about its previous exit.
     pub(super) last_batch: Option<Batch>,
-    /// It keeps no pace, or has reported requests that it cannot count.
+    /// Whether it keeps no pace, or has reported requests that it cannot count.
     pub(super) is_unpaced: bool,
     /// The hosts that it has sent to before its last report, if it keeps their paces apart.
     pub(super) hosts: Option<Vec<String>>,
@@ -56,11 +61,13 @@ impl SiteLease {
 }
 
 impl Holder {
+    /// Whether the lease gets a share of the ceilings that this namespace has set.
     pub(super) fn shares_ceiling_of(&self, namespace: &str) -> bool {
         self.lease.keeps_pace && self.lease.is_in(namespace)
     }
 
-    /// A silent holder gets no more than it has, and loses that after the `timeout` of the ceiling.
+    /// What the holder has of a ceiling, and what it could use. A silent holder gets no more than it has, and loses
+    /// even that when its report is overdue by `timeout` seconds.
     pub(super) fn claim(&self, timeout: Option<f64>) -> Claim {
         let has_timed_out = timeout.is_some_and(|seconds| self.overdue >= seconds);
         let held = if has_timed_out {
@@ -83,11 +90,11 @@ impl Holder {
     /// The lowest of its rates, with those of the hosts that it sends to.
     pub(super) fn lowest_rate(&self) -> Option<(f64, RateLimit)> {
         let (pace, _) = self.told.as_ref()?;
-        let used = |host: &&HostPace| self.hosts.iter().flatten().any(|name| *name == host.name);
+        let is_used = |host: &&HostPace| self.hosts.iter().flatten().any(|name| *name == host.name);
         let rates = pace
             .hosts
             .iter()
-            .filter(used)
+            .filter(is_used)
             .map(|host| (host.requests_per_second, host.limited_by))
             .chain([(pace.requests_per_second, pace.limited_by)])
             .filter_map(|(rate, limit)| Some((rate?.0, limit?)));
@@ -100,6 +107,7 @@ impl Holder {
         (self.demand.wants_more && self.is_reporting(now)).then_some(limit)
     }
 
+    /// Whether its next report is not yet overdue by [`OVERDUE_SECONDS`].
     pub(super) fn is_reporting(&self, now: f64) -> bool {
         self.told.as_ref().is_some_and(|(pace, at)| {
             now < at + OVERDUE_SECONDS + f64::from(pace.report_after_milliseconds) / 1000.0
@@ -107,6 +115,7 @@ impl Holder {
     }
 }
 
+/// The lowest of some rates, with the limit that causes it.
 pub(super) fn lowest(rates: impl Iterator<Item = (f64, RateLimit)>) -> Option<(f64, RateLimit)> {
-    rates.min_by(|a, b| a.0.total_cmp(&b.0))
+    rates.min_by(|(a, _), (b, _)| a.total_cmp(b))
 }

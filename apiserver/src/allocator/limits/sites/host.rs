@@ -1,7 +1,12 @@
-//! The rule for refusals, for one host and the leases of one namespace.
+//! Decides what follows when one host refuses the leases of one namespace. Times are seconds of the monotonic clock.
 //!
-//! A refused exit pauses, and the pauses grow. If it works again, the learner gets its cycle. If the pauses run out while
-//! other exits work, it needs a cooldown. If no exit works, the host is down or closed to us, and nobody gets one.
+//! A refused exit *pauses*, and each further refusal makes its pause longer. There are three ways out:
+//!
+//! - The exit works again, so waiting has *cured* the refusal. It was a rate limit, and the learner gets the exit's
+//!   *cycle*: its successes before the refusal, and the wait after it.
+//! - The pauses *run out* after `patience` seconds, and there is a *witness*: another exit that has worked for the
+//!   same crawler meanwhile. The exit is banned, and needs a cooldown.
+//! - No exit works. The host is down or closed to us, and nobody gets a cooldown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +21,8 @@ use super::visitors::{SILENT_SECONDS, Visitor, Visitors};
 
 /// The seconds after its last report at which a working exit is forgotten.
 pub(super) const EXIT_MEMORY: f64 = 600.0;
-/// The same for a refused exit. It is longer, so that a later crawl can confirm the ban.
+/// The seconds after its last report at which a refused exit is forgotten. They are enough for a later crawler to
+/// confirm the ban.
 const REFUSED_EXIT_MEMORY: f64 = 3600.0;
 /// The seconds after its last refusal at which a host with a learned rate is forgotten.
 const RATE_MEMORY: f64 = 7.0 * 24.0 * 3600.0;
@@ -32,14 +38,15 @@ const REPEATED_SECONDS: f64 = 180.0;
 const REVISIT_SECONDS: f64 = 60.0;
 /// The most exits that look banned to which crawls return at a time.
 const MAX_REVISITS: usize = 4;
-/// The most due exits that a choice looks at, for each kind of refusal.
+/// The most exits of each kind that [`Host::due_exits`] returns.
 const MAX_DUE_EXITS: usize = 32;
 
 /// A refusal that a holder reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Refusal {
     pub retry_after: Option<Duration>,
-    /// It is `None` if the holder has decided that the refusal is a rate limit.
+    /// What the holder has seen that tells a ban from a rate limit. It is `None` if the holder has decided that the
+    /// refusal is a rate limit.
     pub evidence: Option<Evidence>,
     /// Whether it was a 5xx or no response at all, as from a host that is down.
     pub is_error: bool,
@@ -58,6 +65,7 @@ pub enum Verdict {
     Waits,
     /// The pauses have run out, but the exit is not to blame.
     Closed,
+    /// The exit needs a cooldown.
     Cooldown,
 }
 
@@ -65,7 +73,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
     Open,
-    /// Its pause is over, but it has not worked since.
+    /// The exit's pause is over, but it has not worked since.
     Doubtful,
     /// It pauses, or no exit has worked since it was refused.
     Paused,
@@ -131,11 +139,13 @@ impl Host {
     ) -> Verdict {
         let seconds = Duration::from_millis(report.milliseconds).as_secs_f64();
         let stretch = Stretch::default().plus(report.successes.into(), seconds);
-        let kept = self.rate_for(from.uid, from.exit, now).map(|it| it.0);
+        let kept_rate = self
+            .rate_for(from.uid, from.exit, now)
+            .map(|(rate, _)| rate);
         let known = self.visitors.remove(from.exit);
         let mut visitor = known.map_or_else(|| Visitor::new(now - seconds), |(_, known)| known);
         let (demand, reported_at) = visitor.leases.entry(Arc::clone(from.uid)).or_default();
-        demand.update(stretch, report.held_back, kept);
+        demand.update(stretch, report.held_back, kept_rate);
         *reported_at = now;
         let others = self.visitors.leased().filter(|it| it.is_sending(now));
         let sent = Sent {
@@ -167,6 +177,7 @@ impl Host {
         verdict
     }
 
+    /// Pauses an exit after a refusal, and decides what its lease should do.
     fn refuse(
         &mut self,
         visitor: &mut Visitor,
@@ -179,7 +190,8 @@ impl Host {
         self.learner.count_status(sent, refusal.status);
         let evidence = refusal.evidence.unwrap_or_default();
         if visitor.exit.pause().is_none() {
-            // Waiting also cures an outage, which does not come again.
+            // This is the first refusal after a success. If nothing explains it, it counts as a rate limit only when it
+            // is repeated, because waiting also cures an outage.
             let is_repeated = now < visitor.cured_at + REPEATED_SECONDS;
             let is_limit = !evidence.unexplained || evidence.has_passed || is_repeated;
             let wants_cycle = self.learner.count_refusal(sent, now);
@@ -196,20 +208,20 @@ impl Host {
         }
         // One page may ask everybody to wait for an hour, so such a time counts from the second refusal in a row.
         let is_first = refusal.evidence.is_some() && visitor.exit.pause().is_none();
-        let asked = refusal
+        let retry_after = refusal
             .retry_after
-            .filter(|asked| *asked <= MAX_PAUSE || !is_first)
+            .filter(|wait| *wait <= MAX_PAUSE || !is_first)
             .unwrap_or_default();
-        let pause = pause(visitor, asked, now, patience);
+        let pause = pause_visitor(visitor, retry_after, now, patience);
         let (_, until) = self.closed.get_or_insert((now, now));
-        *until = until.max(now + asked.as_secs_f64());
+        *until = until.max(now + retry_after.as_secs_f64());
 
         let has_run_out = now >= pause.began + patience;
         let needs_cooldown = if refusal.evidence.is_some() {
             has_run_out && self.is_to_blame(visitor, pause, refusal, now)
         } else {
             let is_own_fault = self.works(now) || sent.exits <= 1.0;
-            asked > MAX_PAUSE || (has_run_out && is_own_fault)
+            retry_after > MAX_PAUSE || (has_run_out && is_own_fault)
         };
         if needs_cooldown && visitor.has_witness && evidence.unexplained {
             self.last_ban = self.last_ban.max(pause.began);
@@ -230,14 +242,15 @@ impl Host {
         }
     }
 
-    /// A refusal that is reported after the lease has left the exit teaches no rate, and proves no ban.
+    /// Pauses an exit for a refusal that is reported after the lease has left it. Such a refusal teaches no rate, and
+    /// proves no ban.
     pub(super) fn pause_exit(&mut self, exit: &str, refusal: Refusal, now: f64, patience: f64) {
         self.last_refusal = now;
         if refusal.evidence.is_none_or(|it| !it.has_passed) {
             let known = self.visitors.remove(exit);
             let (exit, mut visitor) = known.unwrap_or_else(|| (exit.into(), Visitor::new(now)));
             visitor.has_witness &= visitor.exit.pause().is_some();
-            pause(
+            pause_visitor(
                 &mut visitor,
                 refusal.retry_after.unwrap_or_default(),
                 now,
@@ -258,6 +271,8 @@ impl Host {
         only_bans && (visitor.has_witness || is_wave)
     }
 
+    /// Whether leases have left [`MAX_LEFT_EXITS`] refused exits since the last success, so that moving on is in
+    /// vain.
     fn has_tried_enough(&self) -> bool {
         let oldest = self.visitors.left_pauses().nth(MAX_LEFT_EXITS - 1);
         oldest.is_some_and(|it| it.began > self.last_success)
@@ -271,20 +286,18 @@ impl Host {
         }
     }
 
-    /// The refused exits whose next request will teach a rate or, `with_bans`, prove a ban. In a large pool, a crawl that
-    /// rotates would return to them too late.
+    /// The refused exits that a lease should return to now, because their next request will teach a rate. With
+    /// `with_bans`, those whose next request would prove a ban follow. In a large pool, rotation alone would return
+    /// to them too late.
     pub(super) fn due_exits(&self, with_bans: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
         let revisited = || self.visitors.leased().filter_map(|it| it.exit.pause());
         let with_bans = with_bans && revisited().take(MAX_REVISITS).count() < MAX_REVISITS;
-        let due = |is_wanted: bool, looks_like_limit| {
-            let most = if is_wanted && self.works(now) {
-                MAX_DUE_EXITS
-            } else {
-                0
-            };
-            self.visitors.due(looks_like_limit, now).take(most)
-        };
-        due(true, true).chain(due(with_bans, false))
+        let most_limited = if self.works(now) { MAX_DUE_EXITS } else { 0 };
+        let most_banned = if with_bans { most_limited } else { 0 };
+        let due = |looks_like_limit| self.visitors.due(looks_like_limit, now);
+        let rate_limited = due(true).take(most_limited);
+        let banned = due(false).take(most_banned);
+        rate_limited.chain(banned)
     }
 
     /// Whether its server cannot keep up now. That shows before a rate is learned.
@@ -292,11 +305,13 @@ impl Host {
         self.learner.is_overloaded() && now < self.last_refusal + SILENT_SECONDS
     }
 
+    /// Whether any exit has recently had a success.
     fn works(&self, now: f64) -> bool {
         now < self.last_success + SILENT_SECONDS
     }
 
-    /// Waiting has cured the refusals of an exit, or they have passed by themselves.
+    /// Passes the cycle of an exit to the learner, after waiting has cured its refusals or they have passed by
+    /// themselves.
     fn learn(&mut self, visitor: &mut Visitor, cycle: Cycle, sent: &Sent<'_>, now: f64) {
         visitor.cured_at = now;
         self.last_cure = now;
@@ -322,7 +337,9 @@ impl Host {
             (visitor.into_iter().collect(), RateLimit::SitePerExit)
         };
         let others = sharing.iter().flat_map(|visitor| visitor.demands(now));
-        let demands = others.filter(|(other, _)| ***other != *uid).map(|it| it.1);
+        let demands = others
+            .filter(|(other, _)| ***other != *uid)
+            .map(|(_, demand)| demand);
         let claim = |demand: Demand| demand.claim(Held::Unlimited);
         let claims: Vec<_> = demands.chain([own]).map(claim).collect();
         Some((Division::new(rate, &claims).fair_share(claim(own)), limit))
@@ -332,7 +349,7 @@ impl Host {
         self.visitors.get(exit)?.exit.pause()
     }
 
-    /// A lease has got the exit. It has no share of the rate before its first report.
+    /// Records that a lease has got the exit. It has no share of the rate before its first report.
     pub(super) fn join(&mut self, uid: &Arc<str>, exit: &str) {
         if let Some((exit, mut visitor)) = self.visitors.remove(exit) {
             visitor
@@ -386,8 +403,8 @@ impl Host {
 }
 
 /// Pauses an exit, and plans when a crawl returns to it.
-fn pause(visitor: &mut Visitor, asked: Duration, now: f64, patience: f64) -> Pause {
-    let pause = visitor.exit.refuse(asked, now);
+fn pause_visitor(visitor: &mut Visitor, retry_after: Duration, now: f64, patience: f64) -> Pause {
+    let pause = visitor.exit.refuse(retry_after, now);
     visitor.revisit_at = if pause.looks_like_limit() {
         pause.ends
     } else {

@@ -7,6 +7,11 @@
 //!            lowering is in vain         the trial is refused
 //! ```
 //!
+//! The learner lowers the rate to what the host has accepted in recent *cycles*, which are the successes of an exit up to
+//! a refusal, and the wait after it. It *holds* that rate for a while. Then it makes a *trial*, in which one exit, the
+//! *scout*, tries higher rates step by step. It is *searching* while it may still be far from the limit. A *burst* is
+//! what the host accepts at once from an idle exit, and a *turn* is the time between two requests.
+//!
 //! `make bench BENCH=crawl` shows what a change of the constants does to each kind of site.
 //!
 //! For a minute or two, a limit for all addresses looks like one for each, and a limiter that counts refused requests
@@ -27,7 +32,8 @@ const MARGIN: f64 = 0.975;
 
 /// The share of refusals that never lowers the rate.
 const TOLERATED_SHARE: f64 = 0.005;
-/// The same while there is no rate. It is higher, because pacing would cost more than a few short pauses.
+/// The share of refusals that is tolerated while there is no rate. It is higher, because pacing would cost more than
+/// a few short pauses.
 const TOLERATED_SHARE_WITHOUT_RATE: f64 = 0.02;
 /// The number of refusals beyond the tolerated ones that lowers the rate. It grows with the number of exits that send.
 const MIN_EXCESS_REFUSALS: f64 = 1.5;
@@ -41,7 +47,7 @@ const HIGH_SHARE: f64 = 0.06;
 const MOST_LEFT: f64 = 0.97;
 /// The smallest part of the rate that a lowering leaves.
 const LEAST_LEFT: f64 = 0.9;
-/// The same if the rate is far too high.
+/// The smallest part that a lowering leaves of a rate that is far too high.
 const LEAST_LEFT_OF_HIGH: f64 = 0.5;
 /// The number of successes after which a rate has held.
 const CALM_SUCCESSES: f64 = 400.0;
@@ -100,7 +106,7 @@ pub struct Learned {
     pub rate: Option<f64>,
     /// Whether the rate is that of all exits together.
     pub is_total: bool,
-    /// How many requests the host accepts from a rested exit beyond its rate.
+    /// How many requests the host accepts from an idle exit beyond its rate.
     pub burst: f64,
     pub pause_seconds: f64,
     /// The share of requests that the host refuses at any rate.
@@ -194,7 +200,7 @@ pub(super) struct Learner {
     state: State,
     /// When and why the rate last changed.
     pub(super) last_change: Option<(f64, RateChange)>,
-    /// The cycle of a rested exit, which shows how much the host accepts at once.
+    /// The cycle of an idle exit, which shows how much the host accepts at once.
     first_cycle: Stretch,
     /// The refusals beyond the tolerated ones (a CUSUM test).
     excess: f64,
@@ -265,6 +271,7 @@ impl Learner {
         }
     }
 
+    /// Counts the successes of a report. They offset earlier refusals, and may begin or advance a trial.
     pub(super) fn count_successes(&mut self, sent: &Sent<'_>, now: f64) {
         let successes = sent.stretch.successes;
         self.since_calm.successes += successes;
@@ -325,7 +332,8 @@ impl Learner {
         };
     }
 
-    /// An exit has been refused after a success. Returns whether the learner wants the cycle, when waiting has cured it.
+    /// Counts the first refusal of an exit after a success. Returns whether the caller should pass the cycle to
+    /// [`Self::count_cycle`] when the exit works again.
     pub(super) fn count_refusal(&mut self, sent: &Sent<'_>, now: f64) -> bool {
         self.since_calm.refusals += 1.0;
         if let (State::Trying(trial), Some(rate)) = (&self.state, self.learned.rate)
@@ -347,11 +355,13 @@ impl Learner {
             return false;
         }
         let is_current = !self.is_outdated(sent.told_at);
-        self.since_change.refusals += f64::from(u8::from(is_current));
+        if is_current {
+            self.since_change.refusals += 1.0;
+        }
         is_current
     }
 
-    /// Remembers how much the host has accepted from a rested exit that kept no rate.
+    /// Remembers how much the host has accepted from an idle exit that kept no rate.
     pub(super) fn measure_burst(&mut self, cycle: Cycle) {
         if !cycle.follows_refusal && self.learned.rate.is_none() {
             // A short pause is longer than the host needs, and would hide the burst.
@@ -364,7 +374,8 @@ impl Learner {
         }
     }
 
-    /// Waiting has cured a refusal. The holder got the refused rate at `told_at`.
+    /// Counts the cycle of a refusal that waiting has cured, and lowers the rate if there are too many. The holder
+    /// got the refused rate at `told_at`.
     pub(super) fn count_cycle(&mut self, cycle: Cycle, told_at: f64, exits: f64, now: f64) {
         if self.is_outdated(told_at) {
             return;
@@ -406,6 +417,7 @@ impl Learner {
         self.lowered_at.is_some_and(|at| told_at < at)
     }
 
+    /// Whether a refusal has cost enough waiting to lower the rate by itself.
     fn is_long(&self, cycle: Cycle) -> bool {
         let rate = self.learned.rate.unwrap_or(f64::INFINITY);
         cycle.wait >= LONG_WAIT.max(LONG_WAIT_TURNS / rate)
@@ -456,7 +468,9 @@ impl Learner {
         };
         if exits > 1.0 {
             let blamed_trial = self.raised.take_if(is_caused);
-            self.shared_trials += u32::from(blamed_trial.is_some());
+            if blamed_trial.is_some() {
+                self.shared_trials += 1;
+            }
         }
         let mut cause = RateChange::Refused;
         if self.shared_trials >= SHARED_TRIALS && !self.learned.is_total {
@@ -488,6 +502,8 @@ impl Learner {
         self.hold(is_searching, exits, now);
     }
 
+    /// Adopts a new rate. If a limit for all exits together has drifted by [`SHARED_DRIFT`], it is taken as one for
+    /// each exit again.
     fn set_rate(&mut self, mut rate: f64, cause: RateChange, exits: f64, now: f64) {
         let (rate_then, exits_then) = self.shared;
         let falls_with_exits = cause == RateChange::Refused && exits * SHARED_DRIFT < exits_then;
@@ -510,6 +526,7 @@ impl Learner {
         self.since_change = Tally::default();
     }
 
+    /// Keeps the present rate, and plans the next trial.
     fn hold(&mut self, is_searching: bool, exits: f64, now: f64) {
         let total = self.learned.rate.unwrap_or_default() * exits / self.scale(exits);
         let calm = (CALM_SUCCESSES / total).clamp(MIN_LONG_HOLD, MAX_LONG_HOLD);
@@ -525,7 +542,8 @@ impl Learner {
         };
     }
 
-    /// Lowering has not helped, so the host refuses this share of requests at any rate.
+    /// Gives up the rate, because lowering it has not helped. The host is taken to refuse a share of the requests at
+    /// any rate.
     fn tolerate(&mut self, now: f64) {
         *self = Self {
             learned: Learned {
@@ -600,7 +618,11 @@ impl Learner {
         };
         let of_all = rate_without_burst(all);
         let proved = of_step.max(of_all).min(trial.rate) * MARGIN;
-        let bursts = STEP_BURSTS * if self.too_fast.is_some() { 2.0 } else { 1.0 };
+        let bursts = if self.too_fast.is_some() {
+            2.0 * STEP_BURSTS
+        } else {
+            STEP_BURSTS
+        };
         // The step may have begun just after one request, and end just before another.
         if step.plus(2.0, 0.0).rate() < USED_PART * trial.rate {
             self.hold(self.too_fast.is_none(), sent.exits, now);
@@ -615,7 +637,8 @@ impl Learner {
     }
 }
 
-/// A 503 does not count, because nginx answers it to an address that exceeds its limit.
+/// Whether a status is a server error. A 503 does not count, because nginx sends it to an address that exceeds its
+/// limit.
 fn is_server_error(status: Option<u16>) -> bool {
     status.is_some_and(|status| status >= 500 && status != 503)
 }

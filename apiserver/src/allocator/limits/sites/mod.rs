@@ -1,5 +1,9 @@
 //! The sites that have a limit: a learned rate, a ceiling or a block. Other sites have no state here, and cost one lookup.
 //!
+//! Holders report their requests, and get a *pace* in return: the rate that they may use, and how long to *pause* after a
+//! refusal. What one namespace has set or learned for a site is its *scope*. A lease is subject to the scopes of its own
+//! namespace and of its proxy's namespace.
+//!
 //! ```text
 //! exit      the runs and the pauses of one exit on one host
 //! visitors  the exits that a host has seen
@@ -81,7 +85,8 @@ impl Sites {
         self.by_domain.contains_key(&*spelling(domain))
     }
 
-    /// Later paces have higher serials, so that none is mistaken for one of an earlier process.
+    /// Makes all further serial numbers of paces exceed `floor`, so that none is mistaken for one of an earlier
+    /// process.
     pub(crate) fn set_serial_floor(&mut self, floor: i64) {
         self.last_serial = self.last_serial.max(floor);
     }
@@ -116,7 +121,8 @@ impl Sites {
             .filter_map(|domain| self.by_domain.get_key_value(domain))
     }
 
-    /// Goes on from the status of an object. An empty state forgets what was learned.
+    /// Replaces what a namespace has learned about a site with the status of its `ProxySite`. An empty state forgets
+    /// it all.
     pub(crate) fn restore(&mut self, key: &SiteKey, state: &SiteState, now: Duration) {
         if let Some(site) = self.by_domain.get_mut(&*spelling(&key.domain)) {
             site.scope(&key.namespace).restore(state, now.as_secs_f64());
@@ -147,6 +153,7 @@ impl Sites {
         scopes.map(|(_, scope)| scope.limits)
     }
 
+    /// The domains that are blocked or have a ceiling for leases of `namespace` on proxies of `proxy_namespace`.
     pub(crate) fn limited(&self, namespace: &str, proxy_namespace: &str) -> Vec<String> {
         let limited = self.limited_sites().filter(|(_, site)| {
             let mut scopes = site.scopes_of(namespace, proxy_namespace);
@@ -208,7 +215,8 @@ impl Sites {
         state.is_some_and(|it| it.closed_since.is_some() && it.last_refusal > since)
     }
 
-    /// A lease has got a proxy. A tenant starts from the rate that the owner of the proxy has learned.
+    /// Adds a lease that has got a proxy. If its namespace has learned nothing about the site yet, it starts from the
+    /// rate that the namespace of the proxy has learned.
     pub(crate) fn join(
         &mut self,
         domain: &str,
@@ -249,6 +257,7 @@ impl Sites {
         site.tell(uid, self.last_serial, now.as_secs_f64())
     }
 
+    /// Counts the report of a holder. Returns its new pace, and what follows from its refusal, if it reports one.
     pub(crate) fn report(
         &mut self,
         domain: &str,
@@ -297,18 +306,18 @@ impl Sites {
         let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
             return;
         };
-        let Some(own) = site.lease(uid).filter(|it| it.exit.is_some()).cloned() else {
+        let Some(lease) = site.lease(uid).filter(|it| it.exit.is_some()).cloned() else {
             return;
         };
-        let can_pause = start_learning(site, &mut self.learning, &own.namespace);
+        let can_pause = start_learning(site, &mut self.learning, &lease.namespace);
         if can_pause {
             let now = now.as_secs_f64();
-            let scope = site.scope(&own.namespace);
-            let name = scope.host_of_lease(&own.host, own.is_whole_domain);
+            let scope = site.scope(&lease.namespace);
+            let name = scope.host_of_lease(&lease.host, lease.is_whole_domain);
             if let Some((_, host)) = scope.host_for_report(&name, true, now) {
                 host.pause_exit(exit, refusal, now, patience);
             }
-            site.count(&own, 0, true, now);
+            site.count(&lease, 0, true, now);
         }
     }
 
@@ -381,7 +390,8 @@ impl Sites {
         self.site(domain)?.share_of_ceiling(uid).map(Rate)
     }
 
-    /// Whether the exit of a lease tries a higher rate. A gap in its requests would end that trial.
+    /// Whether the learner is trying a higher rate on the exit of a lease. A gap in its requests would end that
+    /// trial.
     pub(crate) fn makes_trial(&self, domain: &str, uid: &str) -> bool {
         self.site(domain).and_then(|site| site.makes_trial(uid)) == Some(true)
     }
@@ -393,7 +403,7 @@ impl Sites {
         first_turn.unwrap_or_default().saturating_sub(now)
     }
 
-    /// A lease is about to leave its exit, through which it has started no request since this time.
+    /// Records when the last request of a lease started, before the lease leaves its exit.
     pub(crate) fn set_last_request(&mut self, domain: &str, uid: &str, at: Duration) {
         let site = self.by_domain.get_mut(&*spelling(domain));
         if let Some(holder) = site.and_then(|site| site.holders.get_mut(uid)) {
@@ -436,7 +446,8 @@ impl Sites {
     }
 }
 
-/// The name of a `ProxySite` has `u--u` for an underscore, so it stands for the domains with either spelling.
+/// The key under which a domain is kept. The name of a `ProxySite` has `u--u` for an underscore, so both spellings
+/// get the same key.
 fn spelling(domain: &str) -> Cow<'_, str> {
     if domain.contains("u--u") {
         crawl_api::site::domain_of(domain).into()
@@ -465,6 +476,8 @@ fn start_learning(
 fn count_site(learning: &mut HashMap<Arc<str>, usize>, namespace: &Arc<str>) -> bool {
     let number = learning.entry(Arc::clone(namespace)).or_default();
     let has_room = *number < MAX_LEARNED_SITES;
-    *number += usize::from(has_room);
+    if has_room {
+        *number += 1;
+    }
     has_room
 }

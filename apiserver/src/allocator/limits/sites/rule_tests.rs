@@ -1,4 +1,8 @@
-//! The rule for refusals and the learner, through the reports of a few leases.
+//! Tests what follows from refusals, by playing the reports of a few leases in virtual time.
+//!
+//! A refused exit pauses, and its pauses double until they run out after two minutes. A refusal that waiting cures
+//! teaches a rate. One that lasts is a ban if it has a *witness*: another exit that has worked for the same crawler
+//! meanwhile.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,7 +18,8 @@ use super::{
 
 const SITE: &str = "shop.example";
 
-/// A lease has the name of its exit, perhaps with a suffix after a slash.
+/// One site, the leases that crawl it, and the virtual time. A lease has the name of its exit, so `a` and `a/second`
+/// share the exit `a`.
 #[derive(Default)]
 struct Crawl {
     sites: Sites,
@@ -30,23 +35,35 @@ fn key() -> SiteKey {
     }
 }
 
+/// What a holder has seen of a refusal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Seen {
+    /// The response says that it is a rate limit, as a 429 does.
+    RateLimit,
+    /// The response gives no reason, as with a 403.
+    Unexplained,
+    /// The response gives no reason, and another exit has worked meanwhile.
+    Witnessed,
+}
+
 #[expect(
     clippy::unnecessary_wraps,
     reason = "a report takes an optional refusal"
 )]
-fn observed(unexplained: bool, other_exit_worked: bool) -> Option<Refusal> {
+fn observed(seen: Seen) -> Option<Refusal> {
     let mut evidence = Evidence::default();
-    evidence.unexplained = unexplained;
-    evidence.other_exit_worked = other_exit_worked;
+    evidence.unexplained = seen != Seen::RateLimit;
+    evidence.other_exit_worked = seen == Seen::Witnessed;
     Some(Refusal {
         evidence: Some(evidence),
         ..Refusal::default()
     })
 }
 
-fn too_many(seconds: u64) -> Option<Refusal> {
+/// A 429 with this `Retry-After`.
+fn too_many_requests(seconds: u64) -> Option<Refusal> {
     let retry_after = Some(Duration::from_secs(seconds));
-    observed(false, false).map(|refusal| Refusal {
+    observed(Seen::RateLimit).map(|refusal| Refusal {
         retry_after,
         ..refusal
     })
@@ -62,6 +79,7 @@ impl Crawl {
         crawl
     }
 
+    /// A crawl with the one lease `a`, whose host `name` has a stored rate.
     fn restored(name: &str, rate: f64) -> Self {
         let mut crawl = Self::of(&["a"]);
         let learned = Learned {
@@ -103,7 +121,7 @@ impl Crawl {
             .insert(name, (self.sites.pace(SITE, name, self.now), self.now));
     }
 
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         self.now += Duration::from_secs(seconds);
     }
 
@@ -140,7 +158,8 @@ impl Crawl {
     }
 
     fn pace(&self, name: &str) -> Pace {
-        self.leases[name].0.clone().unwrap_or_default()
+        let (pace, _) = &self.leases[name];
+        pace.clone().unwrap_or_default()
     }
 
     fn rate(&self, name: &str) -> Option<f64> {
@@ -149,12 +168,13 @@ impl Crawl {
 
     fn hosts(&mut self) -> Vec<HostState> {
         let mut states = self.sites.states(self.now).into_iter();
-        states.find(|(it, _)| *it == key()).unwrap().1.hosts
+        let (_, state) = states.find(|(it, _)| *it == key()).unwrap();
+        state.hosts
     }
 
     /// An exit gets 60 pages in ten seconds, is refused, and works again after 50.
     fn fill_window(&mut self, name: &'static str, host: Option<&str>, refusal: Option<Refusal>) {
-        self.pass(10);
+        self.advance(10);
         let retry_after = Some(Duration::from_secs(50));
         self.report_for(
             name,
@@ -162,30 +182,33 @@ impl Crawl {
             60,
             refusal.map(|it| Refusal { retry_after, ..it }),
         );
-        self.pass(50);
+        self.advance(50);
         self.report_for(name, host, 1, None);
     }
 
-    /// Refuses the exits whenever their pauses end, and returns after how many seconds each got a cooldown.
+    /// For `seconds`, refuses the exits whenever their pauses end, while the exit `working` gets pages. Returns the
+    /// exits that got a cooldown, each with the second at which it did.
     fn refuse(
         &mut self,
-        exits: &[(&'static str, bool)],
+        exits: &[(&'static str, Seen)],
         working: Option<&'static str>,
         seconds: u64,
     ) -> Vec<(&str, u64)> {
         let mut cooldowns = Vec::new();
-        let mut next = vec![0; exits.len()];
+        let mut pause_ends = vec![0; exits.len()];
         for second in 0..seconds {
-            for (&(name, has_witness), next) in
-                exits.iter().zip(&mut next).filter(|it| *it.1 == second)
-            {
-                if self.report(name, 0, observed(true, has_witness)) == Verdict::Cooldown {
+            for (&(name, seen), pause_end) in exits.iter().zip(&mut pause_ends) {
+                if *pause_end != second {
+                    continue;
+                }
+                let verdict = self.report(name, 0, observed(seen));
+                if verdict == Verdict::Cooldown {
                     cooldowns.push((name, second));
                 } else {
-                    *next += u64::from(self.pace(name).pause_milliseconds / 1000);
+                    *pause_end += u64::from(self.pace(name).pause_milliseconds / 1000);
                 }
             }
-            self.pass(1);
+            self.advance(1);
             if let Some(name) = working {
                 self.report(name, 5, None);
             }
@@ -197,7 +220,10 @@ impl Crawl {
 #[test]
 fn an_exit_is_banned_when_its_pauses_run_out_while_another_works_for_the_same_crawler() {
     let mut crawl = Crawl::of(&["a", "b"]);
-    assert_eq!(crawl.refuse(&[("a", true)], Some("b"), 200), [("a", 127)]);
+    assert_eq!(
+        crawl.refuse(&[("a", Seen::Witnessed)], Some("b"), 200),
+        [("a", 127)]
+    );
     assert_eq!(crawl.hosts()[0].learned.rate, None);
 }
 
@@ -205,7 +231,11 @@ fn an_exit_is_banned_when_its_pauses_run_out_while_another_works_for_the_same_cr
 fn a_banned_cookie_starts_no_cooldown_although_another_crawler_gets_pages() {
     let mut crawl = Crawl::of(&["a", "b", "c"]);
     assert_eq!(
-        crawl.refuse(&[("a", false), ("b", false)], Some("c"), 600),
+        crawl.refuse(
+            &[("a", Seen::Unexplained), ("b", Seen::Unexplained)],
+            Some("c"),
+            600
+        ),
         []
     );
 }
@@ -214,59 +244,72 @@ fn a_banned_cookie_starts_no_cooldown_although_another_crawler_gets_pages() {
 fn an_outage_is_shown_and_leaves_no_cooldown_and_no_rate() {
     for seconds in [20, 1200] {
         let mut crawl = Crawl::of(&["a", "b"]);
-        crawl.pass(2);
-        crawl.report("a", 20, observed(true, false));
-        crawl.pass(1);
+        crawl.advance(2);
+        crawl.report("a", 20, observed(Seen::Unexplained));
+        crawl.advance(1);
         assert_eq!(
-            crawl.refuse(&[("a", false), ("b", false)], None, seconds),
+            crawl.refuse(
+                &[("a", Seen::Unexplained), ("b", Seen::Unexplained)],
+                None,
+                seconds
+            ),
             []
         );
         assert_eq!(crawl.hosts()[0].closed_since, Some(2.0));
-        crawl.pass(16);
+        crawl.advance(16);
         crawl.report("b", 1, None);
         assert_ne!(
-            crawl.report("a", 0, observed(true, true)),
+            crawl.report("a", 0, observed(Seen::Witnessed)),
             Verdict::Cooldown,
             "it was on its way"
         );
-        crawl.pass(16);
+        crawl.advance(16);
         crawl.report("a", 1, None);
         let host = &crawl.hosts()[0];
-        assert_eq!((host.learned.rate, host.closed_since), (None, None));
+        assert_eq!(host.learned.rate, None);
+        assert_eq!(host.closed_since, None);
     }
 }
 
 #[test]
 fn a_site_that_bans_one_exit_after_another_gets_all_of_them_cooled_down() {
     let mut crawl = Crawl::of(&["a", "b", "c"]);
-    let cooldowns = crawl.refuse(&[("c", false), ("a", true), ("b", false)], None, 200);
+    let cooldowns = crawl.refuse(
+        &[
+            ("c", Seen::Unexplained),
+            ("a", Seen::Witnessed),
+            ("b", Seen::Unexplained),
+        ],
+        None,
+        200,
+    );
     assert_eq!(cooldowns, [("a", 127), ("b", 127), ("c", 143)]);
 }
 
 #[test]
 fn errors_of_a_failing_site_are_no_wave_of_bans_although_one_page_came_at_their_start() {
     let mut crawl = Crawl::of(&["a"]);
-    let failing = observed(true, true).map(|refusal| Refusal {
+    let failing = observed(Seen::Witnessed).map(|refusal| Refusal {
         is_error: true,
         ..refusal
     });
     for _ in 0..20 {
         assert_ne!(crawl.report("a", 0, failing), Verdict::Cooldown);
-        crawl.pass(16);
+        crawl.advance(16);
     }
 }
 
 /// Each of these exits in turn gets `pages` pages, is refused with a status, and works again after its pause.
 fn refused_in_turn(exits: &[&'static str], pages: u32, status: u16, rounds: usize) -> Crawl {
     let mut crawl = Crawl::of(&["a", "b"]);
-    let refusal = observed(true, false).map(|it| Refusal {
+    let refusal = observed(Seen::Unexplained).map(|it| Refusal {
         is_error: true,
         status: Some(status),
         ..it
     });
     for exit in exits.repeat(rounds) {
         crawl.report(exit, pages, refusal);
-        crawl.pass(2);
+        crawl.advance(2);
         for exit in ["a", "b"] {
             crawl.report(exit, 1, None);
         }
@@ -298,7 +341,8 @@ fn a_few_server_errors_teach_no_rate_and_are_no_overload() {
     for status in [500, 502, 504] {
         let mut crawl = refused_in_turn(&["a", "b"], 20, status, 50);
         let host = crawl.hosts().remove(0);
-        assert_eq!((host.learned.rate, host.last_change), (None, None));
+        assert_eq!(host.learned.rate, None);
+        assert_eq!(host.last_change, None);
         assert!(
             !crawl
                 .sites
@@ -314,9 +358,9 @@ fn leases_stop_trying_new_exits_when_many_were_refused_and_none_works() {
     for exit in 0..100 {
         let name = exit.to_string().leak();
         crawl.join(name, "crawlers");
-        crawl.report(name, 0, observed(true, false));
-        crawl.pass(1);
-        if crawl.report(name, 0, observed(true, false)) != Verdict::Waits {
+        crawl.report(name, 0, observed(Seen::Unexplained));
+        crawl.advance(1);
+        if crawl.report(name, 0, observed(Seen::Unexplained)) != Verdict::Waits {
             break;
         }
         crawl.sites.leave(SITE, name, crawl.now);
@@ -328,24 +372,24 @@ fn leases_stop_trying_new_exits_when_many_were_refused_and_none_works() {
 #[test]
 fn successes_from_before_a_pause_do_not_end_it() {
     let mut crawl = Crawl::of(&["a", "a/second"]);
-    crawl.pass(3);
-    crawl.report("a", 5, observed(true, false));
-    crawl.pass(1);
+    crawl.advance(3);
+    crawl.report("a", 5, observed(Seen::Unexplained));
+    crawl.advance(1);
     crawl.report("a/second", 5, None);
-    crawl.report("a", 0, observed(true, false));
+    crawl.report("a", 0, observed(Seen::Unexplained));
     assert_eq!(crawl.pace("a").pause_milliseconds, 2000);
 }
 
 #[test]
 fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     let mut crawl = Crawl::of(&["a", "b"]);
-    crawl.report("a", 0, observed(true, true));
+    crawl.report("a", 0, observed(Seen::Witnessed));
     crawl.report("b", 1, None);
     crawl.sites.leave(SITE, "a", crawl.now);
     crawl.join("a/next", "crawlers");
     assert_eq!(crawl.pace("a/next").pause_milliseconds, 1000);
     let standings = [0, 5, 600].map(|seconds| {
-        crawl.pass(seconds);
+        crawl.advance(seconds);
         crawl.sites.standings("crawlers", SITE, crawl.now)("a")
     });
     assert_eq!(
@@ -353,7 +397,7 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
         [Standing::Paused, Standing::Doubtful, Standing::Doubtful]
     );
     assert_eq!(
-        crawl.report("a/next", 0, observed(true, false)),
+        crawl.report("a/next", 0, observed(Seen::Unexplained)),
         Verdict::Cooldown
     );
 }
@@ -361,55 +405,63 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
 #[test]
 fn a_page_that_asks_for_an_hour_costs_a_second_and_a_used_up_quota_is_shown() {
     let mut crawl = Crawl::of(&["a"]);
-    assert_eq!(crawl.report("a", 5, too_many(3600)), Verdict::Continues);
-    crawl.pass(1);
-    assert_eq!(crawl.report("a", 0, too_many(3600)), Verdict::Waits);
+    assert_eq!(
+        crawl.report("a", 5, too_many_requests(3600)),
+        Verdict::Continues
+    );
+    crawl.advance(1);
+    assert_eq!(
+        crawl.report("a", 0, too_many_requests(3600)),
+        Verdict::Waits
+    );
     assert_eq!(crawl.pace("a").pause_milliseconds, 120_000);
     assert_eq!(crawl.hosts()[0].closed_until, Some(3601.0));
 }
 
 #[test]
 fn a_429_teaches_the_rate_with_its_first_pause_and_a_403_with_its_second() {
-    for (unexplained, windows) in [(false, 1), (true, 2)] {
+    for (seen, windows) in [(Seen::RateLimit, 1), (Seen::Unexplained, 2)] {
         let mut crawl = Crawl::of(&["a"]);
         for _ in 0..windows {
             assert_eq!(crawl.rate("a"), None);
-            crawl.fill_window("a", None, observed(unexplained, false));
+            crawl.fill_window("a", None, observed(seen));
         }
         assert!((0.95..=1.0).contains(&crawl.rate("a").unwrap()));
-        assert_eq!(crawl.hosts()[0].last_change.unwrap().1, RateChange::Refused);
+        let (_, cause) = crawl.hosts()[0].last_change.unwrap();
+        assert_eq!(cause, RateChange::Refused);
     }
 }
 
 #[test]
 fn a_stored_rate_that_is_far_too_low_heals_within_minutes() {
     let mut crawl = Crawl::restored(SITE, 0.0635);
-    let mut sent = 1.0;
+    // The holder saves up its rate second by second, and sends when that allows a whole request.
+    let mut allowance = 1.0;
     for _ in 0..240 {
-        let successes = u32::from(sent >= 1.0);
+        let successes = u32::from(allowance >= 1.0);
         crawl.report("a", successes, None);
-        sent = (sent + crawl.rate("a").unwrap() - f64::from(successes)).min(1.0);
-        crawl.pass(1);
+        allowance = (allowance + crawl.rate("a").unwrap() - f64::from(successes)).min(1.0);
+        crawl.advance(1);
     }
     let host = &crawl.hosts()[0];
     assert!(host.learned.rate > Some(0.5), "{host:?}");
-    assert_eq!(host.last_change.unwrap().1, RateChange::Accepted);
+    let (_, cause) = host.last_change.unwrap();
+    assert_eq!(cause, RateChange::Accepted);
 }
 
 #[test]
 fn refusals_that_no_lower_rate_prevents_are_tolerated() {
     let mut crawl = Crawl::of(&["a"]);
     for _ in 0..30 {
-        crawl.pass(3);
-        crawl.report("a", 24, too_many(1));
-        crawl.pass(1);
+        crawl.advance(3);
+        crawl.report("a", 24, too_many_requests(1));
+        crawl.advance(1);
         crawl.report("a", 1, None);
     }
     let host = &crawl.hosts()[0];
-    assert_eq!(
-        (host.learned.rate, host.last_change.unwrap().1),
-        (None, RateChange::Random)
-    );
+    assert_eq!(host.learned.rate, None);
+    let (_, cause) = host.last_change.unwrap();
+    assert_eq!(cause, RateChange::Random);
     assert!(
         (0.03..0.05).contains(&host.learned.random_share),
         "{host:?}"
@@ -419,12 +471,12 @@ fn refusals_that_no_lower_rate_prevents_are_tolerated() {
 #[test]
 fn the_leases_and_refusals_of_another_namespace_change_nothing() {
     let mut crawl = Crawl::of(&["a"]);
-    crawl.fill_window("a", None, too_many(50));
+    crawl.fill_window("a", None, too_many_requests(50));
     let before = (crawl.rate("a"), crawl.hosts());
     for name in ["a/1", "a/2", "b"] {
         crawl.join(name, "others");
     }
-    crawl.report("a/1", 0, too_many(60));
+    crawl.report("a/1", 0, too_many_requests(60));
     crawl.report("a", 1, None);
     assert_eq!((crawl.rate("a"), crawl.hosts()), before);
     assert_eq!(crawl.pace("a").pause_milliseconds, 0);
@@ -433,25 +485,26 @@ fn the_leases_and_refusals_of_another_namespace_change_nothing() {
 #[test]
 fn rates_and_pauses_belong_to_a_host_and_further_hosts_share_one() {
     let mut crawl = Crawl::of(&["a"]);
-    crawl.fill_window("a", Some("api.shop.example"), too_many(50));
-    crawl.report_for("a", Some("api.shop.example"), 0, too_many(9));
+    crawl.fill_window("a", Some("api.shop.example"), too_many_requests(50));
+    crawl.report_for("a", Some("api.shop.example"), 0, too_many_requests(9));
     crawl.report_for("a", Some("www.shop.example"), 100, None);
     let pace = crawl.pace("a");
-    assert_eq!(
-        (pace.requests_per_second, pace.pause_milliseconds),
-        (None, 0)
-    );
+    assert_eq!(pace.requests_per_second, None);
+    assert_eq!(pace.pause_milliseconds, 0);
     let [api] = &pace.hosts[..] else {
         panic!("{pace:?}")
     };
-    assert_eq!(
-        (&*api.name, api.pause_milliseconds),
-        ("api.shop.example", 9000)
-    );
+    assert_eq!(api.name, "api.shop.example");
+    assert_eq!(api.pause_milliseconds, 9000);
     assert!(api.requests_per_second.is_some());
 
     for number in 0..2 * MAX_HOSTS {
-        crawl.report_for("a", Some(&format!("{number}.shop.example")), 0, too_many(1));
+        crawl.report_for(
+            "a",
+            Some(&format!("{number}.shop.example")),
+            0,
+            too_many_requests(1),
+        );
     }
     assert_eq!(crawl.hosts().len(), MAX_HOSTS + 1);
 }

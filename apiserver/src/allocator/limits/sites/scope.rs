@@ -1,4 +1,5 @@
-//! What one namespace has set or learned for a site. This is the content of one `ProxySite`.
+//! The *scope* of a namespace in a site: the limits that the namespace has set, and what it has learned about each
+//! host. This is the content of one `ProxySite`. Times are seconds of the monotonic clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +13,8 @@ use crate::allocator::model::pool_info::{Closure, PoolKey};
 
 /// The seconds of crawling that the share of refusals roughly covers.
 const RECENT_SECONDS: f64 = 30.0;
+/// The least weight that earlier results keep, however old they are.
+const LEAST_WEIGHT: f64 = 0.001;
 
 /// What the spec of a `ProxySite` says.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -70,14 +73,15 @@ impl RecentResults {
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     pub(super) limits: SiteLimits,
-    /// [`OTHER_HOSTS`] is among them if there are too many, or if an earlier release has stored one rate for all.
+    /// The hosts that have refused requests, by name. The entry [`OTHER_HOSTS`] stands for all further hosts if there
+    /// are too many, or if an earlier release has stored one rate for all.
     pub(super) hosts: BTreeMap<Arc<str>, Host>,
     /// The host with the most requests. It stays when no host gets any.
     busiest: Option<Arc<str>>,
     pub(super) successes: u64,
     pub(super) refusals: u64,
     pub(super) recent: RecentResults,
-    /// The turns that its leases have used, whichever exits they had.
+    /// How fast its leases have recently sent, whichever exits they had.
     pub(super) speed: Speed,
 }
 
@@ -133,13 +137,14 @@ impl Scope {
         Some((Arc::clone(&name), self.hosts.get_mut(&name)?))
     }
 
+    /// Adds a report to the totals and to the recent results.
     pub(super) fn count(&mut self, successes: u32, is_refusal: bool, now: f64) {
         self.successes += u64::from(successes);
         self.refusals += u64::from(is_refusal);
         let earlier = self.recent;
         let weight = (-(now - earlier.counted_at) / RECENT_SECONDS)
             .exp()
-            .max(0.001);
+            .max(LEAST_WEIGHT);
         self.recent = RecentResults {
             successes: earlier.successes * weight + f64::from(successes),
             refusals: earlier.refusals * weight + f64::from(is_refusal),
@@ -147,17 +152,22 @@ impl Scope {
         };
     }
 
-    /// Also finds the busiest host again.
+    /// Forgets the hosts that have nothing left to remember, and finds the busiest one again.
     pub(super) fn forget_old(&mut self, now: f64) {
         self.hosts.retain(|_, host| host.forget_old(now));
-        let rates = self.hosts.iter().map(|(name, host)| {
-            let was_busiest = Some(name) == self.busiest.as_ref();
-            (host.present_rate(now), was_busiest, name)
-        });
-        let busiest = rates.max_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
-        self.busiest = busiest.map(|(.., name)| Arc::clone(name));
+        let was_busiest = |name: &Arc<str>| Some(name) == self.busiest.as_ref();
+        let busiest = self
+            .hosts
+            .iter()
+            .map(|(name, host)| (name, host.present_rate(now)))
+            .max_by(|(name, rate), (other_name, other_rate)| {
+                let if_equal = was_busiest(name).cmp(&was_busiest(other_name));
+                rate.total_cmp(other_rate).then(if_equal)
+            });
+        self.busiest = busiest.map(|(name, _)| Arc::clone(name));
     }
 
+    /// The state of each host, beginning with the busiest one.
     pub(super) fn host_states(&self, now: f64) -> Vec<HostState> {
         let mut hosts: Vec<_> = self
             .hosts

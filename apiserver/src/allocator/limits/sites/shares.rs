@@ -1,4 +1,8 @@
-//! How a limit is divided among leases. Their shares of a ceiling never add up to more than it.
+//! Divides a rate limit among leases. Rates are requests a second.
+//!
+//! Each lease has a [`Claim`]: the rate that it *holds*, because it may be sending at that rate now, and the rate
+//! that it *wants*. A lease is told a higher rate only when others have given that up, so the shares of a ceiling
+//! never add up to more than the ceiling.
 
 use crawl_api::pace::Rate;
 
@@ -36,7 +40,7 @@ pub(super) struct Claim {
     pub(super) wanted: f64,
 }
 
-/// A holder that waits for its turns, and uses this part of its rate, would use a higher one.
+/// The part of its rate that a throttled holder must use to count as wanting a higher one.
 const BUSY_PART: f64 = 0.75;
 /// Any other holder wants `HEADROOM` times the rate that it uses, plus `IDLE_RATE`. So it can speed up before its next report.
 const HEADROOM: f64 = 1.25;
@@ -62,7 +66,8 @@ impl Default for Demand {
 }
 
 impl Demand {
-    /// `kept` is the rate that the holder had while it has `sent` this.
+    /// Counts a report. `held_back` says whether requests had to wait for the rate, and `kept` is the rate that the
+    /// holder had while it sent them.
     pub(super) fn update(&mut self, sent: Stretch, held_back: bool, kept: Option<f64>) {
         let allowed = kept.unwrap_or_default() * sent.seconds;
         self.wants_more = held_back && sent.successes + 1.0 >= BUSY_PART * allowed;
@@ -145,16 +150,16 @@ impl Division {
     }
 
     /// The rate that a lease should get.
-    pub(super) fn fair_share(&self, own: Claim) -> f64 {
-        own.wanted.min(self.level) + self.spare
+    pub(super) fn fair_share(&self, claim: Claim) -> f64 {
+        claim.wanted.min(self.level) + self.spare
     }
 
     /// The highest rate that a lease may be told: what it holds, and what nobody holds.
-    pub(super) fn available(&self, own: Claim) -> f64 {
+    pub(super) fn available(&self, claim: Claim) -> f64 {
         // A holder without a rate learns of the ceiling with its next renewal. An equal part is kept for it.
         let equal_part = self.limit / self.leases.max(1.0);
         let taken = self.held + self.unlimited * equal_part;
-        match own.held {
+        match claim.held {
             Held::Rate(rate) => rate + (self.limit - taken).max(0.0),
             Held::Unlimited => (self.limit - taken + equal_part).max(0.0),
             Held::AtMost(_) => 0.0,
@@ -178,7 +183,7 @@ fn level_and_spare(limit: f64, claims: &[Claim]) -> (f64, f64) {
     (f64::INFINITY, left / number(claims.len()))
 }
 
-/// A count to divide by, so at least one.
+/// Converts a count into a divisor, which is at least 1.
 pub(super) fn number(count: usize) -> f64 {
     f64::from(u32::try_from(count.max(1)).unwrap_or(u32::MAX))
 }

@@ -1,4 +1,8 @@
-//! One site with a limit: its leases, and the pace of each.
+//! One site with a limit: its leases, and the pace of each. Times are seconds of the monotonic clock.
+//!
+//! A holder reports its requests ([`Site::observe`]), and is then told a *pace* ([`Site::tell`]): its rate, how long
+//! to pause after a refusal, and when to report next. A *turn* is the permission to send one request at that rate. A
+//! *scope* is what one namespace has set or learned for the site, and a *division* holds the shares of one ceiling.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -27,6 +31,8 @@ const REPORT_LATER: f64 = 3.0;
 const REPORT_RARELY: f64 = 10.0;
 /// A limit for all exits together is reached when the leases use this part of it.
 const REACHED_PART: f64 = 0.7;
+/// A holder gives back a share if its new rate is below this part of the rate that it holds.
+const GIVES_BACK_PART: f64 = 0.9;
 
 #[derive(Debug, Default)]
 pub(super) struct Site {
@@ -127,7 +133,7 @@ impl Site {
             .insert(exit, holder.last_request.unwrap_or(now));
     }
 
-    /// A lease exchanges its exit. Its share of the ceilings is free until its next pace.
+    /// Moves a lease to another exit. Its share of the ceilings is free until its next pace.
     pub(super) fn change_exit(&mut self, uid: &Arc<str>, lease: SiteLease, now: f64) {
         let holder = self.holders.get_mut(uid);
         let kept = holder.map(|it| (it.hosts.take(), it.last_batch));
@@ -138,6 +144,7 @@ impl Site {
         }
     }
 
+    /// Whether the learner is trying a higher rate on the exit of a lease.
     pub(super) fn makes_trial(&self, uid: &str) -> Option<bool> {
         let lease = self.lease(uid)?;
         let exit = lease.exit.as_ref()?;
@@ -189,16 +196,21 @@ impl Site {
         let (Some(scope), Some(exit)) = (self.scopes.get_mut(&lease.namespace), &lease.exit) else {
             return observed;
         };
+        // A report that does not tell hosts apart counts for the host of the lease.
         let mut whole = HostReport::default();
         whole.name = (*scope.host_of_lease(&lease.host, lease.is_whole_domain)).into();
         whole.successes = report.successes;
         whole.milliseconds = report.milliseconds;
         whole.held_back = report.held_back;
-        let whole = report.hosts.is_empty().then_some(&whole);
-        let reports: Vec<_> = report.hosts.iter().chain(whole).collect();
-        let named = reports.iter().position(|host| host.refused);
+        let reports: Vec<&HostReport> = if report.hosts.is_empty() {
+            vec![&whole]
+        } else {
+            report.hosts.iter().collect()
+        };
+        // The refusal belongs to the host that is marked as refused, or else to the first one.
+        let refused_position = reports.iter().position(|host| host.refused).unwrap_or(0);
         for (position, counts) in reports.iter().enumerate() {
-            let refusal = refusal.filter(|_| position == named.unwrap_or_default());
+            let refusal = refusal.filter(|_| position == refused_position);
             let Some((name, host)) = scope.host_for_report(&counts.name, refusal.is_some(), now)
             else {
                 continue;
@@ -228,7 +240,8 @@ impl Site {
         }
     }
 
-    /// Returns the lease, and when its holder was told the pace that it keeps.
+    /// Updates what a holder holds and uses from its report. Returns the lease, and when its holder was told the pace
+    /// that it keeps.
     fn update_holder(
         &mut self,
         uid: &str,
@@ -320,6 +333,7 @@ impl Site {
         pace
     }
 
+    /// Computes the pace of a lease from the learned rates, the ceilings and the pauses of its exit.
     fn pace(&self, uid: &str, own: &Holder, serial: i64, now: f64) -> Option<Pace> {
         let lease = &own.lease;
         let scopes = || self.scopes_of(&lease.namespace, &lease.proxy_namespace);
@@ -382,8 +396,7 @@ impl Site {
         let hosts = || self.hosts_of(&own.lease).map(|(_, host)| host);
         let is_divided = pace.under_ceiling || hosts().any(|host| host.learner.learned().is_total);
         let is_shared = is_divided || self.sharing_exit(own).nth(1).is_some();
-        let gives_back =
-            matches!((own.held, rate), (Held::Rate(held), Some(rate)) if rate < 0.9 * held);
+        let gives_back = matches!((own.held, rate), (Held::Rate(held), Some(rate)) if rate < GIVES_BACK_PART * held);
         let is_refused = || {
             let exit = own.lease.exit.as_ref();
             exit.is_some_and(|exit| hosts().any(|host| host.pause_of(exit).is_some()))
@@ -446,13 +459,15 @@ impl Site {
         pace
     }
 
-    /// A new lease waits for the rest of the interval of the lease that had its exit before.
+    /// When a lease may send its first request. A new lease keeps the interval of `rate` from the last request of the
+    /// lease that had its exit before.
     fn first_turn(&self, own: &Holder, rate: Option<f64>) -> f64 {
         let left_at = own.lease.exit.as_ref().and_then(|it| self.left_at.get(it));
         let waiting = left_at.zip(rate).filter(|_| own.told.is_none());
         waiting.map_or(f64::MIN, |(left_at, rate)| left_at + rate.recip())
     }
 
+    /// The holders that keep pace on the same exit as `own`, including itself.
     pub(super) fn sharing_exit<'a>(&'a self, own: &'a Holder) -> impl Iterator<Item = &'a Holder> {
         let uids = own
             .lease
@@ -479,7 +494,7 @@ impl Site {
             return None;
         }
         let holders = || self.holders.values().filter(|it| it.lease.is_in(namespace));
-        let taken = |holder: &Holder| match holder.lowest_rate() {
+        let rate_taken_by = |holder: &Holder| match holder.lowest_rate() {
             Some((rate, _)) if holder.demand.wants_more || !holder.is_reporting(now) => rate,
             _ => holder.demand.used,
         };
@@ -494,7 +509,8 @@ impl Site {
             let total = total.filter(|_| *lease.namespace == *namespace);
             ceilings.chain(total).min_by(f64::total_cmp)
         });
-        let taken = awaited.fold(holders().map(taken).sum(), f64::max);
+        let taken_by_all: f64 = holders().map(rate_taken_by).sum();
+        let taken = awaited.fold(taken_by_all, f64::max);
         let ceiling = scope.limits.ceiling;
         [(ceiling, RateLimit::Ceiling), (total, RateLimit::SiteTotal)]
             .into_iter()
@@ -502,6 +518,7 @@ impl Site {
             .map(|(_, limit)| limit)
     }
 
+    /// Notes how overdue the report of each holder is, and forgets old exits, hosts and scopes.
     pub(super) fn forget_old(&mut self, now: f64) {
         // A holder without a rate owes no report.
         for holder in self
@@ -544,7 +561,8 @@ impl Site {
     }
 }
 
-/// A pause tells a holder that the exit was refused. One that rotates would conclude that at each new exit.
+/// The fields `pauseMilliseconds` and `waitMilliseconds` of a pace. A pause tells a holder that its exit was refused.
+/// A holder that rotates would conclude that at each new exit, so it gets the wait for its first turn separately.
 fn pause_and_wait(lease: &SiteLease, pause: u32, wait: u32) -> (u32, Option<u32>) {
     if lease.rotates {
         (pause, Some(wait).filter(|wait| *wait > 0))

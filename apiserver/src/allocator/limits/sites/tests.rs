@@ -1,4 +1,5 @@
-//! How a ceiling is divided among thousands of leases, and how a large pool learns a rate.
+//! Tests how a ceiling is divided among thousands of leases, and how a large pool learns a rate. A holder is *busy*
+//! if it would send faster than its share allows.
 
 use std::sync::Arc;
 
@@ -11,7 +12,12 @@ use super::shares::{Held, number};
 use super::site::Site;
 
 const LEASES: usize = 2000;
+/// The ceiling of the site, in requests a second.
 const CEILING: f64 = 1000.0;
+/// The time of all events.
+const NOW: f64 = 0.0;
+/// The seconds after which the pauses of a refused exit run out.
+const PATIENCE: f64 = 120.0;
 
 /// A site with a ceiling, and the last pace of each of its holders. The time stands still, so that no division is computed
 /// again merely because of its age.
@@ -53,10 +59,11 @@ impl Crawl {
         crawl
     }
 
+    /// Gives the holder with this index its next pace.
     fn tell(&mut self, holder: usize) -> Pace {
         self.serial += 1;
         self.site
-            .tell(&holder.to_string(), self.serial, 0.0)
+            .tell(&holder.to_string(), self.serial, NOW)
             .unwrap()
     }
 
@@ -71,7 +78,7 @@ impl Crawl {
             report.held_back = holder < busy;
             report.successes = if holder < busy { 20_000 } else { 0 };
             self.site
-                .observe(&holder.to_string().into(), &report, None, 0.0, 120.0);
+                .observe(&holder.to_string().into(), &report, None, NOW, PATIENCE);
             let pace = self.tell(holder);
             sum += rate(&pace) - rate(&self.paces[holder]);
             assert!(sum <= CEILING + 1e-6, "the rates add up to {sum}");
@@ -98,7 +105,7 @@ fn thousands_of_leases_share_a_ceiling_fairly_and_never_exceed_it() {
         crawl.assert_fair(busy);
     }
     for holder in LEASES / 2..LEASES {
-        crawl.site.leave(&holder.to_string(), 0.0);
+        crawl.site.leave(&holder.to_string(), NOW);
     }
     crawl.paces.truncate(LEASES / 2);
     crawl.report(LEASES);
@@ -116,7 +123,9 @@ fn a_pace_does_not_sort_all_leases_of_its_site() {
     assert!(crawl.site.sorted_claims <= LEASES);
 }
 
-/// In a large pool, a crawl may return to a refused exit long after its pause.
+/// In a large pool, a lease may return to a refused exit long after its pause, so the learner hears late that waiting
+/// has cured the refusal. If that refusal came right after the rate was lowered, the learner must keep searching for
+/// the limit.
 #[test]
 fn the_search_goes_on_after_an_early_refusal_that_is_cured_late() {
     let cycle = |refused_at| Cycle {
@@ -125,12 +134,21 @@ fn the_search_goes_on_after_an_early_refusal_that_is_cured_late() {
         wait: 5.0,
         follows_refusal: false,
     };
-    for (refused_at, is_searching) in [(8.0, true), (30.0, false)] {
+    let exits = 28.0;
+    let never_told = f64::MIN;
+    let lowered_at = 7.0;
+    let told_at = lowered_at + 0.5;
+    let cured_at = 40.0;
+    for (refused_at, is_searching) in [(lowered_at + 1.0, true), (30.0, false)] {
         let mut learner = Learner::default();
-        learner.count_cycle(cycle(1.0), f64::MIN, 28.0, 7.0);
+        learner.count_cycle(cycle(1.0), never_told, exits, lowered_at);
         for _ in 0..2 {
-            learner.count_cycle(cycle(refused_at), 7.5, 28.0, 40.0);
+            learner.count_cycle(cycle(refused_at), told_at, exits, cured_at);
         }
-        assert_eq!(learner.is_searching(41.0), is_searching, "{refused_at}");
+        assert_eq!(
+            learner.is_searching(cured_at + 1.0),
+            is_searching,
+            "{refused_at}"
+        );
     }
 }

@@ -1,4 +1,8 @@
-//! The exits that one host has seen. Rotation makes that the whole pool, so no report and no choice may look at all of them.
+//! The exits that have sent requests to one host, called its *visitors*. Times are seconds of the monotonic clock.
+//!
+//! If leases rotate, the whole pool visits the host, and it would be too slow to look at every exit for each report.
+//! So there are indexes of the exits that have a lease, and of the refused exits that a lease should *revisit* to
+//! find out whether they work again.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,8 +30,14 @@ pub(super) struct Visitor {
     pub(super) leases: HashMap<Arc<str>, (Demand, f64)>,
 }
 
-/// Whether the refusals of an exit look like a rate limit, when a crawl should return to it, and the exit.
-type Revisit = (bool, Duration, Arc<str>);
+/// A planned return to a refused exit. The order of the fields is the sort order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Revisit {
+    /// Whether the refusals of the exit look like a rate limit, and not like a ban.
+    looks_like_limit: bool,
+    due_at: Duration,
+    exit: Arc<str>,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Visitors {
@@ -35,7 +45,7 @@ pub(super) struct Visitors {
     leased: BTreeSet<Arc<str>>,
     /// The refused exits that have no lease.
     revisits: BTreeSet<Revisit>,
-    /// The same exits, by the time of their first refusal.
+    /// The refused exits that have no lease, by the time of their first refusal.
     left: BTreeSet<(Duration, Arc<str>)>,
     /// The number of exits that reports and choices have looked at.
     #[cfg(test)]
@@ -49,7 +59,7 @@ impl Visitors {
         self.all.get(exit)
     }
 
-    /// To change a visitor, remove it and insert it again.
+    /// Takes a visitor out of all indexes. To change a visitor, remove it and insert it again.
     pub(super) fn remove(&mut self, exit: &str) -> Option<(Arc<str>, Visitor)> {
         let (exit, visitor) = self.all.remove_entry(exit)?;
         self.leased.remove(&exit);
@@ -91,12 +101,15 @@ impl Visitors {
 
     /// The exits of one kind to which a crawl should return now, beginning with the one that has waited longest.
     pub(super) fn due(&self, looks_like_limit: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
-        let revisits = self
-            .revisits
-            .range((looks_like_limit, Duration::ZERO, Arc::default())..);
-        revisits
-            .take_while(move |(kind, at, _)| *kind == looks_like_limit && *at <= time(now))
-            .map(|(.., exit)| exit)
+        let first = Revisit {
+            looks_like_limit,
+            due_at: Duration::ZERO,
+            exit: Arc::default(),
+        };
+        self.revisits
+            .range(first..)
+            .take_while(move |it| it.looks_like_limit == looks_like_limit && it.due_at <= time(now))
+            .map(|it| &it.exit)
     }
 }
 
@@ -113,13 +126,14 @@ impl Visitor {
     }
 
     fn revisit(&self, exit: &Arc<str>, pause: Pause) -> Revisit {
-        (
-            pause.looks_like_limit(),
-            time(self.revisit_at),
-            Arc::clone(exit),
-        )
+        Revisit {
+            looks_like_limit: pause.looks_like_limit(),
+            due_at: time(self.revisit_at),
+            exit: Arc::clone(exit),
+        }
     }
 
+    /// The demand of each lease that has reported within [`SILENT_SECONDS`].
     pub(super) fn demands(&self, now: f64) -> impl Iterator<Item = (&Arc<str>, Demand)> {
         self.leases
             .iter()
@@ -127,6 +141,7 @@ impl Visitor {
             .map(|(uid, (demand, _))| (uid, *demand))
     }
 
+    /// Whether a lease sends through the exit, or would if the exit did not pause.
     pub(super) fn is_sending(&self, now: f64) -> bool {
         let mut demands = self.demands(now);
         demands.any(|(_, demand)| !demand.is_idle() || self.exit.pause().is_some())
