@@ -1,4 +1,7 @@
 //! What the crawlers of each namespace are doing at each site now. It is only shown, and decides nothing.
+//!
+//! Holders report their requests in *batches*. A *bad* exit is one whose latest result for a site was bad. A cooldown
+//! is *lasting* unless it is the few seconds for which an exit is avoided after a lease has asked for another one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -46,17 +49,18 @@ struct SiteFacts {
 
 /// The proxies of a pool, as the leases of one namespace see them.
 #[derive(Default)]
-struct Exits {
+struct PoolExits {
     proxies: usize,
     /// The number of proxies that accept leases.
     usable: usize,
-    /// The same for each exit.
+    /// The number of proxies that accept leases, by exit.
     by_exit: HashMap<Arc<str>, usize>,
     /// By site, the exits that are in cooldown, and whether that follows a ban.
     cooldowns: HashMap<Arc<str>, Vec<(Arc<str>, bool)>>,
 }
 
 impl State {
+    /// The record in which a report about a site counts, and the present time in seconds.
     pub(crate) fn recent_requests(
         &mut self,
         lease: &LeaseKey,
@@ -79,11 +83,11 @@ impl State {
         error_status: Option<u16>,
     ) {
         let tracked = self.leases.get(&lease.uid).filter(|it| it.proxy.is_some());
-        let renewed = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
+        let renewed_at = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
         let (requests, start) = match self.recent_requests.last_batches.get(&lease.uid) {
             Some(Some(last)) => (requests, Some(last.end)),
             Some(None) => (Requests::default(), None),
-            None => (requests, renewed),
+            None => (requests, renewed_at),
         };
         let (record, end) = self.recent_requests(lease, site, pool);
         if let Some(status) = error_status {
@@ -115,7 +119,8 @@ impl State {
         })
     }
 
-    /// The sites by namespace and name. An empty `namespace` stands for all.
+    /// Gathers the sites that have reports, leases or denied leases, by namespace and name. An empty `namespace`
+    /// stands for all.
     fn find_sites(
         &mut self,
         namespace: &str,
@@ -124,13 +129,15 @@ impl State {
         let now = self.now.as_secs_f64();
         self.recent_requests.forget_old(now);
         let mut sites = BTreeMap::<_, SiteFacts>::new();
-        let is_wanted = |of: &str| namespace.is_empty() || of == namespace;
-        let key = |of: &Arc<str>, site: Option<&Arc<str>>| {
-            let site = site.filter(|site| is_wanted(of) && &***site != ALL_TARGETS)?;
-            Some((Arc::clone(of), Arc::clone(site)))
+        let is_wanted =
+            |crawler_namespace: &str| namespace.is_empty() || crawler_namespace == namespace;
+        let key = |crawler_namespace: &Arc<str>, site: Option<&Arc<str>>| {
+            let site =
+                site.filter(|site| is_wanted(crawler_namespace) && &***site != ALL_TARGETS)?;
+            Some((Arc::clone(crawler_namespace), Arc::clone(site)))
         };
-        for (of, site, record) in self.recent_requests.iter() {
-            if let Some(key) = key(of, Some(site)) {
+        for (crawler_namespace, site, record) in self.recent_requests.iter() {
+            if let Some(key) = key(crawler_namespace, Some(site)) {
                 let facts = sites.entry(key).or_default();
                 facts.leases.insert(record.pool.clone(), 0);
             }
@@ -158,8 +165,8 @@ impl State {
                 sites.entry(key).or_default().wanted = Some(Arc::clone(request));
             }
         }
-        for of in self.host_records.namespaces().filter(|of| is_wanted(of)) {
-            self.add_failures(of, &mut sites);
+        for crawler_namespace in self.host_records.namespaces().filter(|it| is_wanted(it)) {
+            self.add_failures(crawler_namespace, &mut sites);
         }
         sites
     }
@@ -235,7 +242,7 @@ fn lasting_cooldowns<'a>(
         .filter(move |it| it.concerns(parties) && !it.is_replacement())
 }
 
-impl Exits {
+impl PoolExits {
     fn read(state: &mut impl LockedState, namespace: &str, pool: &Candidates) -> Self {
         let mut exits = Self::default();
         for chunk in state.proxies.candidates(pool).chunks(PROXIES_PER_LOCK) {
@@ -276,7 +283,9 @@ impl Exits {
         for (exit, is_ban) in unfit {
             let proxies = self.by_exit.get(exit).copied().unwrap_or(0);
             working -= proxies;
-            banned += if is_ban { proxies } else { 0 };
+            if is_ban {
+                banned += proxies;
+            }
         }
         shown.proxies = number(self.proxies);
         shown.working_proxies = number(working);
@@ -315,7 +324,7 @@ pub(crate) fn list(
         }
         let exits = pools
             .entry((Arc::clone(&namespace), pool))
-            .or_insert_with_key(|(namespace, pool)| Exits::read(state, namespace, pool));
+            .or_insert_with_key(|(namespace, pool)| PoolExits::read(state, namespace, pool));
         let bad_exits = state.proxies.bad_exits().of_site(&namespace, &site);
         exits.count(&mut shown, bad_exits);
         if let Some(record) = state.recent_requests.get(&namespace, &site) {

@@ -1,4 +1,9 @@
-//! Reports that a site refused an exit, which then rests for the site.
+//! Turns the reports that a site has refused an exit into cooldowns, and keeps their objects and stored records in
+//! step.
+//!
+//! A cooldown is *shared* if it applies to everybody who leases the proxy. A ban is *foreign* if it was reported from
+//! another namespace than that of the proxy. A namespace can share only a limited number of foreign bans, and further
+//! ones apply only to itself. The *level* of a ban is the number of bans in a row.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,14 +19,14 @@ use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
 use crate::allocator::limits::report_limit::ReportedExit;
 use crate::allocator::model::constraints::Candidates;
 
-/// For how many targets an exit can rest because of the reports of one namespace. Otherwise a single lease could fill the
-/// store with cooldowns for invented sites.
+/// The most targets for which the reports of one namespace can put an exit in cooldown. Otherwise a single lease
+/// could fill the store with cooldowns for invented sites.
 pub(crate) const MAX_REPORTED_TARGETS: usize = 100;
 
 /// How many cooldowns one change removes when they end together.
 const MAX_ENDED: usize = 256;
 
-/// The shortest extension of a rest that counts. Requests that were in flight together get the same `Retry-After`,
+/// The shortest extension of a cooldown that counts. Requests that were in flight together get the same `Retry-After`,
 /// but their reports arrive one after the other.
 const MIN_EXTENSION: Duration = Duration::from_secs(10);
 
@@ -45,12 +50,13 @@ pub struct RefusalReport {
 
 impl RefusalReport {
     pub(super) fn shared_history(&self) -> HistoryKey {
-        history(&self.exit, &self.target, &self.proxy_namespace, true)
+        shared_history(&self.exit, &self.target, &self.proxy_namespace)
     }
 }
 
 impl State {
-    /// Lets an exit rest because of a report; `None` if the report changes nothing. `random` is between 0 and 1.
+    /// Starts or extends a cooldown because of a report, and returns it. Returns `None` if the report changes
+    /// nothing. `random` is between 0 and 1.
     pub(crate) fn count_refusal(
         &mut self,
         report: &RefusalReport,
@@ -67,14 +73,14 @@ impl State {
         self.end_cooldowns(now);
         let histories = [
             report.shared_history(),
-            history(exit, target, lease_namespace, false),
+            private_history(exit, target, lease_namespace),
         ];
         let is_repeated = histories.iter().any(|key| {
             self.ban_history
                 .is_repeated(key, *refusal, report.used_until)
         });
         let wanted_end = report.used_until + report.retry_after;
-        let extends_rest = histories
+        let extends_cooldown = histories
             .iter()
             .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
         if self.has_reported_too_many(report) {
@@ -83,7 +89,7 @@ impl State {
         if *refusal == BanKind::Banned {
             self.add_bad_exit(&exit_key(exit, target, lease_namespace), BadResult::Banned);
         }
-        if is_repeated && !extends_rest {
+        if is_repeated && !extends_cooldown {
             return self.confirm_ban(report, random);
         }
         self.count_restored_cooldowns();
@@ -95,7 +101,7 @@ impl State {
         } else {
             (for_namespace, lease_namespace)
         };
-        let (level, rest_end) = if is_repeated {
+        let (level, cooldown_end) = if is_repeated {
             let level = self.ban_history.extend(history, *refusal, wanted_end);
             (level, wanted_end)
         } else {
@@ -104,7 +110,7 @@ impl State {
         };
         if shared {
             for (exit, _) in &pools {
-                self.report_limit.extend(exit, rest_end);
+                self.report_limit.extend(exit, cooldown_end);
             }
         }
         let key = CooldownKey::for_exit(namespace, exit, target, shared);
@@ -112,7 +118,7 @@ impl State {
         let earlier_cause = earlier
             .filter(|_| is_repeated)
             .and_then(|earlier| earlier.cause);
-        let ends_at = earlier.map_or(rest_end, |earlier| earlier.ends_at.max(rest_end));
+        let ends_at = earlier.map_or(cooldown_end, |earlier| earlier.ends_at.max(cooldown_end));
         let owner_ban = earlier.and_then(|earlier| earlier.owner_ban.clone());
         let tenant_ban = earlier.and_then(|earlier| earlier.tenant_ban.clone());
         let owner_ban = self.count_owner_ban(report, owner_ban, is_repeated, random);
@@ -136,7 +142,7 @@ impl State {
         Some(cooldown)
     }
 
-    /// Whether the exit already rests for [`MAX_REPORTED_TARGETS`] because of the reporter.
+    /// Whether the exit is already in cooldown for [`MAX_REPORTED_TARGETS`] because of the reporter.
     pub(crate) fn has_reported_too_many(&self, report: &RefusalReport) -> bool {
         let cooldowns = self.proxies.cooldowns();
         cooldowns.reported_targets(&report.exit, &report.lease_namespace) >= MAX_REPORTED_TARGETS
@@ -166,7 +172,8 @@ impl State {
         sized.collect()
     }
 
-    /// A proxy without a pool counts as a member of a pool with all proxies of its namespace.
+    /// The pools of `owner` that have a proxy with this exit. A proxy without a pool counts as a member of a pool
+    /// with all proxies of its namespace.
     fn pools_with_exit(&self, exit: &str, owner: &Arc<str>) -> BTreeSet<Candidates> {
         let infos = self
             .proxies
@@ -179,7 +186,8 @@ impl State {
         pools.collect()
     }
 
-    /// A foreign ban counts even if only its cooldown was stored.
+    /// Counts restored cooldowns against the limit on foreign bans, because their own records may not have been
+    /// stored.
     fn count_restored_cooldowns(&mut self) {
         for key in std::mem::take(&mut self.uncounted) {
             let cooldown = self.proxies.cooldowns().get(&key);
@@ -207,7 +215,7 @@ impl State {
         }
     }
 
-    /// A request of a lease to a target succeeded.
+    /// Counts a successful request of a lease. After a cooldown, that lowers the level of the exit's bans.
     pub(crate) fn count_success(
         &mut self,
         exit: &Arc<str>,
@@ -222,9 +230,9 @@ impl State {
             .collect();
         let shared = owners
             .into_iter()
-            .map(|owner| history(exit, target, owner, true));
+            .map(|owner| shared_history(exit, target, owner));
         let histories: Vec<_> = shared
-            .chain([history(exit, target, lease_namespace, false)])
+            .chain([private_history(exit, target, lease_namespace)])
             .collect();
         for history in histories {
             let has_undone_refusal = self.ban_history.add_success(&history, now);
@@ -233,6 +241,16 @@ impl State {
             }
         }
     }
+}
+
+/// The key of the bans that count for everybody who leases the proxies of a namespace.
+fn shared_history(exit: &Arc<str>, target: &Arc<str>, proxy_namespace: &Arc<str>) -> HistoryKey {
+    history(exit, target, proxy_namespace, true)
+}
+
+/// The key of the bans that count only for the leases of one namespace.
+fn private_history(exit: &Arc<str>, target: &Arc<str>, lease_namespace: &Arc<str>) -> HistoryKey {
+    history(exit, target, lease_namespace, false)
 }
 
 fn history(exit: &Arc<str>, target: &Arc<str>, namespace: &Arc<str>, shared: bool) -> HistoryKey {
@@ -261,7 +279,8 @@ impl State {
         self.proxies.set_cooldown(cooldown);
     }
 
-    /// `committed` is false if the write failed or its outcome is unknown.
+    /// Ends the write of a cooldown's object. `committed` is false if the write failed or its outcome is unknown, and
+    /// then the object is read again.
     pub(crate) fn finish_cooldown_write(&mut self, key: &CooldownKey, committed: bool) {
         if let Some(pending) = self.pending_cooldowns.get_mut(key) {
             *pending -= 1;

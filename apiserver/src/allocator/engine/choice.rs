@@ -1,4 +1,8 @@
-//! The result of a choice: a proxy, and the step of the choice that has found it.
+//! The result of choosing a proxy for a lease: the proxy, and the step of the choice that has found it.
+//!
+//! An exit *pauses* for a while after a site has refused it, and is *bad* if its latest result for the site was. A
+//! *crawl* is a set of leases that rotate through a pool. A proxy is *spare* if a crawl may move to it: it is no
+//! gateway, does not flap, and has no session's exit.
 
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::rules::Reason;
@@ -14,8 +18,11 @@ pub(super) struct Choice {
 /// Why a proxy is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ground {
+    /// It has the exit of the lease's session.
     SessionExit,
+    /// It has the exit that the session uses while its own is not available.
     SessionSubstitute,
+    /// It is in the same country as the exit of the session.
     SessionCountry,
     /// Its exit has worked recently, while others have failed.
     Proven,
@@ -29,7 +36,7 @@ pub(super) enum Ground {
     BestOfPaused,
     /// It ranks first among the proxies to which a crawl may move.
     BestSpare,
-    /// The same, for a lease that leaves a surplus proxy.
+    /// It ranks first among the spare proxies, and the pool no longer needs the present proxy of the lease.
     InsteadOfSurplus,
     /// A crawl tries whether its bad exit has recovered.
     Trial,
@@ -48,6 +55,7 @@ pub(super) enum LostSlot {
 }
 
 impl Ground {
+    /// The choice of `proxy` on this ground.
     pub(super) fn of(self, proxy: ProxyId) -> Choice {
         Choice {
             proxy,
@@ -65,6 +73,7 @@ impl Ground {
         matches!(self, Self::BestSpare | Self::InsteadOfSurplus)
     }
 
+    /// The ground in words, for the debug log.
     pub(super) fn meaning(self) -> &'static str {
         match self {
             Self::SessionExit => "it has the exit of the session",

@@ -42,11 +42,15 @@ impl State {
             }
             return Some(Decision::Granted(choice.proxy));
         }
-        let no_wait = why_not_wait(new, &lease);
+        let reason_not_to_wait = why_not_wait(new, &lease);
         if !is_dry_run {
-            self.log_no_proxy(&new.key, &lease, no_wait.unwrap_or("it asks to wait"));
+            self.log_no_proxy(
+                &new.key,
+                &lease,
+                reason_not_to_wait.unwrap_or("it asks to wait"),
+            );
         }
-        if no_wait.is_some() {
+        if reason_not_to_wait.is_some() {
             return None;
         }
         if quotas::exceeds_selectors(request, || self.waiting.selectors(&request.namespace)) {
@@ -79,8 +83,10 @@ impl State {
         }
     }
 
-    /// The best proxy that the rules allow: the exit of the session, its substitute, one in the same country, any.
+    /// Chooses the best proxy that the rules allow. For a session, it tries the session's exit, then the substitute
+    /// that the session has used before, and then an exit in the same country. Only then does it take any other.
     pub(super) fn choose(&mut self, lease: &LeaseFacts<'_>) -> Option<Choice> {
+        // If new leases for the target are spaced out, the waiting ones must be tried again when the next is allowed.
         self.next_paced_grant = self
             .next_paced_grant
             .into_iter()

@@ -32,12 +32,13 @@ pub(super) fn is_enabled() -> bool {
     tracing::enabled!(target: TARGET, Level::DEBUG)
 }
 
-/// A create is refused because of a quota.
+/// Logs that a create is refused because of a quota.
 pub(super) fn log_exceeded_quota(lease: &LeaseKey, exceeded: &ExceededQuota) {
     debug!(target: TARGET, %lease, why = exceeded.to_string(), "the lease is refused");
 }
 
-/// A create is refused because no candidate is free. Unlike the lines before it, this one counts all candidates.
+/// Logs that a create is refused because no proxy is free. Unlike the lines before it, this one counts all proxies
+/// that the lease chooses from.
 pub(crate) fn log_denial(lease: &LeaseKey, denial: &Denial) {
     if !is_enabled() {
         return;
@@ -55,13 +56,13 @@ pub(crate) fn log_denial(lease: &LeaseKey, denial: &Denial) {
     debug!(target: TARGET, %lease, candidates = denial.candidates, why, "the lease is refused");
 }
 
-/// A step in the life of a lease that needs no numbers.
+/// Logs a step in the life of a lease that needs no numbers.
 pub(super) fn log_step(lease: &LeaseKey, message: &str, why: &str) {
     debug!(target: TARGET, %lease, why, "{message}");
 }
 
 impl State {
-    /// A lease gets a proxy, or a reserved slot of it. `message` says which.
+    /// Logs that a lease gets a proxy, or a reserved slot of it. `message` says which.
     pub(super) fn log_choice(
         &self,
         lease: &LeaseKey,
@@ -90,7 +91,7 @@ impl State {
         );
     }
 
-    /// A choice has found no proxy. `then` says what follows from that.
+    /// Logs that no proxy was found. `then` says what follows from that.
     pub(super) fn log_no_proxy(&self, lease: &LeaseKey, facts: &LeaseFacts<'_>, then: &str) {
         if is_enabled() {
             self.log_search(lease, facts, None);
@@ -98,7 +99,7 @@ impl State {
         }
     }
 
-    /// A stored lease is about to join the queue. It may wait until the monotonic time `until`.
+    /// Logs that a stored lease joins the queue. It may wait until the monotonic time `until`.
     pub(super) fn log_waiting(&self, lease: &LeaseKey, request: &LeaseRequest, until: Duration) {
         debug!(
             target: TARGET,
@@ -111,7 +112,7 @@ impl State {
         );
     }
 
-    /// A waiting lease takes its reserved slot, or loses it for a reason.
+    /// Logs that a waiting lease takes its reserved slot, or why it has `lost` it.
     pub(super) fn log_binding(&self, lease: &LeaseKey, id: ProxyId, lost: Option<LostSlot>) {
         if !is_enabled() {
             return;
@@ -129,26 +130,32 @@ impl State {
         debug!(target: TARGET, %lease, %proxy, why, "the lease loses its reserved slot and waits again");
     }
 
-    /// A crawl has offered the exit of the lease with this uid, and gets no other one. `heir` is the uid of the waiting lease
-    /// to which it gives way.
-    pub(super) fn log_no_exchange(&self, uid: &str, heir: Option<&str>, message: &str, why: &str) {
+    /// Logs that a rotating lease has offered its exit and gets no other one. `waiter` is the uid of the waiting
+    /// lease that takes the exit over, if there is one.
+    pub(super) fn log_no_exchange(
+        &self,
+        uid: &str,
+        waiter: Option<&str>,
+        message: &str,
+        why: &str,
+    ) {
         if is_enabled()
             && let Some(lease) = self.leases.get(uid)
         {
             let proxy = lease.proxy.map(|id| self.proxy_name(id));
-            let heir = heir.and_then(|uid| self.leases.get(uid));
+            let waiter = waiter.and_then(|uid| self.leases.get(uid));
             debug!(
                 target: TARGET,
                 lease = %lease.key,
                 proxy = proxy.map(tracing::field::display),
                 why,
-                waiting_lease = heir.map(|heir| tracing::field::display(&heir.key)),
+                waiting_lease = waiter.map(|waiter| tracing::field::display(&waiter.key)),
                 "{message}"
             );
         }
     }
 
-    /// The lines before the result: what the lease asks for, and the pools and proxies that it does not get.
+    /// Logs the lines before the result: what the lease asks for, and the pools and proxies that it does not get.
     fn log_search(&self, lease: &LeaseKey, facts: &LeaseFacts<'_>, choice: Option<Choice>) {
         let request = facts.request;
         debug!(
@@ -172,7 +179,7 @@ impl State {
         }
     }
 
-    /// The pools that come before the fallback pool from which a lease chooses.
+    /// Logs why a lease that uses a fallback pool does not use the pools before it.
     fn log_skipped_pools(&self, lease: &LeaseKey, request: &LeaseRequest) {
         let Candidates::Pool(chosen) = &request.candidates else {
             return;

@@ -1,4 +1,8 @@
-//! How many leases of a pool are in use and wanted.
+//! Counts how many leases of a pool are in use and wanted, for its `LeaseDemand` and thus for autoscalers.
+//!
+//! A lease is *unserved* if it waits or was denied. Its *shortage* says what it lacks, and so whether more proxies
+//! would help. A *crawl* is the set of leases that one process rotates through a pool for one site. Those beyond its
+//! need are *extra*: they give their exits up to waiting leases, so they must not make the pool grow.
 
 mod crawls;
 
@@ -114,7 +118,7 @@ struct WantedSite {
     sessions: HashSet<(Arc<SessionKey>, Option<Arc<str>>)>,
     namespaces: HashSet<Arc<str>>,
     /// Proxies that are in cooldown for this site, but not for all.
-    resting: usize,
+    in_cooldown: usize,
     /// The parts of `leases` and `visitors` that crawls have beyond their need.
     extra_leases: usize,
     extra_visitors: usize,
@@ -132,10 +136,14 @@ impl WantedSite {
         exit: Option<&Arc<str>>,
         leases: usize,
     ) {
-        self.visitors += match session {
-            Some(session) => usize::from(self.sessions.insert((session, exit.cloned()))),
-            None => leases,
+        let Some(session) = session else {
+            self.visitors += leases;
+            return;
         };
+        let is_new_visitor = self.sessions.insert((session, exit.cloned()));
+        if is_new_visitor {
+            self.visitors += 1;
+        }
     }
 }
 
@@ -161,7 +169,7 @@ impl WantedSites {
         }
     }
 
-    /// Returns how many leases were removed.
+    /// Subtracts the extra leases of crawls, and returns their number.
     fn remove_extras(&mut self) -> usize {
         let before = self.leases();
         for site in self.by_target.values_mut() {
@@ -301,8 +309,8 @@ pub(crate) fn of_pool(
     demand
 }
 
-/// Removes the leases that their crawl does not need, and those to which an extra lease will give way. Counts the spare ones
-/// among the rest.
+/// Removes from `groups` the leases that their crawl does not need, and those that will get the exit of an extra
+/// lease. Of the others, it counts in [`PoolDemand::spare`] the waiting ones whose crawl already has an exit.
 fn keep_needed(
     state: &mut impl LockedState,
     groups: &mut Vec<EqualLeases<'_>>,
@@ -319,11 +327,11 @@ fn keep_needed(
             group.leases,
         );
         if group.field_for_scaling() == Some(Field::Waiting) {
-            let heirs = group.leases.min(unclaimed);
-            if heirs > 0 {
-                if state.would_get(request, &crawls.yielding) {
-                    group.leases -= heirs;
-                    unclaimed -= heirs;
+            let served_by_extras = group.leases.min(unclaimed);
+            if served_by_extras > 0 {
+                if state.would_get(request, &crawls.offered) {
+                    group.leases -= served_by_extras;
+                    unclaimed -= served_by_extras;
                 }
                 state.pause();
             }
@@ -373,7 +381,7 @@ fn count_active(
                 let is_extra = needed == 0;
                 sites.add_active(target, &lease.key.namespace, session, proxy, is_extra);
                 if state.leases.is_extra(lease) {
-                    crawls.add_yielding(*id, target);
+                    crawls.add_offered(*id, target);
                 }
             }
             let Some(info) = proxy.info() else {
@@ -386,7 +394,9 @@ fn count_active(
                     demand.leasable += 1;
                     demand.capacity += info.max_leases;
                     let is_new_exit = exits.insert(Arc::clone(proxy.exit()));
-                    demand.duplicate_exits += usize::from(!is_new_exit);
+                    if !is_new_exit {
+                        demand.duplicate_exits += 1;
+                    }
                     continue;
                 },
                 (Err(_), Lifecycle::Starting) => STARTING,
@@ -402,7 +412,8 @@ fn count_active(
     (sites, crawls)
 }
 
-/// What [`main_reason`] would mean if the lease were denied now.
+/// What a waiting lease lacks. It is the shortage of the [`main_reason`] that the lease would get if it were denied
+/// now.
 fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> Shortage {
     if state.session_facts(request).is_blocked {
         return Reason::SiteBlocked.shortage();
@@ -427,8 +438,8 @@ fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> S
     shortage
 }
 
-/// The proxies in cooldown for a site, and enough others for its leases: the most that a site needs. 0 if no proxy is in
-/// cooldown for a wanted lease.
+/// How many proxies the pool needs despite its cooldowns: those in cooldown for a site, plus enough others for the
+/// leases of that site. The site that needs most decides. It is 0 if no proxy is in cooldown for a wanted lease.
 fn proxies_with_cooldown(
     state: &mut impl LockedState,
     members: &[ProxyId],
@@ -441,7 +452,7 @@ fn proxies_with_cooldown(
         .flat_map(|site| &site.namespaces)
         .cloned()
         .collect();
-    let mut resting_for_all = 0;
+    let mut in_cooldown_for_all = 0;
     let mut per_exit = 1;
     for chunk in members.chunks(PROXIES_PER_LOCK) {
         for id in chunk {
@@ -450,33 +461,36 @@ fn proxies_with_cooldown(
                 continue;
             };
             per_exit = facts.pool.max_leases_per_target.max(1);
-            let rests = |target: Option<&str>, namespaces: &HashSet<Arc<str>>| {
+            let has_cooldown = |target: Option<&str>, namespaces: &HashSet<Arc<str>>| {
                 namespaces
                     .iter()
                     .any(|namespace| facts.cooldown_end(target, namespace).is_some())
             };
-            if rests(None, &everybody) {
-                resting_for_all += 1;
+            if has_cooldown(None, &everybody) {
+                in_cooldown_for_all += 1;
                 continue;
             }
             for target in proxy.cooldown_targets() {
-                if let Some(site) = sites.by_target.get_mut(&Some(Arc::clone(target))) {
-                    site.resting += usize::from(rests(Some(target), &site.namespaces));
+                if let Some(site) = sites.by_target.get_mut(&Some(Arc::clone(target)))
+                    && has_cooldown(Some(target), &site.namespaces)
+                {
+                    site.in_cooldown += 1;
                 }
             }
         }
         state.pause();
     }
-    if resting_for_all == 0 && sites.by_target.values().all(|site| site.resting == 0) {
+    if in_cooldown_for_all == 0 && sites.by_target.values().all(|site| site.in_cooldown == 0) {
         return 0;
     }
     let for_slots = |leases: usize| (leases * demand.leasable).div_ceil(demand.capacity.max(1));
-    let needed = sites
-        .named()
-        .map(|site| site.resting + for_slots(site.leases).max(site.visitors.div_ceil(per_exit)));
-    resting_for_all + needed.fold(for_slots(sites.leases()), usize::max)
+    let needed = sites.named().map(|site| {
+        site.in_cooldown + for_slots(site.leases).max(site.visitors.div_ceil(per_exit))
+    });
+    in_cooldown_for_all + needed.fold(for_slots(sites.leases()), usize::max)
 }
 
+/// The leasable proxies of a pool that are in cooldown for all namespaces, for the site that has most of them.
 pub(crate) fn banned_proxies(state: &mut impl LockedState, pool: &PoolKey) -> usize {
     let members = state.proxies.candidates(&Candidates::Pool(pool.clone()));
     let mut by_site = Counts::default();

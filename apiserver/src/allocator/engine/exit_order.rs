@@ -1,8 +1,14 @@
-//! Which new exit a lease gets, and what makes an exit bad or good again.
+//! Decides which new exit a lease gets, and what makes an exit bad or good again.
 //!
-//! A crawl gets the exit that has been unused for longest, and any other lease follows the pool's `leasePolicy` and
-//! then the latency. A bad exit comes last, but is still used if no other is free, if the crawl is throttled, or to
-//! confirm a ban. In a pool with `replaceBanned`, a refused exit comes last only once its ban is confirmed.
+//! A *crawl* (a set of leases that rotate through a pool) gets the exit that has been unused for longest. Any other
+//! lease follows the pool's `leasePolicy` and then the latency. Four kinds of exits are treated differently:
+//!
+//! - An exit *pauses* for a while after the site has refused it. It comes after all others.
+//! - A refused exit is *due* when its next request will show whether that was a rate limit or a ban. A crawl gets it
+//!   early.
+//! - An exit is *bad* if its latest result was. It comes last, but now and then a crawl gets it as a *trial*. In a
+//!   pool with `replaceBanned`, a refused exit is bad only once its ban is confirmed.
+//! - An exit is *proven* if it has worked recently, while several others in a row have failed. It comes first.
 
 use std::sync::Arc;
 
@@ -20,6 +26,14 @@ use crate::allocator::rules::LeaseFacts;
 const MAX_TRIED: usize = 32;
 /// The most bad exits that one change forgets.
 const MAX_FORGOTTEN: usize = 256;
+
+/// What shows that an exit works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GoodResult {
+    Page,
+    /// A lease leaves the exit after more pages than refusals, and they were not slow.
+    WholeVisit,
+}
 
 fn site_of(request: &LeaseRequest) -> &str {
     request.target.as_deref().unwrap_or(ALL_TARGETS)
@@ -58,6 +72,7 @@ impl State {
         open.find_map(|exit| self.proxies.choose_with_exit(lease, exit))
     }
 
+    /// A proxy with a due exit, or else the best one whose exit does not pause.
     pub(super) fn choose_unpaused(&mut self, lease: &LeaseFacts<'_>) -> Option<Choice> {
         if let Some(due) = self.choose_due(lease) {
             return Some(Ground::Due.of(due));
@@ -80,7 +95,7 @@ impl State {
             .find_map(|exit| self.proxies.choose_with_exit(lease, exit))
     }
 
-    /// The first lease of a crawl gets no exit that looks banned.
+    /// The due exits for a lease of a crawl. Its first lease gets none that looks banned.
     pub(super) fn due_exits(&self, request: &LeaseRequest) -> Vec<Arc<str>> {
         let Some(crawl) = request.crawl.as_deref() else {
             return Vec::new();
@@ -117,7 +132,7 @@ impl State {
         found
     }
 
-    /// A lease gets this proxy in an exchange. If [`Self::choose_bad`] has chosen it, that begins a trial.
+    /// Begins a trial if a lease moves to a bad exit that the site does not refuse.
     pub(super) fn count_trial(&mut self, uid: &str, next: ProxyId) {
         if let Some(key) = self.bad_exit_key(uid, next)
             && !self.is_exit_refused(&key)
@@ -153,7 +168,8 @@ impl State {
     }
 
     fn is_exit_refused(&self, key: &ExitKey) -> bool {
-        self.sites.standings(&key.namespace, &key.target, self.now)(&key.exit) != Standing::Open
+        let standing = self.sites.standings(&key.namespace, &key.target, self.now);
+        standing(&key.exit) != Standing::Open
     }
 
     pub(super) fn add_bad_exit(&mut self, key: &ExitKey, result: BadResult) {
@@ -167,15 +183,16 @@ impl State {
         self.proxies.change_bad_exit(key, |exits| exits.remove(key));
     }
 
-    /// A lease is about to leave its exit because of this result.
+    /// Marks the exit of a lease as bad, before the lease leaves it.
     pub(crate) fn count_bad_result(&mut self, uid: &str, result: BadResult) {
         if let Some(key) = self.present_exit(uid) {
             self.add_bad_exit(&key, result);
         }
     }
 
-    /// A refusal has paused an exit. A rate limit does not make it bad. Nor does a refusal in a pool that replaces banned
-    /// members, because short crawls would avoid the exit, and its ban would never be confirmed.
+    /// Marks an exit as bad if the refusal that has paused it may be a ban. A rate limit does not make it bad. Nor
+    /// does a refusal in a pool that replaces banned members, because short crawls would avoid the exit, and its ban
+    /// would never be confirmed.
     pub(super) fn count_pause(&mut self, uid: &str, key: &ExitKey, refusal: Refusal) {
         let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
         let needs_proof = proxy.is_some_and(|id| self.is_replaced_if_banned(id, &key.namespace));
@@ -194,17 +211,18 @@ impl State {
         }
     }
 
-    /// A page has come through a proxy. That counts only if the lease still has it, because counts may arrive late.
+    /// Counts a page that has come through a proxy, but only if the lease still has that proxy, because reports may
+    /// arrive late.
     pub(crate) fn count_page(&mut self, uid: &str, proxy_uid: &str) {
         let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
         if proxy == self.proxies.id(proxy_uid) {
-            self.count_good_result(uid, false);
+            self.count_good_result(uid, GoodResult::Page);
         }
     }
 
-    /// Makes the exit of a lease good again, unless it is still refused or in cooldown. A slow exit serves pages too, so it
-    /// needs a whole visit that was not slow.
-    pub(super) fn count_good_result(&mut self, uid: &str, is_whole_visit: bool) {
+    /// Makes the exit of a lease good again, unless it is still refused or in cooldown. A slow exit serves pages too,
+    /// so it needs a whole visit that was not slow.
+    pub(super) fn count_good_result(&mut self, uid: &str, result: GoodResult) {
         let Some(key) = self.present_exit(uid) else {
             return;
         };
@@ -216,7 +234,7 @@ impl State {
         let Some(bad) = self.proxies.bad_exits().get(&key) else {
             return;
         };
-        let is_disproved = is_whole_visit || bad.result != BadResult::Slow;
+        let is_disproved = result == GoodResult::WholeVisit || bad.result != BadResult::Slow;
         if is_disproved && !self.is_exit_refused(&key) && cooldown_end().is_none() {
             self.remove_bad_exit(&key);
         }

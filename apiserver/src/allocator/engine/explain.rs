@@ -1,4 +1,5 @@
-//! The verdict of the rules for each candidate of a lease: for reviews, and for the reasons of a denial.
+//! Explains why a lease gets no proxy, by checking each proxy that it chooses from (its *candidates*). The result is
+//! either a verdict for each of them, as `kubectl px why` shows it, or the counts of reasons in a denial.
 
 use std::sync::Arc;
 
@@ -25,8 +26,8 @@ impl From<WritePending> for NoDenial {
     }
 }
 
-/// Calls `visit` with the verdict for each of these candidates, until it fails. There is no pause before the first
-/// ones, and none after the last that it has seen.
+/// Calls `visit` with the verdict for each of these candidates, until it fails. The lock is released for a moment
+/// between chunks of candidates, but not before the first chunk or after the last.
 pub(super) fn visit_candidates<E>(
     state: &mut impl LockedState,
     request: &LeaseRequest,
@@ -87,6 +88,7 @@ fn visit_exclusions<E: From<WritePending>>(
     })
 }
 
+/// The verdict for each candidate of a lease.
 pub(crate) fn review(
     state: &mut impl LockedState,
     request: &LeaseRequest,
@@ -111,6 +113,7 @@ pub(crate) fn denial(
     request: &LeaseRequest,
 ) -> Result<Denial, NoDenial> {
     let size = state.proxies.size_of(&request.candidates);
+    // Only a large pool needs the shortcuts below.
     let lease = if size >= MIN_CANDIDATES {
         Some(state.lease_facts(request))
     } else {
@@ -118,9 +121,14 @@ pub(crate) fn denial(
     };
     let mut denial = match lease.filter(|lease| !lease.is_blocked) {
         Some(LeaseFacts {
-            exits: AcceptedExits::Only(own),
+            exits: AcceptedExits::Only(of_session),
             ..
-        }) => count_reasons(state, request, &own, size.saturating_sub(own.len()))?,
+        }) => count_reasons(
+            state,
+            request,
+            &of_session,
+            size.saturating_sub(of_session.len()),
+        )?,
         Some(lease) if is_denied_like_any_other(state, &lease) => {
             count_all_reasons(state, &for_any_site_and_exit(request))?
         },
@@ -142,6 +150,7 @@ fn is_denied_like_any_other(state: &State, lease: &LeaseFacts<'_>) -> bool {
         && state.proxies.is_full_for_any_target(lease.request)
 }
 
+/// The same request without its target, and without insisting on the exit of its session.
 fn for_any_site_and_exit(request: &LeaseRequest) -> LeaseRequest {
     let mut request = request.clone();
     request.host = None;
@@ -153,7 +162,7 @@ fn for_any_site_and_exit(request: &LeaseRequest) -> LeaseRequest {
     request
 }
 
-/// As [`count_reasons`] for all candidates, unless they were counted a moment ago.
+/// Counts the reasons that exclude all candidates, or reuses the counts from a moment ago.
 fn count_all_reasons(
     state: &mut impl LockedState,
     request: &LeaseRequest,
@@ -168,7 +177,8 @@ fn count_all_reasons(
     Ok(denial)
 }
 
-/// Everything but [`Denial::expected_at`]. Besides `candidates`, there are `other_exits` that lack the exit of the session.
+/// Builds a denial from the reasons that exclude `candidates`, without [`Denial::expected_at`]. `other_exits` is the
+/// number of further candidates, which are excluded because they lack the exit of the session.
 fn count_reasons(
     state: &mut impl LockedState,
     request: &LeaseRequest,

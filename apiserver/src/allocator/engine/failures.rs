@@ -1,4 +1,5 @@
-//! What follows from the failures that belong to a proxy or a host, and from the successes between them.
+//! Answers questions about the failures that holders have reported: whether a host works, and which hosts and proxies
+//! fail. Each failure is blamed on its *owner*, which is either the proxy or the host.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,8 +26,9 @@ impl State {
         host.is_some_and(|host| self.host_records.has_worked(namespace, host, now))
     }
 
-    /// How many leases of a crawl may make a pool grow. A crawl asks for further leases before it knows that its host is
-    /// dead or closed, so they count only while the host is known to work.
+    /// How many leases of a crawl (the leases that one process rotates for a site) may make a pool grow. A crawl asks
+    /// for further leases before it knows that its host is dead or closed, so they count only while the host is known
+    /// to work.
     pub(super) fn needed_leases(&self, crawl: &CrawlKey, host: Option<&str>) -> usize {
         let Some(host) = host.filter(|_| crawl.keeps_pace) else {
             return crawl.needed_leases;
@@ -86,11 +88,12 @@ impl State {
         let records = &self.host_records;
         let now = self.now.as_secs_f64();
         let works = records.last_success(namespace, host, now).is_some();
-        let is_own = |last: &LastFailure| last.failure.host == host;
+        let is_of_host = |last: &LastFailure| last.failure.host == host;
         records
             .failures(namespace, FailureOwner::Host, now)
-            .filter(|it| is_own(it) || (!works && target::is_within(&it.failure.host, host)))
-            .max_by(|a, b| is_own(a).cmp(&is_own(b)).then(a.at.total_cmp(&b.at)))
+            .filter(|it| is_of_host(it) || (!works && target::is_within(&it.failure.host, host)))
+            // A failure of the host itself wins over those of its subdomains, and then the latest one.
+            .max_by(|a, b| is_of_host(a).cmp(&is_of_host(b)).then(a.at.total_cmp(&b.at)))
             .cloned()
     }
 
@@ -102,7 +105,7 @@ impl State {
             let is_for_host = lease
                 .host
                 .as_ref()
-                .is_some_and(|of| target::may_concern(of, host));
+                .is_some_and(|lease_host| target::may_concern(lease_host, host));
             let sends_reports = lease.keeps_pace && lease.proxy.is_some();
             is_for_host && sends_reports && *lease.key.namespace == *namespace
         };

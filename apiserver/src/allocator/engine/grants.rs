@@ -1,4 +1,5 @@
-//! Grants and releases of slots.
+//! Grants and releases of slots. Each of them writes the proxy's *grants record*, which stores its limits and its last
+//! *fencing token*: the serial number under which a lease got the proxy.
 //!
 //! Each takes effect in memory at once and returns a [`RecordWrite`], which the caller commits in the transaction that
 //! writes the lease. Writes of one proxy do not wait for each other: each compares the version of the grants record
@@ -36,7 +37,8 @@ pub struct Slot {
     pub share_of_ceiling: Option<Rate>,
     /// Whether the host of the lease has recently served a page to its namespace.
     pub host_has_worked: bool,
-    /// Whether a crawl that can retry gets this exit although it is a bad one.
+    /// Whether the lease gets this exit although its latest result for the site was bad, to find out whether it has
+    /// recovered.
     pub is_on_trial: bool,
 }
 
@@ -99,12 +101,8 @@ impl State {
     ) -> Result<(), LostSlot> {
         let id = reservation.proxy;
         let mut lease = self.session_facts(request);
-        if self
-            .proxies
-            .get(id)
-            .ok_or(LostSlot::NoCandidate)?
-            .needs_resync()
-        {
+        let tracked = self.proxies.get(id).ok_or(LostSlot::NoCandidate)?;
+        if tracked.needs_resync() {
             return Err(LostSlot::Unsettled);
         }
         if !self.proxies.is_candidate(&request.candidates, id) {
@@ -144,6 +142,7 @@ impl State {
         self.take_slot(id, bound, Effect::Bind(Box::new(binding)))
     }
 
+    /// Gives a lease a slot and the next fencing token in memory. Returns the slot, and the write that stores it.
     fn take_slot(
         &mut self,
         id: ProxyId,
@@ -159,10 +158,10 @@ impl State {
         self.count_visit(id, lease.target.as_ref(), &lease.key.namespace);
         let session = lease.session.clone();
         let has_limit = lease.target.as_ref().is_some_and(|it| self.sites.has(it));
-        let limited = has_limit.then(|| Arc::clone(&lease.key.uid));
+        let uid_if_limited = has_limit.then(|| Arc::clone(&lease.key.uid));
         let host_has_worked = self.host_has_worked(&lease);
         self.leases.insert(lease);
-        let pace = match &limited {
+        let pace = match &uid_if_limited {
             Some(uid) => {
                 self.join_site(uid, Held::Rate(0.0));
                 self.pace(uid)
@@ -179,7 +178,7 @@ impl State {
             token,
             session,
             pace,
-            share_of_ceiling: limited.and_then(|uid| self.share_of_ceiling(&uid)),
+            share_of_ceiling: uid_if_limited.and_then(|uid| self.share_of_ceiling(&uid)),
             host_has_worked,
             is_on_trial: false,
         };
@@ -230,7 +229,8 @@ impl State {
         Some(self.proxies.get_mut(id)?.start_write(id, effect))
     }
 
-    /// `committed` is false if the write failed or its outcome is unknown.
+    /// Ends a write of a grants record. `committed` is false if the write failed or its outcome is unknown, and then
+    /// the record and the lease are read again.
     pub(crate) fn finish_write(&mut self, id: ProxyId, effect: Effect, committed: bool) {
         if committed {
             self.proxies.finish_write(id, None);
@@ -262,7 +262,8 @@ impl State {
         proxy.is_some_and(|present| present != id)
     }
 
-    /// The store has the lease. Its conditions are outdated if the proxy changed while the write was pending.
+    /// Records that the store has the lease. Its conditions must be written again if the proxy changed while the
+    /// write was pending.
     pub(crate) fn confirm_lease(&mut self, id: ProxyId, key: &LeaseKey) {
         self.leases.set_committed(&key.uid);
         let proxy = self.proxies.get(id);

@@ -53,6 +53,8 @@ impl State {
         self.leases.extend_all(extra, now);
     }
 
+    /// Takes the leases whose conditions do not show the present *disposition* of their proxy, which says whether
+    /// they stay, are warned, or must end. Each comes with that disposition.
     pub(crate) fn take_outdated_conditions(&mut self) -> Vec<(TrackedLease, LeaseDisposition)> {
         let ids = std::mem::take(&mut self.work.conditions);
         let mut outdated = Vec::new();
@@ -82,6 +84,7 @@ impl State {
         }
     }
 
+    /// Records that the conditions of a lease were written for this disposition.
     pub(crate) fn confirm_conditions(
         &mut self,
         lease_uid: &str,
@@ -97,6 +100,7 @@ impl State {
 
 /// Quotas.
 impl State {
+    /// The first quota of its namespace or pod that a new lease would exceed.
     pub(crate) fn exceeded_quota(&self, new: &NewLease) -> Option<ExceededQuota> {
         let of_pod = new
             .pod_uid
@@ -114,6 +118,7 @@ impl State {
         self.quotas.retain(existing);
     }
 
+    /// Makes a lease count for another pod, or for none. Fails if that pod has too many leases.
     pub(crate) fn move_to_pod(
         &mut self,
         lease: &LeaseKey,

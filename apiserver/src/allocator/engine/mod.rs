@@ -59,9 +59,9 @@ pub(crate) struct State {
     leases: LeaseIndex,
     quotas: Quotas,
     waiting: WaitQueue,
-    /// Waiting leases for which there may be a free slot: the next one of each queue. Those in namespaces that have their
-    /// share of the pool come last.
-    untried: BTreeMap<(bool, Position), QueueKey>,
+    /// The waiting leases for which there may be a free slot: the next one of each queue, in the order in which they
+    /// are tried.
+    untried: BTreeMap<waiters::ServingOrder, QueueKey>,
     /// Leases that have joined the queue in the present change.
     arrived: Vec<Position>,
     recent_denials: RecentDenials,
@@ -85,13 +85,13 @@ pub(crate) struct State {
     pending_cooldowns: HashMap<CooldownKey, usize>,
     /// Cooldowns whose end must be read from their objects, with the number of writes that have finished.
     moved_cooldowns: HashMap<CooldownKey, u64>,
-    /// When a lease may be granted that was denied because its target is paced.
+    /// When the next lease may be granted for a target whose new leases are spaced out.
     next_paced_grant: Option<Duration>,
     /// Monotonic time of the present change.
     now: Duration,
-    /// It is true after a start, until all proxies and pools were observed.
+    /// Whether the server has just started, and has not yet observed all proxies and pools.
     is_restoring: bool,
-    /// All new fencing tokens are higher.
+    /// The numbers above which new fencing tokens (the serial numbers of a proxy's leases) begin.
     token_floors: TokenFloors,
     work: ControllerWork,
 }
@@ -99,7 +99,7 @@ pub(crate) struct State {
 /// Work for the controllers.
 #[derive(Debug, Default)]
 struct ControllerWork {
-    /// Proxies whose grants record must be read again.
+    /// Proxies whose stored limits and last token must be read again, because a write has failed.
     resync_proxies: BTreeSet<ProxyId>,
     /// Leases that must be read again.
     resync_leases: BTreeSet<LeaseKey>,
@@ -109,7 +109,7 @@ struct ControllerWork {
     endpoints: BTreeMap<Arc<str>, bool>,
     /// Whether to notify the controller of `endpoints`.
     notify_endpoints: bool,
-    /// Proxies whose leases may show an outdated disposition.
+    /// Proxies whose leases may have outdated conditions.
     conditions: BTreeSet<ProxyId>,
     /// `ProxyCooldown` objects that have ended, or whose last write may have failed.
     cooldowns: BTreeSet<CooldownKey>,

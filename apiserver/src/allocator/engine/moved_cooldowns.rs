@@ -1,4 +1,4 @@
-//! Cooldowns whose end a user changes.
+//! Handles *moved* cooldowns, which are those whose end a user changes.
 //!
 //! Such writes can fail, overlap, or succeed although their response is lost. So after each of them a controller reads the
 //! object, and the cooldown gets the stored end.
@@ -7,8 +7,8 @@ use super::State;
 use crate::allocator::limits::cooldowns::{Cooldown, CooldownKey};
 
 impl State {
-    /// The object will be written with another end. A later one holds at once, so that no lease gets the exit meanwhile.
-    /// [`Self::finish_moving_cooldown`] must follow.
+    /// Begins a write that gives a cooldown another end. A later end holds at once, so that no lease gets the exit
+    /// meanwhile. [`Self::finish_moving_cooldown`] must follow.
     pub(crate) fn start_moving_cooldown(&mut self, moved: &Cooldown) {
         let key = &moved.key;
         *self.pending_cooldowns.entry(key.clone()).or_default() += 1;
@@ -19,6 +19,7 @@ impl State {
         }
     }
 
+    /// Ends that write, and asks the controller to read the object whether or not it was committed.
     pub(crate) fn finish_moving_cooldown(&mut self, moved: Cooldown, committed: bool) {
         self.finish_cooldown_write(&moved.key, committed);
         self.retry_cooldown(moved.key.clone());
@@ -27,20 +28,21 @@ impl State {
         }
     }
 
-    /// The object was written or deleted.
+    /// Counts a write or a deletion of the object, so that an overlapping read is noticed.
     pub(super) fn count_cooldown_write(&mut self, key: &CooldownKey) {
         if let Some(writes) = self.moved_cooldowns.get_mut(key) {
             *writes += 1;
         }
     }
 
-    /// `None` unless the end of a cooldown must be read from its object. The number changes with each write of the object.
+    /// The number of writes of a moved cooldown's object. It is `None` if the object need not be read.
     pub(crate) fn moved_cooldown_writes(&self, key: &CooldownKey) -> Option<u64> {
         self.moved_cooldowns.get(key).copied()
     }
 
-    /// The object was read after [`Self::moved_cooldown_writes`] had returned `writes`. `stored` is `None` if it is deleted.
-    /// Returns `false` if it may have changed meanwhile. Then it must be read again.
+    /// Adopts the stored object, or removes the cooldown if `stored` is `None`. `writes` is what
+    /// [`Self::moved_cooldown_writes`] returned before the read. Returns `false` if the object may have changed
+    /// since, and must be read again.
     pub(crate) fn observe_moved_cooldown(
         &mut self,
         key: &CooldownKey,

@@ -1,6 +1,8 @@
 //! The bans that may replace a proxy: those that were reported from its own namespace, or from one that its pool trusts. The
 //! operator reads them.
 //!
+//! The *owner* is the namespace of the proxy, and a *tenant* is any other namespace that leases it.
+//!
 //! An exit has one cooldown for a site, which rate limits and other namespaces can prolong. So the cooldown also records
 //! how long it would last because of the owner's bans alone, and because of one tenant's. Whether the pool trusts that tenant
 //! is decided when the bans are read, so a change of the pool also applies to the bans that exist.
@@ -23,6 +25,13 @@ use crate::allocator::limits::visits::Visits;
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyId;
+
+/// A ban that may replace a member of a pool.
+struct CountedBan<'a> {
+    site: &'a str,
+    ban: &'a ReportedBan,
+    time_left: Duration,
+}
 
 impl RefusalReport {
     /// The uid of the proxy, if the report is a ban that another address could avoid.
@@ -59,8 +68,8 @@ impl State {
         Some(self.count_ban(report, uid, known.filter(|_| is_repeated), random))
     }
 
-    /// The same for the ban of another namespace, in a shared cooldown. A trusted tenant's ban stays while it lasts, whatever
-    /// other tenants report.
+    /// Counts a report, and returns the tenant's ban for its shared cooldown. `known` is the one that the cooldown
+    /// has now. A trusted tenant's ban stays while it lasts, whatever other tenants report.
     pub(super) fn count_tenant_ban(
         &mut self,
         report: &RefusalReport,
@@ -100,7 +109,7 @@ impl State {
             let ends_at = known.ends_at.max(wanted_end);
             return ReportedBan { ends_at, ..known };
         }
-        let rest = if report.is_from_owner() || self.is_trusted(uid, &report.lease_namespace) {
+        let cooldown = if report.is_from_owner() || self.is_trusted(uid, &report.lease_namespace) {
             let history = report.shared_history();
             self.ban_history.add_owner_ban(&history, random)
         } else {
@@ -113,7 +122,7 @@ impl State {
             None => false,
         };
         ReportedBan {
-            ends_at: wanted_end.max(now + rest),
+            ends_at: wanted_end.max(now + cooldown),
             proxy_uid: Arc::clone(uid),
             refused_at_once,
         }
@@ -140,7 +149,8 @@ impl State {
         Some(cooldown)
     }
 
-    /// A lease of this namespace has got the proxy.
+    /// Records that a lease of this namespace has got the proxy, so that a ban soon afterwards is known as a refusal
+    /// at once.
     pub(super) fn count_visit(&mut self, id: ProxyId, target: Option<&Arc<str>>, namespace: &str) {
         let now = self.now;
         if let Some(visits) = self.visits(id, namespace) {
@@ -149,7 +159,7 @@ impl State {
         }
     }
 
-    /// A holder has seen that a site accepts the proxy.
+    /// Records that a site has accepted the proxy.
     pub(crate) fn count_acceptance(&mut self, proxy_uid: &str, target: &Arc<str>, namespace: &str) {
         let now = self.now;
         let id = self.proxies.id(proxy_uid);
@@ -169,7 +179,8 @@ impl State {
             .is_some_and(|pool| pool.replaces_banned)
     }
 
-    /// Like [`Self::is_replaced_if_banned`], for the proxy with this uid. A proxy that is gone trusts nobody.
+    /// Whether the bans that this namespace reports may replace the proxy with this uid. A proxy that is gone trusts
+    /// nobody.
     fn is_trusted(&self, proxy_uid: &str, namespace: &str) -> bool {
         let id = self.proxies.id(proxy_uid);
         id.is_some_and(|id| self.is_replaced_if_banned(id, namespace))
@@ -188,6 +199,8 @@ impl State {
         }
     }
 
+    /// The first visits of a proxy to each site. They are kept only if the bans of this namespace may replace the
+    /// proxy.
     fn visits(&mut self, id: ProxyId, namespace: &str) -> Option<&mut Visits> {
         let counts = self.is_replaced_if_banned(id, namespace);
         let proxy = self.proxies.get_mut(id).filter(|_| counts)?;
@@ -219,9 +232,14 @@ impl State {
                     .chain(&cooldown.owner_ban);
                 match candidates.filter(lasts).max_by_key(|ban| ban.ends_at) {
                     Some(ban) => {
-                        counted.push((&*cooldown.target, ban, self.time_left(cooldown, ban)));
+                        counted.push(CountedBan {
+                            site: &cooldown.target,
+                            ban,
+                            time_left: self.time_left(cooldown, ban),
+                        });
                     },
-                    None => ignored += usize::from(of_tenant.is_some_and(|(_, ban)| lasts(&ban))),
+                    None if of_tenant.is_some_and(|(_, ban)| lasts(&ban)) => ignored += 1,
+                    None => {},
                 }
             }
             bans.extend(self.describe_bans(id, proxy, &counted, blocks_any));
@@ -235,31 +253,37 @@ impl State {
         ban.ends_at.min(cooldown.ends_at).saturating_sub(self.now)
     }
 
-    /// Each of the proxy's `bans` comes with its site and the time that is left. `blocks_any` says whether the owner has blocked
-    /// any site.
+    /// Describes the bans of one proxy for the operator. `blocks_any` says whether the owner has blocked any site.
     fn describe_bans(
         &self,
         id: ProxyId,
         proxy: &TrackedProxy,
-        bans: &[(&str, &ReportedBan, Duration)],
+        bans: &[CountedBan<'_>],
         blocks_any: bool,
     ) -> Vec<MemberBan> {
         if bans.is_empty() {
             return Vec::new();
         }
-        let is_banned = |site: &str| bans.iter().any(|(banned, ..)| *banned == site);
+        let is_banned = |site: &str| bans.iter().any(|counted| counted.site == site);
         let need = self.find_need(id, proxy, is_banned);
-        let described = bans.iter().map(|(site, ban, left)| {
-            let mut described = MemberBan::default();
-            described.member = proxy.namespace_and_name().1.to_string();
-            described.site = (*site != ALL_TARGETS).then(|| (*site).to_owned());
-            described.seconds_left = u32::try_from(left.as_secs()).unwrap_or(u32::MAX);
-            described.inherited = ban.proxy_uid != *proxy.uid();
-            described.refused_at_once = ban.refused_at_once && !described.inherited;
-            let is_blocked = self.is_kept_away(proxy, site, blocks_any);
-            described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
-            described
-        });
+        let (_, name) = proxy.namespace_and_name();
+        let described = bans.iter().map(
+            |CountedBan {
+                 site,
+                 ban,
+                 time_left,
+             }| {
+                let mut described = MemberBan::default();
+                described.member = name.to_string();
+                described.site = (*site != ALL_TARGETS).then(|| (*site).to_owned());
+                described.seconds_left = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
+                described.inherited = ban.proxy_uid != *proxy.uid();
+                described.refused_at_once = ban.refused_at_once && !described.inherited;
+                let is_blocked = self.is_kept_away(proxy, site, blocks_any);
+                described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
+                described
+            },
+        );
         described.collect()
     }
 
@@ -272,7 +296,8 @@ impl State {
         let covering = proxy
             .covering_exits()
             .flat_map(|exit| cooldowns.all_of(exit));
-        covering.filter(|cooldown| cooldown.key.namespace == *proxy.namespace_and_name().0)
+        let (owner, _) = proxy.namespace_and_name();
+        covering.filter(move |cooldown| cooldown.key.namespace == *owner)
     }
 
     /// Returns why a banned proxy must stay, if a session or a lease in any namespace still needs its address.

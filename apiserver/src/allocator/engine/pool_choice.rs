@@ -1,4 +1,9 @@
-//! Which pool serves a lease: its own or a fallback pool. Everything else then sees an ordinary lease of that pool.
+//! Decides which pool serves a lease: its own or a fallback pool. Everything else then sees an ordinary lease of that
+//! pool.
+//!
+//! A pool that a site keeps refusing is *closed* for that site, and later *on trial*: leases use it again, but one
+//! refusal closes it. A *plain* client sees only tunnels and no responses, so it reports only bans. The pools of a
+//! lease are ordered from cheap to expensive.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -39,7 +44,8 @@ impl State {
             .or(Some(last))
     }
 
-    /// A pool whose exits are all banned gets no requests that could close it, so it is closed here.
+    /// Whether a pool is closed for a site. This also closes a pool whose exits are all banned, because it gets no
+    /// more requests that could close it.
     fn is_closed(&mut self, site: &SiteKey, pool: &PoolKey) -> bool {
         let now = self.now.as_secs_f64();
         let patience = self.patience_seconds();
@@ -104,7 +110,8 @@ impl State {
         reasons.peek().is_none() || reasons.any(|reason| reason.is_none_or(may_end))
     }
 
-    /// Returns whether the pool has been closed or opened.
+    /// Counts what a site has done with requests through a pool, and moves the waiting leases if that has closed or
+    /// opened the pool. Returns whether it has.
     pub(crate) fn observe_requests(
         &mut self,
         site: &SiteKey,
@@ -171,19 +178,22 @@ impl State {
         states.into_iter().collect()
     }
 
+    /// The state of a site that has no rate, ceiling or block: only its numbers of leases.
     fn state_without_limit(&self, site: &SiteKey) -> SiteState {
-        let own: Vec<_> = self
+        let leases: Vec<_> = self
             .leases
             .for_target(&site.domain)
             .filter(|it| it.proxy.is_some() && it.key.namespace == site.namespace)
             .collect();
         SiteState {
-            leases: own.len(),
-            unpaced_leases: own.iter().filter(|it| !it.keeps_pace).count(),
+            leases: leases.len(),
+            unpaced_leases: leases.iter().filter(|it| !it.keeps_pace).count(),
             ..SiteState::default()
         }
     }
 
+    /// Sets which namespaces have spent their daily budget for which pools. The next day begins at the monotonic time
+    /// `until`.
     pub(crate) fn set_spent_budgets(
         &mut self,
         spent: BTreeSet<(Arc<str>, PoolKey)>,

@@ -1,4 +1,7 @@
 //! Changes of proxies and pools, and what they mean for `ProxyEndpoint` objects.
+//!
+//! A `ProxyEndpoint` tells the operator how many leases a proxy has. The *disposition* of a proxy says whether its
+//! leases stay, are warned, or must end.
 
 use std::sync::Arc;
 
@@ -17,6 +20,8 @@ pub fn is_new_success(shown: Option<Timestamp>, at: Timestamp) -> bool {
 }
 
 impl State {
+    /// Takes the latest state of a proxy, and schedules the writes of leases and of its `ProxyEndpoint` that follow
+    /// from it.
     pub(crate) fn observe_proxy(&mut self, info: ProxyInfo) {
         let id = self.proxies.get_or_insert(&info.uid);
         let Some(proxy) = self.proxies.get_mut(id) else {
@@ -64,7 +69,8 @@ impl State {
         if is_new_disposition {
             self.set_disposition(id, disposition);
         }
-        self.mark_endpoint_outdated(id, !(accepting && was_accepting));
+        let is_urgent = !accepting || !was_accepting;
+        self.mark_endpoint_outdated(id, is_urgent);
     }
 
     /// Revokes the leases of a proxy whose object was deleted.
@@ -96,6 +102,7 @@ impl State {
         }
     }
 
+    /// Notes the time of a successful request on the proxy of a lease, for `lastSuccessReportTime`.
     pub(crate) fn report_success(&mut self, lease_uid: &str, at: Timestamp) {
         let Some(id) = self.leases.get(lease_uid).and_then(|lease| lease.proxy) else {
             return;
@@ -115,6 +122,7 @@ impl State {
         }
     }
 
+    /// Takes the uids of the proxies whose `ProxyEndpoint` may be outdated, each with whether that is urgent.
     pub(crate) fn take_changed_endpoints(&mut self) -> Vec<(Arc<str>, bool)> {
         self.work.notify_endpoints = false;
         let changed = std::mem::take(&mut self.work.endpoints);
@@ -136,6 +144,7 @@ impl State {
         }
     }
 
+    /// Notes that the stored record of a proxy was removed, and forgets the proxy unless it is in use again.
     pub(crate) fn confirm_record_removal(&mut self, proxy_uid: &str) {
         let Some(id) = self.proxies.id(proxy_uid) else {
             return;

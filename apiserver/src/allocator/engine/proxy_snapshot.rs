@@ -1,4 +1,8 @@
-//! The state of a proxy, for its `ProxyEndpoint`.
+//! The state of a proxy, as its `ProxyEndpoint` shows it to the operator.
+//!
+//! A *binding* is one assignment of the proxy to a lease, and its *token* is its serial number. A machine with a
+//! login for each lease accepts only the tokens of live bindings. The *grants record* is where the store keeps the
+//! proxy's limits and last token.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Updates the state in memory from the store: at start, and after writes that failed or whose outcome is unknown.
+//!
+//! The *grants record* of a proxy stores its limits and the serial number of its last lease. Every grant and release
+//! writes it together with the lease, so both are read again if such a write fails.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -84,6 +87,7 @@ impl State {
         };
 
         let stored: HashMap<_, _> = leases.iter().map(|lease| (&lease.key, lease)).collect();
+        // The leases that the store has on another proxy than memory does, or back in the queue.
         let mut moved = Vec::new();
         for effect in failed.effects {
             let Some(key) = effect.lease() else {
@@ -93,9 +97,9 @@ impl State {
                 self.proxies.unreserve_slot(id, &arrival.request);
                 let lease = stored.get(key).copied();
                 self.rejoin_site(&key.uid, lease.and_then(|it| it.share_of_ceiling));
-                moved.extend(
-                    lease.filter(|it| matches!(&it.state, StoredState::Bound(on) if *on == uid)),
-                );
+                moved.extend(lease.filter(
+                    |it| matches!(&it.state, StoredState::Bound(proxy_uid) if *proxy_uid == uid),
+                ));
                 continue;
             }
             match stored.get(key).map(|lease| &lease.state) {
@@ -134,6 +138,7 @@ impl State {
         self.mark_endpoint_outdated(id, true);
     }
 
+    /// Leaves a lease its slot, because the store has it on this proxy.
     fn keep_slot(&mut self, id: ProxyId, key: &LeaseKey) {
         let lease = self.leases.get(&key.uid);
         if lease.is_some_and(|lease| lease.releasing) {
@@ -144,6 +149,7 @@ impl State {
         self.confirm_lease(id, key);
     }
 
+    /// Puts a lease back into the queue, because the write that gave it a slot was not stored.
     fn undo_binding(&mut self, binding: Binding) {
         let Binding {
             position,
@@ -244,7 +250,7 @@ impl State {
         }
     }
 
-    /// The store does not have this lease, or the lease has ended.
+    /// Forgets a lease that has ended or that the store does not have, unless its grant is still being written.
     pub(crate) fn observe_missing_lease(&mut self, key: &LeaseKey) {
         let known = self.leases.get(&key.uid);
         if known.is_some_and(|lease| !lease.is_grant_pending()) {

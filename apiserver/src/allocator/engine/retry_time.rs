@@ -1,4 +1,7 @@
-//! When a denied client should try again. These are estimates, and decide nothing.
+//! Estimates when a denied client should try again. The estimates decide nothing.
+//!
+//! A lease may have to wait for a slot, for room on an exit for its target, for the end of a cooldown, or until
+//! enough is free for the fair *shares* of other namespaces in a shared pool.
 
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
@@ -49,9 +52,10 @@ impl State {
         let target_free = match lease.target_excess(proxy) {
             0 => Duration::ZERO,
             excess => {
-                let known = target_free_at.entry((proxy.exit.into(), excess));
-                (*known
-                    .or_insert_with(|| self.nth_end_on_exit(excess, proxy.exit, target.as_ref())))?
+                let end = *target_free_at
+                    .entry((proxy.exit.into(), excess))
+                    .or_insert_with(|| self.nth_end_on_exit(excess, proxy.exit, target.as_ref()));
+                end?
             },
         };
         let cooldown_end = proxy.cooldown_end(target.as_deref(), namespace);
@@ -118,8 +122,10 @@ impl State {
         let is_ended_by =
             |event: EndedBy| denial.reasons().any(|reason| reason.ended_by() == event);
         let has_free_exit = is_excluded_by(Reason::AboveFairShare);
-        let target = if holdback.missing_exits > 1 || (holdback.missing_exits == 1 && has_free_exit)
-        {
+        let waits_for_share_of_exits =
+            holdback.missing_exits > 1 || (holdback.missing_exits == 1 && has_free_exit);
+        // The lease waits either for a release for its target, or for any release in the pool (`None`).
+        let target = if waits_for_share_of_exits {
             request.target.as_ref()
         } else if is_ended_by(EndedBy::ReleaseInPool) {
             None
@@ -134,7 +140,7 @@ impl State {
     }
 }
 
-/// [`Denial::free_at`], delayed until enough is free for the shares of others.
+/// Returns the time for [`Denial::free_at`], delayed until enough is free for the shares of other namespaces.
 pub(super) fn with_shares(
     state: &mut impl LockedState,
     request: &LeaseRequest,
@@ -191,7 +197,7 @@ fn nth_end(number: usize, mut ends: impl Iterator<Item = Duration>) -> Option<Du
     }
 }
 
-/// The earliest ends of leases.
+/// Collects the `number` earliest ends among the leases of many proxies.
 #[derive(Debug)]
 struct EarliestEnds {
     number: usize,
@@ -206,7 +212,7 @@ impl EarliestEnds {
         }
     }
 
-    /// `ends` must be sorted.
+    /// Adds the ends of one proxy's leases, which must be sorted.
     fn add(&mut self, ends: impl Iterator<Item = Duration>) {
         for end in ends.take(self.number) {
             if self.ends.len() == self.number {
@@ -232,6 +238,7 @@ mod tests {
 
     #[test]
     fn the_time_of_a_free_slot_is_found_without_reading_all_leases() {
+        // Returns when `excess` leases will have ended, and how many leases were read to find that out.
         let end = |excess| {
             let mut reads = 0;
             let ends = (1..6_000).map(Duration::from_secs);

@@ -1,14 +1,23 @@
-//! What happens when a crawl offers the exit of a lease: it gives way to a waiting lease, gets another exit, or keeps it.
+//! Decides what happens when a crawl offers the exit of a lease back.
 //!
-//! The first case that applies decides. A lease gives way to a waiting crawler with fewer exits, or leaves a surplus
-//! proxy, or gets the next exit because its visit is over or because a free exit could send at once. Otherwise it keeps
-//! its exit.
+//! A *crawl* is the set of leases that one process rotates through a pool for one site. Those beyond its need are
+//! *extra*. The first of these cases that applies decides:
+//!
+//! 1. The lease *gives way*, which means that it ends: a waiting crawler has fewer exits, or another pool should
+//!    serve the site.
+//! 2. It leaves a *surplus* proxy, which its pool no longer needs.
+//! 3. It *exchanges* its exit for the next one, if a suitable one is free and could send in time.
+//! 4. It keeps its exit.
+//!
+//! An exit is *bad* if its latest result for the site was. A proxy is *spare* if it is no gateway, does not flap, and
+//! has no session's exit.
 
 use std::time::Duration;
 
 use crawl_api::rotation::RotationRequest;
 
 use super::choice::{Choice, Ground};
+use super::exit_order::GoodResult;
 use super::grants::Slot;
 use super::session_choice::SessionGrant;
 use super::{State, WritePending};
@@ -61,24 +70,25 @@ enum Plan {
 pub(crate) type Exchange = Box<(Slot, [RecordWrite; 2])>;
 
 impl State {
-    /// A dry run changes nothing, and has no [`Exchange`].
+    /// Decides what a lease gets for the exit that it offers, and carries that out in memory. A dry run changes
+    /// nothing, and has no [`Exchange`].
     pub(crate) fn rotate(
         &mut self,
         uid: &str,
         request: &LeaseRequest,
-        asked: RotationRequest,
+        offer: RotationRequest,
         is_dry_run: bool,
     ) -> Result<Move<Option<Exchange>>, WritePending> {
-        let heir = self.heir_of(uid, request);
-        let plan = if heir.is_some() {
+        let waiter = self.find_preferred_waiter(uid, request);
+        let plan = if waiter.is_some() {
             Plan::GiveWay("a waiting lease has a better claim to the exit")
-        } else if self.should_change_pool(request, asked.traffic) {
+        } else if self.should_change_pool(request, offer.traffic) {
             Plan::GiveWay("another pool should serve the site now")
         } else {
-            self.plan_exchange(uid, request, asked, is_dry_run)
+            self.plan_exchange(uid, request, offer, is_dry_run)
         };
         if !is_dry_run {
-            self.log_plan(uid, plan, heir.as_deref());
+            self.log_plan(uid, plan, waiter.as_deref());
         }
         let decision = match plan {
             Plan::Stay(wait, _) => Move::Stay(wait),
@@ -88,33 +98,33 @@ impl State {
         if is_dry_run || matches!(decision, Move::Stay(_)) {
             return Ok(decision.map(|_| None));
         }
-        if let Some(heir) = heir {
-            self.waiting.move_to_front(&heir);
+        if let Some(waiter) = waiter {
+            self.waiting.move_to_front(&waiter);
         }
-        let idle = Duration::from_millis(asked.idle_milliseconds.into());
+        let idle = Duration::from_millis(offer.idle_milliseconds.into());
         let domain = request.target.as_deref().unwrap_or_default();
         self.sites
             .set_last_request(domain, uid, self.now.saturating_sub(idle));
-        let counts = asked.traffic;
-        if asked.slow {
+        let counts = offer.traffic;
+        if offer.slow {
             self.count_bad_result(uid, BadResult::Slow);
         } else if i64::from(counts.traffic.ok) > i64::from(counts.refusals) {
-            self.count_good_result(uid, true);
+            self.count_good_result(uid, GoodResult::WholeVisit);
         }
         let Move::Exchange(next) = decision else {
             return Ok(Move::GiveWay);
         };
         self.count_trial(uid, next);
-        let is_on_trial = asked.can_retry && self.bad_exit_key(uid, next).is_some();
+        let is_on_trial = offer.can_retry && self.bad_exit_key(uid, next).is_some();
         let exchange = self.exchange(uid, next, request, is_on_trial)?;
         Ok(Move::Exchange(Some(exchange)))
     }
 
-    fn log_plan(&self, uid: &str, plan: Plan, heir: Option<&str>) {
+    fn log_plan(&self, uid: &str, plan: Plan, waiter: Option<&str>) {
         match plan {
             Plan::Stay(_, why) => self.log_no_exchange(uid, None, "the lease keeps its proxy", why),
             Plan::GiveWay(why) => {
-                self.log_no_exchange(uid, heir, "the lease gives its proxy up", why);
+                self.log_no_exchange(uid, waiter, "the lease gives its proxy up", why);
             },
             // `plan_exchange` has logged it, because that needs the facts of the choice.
             Plan::Exchange(_) => {},
@@ -126,12 +136,12 @@ impl State {
         &mut self,
         uid: &str,
         request: &LeaseRequest,
-        asked: RotationRequest,
+        offer: RotationRequest,
         is_dry_run: bool,
     ) -> Plan {
         // The crawl gets no further lease, so neither its share of the pool nor the pacing of grants applies.
         let facts = self.session_facts(request);
-        let Some(plan) = self.next_exit(uid, &facts, asked) else {
+        let Some(plan) = self.next_exit(uid, &facts, offer) else {
             return Plan::Stay(ASK_AGAIN, "no better exit is free");
         };
         if !is_dry_run
@@ -148,20 +158,20 @@ impl State {
         plan
     }
 
-    /// It is `None` if no other exit can be had.
+    /// Plans whether a lease moves to another exit, and to which. It is `None` if no other exit can be had.
     fn next_exit(
         &mut self,
         uid: &str,
         facts: &LeaseFacts<'_>,
-        asked: RotationRequest,
+        offer: RotationRequest,
     ) -> Option<Plan> {
         let request = facts.request;
         let spreads = self.proxies.spreads(request);
         self.forget_old_results(&request.namespace);
         let lease = self.leases.get(uid)?;
-        let own = self.proxies.get(lease.proxy?)?;
-        let is_gateway = own.info()?.is_gateway();
-        let is_surplus = own.info()?.lifecycle == Lifecycle::Surplus;
+        let present = self.proxies.get(lease.proxy?)?;
+        let is_gateway = present.info()?.is_gateway();
+        let is_surplus = present.info()?.lifecycle == Lifecycle::Surplus;
         if self.leases.is_extra(lease) {
             if is_surplus {
                 return Some(Plan::GiveWay(
@@ -184,7 +194,7 @@ impl State {
                 "a lease does not rotate without a target, at a gateway, or with leasePolicy Pack",
             ));
         };
-        if asked.only_if_needed {
+        if offer.only_if_needed {
             return Some(Plan::Stay(
                 Duration::ZERO,
                 "the crawl has offered it only if others need it",
@@ -202,7 +212,7 @@ impl State {
                 "its namespace has had its exchanges of this second",
             ));
         }
-        let next = self.choose_for_exchange(uid, facts, asked)?;
+        let next = self.choose_for_exchange(uid, facts, offer)?;
         Some(match self.wait_for(uid, request, next.proxy) {
             Some(wait) => Plan::Stay(wait, "the next exit could not send yet"),
             None => Plan::Exchange(next),
@@ -215,24 +225,24 @@ impl State {
         &mut self,
         uid: &str,
         facts: &LeaseFacts<'_>,
-        asked: RotationRequest,
+        offer: RotationRequest,
     ) -> Option<Choice> {
         let request = facts.request;
-        let own = self
+        let present = self
             .proxies
             .candidate(request, self.leases.get(uid)?.proxy?)?;
-        let on_own_exit = own.leases;
-        let is_trial_due = asked.can_retry && !asked.slow && self.is_trial_due(request);
+        let on_present_exit = present.leases;
+        let is_trial_due = offer.can_retry && !offer.slow && self.is_trial_due(request);
         let mut best = self.choose_due(facts).map(|id| Ground::Due.of(id));
         if best.is_none() && is_trial_due {
             best = self.choose_bad(facts).map(|id| Ground::Trial.of(id));
         }
         if best.is_none() {
             best = self
-                .choose_spare(facts, |it| !it.is_bad && it.leases < on_own_exit)
+                .choose_spare(facts, |it| !it.is_bad && it.leases < on_present_exit)
                 .map(|id| Ground::BestSpare.of(id));
         }
-        let waits_for_rate = !asked.slow
+        let waits_for_rate = !offer.slow
             && self
                 .sites
                 .waits_for_rate(request.target.as_ref()?, uid, self.now);
@@ -291,6 +301,7 @@ impl State {
         })
     }
 
+    /// How many extra leases the quotas have room for. It is `None` if there are too many already.
     fn room_for_extras(&self, lease: &TrackedLease) -> Option<usize> {
         let namespace = &lease.key.namespace;
         let of_pod = lease
@@ -301,7 +312,8 @@ impl State {
             .room_for_extras(namespace, self.leases.number_in(namespace), of_pod)
     }
 
-    /// Until the transaction has finished, the lease counts for its old proxy, and a slot of the new one is reserved.
+    /// Moves a lease to the proxy `next`. Until the transaction has finished, the lease counts for its old proxy, and
+    /// a slot of the new one is reserved.
     fn exchange(
         &mut self,
         uid: &str,
@@ -351,7 +363,7 @@ impl State {
         Ok(Box::new((slot, [arrival, release])))
     }
 
-    /// The store has the lease with its new proxy.
+    /// Completes an exchange once the store has the lease with its new proxy.
     pub(super) fn finish_exchange(&mut self, id: ProxyId, Arrival { lease, request }: Arrival) {
         self.proxies.unreserve_slot(id, &request);
         if let Some(proxy) = self.proxies.get_mut(id) {

@@ -1,4 +1,4 @@
-//! Chooses the exit of a lease with a session.
+//! Chooses the exit of a lease with a sticky session.
 //!
 //! The lease gets the exit of its session. If that is not available, the session uses a substitute and returns later. If
 //! the exit is gone, the substitute stays: preferably one in the same country. With `sessionWaits`, an exit that is merely in
@@ -50,6 +50,7 @@ impl SessionExit {
         })
     }
 
+    /// Whether both are the same exit. While an exit IP is unknown, the same proxy counts as the same exit.
     fn is_same(&self, other: &Self) -> bool {
         let is_unknown = [self, other]
             .iter()
@@ -84,11 +85,8 @@ impl State {
     /// The proxies that a lease with `sessionWaits` waits for: those with the exit or the substitute of its session that can
     /// serve it once other leases have ended. If there are none, it accepts any proxy.
     fn awaited_proxies(&mut self, request: &LeaseRequest) -> Vec<ProxyId> {
-        if !request
-            .session
-            .as_ref()
-            .is_some_and(|session| session.waits)
-        {
+        let session = request.session.as_ref();
+        if !session.is_some_and(|session| session.waits) {
             return Vec::new();
         }
         let [mut own, mut substitute] = self.session_proxies(request);
@@ -132,9 +130,12 @@ impl State {
         let Some((record, proxy)) = record.zip(self.proxies.facts(own)) else {
             return false;
         };
-        let rests_for = |target| proxy.cooldown_end(target, &request.namespace).is_some();
-        !rests_for(request.target.as_deref())
-            && record.targets.iter().any(|target| rests_for(Some(target)))
+        let has_cooldown_for = |target| proxy.cooldown_end(target, &request.namespace).is_some();
+        !has_cooldown_for(request.target.as_deref())
+            && record
+                .targets
+                .iter()
+                .any(|target| has_cooldown_for(Some(target)))
     }
 
     /// Whether `sessionPolicy: Required` binds the lease to the exit of its session.
@@ -252,7 +253,7 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// A lease with a session gets a proxy, whose exit the session now has.
+    /// Updates the record of a session whose lease gets this proxy.
     pub(super) fn assign_session(&mut self, request: &LeaseRequest, id: ProxyId) {
         let Some((record, moved)) = self.next_record(request, id) else {
             return;
@@ -295,7 +296,8 @@ impl State {
         self.sessions.request_write(key);
     }
 
-    /// What the lease says, and the write that belongs into the transaction of the grant.
+    /// Returns what the status of the lease says about its session, and the write of the session's record for the
+    /// same transaction.
     pub(crate) fn grant_to_session(
         &mut self,
         key: &Arc<SessionKey>,
@@ -312,7 +314,8 @@ impl State {
         (grant.unwrap_or_default(), write)
     }
 
-    /// `moved` is a move that the session does not have yet.
+    /// What the status of a lease with this proxy says about its session. `moved` is a move that the session has not
+    /// recorded yet.
     fn session_grant(
         &self,
         record: &SessionRecord,
@@ -340,12 +343,12 @@ impl State {
         self.sessions.start_outdated()
     }
 
-    /// A write of [`Self::take_session_writes`] has finished.
+    /// Ends a write of [`Self::take_session_writes`].
     pub(crate) fn finish_outdated_session(&mut self, key: &Arc<SessionKey>, committed: bool) {
         self.sessions.finish_write(key, committed);
     }
 
-    /// The transaction of a grant has finished.
+    /// Ends a write that was part of the transaction of a grant.
     pub(crate) fn finish_session_write(&mut self, key: &Arc<SessionKey>, committed: bool) {
         if committed {
             self.sessions.clear_moved(key);
@@ -353,7 +356,8 @@ impl State {
         self.sessions.finish_write(key, committed);
     }
 
-    /// A holder wants another exit than the one that its lease has or had. `vendor_session` is that of the lease.
+    /// Makes a session give up the exit that one of its leases has or had. At a gateway, `vendor_session` is the
+    /// number with which that lease chose its exit.
     pub(crate) fn replace_session_exit(
         &mut self,
         key: &Arc<SessionKey>,

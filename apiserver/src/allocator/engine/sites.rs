@@ -1,4 +1,7 @@
 //! Tells [`Sites`](crate::allocator::limits::sites::Sites) which leases have a proxy, and passes their reports on.
+//!
+//! A lease *joins* its site while it has a proxy, if the site has a limit. Its holder is then told a *pace*: its
+//! rate, and how long to pause after a refusal.
 
 use std::sync::Arc;
 
@@ -6,6 +9,7 @@ use crawl_api::pace::{Pace, PaceReport, Rate};
 use crawl_api::site;
 
 use super::State;
+use super::exit_order::GoodResult;
 use crate::allocator::limits::bad_exits::ExitKey;
 use crate::allocator::limits::sites::{
     Held, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState,
@@ -15,7 +19,8 @@ use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 
 impl State {
-    /// It is `None` while the lease waits, or while its proxy is unknown after a start.
+    /// Describes a lease for its site. It is `None` while the lease waits, or while its proxy is unknown after a
+    /// start.
     pub(super) fn site_lease(&self, lease: &TrackedLease) -> Option<SiteLease> {
         let proxy = self.proxies.get(lease.proxy?)?;
         let info = proxy.info()?;
@@ -31,6 +36,7 @@ impl State {
         })
     }
 
+    /// Begins to keep state for a site, with the leases that it has under any spelling of its name.
     fn add_site(&mut self, domain: &Arc<str>) {
         if self.sites.has(domain) {
             return;
@@ -49,7 +55,7 @@ impl State {
         self.sites.add(domain, leases);
     }
 
-    /// A lease has got a proxy.
+    /// Adds a lease that has got a proxy to its site, if that has a limit.
     pub(super) fn join_site(&mut self, uid: &str, held: Held) {
         if let Some(lease) = self.leases.get(uid)
             && let Some(domain) = lease.target.as_ref().filter(|it| self.sites.has(it))
@@ -60,7 +66,7 @@ impl State {
         }
     }
 
-    /// A proxy was observed for the first time, so its leases are those of an earlier process.
+    /// Adds the leases of a proxy that was observed for the first time. An earlier process has granted them.
     pub(super) fn join_restored_leases(&mut self, id: ProxyId) {
         let uids: Vec<_> = self
             .leases
@@ -73,7 +79,7 @@ impl State {
         }
     }
 
-    /// A proxy counts for another exit, so its leases share their pace with other leases than before.
+    /// Lets the leases of a proxy join their sites again, because the proxy now counts for another exit.
     pub(super) fn rejoin_sites(&mut self, id: ProxyId) {
         let uids: Vec<_> = self
             .leases
@@ -109,6 +115,7 @@ impl State {
         self.sites.pace(lease.target.as_ref()?, uid, self.now)
     }
 
+    /// Counts the report of a holder, decides its next pace, and notes whether its exit works for the site.
     pub(crate) fn report_pace(
         &mut self,
         uid: &str,
@@ -131,12 +138,12 @@ impl State {
         {
             self.count_pause(&uid, &key, refusal);
         } else if report.successes > 0 && !report.unconfirmed {
-            self.count_good_result(&uid, false);
+            self.count_good_result(&uid, GoodResult::Page);
         }
         outcome
     }
 
-    /// A lease reports a refusal of the exit that it had before a rotation.
+    /// Pauses an exit for a refusal that a lease reports after it has rotated to another one.
     pub(crate) fn pause_left_exit(&mut self, uid: &str, exit: &str, refusal: Refusal) {
         let lease = self.leases.get(uid).filter(|lease| lease.crawl.is_some());
         let key = lease.and_then(|lease| {

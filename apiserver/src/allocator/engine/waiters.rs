@@ -1,4 +1,8 @@
-//! Leases that wait for a slot. They are served after each change, by [`State::update`] alone.
+//! Reserves free slots for the leases that wait. [`State::update`] does that after each change, and nothing else
+//! does.
+//!
+//! Leases that choose from the same proxies wait in one *queue*. The oldest lease comes first, but in a shared pool,
+//! a namespace that already has its fair *share* comes after all others.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,6 +17,14 @@ use crate::allocator::model::request::LeaseRequest;
 /// change holds the lock for long.
 const MAX_EXAMINED: usize = 1024;
 
+/// The order in which waiting leases are tried. The fields are compared from top to bottom, and the smallest comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ServingOrder {
+    /// Whether the namespace of the lease has its share of the pool.
+    has_share: bool,
+    position: Position,
+}
+
 impl State {
     /// Makes a change at the monotonic time `now`, and gives what it has freed to waiting leases.
     pub(crate) fn update<R>(&mut self, now: Duration, change: impl FnOnce(&mut Self) -> R) -> R {
@@ -22,7 +34,8 @@ impl State {
         result
     }
 
-    /// The change that must come before a verdict for a new lease, so that it takes nothing from those that wait.
+    /// Ends the cooldowns that are over, and offers released slots to the waiting leases. This must come before the
+    /// decision about a new lease, so that it takes nothing from those that wait.
     pub(crate) fn catch_up(&mut self) {
         self.end_cooldowns(self.now);
         self.proxies.offer_released_slots();
@@ -44,7 +57,7 @@ impl State {
             Vec::new()
         };
         while !self.is_restoring && self.waiting.has_unserved() {
-            let Some(((had_share, position), queue)) = self.untried.pop_first() else {
+            let Some((order, queue)) = self.untried.pop_first() else {
                 // A lease that is served can change what others of its session accept.
                 let is_capacity_freed = self.proxies.take_capacity_freed();
                 if is_capacity_freed {
@@ -60,24 +73,30 @@ impl State {
                 }
                 continue;
             };
+            let position = order.position;
             if !self.proxies.has_free_slots(&queue) {
                 continue;
             }
-            if !had_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
-                self.untried.insert((true, position), queue);
+            // The namespace may have reached its share since this lease was sorted. The lease then moves back.
+            if !order.has_share && self.proxies.has_share(&queue.candidates, &queue.namespace) {
+                let later = ServingOrder {
+                    has_share: true,
+                    position,
+                };
+                self.untried.insert(later, queue);
                 continue;
             }
             let examined = examined.entry(Arc::clone(&queue.namespace)).or_default();
             if *examined >= MAX_EXAMINED {
-                postponed.insert((had_share, position), queue);
+                postponed.insert(order, queue);
                 continue;
             }
             let before = self.proxies.examined();
             self.try_reserve(position, to_explain.contains(&position));
             *examined += self.proxies.examined() - before;
             if let Some(next) = self.waiting.next_after(&queue, position) {
-                let has_share = self.proxies.has_share(&queue.candidates, &queue.namespace);
-                self.untried.insert((has_share, next), queue);
+                let next_order = self.serving_order(&queue, next);
+                self.untried.insert(next_order, queue);
             }
         }
         self.untried.append(&mut postponed);
@@ -90,15 +109,21 @@ impl State {
 
     /// The first waiting lease of each queue for whose proxies there are free slots. Those in namespaces that have less than
     /// their share come first.
-    fn first_waiters(&self) -> BTreeMap<(bool, Position), QueueKey> {
+    fn first_waiters(&self) -> BTreeMap<ServingOrder, QueueKey> {
         let mut first = BTreeMap::new();
         for (queue, position) in self.waiting.queues() {
             if self.proxies.has_free_slots(queue) {
-                let has_share = self.proxies.has_share(&queue.candidates, &queue.namespace);
-                first.insert((has_share, position), queue.clone());
+                first.insert(self.serving_order(queue, position), queue.clone());
             }
         }
         first
+    }
+
+    fn serving_order(&self, queue: &QueueKey, position: Position) -> ServingOrder {
+        ServingOrder {
+            has_share: self.proxies.has_share(&queue.candidates, &queue.namespace),
+            position,
+        }
     }
 
     /// Whether [`Self::serve_waiting`] has stopped at its limit.
@@ -151,8 +176,8 @@ impl State {
             lease.session = request.session_key();
         }
         self.log_waiting(&lease.key, &request, lease.expires_at);
-        self.arrived
-            .extend(self.waiting.push(lease.key.clone(), request));
+        let position = self.waiting.push(lease.key.clone(), request);
+        self.arrived.extend(position);
         self.leases.insert(lease);
         self.proxies.offer_released_slots();
     }
@@ -170,7 +195,7 @@ impl State {
         }
     }
 
-    /// If the lease waits, it gets no slot until [`Self::resume_waiting`]. Its time keeps running.
+    /// Keeps a waiting lease from getting a slot until [`Self::resume_waiting`]. Its time keeps running.
     pub(crate) fn pause_waiting(&mut self, uid: &str) {
         self.unreserve(uid);
         self.waiting.pause(uid);

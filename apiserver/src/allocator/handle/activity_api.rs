@@ -1,4 +1,5 @@
-//! Functions for what the crawlers are doing now.
+//! The allocator's methods that count requests, and show what the crawlers are doing now. Holders report most
+//! requests in *batches*, and some refusals at once.
 
 use crawl_api::lease::denial::IN_COOLDOWN;
 use crawl_api::lease_review::ReviewedProxy;

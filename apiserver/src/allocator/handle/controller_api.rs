@@ -1,4 +1,8 @@
-//! Functions for controllers and watches.
+//! The allocator's methods for controllers and watches.
+//!
+//! The *grants record* of a proxy stores its limits and its last *fencing token*, the serial number under which a
+//! lease got the proxy. The *disposition* of a proxy says whether its leases stay, are warned, or must end. A
+//! *resync* reads a lease or a record again after a write whose outcome is unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +89,7 @@ impl Allocator {
             .update(|state| state.observe_proxy_deletion(uid, reason));
     }
 
-    /// `info` is `None` if the pool was deleted.
+    /// Takes the present state of a pool. `info` is `None` if the pool was deleted.
     pub fn observe_pool(&self, key: &PoolKey, info: Option<PoolInfo>) {
         if info.is_none() {
             self.0.denied.lock().remove_pool(key);
@@ -105,7 +109,10 @@ impl Allocator {
         state
             .proxies()
             .iter()
-            .filter(|proxy| scope.contains(proxy.namespace_and_name().0))
+            .filter(|proxy| {
+                let (namespace, _) = proxy.namespace_and_name();
+                scope.contains(namespace)
+            })
             .map(|proxy| Arc::clone(proxy.uid()))
             .collect()
     }
@@ -113,13 +120,13 @@ impl Allocator {
 
 /// For reads from the store.
 impl Allocator {
-    /// Must be called before leases are restored. Until [`Self::finish_restore`], no waiting lease gets a proxy, because
-    /// the limits of exits and pools are unknown.
+    /// Begins the restore at start, before any lease is added. Until [`Self::finish_restore`], no waiting lease gets
+    /// a proxy, because the limits of exits and pools are unknown.
     pub fn start_restore(&self) {
         self.0.update(State::start_restore);
     }
 
-    /// All proxies and pools were observed.
+    /// Ends the restore, once all proxies and pools were observed.
     pub fn finish_restore(&self) {
         self.0.update(State::finish_restore);
     }
@@ -155,7 +162,7 @@ impl Allocator {
         self.0.notifiers.writes_finished.notify_waiters();
     }
 
-    /// The store does not have this lease.
+    /// Forgets a lease that the store does not have.
     pub fn observe_missing_lease(&self, key: &LeaseKey) {
         self.0.update(|state| state.observe_missing_lease(key));
         self.0.notifiers.writes_finished.notify_waiters();
@@ -237,7 +244,8 @@ impl Allocator {
         self.0.update(|state| state.retry_conditions(lease_uid));
     }
 
-    /// The conditions of a lease were written for a disposition. A drain ends the lease at `drain_deadline`.
+    /// Records that the conditions of a lease were written for a disposition. A drain ends the lease at
+    /// `drain_deadline`.
     pub fn confirm_conditions(
         &self,
         lease_uid: &str,
@@ -300,7 +308,7 @@ impl Allocator {
         (proxy.is_unused() && !proxy.needs_resync()).then_some(proxy.record().version())
     }
 
-    /// The grants record was removed. Forgets the proxy, unless it has leases again.
+    /// Forgets a proxy whose grants record was removed, unless it has leases again.
     pub fn confirm_record_removal(&self, proxy_uid: &str) {
         self.0
             .update(|state| state.confirm_record_removal(proxy_uid));

@@ -1,4 +1,7 @@
-//! Functions for reports and for `ProxyCooldown` objects.
+//! The allocator's methods for reported refusals, and for the `ProxyCooldown` objects that follow from them.
+//!
+//! A cooldown takes effect in memory before its object is stored. The caller gets a pending value for that write. If
+//! it is dropped without a commit, a controller reads the object again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +34,7 @@ pub struct PendingCooldown {
 }
 
 impl PendingCooldown {
-    /// The object is stored.
+    /// Reports that the object is stored.
     pub fn finish(mut self) {
         self.end(true);
     }
@@ -86,8 +89,8 @@ impl Drop for PendingCooldownMove {
 
 /// Reports.
 impl Allocator {
-    /// Lets an exit rest because of a report. Returns the cooldown, whose object the caller must write; `None` if the
-    /// report changes nothing.
+    /// Starts or extends a cooldown because of a report. Returns the cooldown, whose object the caller must write, or
+    /// `None` if the report changes nothing.
     pub fn report_refusal(&self, report: &RefusalReport) -> Option<(Cooldown, PendingCooldown)> {
         let now = self.0.clock.elapsed();
         let random = rand::random();
@@ -98,12 +101,14 @@ impl Allocator {
         Some((counted, pending))
     }
 
-    /// Whether the exit already rests for [`MAX_REPORTED_TARGETS`] because of the reporter, so that reports change nothing.
+    /// Whether the reporter has already put the exit in cooldown for [`MAX_REPORTED_TARGETS`], so that its reports
+    /// change nothing.
     pub(crate) fn has_reported_too_many(&self, report: &RefusalReport) -> bool {
         self.0.read().has_reported_too_many(report)
     }
 
-    /// A request of a lease to a target succeeded. Each success after a rest undoes one refusal.
+    /// Counts a successful request of a lease. Each success after a cooldown undoes one earlier refusal, which
+    /// shortens the next cooldown.
     pub fn report_target_success(
         &self,
         exit: &Arc<str>,
@@ -115,7 +120,8 @@ impl Allocator {
             .update(|state| state.count_success(exit, target, lease_namespace, now));
     }
 
-    /// A holder has seen that a site accepts the proxy, so a later ban is no refusal of a new address.
+    /// Records that a site has accepted the proxy, so that a later ban does not count as the refusal of a new
+    /// address.
     pub(crate) fn report_acceptance(&self, proxy_uid: &str, target: &Arc<str>, namespace: &str) {
         self.0
             .update(|state| state.count_acceptance(proxy_uid, target, namespace));
@@ -162,13 +168,14 @@ impl Allocator {
             .any(|pool| pool.counts_prefixes() && prefix_of(address).is_some())
     }
 
-    /// Leases of this namespace do not get an exit for some seconds, so that a lease that gives it up gets another one.
+    /// Keeps the leases of a namespace away from an exit for some seconds, so that a lease that gives it up gets
+    /// another one.
     pub fn avoid_exit(&self, lease: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
         let key = CooldownKey {
             namespace: Arc::clone(&lease.namespace),
             name: format!("{REPLACEMENT_PREFIX}{}", lease.uid).into(),
         };
-        // It has no object.
+        // This cooldown has no object, so nothing must be written.
         self.restore_cooldown(Cooldown {
             key,
             exit: Arc::clone(exit),
@@ -196,7 +203,7 @@ impl Allocator {
         })
     }
 
-    /// When an exit can be leased for a target again; `None` if it does not rest.
+    /// When an exit can be leased for a target again; `None` if it is not in cooldown.
     pub fn rest_end(&self, report: &RefusalReport) -> Option<Duration> {
         let parties = Parties {
             proxy: &report.proxy_namespace,
@@ -226,12 +233,14 @@ impl Allocator {
         }
     }
 
-    /// If the end of a cooldown must be read from its object: what [`Self::observe_moved_cooldown`] needs after that.
+    /// The number of writes of a cooldown whose end a user has changed, for [`Self::observe_moved_cooldown`]. It is
+    /// `None` if its object need not be read.
     pub(crate) fn moved_cooldown_writes(&self, key: &CooldownKey) -> Option<u64> {
         self.0.read().moved_cooldown_writes(key)
     }
 
-    /// Follows the stored object. Returns `false` if it may have changed since it was read.
+    /// Adopts the stored end of a cooldown that a user has changed. Returns `false` if the object may have changed
+    /// since it was read.
     pub(crate) fn observe_moved_cooldown(
         &self,
         key: &CooldownKey,
@@ -267,12 +276,12 @@ impl Allocator {
         self.0.read().proxies().cooldowns().get(key).cloned()
     }
 
-    /// The object was deleted.
+    /// Removes a cooldown whose object was deleted.
     pub fn remove_cooldown(&self, key: &CooldownKey) {
         self.0.update(|state| state.remove_cooldown(key));
     }
 
-    /// The store does not have the object.
+    /// Removes a cooldown whose object the store does not have, unless that is being written.
     pub fn observe_missing_cooldown(&self, key: &CooldownKey) {
         self.0.update(|state| state.observe_missing_cooldown(key));
     }

@@ -1,4 +1,5 @@
-//! Functions for the demand of pools.
+//! The allocator's methods for the *demand* of a pool: the leases that are in use, that wait, or that were denied and
+//! whose clients are expected to try again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::allocator::model::denial::Denial;
 use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::request::LeaseRequest;
 
-/// How long after its next expected attempt a denied lease counts.
+/// The time by which a client may be late with its next attempt before its denied lease stops counting.
 const TOLERANCE: Duration = Duration::from_secs(30);
 /// Longest time until the next expected attempt.
 const MAX_RETRY_TIME: Duration = Duration::from_mins(5);
@@ -32,8 +33,8 @@ impl Allocator {
         self.0.denied.lock().add(pool, id, lease);
     }
 
-    /// A lease that may have been denied before now has a proxy, or waits for one. This also ends the other denials of its
-    /// session for the same site.
+    /// Stops counting a lease as denied, because it now has a proxy or waits for one. This also ends the other
+    /// denials of its session for the same site.
     pub fn remove_denied(&self, id: AttemptId, constraints: &LeaseConstraints) {
         if let Candidates::Pool(pool) = &constraints.candidates {
             let mut denied = self.0.denied.lock();

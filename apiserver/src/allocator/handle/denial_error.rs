@@ -12,6 +12,7 @@ use crate::allocator::model::denial::Denial;
 use crate::allocator::rules::{Reason, describe_reason};
 
 impl Denial {
+    /// Builds the 409 error. It counts the proxies by the reason that excludes them, and says when to try again.
     pub fn to_error(
         &self,
         resource: &GroupResource,
@@ -55,13 +56,14 @@ impl Denial {
         if let Some(problem) = &self.credentials_problem {
             message = format!("{message}. {problem}");
         }
-        let refusal = ApiError::new(StatusCode::CONFLICT, REASON_NO_PROXY_AVAILABLE, message)
+        let mut error = ApiError::new(StatusCode::CONFLICT, REASON_NO_PROXY_AVAILABLE, message)
             .regarding(resource, lease)
             .retry_after(retry);
-        self.counts.iter().fold(refusal, |error, (reason, count)| {
+        for (reason, count) in &self.counts {
             let text = format!("{}: {}", number_of_proxies(*count), describe_reason(reason));
-            error.cause(reason, text, "")
-        })
+            error = error.cause(reason, text, "");
+        }
+        error
     }
 }
 

@@ -1,4 +1,5 @@
-//! Functions for the failures that belong to a proxy or a host.
+//! The allocator's methods for failed requests, which a holder blames either on the proxy or on the host, and for the
+//! successes between them.
 
 use std::sync::Arc;
 
@@ -41,13 +42,13 @@ impl Allocator {
             .update(|state| state.has_any_success(namespace, host))
     }
 
-    /// The lease is about to leave its exit, which then comes last for its site.
+    /// Marks the exit of a lease as bad before the lease leaves it. The exit is then chosen last for that site.
     pub(crate) fn count_bad_result(&self, lease_uid: &str, result: BadResult) {
         self.0
             .update(|state| state.count_bad_result(lease_uid, result));
     }
 
-    /// A page has come through this proxy of the lease, so its exit is no longer bad.
+    /// Counts a page that has come through this proxy of the lease, so that its exit is no longer chosen last.
     pub(crate) fn count_page(&self, lease_uid: &str, proxy_uid: &str) {
         self.0
             .update(|state| state.count_page(lease_uid, proxy_uid));

@@ -1,4 +1,7 @@
-//! Functions for fallback pools and budgets.
+//! The allocator's methods for fallback pools and budgets.
+//!
+//! A pool that a site keeps refusing is *closed* for that site, so that leases go to the next pool. Later it is *on
+//! trial*: leases use it again, but one refusal closes it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +19,14 @@ use crate::allocator::model::request::LeaseRequest;
 impl Allocator {
     /// The pool that serves a new lease, if it has fallback pools.
     pub(crate) fn choose_pool(&self, constraints: &LeaseConstraints) -> Option<PoolKey> {
-        constraints.pools.first()?;
+        if constraints.pools.is_empty() {
+            return None;
+        }
         let request = LeaseRequest::of(constraints);
         self.0.update(|state| state.choose_pool(&request).cloned())
     }
 
+    /// Whether a lease should move to another of its pools, given the requests that it has just reported.
     pub(crate) fn should_change_pool(
         &self,
         constraints: &LeaseConstraints,
@@ -34,12 +40,14 @@ impl Allocator {
             .update(|state| state.should_change_pool(&request, counts))
     }
 
+    /// Whether this pool can serve the lease, now or later.
     pub(crate) fn can_ever_serve(&self, constraints: &LeaseConstraints, pool: &PoolKey) -> bool {
         let request = LeaseRequest::of(constraints);
         self.0.update(|state| state.can_ever_serve(&request, pool))
     }
 
-    /// Whether a pool is closed or on trial for a site, as a plain client or any other sees it.
+    /// Whether a pool is closed or on trial for a site. `is_plain` says that the asking client sees only tunnels and
+    /// no responses, so that its tunnels count as a passed trial.
     pub(crate) fn is_refused(&self, site: &SiteKey, pool: &PoolKey, is_plain: bool) -> bool {
         self.0
             .update(|state| state.is_refused(site, pool, is_plain))
@@ -63,7 +71,8 @@ impl Allocator {
         has_changed
     }
 
-    /// These namespaces get no leases of these pools. Denials announce the monotonic time `until` as the end of that.
+    /// Sets which namespaces have spent their budget for which pools, and so get no leases there. Denials announce
+    /// the monotonic time `until` as the end of that.
     pub fn set_spent_budgets(&self, spent: BTreeSet<(Arc<str>, PoolKey)>, until: Duration) {
         self.0.update(|state| state.set_spent_budgets(spent, until));
     }

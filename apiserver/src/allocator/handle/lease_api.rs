@@ -1,4 +1,5 @@
-//! Functions for the requests of lease holders.
+//! The allocator's methods for the requests of lease holders. A change takes effect in memory at once, and returns
+//! the [`TxnExtras`] that the caller must add to the transaction that writes the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::allocator::model::pool_info::PoolKey;
 use crate::allocator::model::proxy_info::ProxyInfo;
 use crate::allocator::model::request::LeaseRequest;
 
-/// The transaction that writes the lease must include the [`TxnExtras`].
+/// What a new lease gets. The transaction that writes the lease must include the [`TxnExtras`].
 pub enum GrantOutcome {
     Granted(Box<Slot>, TxnExtras),
     Denied(Denial),
@@ -76,7 +77,7 @@ impl Allocator {
             .await
     }
 
-    /// The verdicts for all candidates of a lease.
+    /// Says for each proxy that a lease chooses from whether the lease could get it.
     pub async fn review(
         &self,
         constraints: &LeaseConstraints,
@@ -96,13 +97,13 @@ impl Allocator {
         }))
     }
 
-    /// The store has a renewal.
+    /// Moves the expiry of a lease, once its renewal is stored.
     pub fn confirm_renewal(&self, lease_uid: &str, at: Timestamp, expires_at: Duration) {
         self.0
             .update(|state| state.confirm_renewal(lease_uid, at, expires_at));
     }
 
-    /// The holder of a lease reports a successful request through its proxy.
+    /// Notes that the holder of a lease has reported a successful request through its proxy.
     pub fn report_success(&self, lease_uid: &str, at: Timestamp) {
         self.0.update(|state| state.report_success(lease_uid, at));
     }
@@ -112,12 +113,13 @@ impl Allocator {
         self.0.update(|state| state.dequeue(lease_uid));
     }
 
-    /// If the lease waits, it gets no slot and keeps none from others, until [`Self::resume_waiting`].
+    /// Passes over a waiting lease until [`Self::resume_waiting`], so that it gets no slot and keeps none from
+    /// others.
     pub(crate) fn pause_waiting(&self, lease_uid: &str) {
         self.0.update(|state| state.pause_waiting(lease_uid));
     }
 
-    /// A paused lease gets its place in the queue back.
+    /// Gives a paused lease its place in the queue back.
     pub(crate) fn resume_waiting(&self, lease_uid: &str) {
         self.0.update(|state| state.resume_waiting(lease_uid));
     }
@@ -129,7 +131,7 @@ impl Allocator {
         state.proxies().get(proxy)?.info()?.pool.clone()
     }
 
-    /// A controller will read the lease again. For writes whose outcome is unknown.
+    /// Asks a controller to read the lease again, after a write whose outcome is unknown.
     pub fn request_resync(&self, key: LeaseKey) {
         self.0.request_resync(key);
     }

@@ -15,7 +15,8 @@ use crate::allocator::model::lease::NewLease;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::record_op::RecordOp;
 
-/// A write of a grants record whose transaction has not finished.
+/// A write of a proxy's grants record (its limits and the serial number of its last lease) whose transaction has not
+/// finished.
 pub(crate) struct PendingWrite {
     state: Arc<SharedState>,
     proxy: ProxyId,
@@ -31,6 +32,7 @@ pub(crate) struct PendingWaiter {
 }
 
 impl PendingWrite {
+    /// Turns a write into its part of a transaction, with a hook that reports the outcome to the allocator.
     pub(crate) fn extras(state: &Arc<SharedState>, write: RecordWrite) -> TxnExtras {
         let RecordWrite {
             proxy,
@@ -125,6 +127,7 @@ pub(crate) fn joined(mut first: TxnExtras, second: TxnExtras) -> TxnExtras {
     first
 }
 
+/// The hooks of both parts of a joined transaction.
 struct Hooks([Option<Box<dyn CommitHook>>; 2]);
 
 impl CommitHook for Hooks {

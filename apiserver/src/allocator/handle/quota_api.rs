@@ -1,4 +1,4 @@
-//! Functions for the limits on the leases of a namespace or pod.
+//! The allocator's methods for the limits on the leases of a namespace or pod.
 
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ impl Allocator {
         self.0.update(|state| state.retain_quotas(existing));
     }
 
-    /// From now on, the lease counts for this pod and ends with it. The transaction that changes the holder must
-    /// include the result.
+    /// Makes the lease count for this pod, and end with it. The transaction that changes the holder must include the
+    /// result.
     pub fn move_to_pod(
         &self,
         lease: &LeaseKey,

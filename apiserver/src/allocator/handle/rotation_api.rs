@@ -1,4 +1,6 @@
-//! Functions for leases that rotate.
+//! The allocator's methods for leases that rotate through the exits of a pool. The holder regularly offers the exit
+//! of such a lease back. The lease then keeps it, *exchanges* it for another one, or ends so that a waiting lease
+//! gets it.
 
 use aggregated_api::registry::TxnExtras;
 use crawl_api::rotation::RotationRequest;
@@ -19,12 +21,12 @@ impl Allocator {
         &self,
         uid: &str,
         constraints: &LeaseConstraints,
-        asked: RotationRequest,
+        offer: RotationRequest,
         is_dry_run: bool,
     ) -> Result<Move<Option<Box<(Slot, TxnExtras)>>>, PendingWritesTimeout> {
         let request = LeaseRequest::of(constraints);
         self.0.update(State::catch_up);
-        let rotate = |state: &mut State| state.rotate(uid, &request, asked, is_dry_run);
+        let rotate = |state: &mut State| state.rotate(uid, &request, offer, is_dry_run);
         let attempt = || self.0.update(rotate);
         let decision = self.0.retry_while_pending(attempt).await?;
         Ok(decision.map(|exchange| {
@@ -34,7 +36,8 @@ impl Allocator {
         }))
     }
 
-    /// How many extra leases the crawl of a lease could take now.
+    /// How many further leases the holder of this one could take for the same site now, without taking an exit that
+    /// is in use.
     pub fn free_exits(&self, uid: &str, constraints: &LeaseConstraints) -> usize {
         let request = LeaseRequest::of(constraints);
         self.0.update(|state| state.free_exits(uid, &request))

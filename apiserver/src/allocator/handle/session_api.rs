@@ -1,4 +1,4 @@
-//! Functions for the sessions of leases.
+//! The allocator's methods for sticky sessions. Each session has a stored record of its exit.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ impl Allocator {
         self.0.update(|state| state.restore_session(record));
     }
 
-    /// The next lease of a session gets another exit than the one that a lease has or had. `vendor_session` is that of the
-    /// lease.
+    /// Makes the next lease of a session get another exit than `exit`. At a gateway, `vendor_session` is the number
+    /// with which the reporting lease chose its exit.
     pub fn replace_session_exit(
         &self,
         session: &Arc<SessionKey>,
@@ -28,8 +28,8 @@ impl Allocator {
             .update(|state| state.replace_session_exit(session, exit, vendor_session));
     }
 
-    /// Ends sessions that have had no lease for their ttl. Returns writes of records, each of which the caller must commit
-    /// and then call [`Allocator::finish_session_write`].
+    /// Ends the sessions that have had no lease for their ttl, and returns the writes of all outdated records. The
+    /// caller must commit each one, and then call [`Allocator::finish_session_write`].
     pub fn take_session_writes(&self) -> Vec<(Arc<SessionKey>, Op)> {
         let writes = self.0.update(State::take_session_writes);
         writes
@@ -38,7 +38,8 @@ impl Allocator {
             .collect()
     }
 
-    /// `committed` is false if the write failed or its outcome is unknown. It is then repeated.
+    /// Ends the write of a record. `committed` is false if the write failed or its outcome is unknown, and then it is
+    /// repeated.
     pub fn finish_session_write(&self, session: &Arc<SessionKey>, committed: bool) {
         self.0
             .update(|state| state.finish_outdated_session(session, committed));

@@ -31,15 +31,20 @@ pub(crate) struct SharedState {
     pub(super) notifiers: Notifiers,
 }
 
+/// The signals that wake the controllers, and the requests that wait for a write.
 #[derive(Debug, Default)]
 pub struct Notifiers {
     /// A write has finished, or the state was corrected after one that failed.
     pub writes_finished: Notify,
     /// [`super::Allocator::next_end`] may have changed.
     pub expiry: Notify,
+    /// Leases or proxies must be read from the store again.
     pub resync: Notify,
+    /// Waiting leases can be given their reserved slots.
     pub bindings: Notify,
+    /// `ProxyEndpoint` objects must be written.
     pub endpoints: Notify,
+    /// The conditions of leases must be written.
     pub conditions: Notify,
     /// Records of sessions must be written.
     pub sessions: Notify,
@@ -86,14 +91,16 @@ impl SharedState {
         self.update_locked(&mut self.state.lock(), change)
     }
 
-    /// The state in which a new lease is judged.
+    /// Locks the state, after ending old cooldowns and serving the waiting leases. A new lease is judged in that
+    /// state.
     pub(super) fn caught_up(&self) -> impl LockedState {
         let mut state = self.state.lock();
         self.update_locked(&mut state, State::catch_up);
         state
     }
 
-    /// Decides about a new lease. If `choose` returns `None`, this finds out why.
+    /// Decides about a new lease with `choose`. If that returns `None`, the inner result is the denial with its
+    /// reasons.
     pub(super) async fn decide<T>(
         &self,
         request: &LeaseRequest,

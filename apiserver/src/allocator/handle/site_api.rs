@@ -1,4 +1,5 @@
-//! Functions for the pace of leases, and for `ProxySite` objects.
+//! The allocator's methods for the pace of leases, and for `ProxySite` objects. A holder *keeps pace* if it follows
+//! the rate that it is told, and *pauses* an exit after a refusal.
 
 use aggregated_api::registry::CommitHook;
 use aggregated_api::store::Revision;
@@ -17,7 +18,8 @@ impl Allocator {
         self.0.update(|state| state.pace(lease_uid))
     }
 
-    /// What the status of a lease must show before its holder learns its last pace.
+    /// The share of its site's ceiling that a lease may be using. Its status must have this before its holder learns
+    /// its last pace, so that a restarted server knows it.
     pub(crate) fn share_of_ceiling(&self, lease_uid: &str) -> Option<Rate> {
         self.0.read().share_of_ceiling(lease_uid)
     }
@@ -38,7 +40,7 @@ impl Allocator {
         outcome
     }
 
-    /// Counts the refusal of an exit that a lease of a crawl has exchanged since.
+    /// Counts the refusal of an exit that a rotating lease has left since.
     pub(crate) fn pause_left_exit(&self, lease_uid: &str, exit: &str, refusal: Refusal) {
         self.0
             .update(|state| state.pause_left_exit(lease_uid, exit, refusal));
@@ -63,7 +65,8 @@ impl Allocator {
         });
     }
 
-    /// What the write of a user must carry out when it is committed. Without `limits`, the object is deleted.
+    /// Returns the hook that applies a user's write of a `ProxySite` when it is committed. `limits` is `None` for a
+    /// deletion.
     pub(crate) fn write_site(&self, key: SiteKey, limits: Option<SiteLimits>) -> PendingSite {
         PendingSite {
             allocator: self.clone(),
@@ -78,6 +81,7 @@ impl Allocator {
         written.into_iter().collect()
     }
 
+    /// Asks the controller to read the spec of a `ProxySite` again.
     pub(crate) fn retry_site(&self, key: SiteKey) {
         self.0.update(|state| state.sites_mut().mark_written(key));
         self.0.notifiers.sites.notify_one();

@@ -1,4 +1,7 @@
 //! All leases in memory, with indexes for each kind of lookup.
+//!
+//! A *fencing token* is the serial number under which a lease got its proxy. A *crawl* is the set of leases that one
+//! process rotates through a pool for one site. A lease is *releasing* while the write that ends it is pending.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,7 +27,7 @@ pub(crate) struct LeaseIndex {
     target_ends: HashMap<Arc<str>, BTreeSet<SlotEnd>>,
     /// Uids of leases by the uid of their pod.
     pods: HashMap<Arc<str>, BTreeSet<Arc<str>>>,
-    /// Uid of the lease that a request made.
+    /// The uid of the lease that was created with each `spec.requestID`.
     requests: HashMap<RequestKey, Arc<str>>,
     /// Number of leases of a session on a proxy and for a target.
     sessions: HashMap<Arc<SessionKey>, HashMap<SessionUse, usize>>,
@@ -47,7 +50,7 @@ type SessionUse = (Option<ProxyId>, Option<Arc<str>>);
 /// Proxy, the time at which the slot or the target becomes free, and uid of the lease.
 type SlotEnd = (ProxyId, Duration, Arc<str>);
 
-/// It is `None` while the lease waits for a proxy.
+/// The entry of a lease in the indexes of slots and targets. It is `None` while the lease waits for a proxy.
 fn slot_end(lease: &TrackedLease) -> Option<SlotEnd> {
     let end = if lease.releasing {
         Duration::ZERO
@@ -214,7 +217,7 @@ impl LeaseIndex {
         }
     }
 
-    /// The store has the lease, so it can expire.
+    /// Records that the store has the lease, so that it can expire.
     pub(crate) fn set_committed(&mut self, uid: &str) {
         if let Some(lease) = self.leases.get_mut(uid) {
             lease.committed = true;
@@ -311,8 +314,8 @@ impl LeaseIndex {
         self.pods.keys().cloned().collect()
     }
 
-    /// Uids of the leases that hold a slot of a proxy, with the time at which each ends, earliest first.
-    /// With a target, only the leases for it.
+    /// Uids of the leases that hold a slot of a proxy, with the time at which each ends, earliest first. With a
+    /// target, it returns only the leases for that target, including those that are releasing.
     pub(crate) fn on_proxy<'a>(
         &'a self,
         proxy: ProxyId,
@@ -324,7 +327,7 @@ impl LeaseIndex {
         };
         ends.into_iter()
             .flat_map(move |ends| ends.range((proxy, Duration::ZERO, Arc::<str>::default())..))
-            .take_while(move |(on, ..)| *on == proxy)
+            .take_while(move |(id, ..)| *id == proxy)
             .map(|(_, end, uid)| (uid, *end))
     }
 }

@@ -1,4 +1,5 @@
-//! All proxies, leases and waiters in memory, sorted for each lookup. Indexes narrow the candidates; the rules decide.
+//! All proxies, leases and waiting leases in memory, sorted for each lookup. The indexes only narrow down which
+//! proxies are worth checking. Whether a lease may use one is decided by the rules.
 
 mod candidate_group;
 pub mod denied_leases;

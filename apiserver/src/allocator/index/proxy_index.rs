@@ -48,7 +48,8 @@ pub(crate) struct ProxyIndex {
 
     /// The pools, and the leases, cooldowns and bad results of each exit.
     limits: ExitLimits,
-    /// The exits that each namespace has for each target, from which its fair share follows.
+    /// The exits that each namespace has leased for each target. They decide whether it has its fair share of a
+    /// shared pool.
     leased_exits: LeasedExits,
     /// The cached results of [`Self::free_exits`]. Each change of a proxy clears them.
     free_exits: HashMap<(GroupId, LeaseClass), usize>,
@@ -246,7 +247,8 @@ impl ProxyIndex {
         moved
     }
 
-    /// Sets the stored grants record.
+    /// Replaces the grants record of a proxy (its limits and last token) with the stored one. Returns the failed
+    /// writes that the caller must correct.
     pub(crate) fn set_record(
         &mut self,
         id: ProxyId,
@@ -263,7 +265,8 @@ impl ProxyIndex {
         Some(failed)
     }
 
-    /// A write of the grants record has finished. `failed` is its effect unless it was committed.
+    /// Records that a write of the grants record has finished. `failed` is `None` if it was committed, and otherwise
+    /// the change that it was meant to store.
     pub(crate) fn finish_write(&mut self, id: ProxyId, failed: Option<Effect>) {
         let has_failed = failed.is_some();
         if let Some(proxy) = self.proxies.get_mut(&id) {
@@ -277,15 +280,18 @@ impl ProxyIndex {
 
 /// Tells the waiting leases that a slot may be free.
 impl ProxyIndex {
-    /// Waiting leases get a released slot when the release is stored, because only then is its target free for the oldest of
-    /// them. This offers it earlier, before a new lease could take it.
+    /// Offers the slots whose release is not stored yet to the waiting leases, before a new lease could take them.
+    /// Otherwise they are offered when the release is stored, because only then is the target free for the oldest
+    /// waiting lease.
     pub(crate) fn offer_released_slots(&mut self) {
         self.capacity_freed |= std::mem::take(&mut self.slot_released);
     }
 
     /// Returns and resets [`Self::capacity_freed`].
     pub(crate) fn take_capacity_freed(&mut self) -> bool {
-        self.slot_released &= !self.capacity_freed;
+        if self.capacity_freed {
+            self.slot_released = false;
+        }
         std::mem::take(&mut self.capacity_freed)
     }
 
@@ -321,9 +327,11 @@ impl ProxyIndex {
     }
 
     pub(crate) fn assert_empty(&self) {
-        assert!(self.proxies.is_empty() && self.leased_exits.is_empty());
+        assert!(self.proxies.is_empty());
+        assert!(self.leased_exits.is_empty());
         for group in self.groups.values() {
-            assert!(group.members.is_empty() && group.slots.is_empty());
+            assert!(group.members.is_empty());
+            assert!(group.slots.is_empty());
             let counts = [
                 &group.targets,
                 &group.resting,

@@ -1,7 +1,7 @@
 //! The order in which free proxies are leased.
 //!
-//! Flapping does not just count like high latency, or an idle flapping proxy would beat every good proxy that is in
-//! use.
+//! A proxy that *flaps* between healthy and unhealthy comes last. That is a criterion of its own and not just a high
+//! latency, or an idle flapping proxy would beat every good proxy that is in use.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,13 +16,15 @@ use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 pub(crate) struct Rank {
     /// Flapping proxies come last, whatever their load.
     pub(crate) flapping: bool,
-    /// The number of the exit's bad result for the target; 0 if its latest result was not bad.
+    /// The serial number of the exit's bad result for the target, so that the latest one ranks last. It is 0 if the
+    /// exit's latest result was good.
     pub(crate) bad_result: u64,
     /// Number of sessions that remember the exit for the target.
     pub(crate) sessions: usize,
-    /// It is the same for all proxies, unless the lease spreads its requests over the pool.
+    /// How the exit is used for the target. It counts only for a lease that rotates through the pool, and is
+    /// otherwise the same for all proxies.
     pub(crate) site_use: SiteUse,
-    /// The fewer used slots the smaller (`LeastLoaded`), or the larger (`Pack`).
+    /// The number of used slots for `LeastLoaded`. For `Pack` it is inverted, so that the fullest proxy comes first.
     pub(super) load: usize,
     /// Latency bucket; unknown comes last.
     pub(super) latency: u32,
@@ -35,6 +37,7 @@ pub(crate) struct Rank {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SiteUse {
     pub(crate) leases: usize,
+    /// Sequence number of the last release for the target.
     pub(crate) last_use: u64,
     pub(crate) is_gateway: bool,
 }
@@ -73,7 +76,7 @@ impl Criterion {
 pub(super) struct RankedProxies {
     by_scheme: [BTreeSet<Rank>; SchemeSet::SIZE],
     ranks: HashMap<ProxyId, (Scheme, Rank)>,
-    /// Number of choices up to the last one that used it.
+    /// The serial number of the last choice that used this ranking.
     pub(super) last_used: u64,
 }
 
@@ -171,6 +174,7 @@ impl RankedProxies {
             .filter(|(ranks, is_included)| *is_included && !ranks.is_empty())
             .map(|(ranks, _)| ranks.iter().copied().peekable())
             .collect();
+        // Merges the sorted lists, by always taking from the one whose next rank is smallest.
         std::iter::from_fn(move || {
             if let [only] = &mut *sorted {
                 return only.next();

@@ -9,21 +9,31 @@ use crate::allocator::model::request::LeaseRequest;
 
 /// The size of a pool from which denials are kept. In smaller pools, the reasons are always counted.
 pub(crate) const MIN_CANDIDATES: usize = 1000;
+/// How long a denial is reused.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// A request without its session, and whether it had one. A session that accepts only its own exit stays in the request.
-type Key = (LeaseRequest, bool);
+/// What decides the reasons for which a lease is denied.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct DenialKey {
+    /// The request without its crawl and its session. A session stays if the lease accepts only that session's exit.
+    request: LeaseRequest,
+    has_session: bool,
+}
 
 #[derive(Debug, Default)]
-pub(crate) struct RecentDenials(HashMap<Key, (Duration, Denial)>);
+pub(crate) struct RecentDenials(HashMap<DenialKey, (Duration, Denial)>);
 
 /// Leases with the same key are nearly always denied for the same reasons.
-pub(crate) fn key(request: &LeaseRequest) -> Key {
-    let mut key = request.clone();
-    key.crawl = None;
-    key.session
+pub(crate) fn key(request: &LeaseRequest) -> DenialKey {
+    let mut general = request.clone();
+    general.crawl = None;
+    general
+        .session
         .take_if(|session| !session.required && !session.waits);
-    (key, request.session.is_some())
+    DenialKey {
+        request: general,
+        has_session: request.session.is_some(),
+    }
 }
 
 impl RecentDenials {

@@ -1,4 +1,8 @@
 //! The grants record of a proxy in memory, and its writes that are pending or have failed.
+//!
+//! The *grants record* stores the limits of the proxy and its last *token*, the serial number under which a lease got
+//! the proxy. Every grant and release writes it. After a failed write, a *resync* reads the record and the affected
+//! leases again.
 
 use std::sync::Arc;
 
@@ -20,7 +24,8 @@ pub(crate) struct RecordState {
     /// Leases whose failed write may still be committed, because etcd can execute a call long after its timeout. That
     /// is impossible once the record has the given version.
     may_still_commit: Vec<(LeaseKey, u64)>,
-    /// The tokens of the leases that come from other proxies. Until their writes have finished, they count for those.
+    /// The tokens of the leases that are moving here from other proxies. Until their writes have finished, these
+    /// leases still count for their old proxies.
     arriving_tokens: Vec<i64>,
 }
 
@@ -48,7 +53,7 @@ impl RecordState {
         !self.failed_writes.is_empty()
     }
 
-    /// A write has failed, and all others have finished.
+    /// Whether the store should be read now: a write has failed, and all others have finished.
     pub(crate) fn is_resync_due(&self) -> bool {
         self.has_failed() && !self.is_writing()
     }
@@ -71,8 +76,9 @@ impl RecordState {
             None => (false, 0, self.record.observed_proxy_rv),
         };
         let record = &mut self.record;
-        let changed =
-            self.version == 0 || (record.accepting, record.max_leases) != (accepting, max_leases);
+        let is_stored = self.version > 0;
+        let must_write =
+            !is_stored || record.accepting != accepting || record.max_leases != max_leases;
         if let Some(info) = info {
             record.namespace = Arc::clone(&info.namespace);
             record.name = Arc::clone(&info.name);
@@ -80,7 +86,7 @@ impl RecordState {
         record.accepting = accepting;
         record.max_leases = max_leases;
         record.observed_proxy_rv = revision;
-        changed
+        must_write
     }
 
     pub(super) fn next_token(&mut self, floor: i64) -> i64 {
@@ -96,14 +102,15 @@ impl RecordState {
         self.arriving_tokens.retain(|it| Some(*it) != token);
     }
 
-    /// Returns the version that the write must find.
+    /// Counts a pending write, and returns the version that it must find in the store.
     pub(super) fn start_write(&mut self, effect: &Effect) -> u64 {
         if let Effect::Arrive(arrival) = effect {
             self.arriving_tokens.extend(arrival.lease.token);
         }
         self.pending_writes += 1;
+        let expected_version = self.version;
         self.version += 1;
-        self.version - 1
+        expected_version
     }
 
     pub(super) fn finish_write(&mut self, failed: Option<Effect>) {

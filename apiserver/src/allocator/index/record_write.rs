@@ -1,4 +1,5 @@
-//! A write of a proxy's grants record, which is part of a transaction.
+//! A write of a proxy's *grants record*, which stores its limits and the serial number of its last lease. The write
+//! is part of the transaction that gives a lease a slot or takes it away.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub(crate) struct RecordWrite {
     /// The key of the record, and the version that it must have.
     pub(crate) compare: (Arc<str>, u64),
     pub(crate) op: RecordOp,
-    /// If the lease has a session whose record has changed.
+    /// A further write, if the lease has a session whose record has changed.
     pub(crate) session: Option<SessionWrite>,
 }
 
@@ -50,7 +51,8 @@ pub(crate) struct Binding {
     pub(crate) lease: TrackedLease,
 }
 
-/// A lease as it will be after an exchange, and the request for which its slot is reserved until then.
+/// A lease that moves to this proxy: its state after the move, and the request for which its slot is reserved until
+/// then.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) lease: TrackedLease,

@@ -11,6 +11,8 @@ use std::time::Duration;
 const MAX_DELAY: Duration = Duration::from_mins(1);
 /// The most targets that have a rate. Beyond it, all rates are measured anew.
 const MAX_TARGETS: usize = 1024;
+/// The moving average covers about this number of releases.
+const AVERAGED_RELEASES: u32 = 8;
 
 /// Releases of leases on some proxies: of all leases (`None`), and of those for each target.
 #[derive(Debug, Default)]
@@ -38,13 +40,16 @@ impl ReleaseRates {
         });
         let since_last = now.saturating_sub(rate.last_release);
         rate.interval = match rate.interval {
-            Some(average) => Some((average * 7 + since_last) / 8),
+            Some(average) => {
+                Some((average * (AVERAGED_RELEASES - 1) + since_last) / AVERAGED_RELEASES)
+            },
             None => Some(since_last).filter(|time| !time.is_zero()),
         };
         rate.last_release = now;
     }
 
-    /// When a client should try again that needs the slot after `earlier` others; `None` if the rate is unknown.
+    /// Plans when a denied client should try again. `earlier` is the number of slots that go to others first. Returns
+    /// `None` if the rate is unknown.
     pub(crate) fn plan_retry(
         &mut self,
         target: Option<&Arc<str>>,
@@ -57,11 +62,11 @@ impl ReleaseRates {
         let interval = rate.interval?.max(since_last);
         // The time between releases varies. Within twice the average there is usually one.
         let releases = u32::try_from(earlier).unwrap_or(u32::MAX).saturating_add(2);
-        let first = now + interval.saturating_mul(releases);
+        let earliest = now + interval.saturating_mul(releases);
         rate.last_retry.retain(|_, retry| *retry > now);
-        let last = rate.last_retry.entry(Arc::clone(namespace)).or_default();
-        *last = first.max(*last + interval).min(now + MAX_DELAY);
-        Some(*last)
+        let retry_at = rate.last_retry.entry(Arc::clone(namespace)).or_default();
+        *retry_at = earliest.max(*retry_at + interval).min(now + MAX_DELAY);
+        Some(*retry_at)
     }
 }
 
@@ -85,10 +90,9 @@ mod tests {
             let retry = rates.plan_retry(None, &Arc::from(namespace), earlier, seconds(20));
             retry.unwrap().as_secs()
         };
-        assert_eq!(
-            [0, 0, 0].map(|earlier| plan("crawlers", earlier)),
-            [22, 23, 24]
-        );
+        assert_eq!(plan("crawlers", 0), 22);
+        assert_eq!(plan("crawlers", 0), 23);
+        assert_eq!(plan("crawlers", 0), 24);
         assert_eq!(plan("crawlers", 9), 31, "behind those that wait");
         for _ in 0..100 {
             plan("crawlers", 0);

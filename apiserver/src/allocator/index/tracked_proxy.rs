@@ -1,4 +1,5 @@
-//! A proxy in memory: the latest state of the object, its grants record and its used slots.
+//! A proxy in memory: the latest state of the object, its used slots, and its *grants record*, which stores its
+//! limits and the serial number of its last lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(crate) struct TrackedProxy {
     pub(super) uid: Arc<str>,
     /// `None` before the watch has delivered the object, and after it was deleted.
     pub(super) info: Option<ProxyInfo>,
-    /// Kept when the object is deleted, until its leases have ended.
+    /// Whether its leases stay or must end. This is kept when the object is deleted, until its leases have ended.
     disposition: LeaseDisposition,
     pub(super) record: RecordState,
     pub(super) usage: ProxyUsage,
@@ -40,7 +41,7 @@ pub(crate) struct TrackedProxy {
     /// [`REPORT_STEP`]: crawl_api::proxy_endpoint::REPORT_STEP
     last_success: Option<Timestamp>,
     pub(super) groups: Vec<GroupId>,
-    /// As [`exit_id`] returns it.
+    /// Its exit IP, or a stand-in while that is unknown, as [`exit_id`] returns it.
     address: Arc<str>,
     /// The exit for which its leases count: its address, or its /64 if its pool says so.
     pub(super) exit: Arc<str>,
@@ -49,7 +50,7 @@ pub(crate) struct TrackedProxy {
     visits: Visits,
     /// Number of cooldowns of the exit, by target.
     pub(super) cooldowns: Counts,
-    /// The cooldowns that concern everybody, by target. See [`Self::rested_targets`].
+    /// Number of cooldowns that apply to all namespaces, by target.
     pub(super) resting: Counts,
     /// Number of sessions that remember the exit, by target.
     pub(super) sessions: Counts,
@@ -141,12 +142,12 @@ impl TrackedProxy {
         self.cooldowns.iter().map(|(target, _)| target)
     }
 
-    /// After a start, the watch has not delivered it yet.
+    /// Whether only the store has told of this proxy, because after a start the watch has not delivered it yet.
     pub(crate) fn is_unknown(&self) -> bool {
         self.info.is_none() && self.disposition == LeaseDisposition::Keep
     }
 
-    /// Its object was deleted, it has no leases, and no write is pending.
+    /// Whether it can be forgotten: its object was deleted, it has no leases, and no write is pending.
     pub(crate) fn is_unused(&self) -> bool {
         self.info.is_none() && self.usage.active_leases() == 0 && !self.record.is_writing()
     }
@@ -181,7 +182,8 @@ impl TrackedProxy {
         self.sessions.get(Some(ALL_TARGETS)) + self.sessions.get(target)
     }
 
-    /// The targets for which it rests for everybody; only [`ALL_TARGETS`] if it rests for all.
+    /// The targets for which it is in cooldown for all namespaces. If a cooldown applies to all targets, the result
+    /// is only [`ALL_TARGETS`].
     pub(crate) fn rested_targets(&self) -> Counts {
         if self.resting.get(Some(ALL_TARGETS)) == 0 {
             return self.resting.clone();
@@ -191,6 +193,8 @@ impl TrackedProxy {
         all
     }
 
+    /// Derives `address`, `exit` and `alias` from the object. `counts_prefix` says whether its pool counts a /64 as
+    /// one exit.
     pub(super) fn update_exit(&mut self, counts_prefix: bool) {
         let exit_ip = self.info.as_ref().and_then(|info| info.exit_ip.as_deref());
         let address = exit_id(exit_ip, &self.uid);
@@ -212,7 +216,8 @@ impl TrackedProxy {
         }
     }
 
-    /// Like [`Self::last_release`], but a proxy does not look unused just because it has served many other sites since.
+    /// Sequence number of the latest release that may have been for this target. Unlike [`Self::last_release`], it
+    /// does not make a proxy look unused just because it has served many other sites since.
     pub(super) fn last_use(&self, target: Option<&str>) -> u64 {
         self.last_release(target).max(self.forgotten_release)
     }
@@ -271,6 +276,7 @@ impl TrackedProxy {
         self.record.finish_arrival(token);
     }
 
+    /// Begins a write of the grants record, and returns it for the transaction.
     pub(crate) fn start_write(&mut self, id: ProxyId, effect: Effect) -> RecordWrite {
         self.update_record();
         let key = grants_record::key(&self.uid);

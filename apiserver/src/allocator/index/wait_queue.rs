@@ -2,7 +2,7 @@
 //!
 //! When a slot becomes free, it is reserved for the oldest lease that accepts the proxy, so that new leases cannot take
 //! it. A controller then binds the lease to the slot. Leases that choose from the same proxies share a [`Queue`], which
-//! is skipped while none of these proxies has a free slot.
+//! is skipped while none of these proxies has a free slot. A waiter is *unserved* until a slot is reserved for it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -13,8 +13,8 @@ use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 
-/// The place of a lease in the order of all queues. It grows with each lease, and is negative for a lease to which a
-/// crawl has given way.
+/// The place of a lease in the order of all queues. It grows with each lease, and is negative for a lease that was
+/// moved to the front.
 pub(crate) type Position = i64;
 
 #[derive(Debug)]
@@ -22,6 +22,14 @@ pub(crate) struct Waiter {
     pub(crate) lease: LeaseKey,
     pub(crate) request: Arc<LeaseRequest>,
     pub(crate) reserved: Option<Reservation>,
+}
+
+/// The oldest of the unserved waiters that ask for the same.
+#[derive(Debug)]
+pub(crate) struct FirstWaiter {
+    pub(crate) position: Position,
+    pub(crate) uid: Arc<str>,
+    pub(crate) request: Arc<LeaseRequest>,
 }
 
 /// A slot that is kept for a waiting lease.
@@ -143,7 +151,7 @@ impl WaitQueue {
         self.waiters.insert(position, waiter);
     }
 
-    /// This waiter gets the next slot that it accepts.
+    /// Moves a waiter before all others, so that it gets the next slot that it accepts.
     pub(crate) fn move_to_front(&mut self, uid: &str) {
         if let Some((_, waiter)) = self.take(uid) {
             self.last_position += 1;
@@ -151,22 +159,25 @@ impl WaitQueue {
         }
     }
 
-    /// The oldest unserved waiter for each request, with its uid, in the queues whose candidates are `wanted`.
+    /// The oldest unserved waiter for each request, in the queues whose candidates are `wanted`. It takes at most
+    /// `most_of_queue` from each queue.
     pub(crate) fn first_of_each_request(
         &self,
         most_of_queue: usize,
         mut wanted: impl FnMut(&Candidates) -> bool,
-    ) -> Vec<(Position, Arc<str>, Arc<LeaseRequest>)> {
-        let queues = self
-            .queues
+    ) -> Vec<FirstWaiter> {
+        self.queues
             .iter()
-            .filter(|(key, _)| wanted(&key.candidates));
-        let first = queues.flat_map(|(_, queue)| queue.first.iter().take(most_of_queue));
-        let with_uids = first.filter_map(|(position, request)| {
-            let uid = Arc::clone(&self.waiters.get(position)?.lease.uid);
-            Some((*position, uid, Arc::clone(request)))
-        });
-        with_uids.collect()
+            .filter(|(key, _)| wanted(&key.candidates))
+            .flat_map(|(_, queue)| queue.first.iter().take(most_of_queue))
+            .filter_map(|(position, request)| {
+                Some(FirstWaiter {
+                    position: *position,
+                    uid: Arc::clone(&self.waiters.get(position)?.lease.uid),
+                    request: Arc::clone(request),
+                })
+            })
+            .collect()
     }
 
     /// The unserved waiters that have fallback pools, by uid.
@@ -272,7 +283,7 @@ impl WaitQueue {
     pub(crate) fn queues(&self) -> impl Iterator<Item = (&QueueKey, Position)> {
         self.queues
             .iter()
-            .filter_map(|(key, queue)| Some((key, *queue.first.first_key_value()?.0)))
+            .filter_map(|(key, queue)| Some((key, *queue.first.keys().next()?)))
     }
 
     /// The next waiter of a queue whose request differs from those of all waiters before it.

@@ -1,4 +1,7 @@
 //! Puts into words why a lease does not get the other proxies. In a large pool, a sample stands for all of them.
+//!
+//! Proxies are ordered by a *ranking*, whose criteria are those of [`Criterion`]. A proxy is *spare* if a lease that
+//! rotates may move to it.
 
 use std::collections::HashSet;
 
@@ -33,11 +36,15 @@ pub(super) struct PassedOver {
 enum Cause {
     /// The rules forbid it.
     Excluded(Reason),
+    /// A write for the proxy has failed, so the store must be read first.
     Unsettled,
+    /// The site has refused its exit, which has not worked since.
     RefusedBySite,
+    /// It is a gateway, it flaps, or a session has its exit.
     NotSpare,
     /// This is the first criterion in which it is worse than the chosen proxy.
     Outranked(Criterion),
+    /// It ranks the same as the chosen proxy.
     Equal,
     /// It ranks better, but the choice has stopped before it.
     NotReached,
@@ -94,7 +101,8 @@ impl State {
             .collect()
     }
 
-    /// It is `None` for the chosen proxy, and for a usable one that was not compared with it.
+    /// Why a lease does not get this proxy. It is `None` for the chosen proxy, and for a usable one that was not
+    /// compared with it.
     fn cause_against(
         &self,
         facts: &LeaseFacts<'_>,
@@ -127,10 +135,10 @@ impl State {
             return Some(Cause::NotSpare);
         }
         let chosen = self.proxies.rank(request, choice.proxy)?;
-        let own = self.proxies.rank(request, id)?;
-        Some(match chosen.first_difference(&own) {
+        let passed = self.proxies.rank(request, id)?;
+        Some(match chosen.first_difference(&passed) {
             None => Cause::Equal,
-            Some(criterion) if chosen < own => Cause::Outranked(criterion),
+            Some(criterion) if chosen < passed => Cause::Outranked(criterion),
             Some(_) => Cause::NotReached,
         })
     }
@@ -151,6 +159,7 @@ impl State {
         }
     }
 
+    /// The number that has decided against a proxy, in words, if its cause has one.
     fn deciding_number(&self, facts: &LeaseFacts<'_>, cause: Cause, id: ProxyId) -> Option<String> {
         let request = facts.request;
         let proxy = self.proxies.facts(id)?;

@@ -1,9 +1,12 @@
-//! The leases that crawls have beyond their need, and the waiting leases that will get their exits.
+//! Tells the needed leases of crawls from the extra ones while the demand of a pool is counted.
+//!
+//! A *crawl* is the set of leases that one process rotates through a pool for one site. It says how many leases it
+//! needs. Any further ones are *extra*, and give their exits up when other leases wait.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::allocator::engine::giving_way::Offered;
+use crate::allocator::engine::giving_way::OfferedSlot;
 use crate::allocator::engine::{PROXIES_PER_LOCK, State};
 use crate::allocator::model::constraints::CrawlKey;
 use crate::allocator::model::proxy_info::ProxyId;
@@ -13,9 +16,9 @@ use crate::allocator::model::proxy_info::ProxyId;
 pub(super) struct Crawls {
     /// How many more leases each crawl needs than were counted.
     still_needed: HashMap<Arc<CrawlKey>, usize>,
-    /// The proxy and the site of leases whose crawl has extra ones. Any of them would give way. In a large pool, the first
-    /// ones stand for all, so that no check holds the lock for long.
-    pub(super) yielding: Vec<Offered>,
+    /// The slots of the crawls that have extra leases, any of which a waiting lease could take over. In a large pool,
+    /// the first ones stand for all, so that no check holds the lock for long.
+    pub(super) offered: Vec<OfferedSlot>,
 }
 
 impl Crawls {
@@ -37,9 +40,12 @@ impl Crawls {
         needed
     }
 
-    pub(super) fn add_yielding(&mut self, proxy: ProxyId, target: Option<&Arc<str>>) {
-        if self.yielding.len() < PROXIES_PER_LOCK {
-            self.yielding.push((proxy, target.cloned()));
+    pub(super) fn add_offered(&mut self, proxy: ProxyId, target: Option<&Arc<str>>) {
+        if self.offered.len() < PROXIES_PER_LOCK {
+            self.offered.push(OfferedSlot {
+                proxy,
+                target: target.cloned(),
+            });
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Changes the bad exits, and keeps the ranks of their proxies current.
+//! Gives access to the *bad exits*: those whose latest result for a site was bad. Their proxies rank last for that
+//! site, so each change must also update the ranks.
 
 use super::ProxyIndex;
 use crate::allocator::limits::bad_exits::{BadExits, ExitKey};
@@ -8,7 +9,7 @@ impl ProxyIndex {
         &self.limits.bad_exits
     }
 
-    /// This is only for changes that affect no rank.
+    /// The bad exits, for changes that affect no rank. Use [`Self::change_bad_exit`] for the others.
     pub(crate) fn bad_exits_mut(&mut self) -> &mut BadExits {
         &mut self.limits.bad_exits
     }

@@ -25,7 +25,8 @@ impl ProxyIndex {
         rules::check(lease, &proxy)
     }
 
-    /// What holds a lease back from all its candidates.
+    /// Computes the limits that apply to all proxies of a lease alike: the fair shares of other namespaces in a
+    /// shared pool, and the spacing of new leases for a site that has banned most exits.
     pub(crate) fn holdback(&mut self, request: &LeaseRequest, now: Duration) -> Holdback {
         // Shares and pacing are counted in the group, which a new selector does not have yet.
         if let Candidates::Labels { .. } = request.candidates {

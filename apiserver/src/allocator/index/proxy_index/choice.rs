@@ -1,4 +1,10 @@
-//! Chooses a proxy for a lease.
+//! Chooses a proxy for a lease, by walking a *ranking*: the free proxies of a group, sorted best first.
+//!
+//! Each group has a general ranking, which ignores the target. If a choice has to skip many proxies in it, the
+//! *class* of the lease (all leases with the same target and needs) gets a ranking of its own.
+//!
+//! A *crawl* is a set of leases that rotate through a pool. Its leases *spread*: they prefer the exit that their site
+//! has not seen for longest. An exit is *bad* if its latest result for the site was.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -41,14 +47,14 @@ pub(crate) struct Candidate<'a> {
     pub(crate) is_bad: bool,
     /// The leases that its exit has for the site.
     pub(crate) leases: usize,
-    /// Whether a crawl may take it although it has working exits. A session would have to move if it found its exit in
-    /// use, and the traffic of a gateway costs money.
+    /// Whether a crawl may move to it without need. That is not so for the exit of a session, which would have to
+    /// move if it found its exit in use, nor for a flapping proxy, nor for a gateway, whose traffic costs money.
     pub(crate) is_spare: bool,
 }
 
 /// What a choice has found.
 #[derive(Default)]
-struct Found {
+struct SearchResult {
     best: Option<ProxyId>,
     /// Number of proxies that it has looked at.
     inspected: usize,
@@ -97,7 +103,9 @@ impl ProxyIndex {
                 break;
             }
             self.inspected += 1;
-            number += usize::from(self.can_take(lease, rank.proxy, &is_wanted));
+            if self.can_take(lease, rank.proxy, &is_wanted) {
+                number += 1;
+            }
         }
         number
     }
@@ -153,7 +161,7 @@ impl ProxyIndex {
         class.spreads
     }
 
-    /// Returns the group and the class of a lease.
+    /// Returns the group and the class of a lease, and marks their ranking as used.
     pub(super) fn prepare_choice(&mut self, request: &LeaseRequest) -> (GroupId, LeaseClass) {
         let id = self.group_id(&request.candidates);
         let class = self.class_of(id, request);
@@ -167,7 +175,7 @@ impl ProxyIndex {
         let LeaseRequest {
             target, namespace, ..
         } = request;
-        let is_different = self
+        let has_own_cooldowns = self
             .limits
             .cooldowns
             .differ_for(namespace, target.as_deref());
@@ -177,10 +185,11 @@ impl ProxyIndex {
             request.crawl.is_some() && group.is_some_and(|it| it.policy != LeasePolicy::Pack);
         // A crawl keeps its ranking when its first exit turns out to be bad.
         let may_have_bad_exits = spreads || self.bad_exits_for(request).is_some();
+        let host = if has_lists { &request.host } else { target };
         LeaseClass {
-            host: if has_lists { &request.host } else { target }.clone(),
+            host: host.clone(),
             target: target.clone(),
-            namespace: is_different.then(|| Arc::clone(namespace)),
+            namespace: has_own_cooldowns.then(|| Arc::clone(namespace)),
             has_session: request.session.is_some()
                 && group.is_some_and(CandidateGroup::has_rotating),
             spreads,
@@ -195,9 +204,9 @@ impl ProxyIndex {
         lease: &LeaseFacts<'_>,
         search: Search,
         is_wanted: impl Fn(Candidate<'_>) -> bool,
-    ) -> Found {
+    ) -> SearchResult {
         let Some(group) = self.groups.get(&id) else {
-            return Found::default();
+            return SearchResult::default();
         };
         let can_take = |id| self.can_take(lease, id, &is_wanted);
         let most = match search {
@@ -212,8 +221,11 @@ impl ProxyIndex {
         }
     }
 
-    fn find_first(ranks: impl Iterator<Item = Rank>, can_take: impl Fn(ProxyId) -> bool) -> Found {
-        let mut found = Found::default();
+    fn find_first(
+        ranks: impl Iterator<Item = Rank>,
+        can_take: impl Fn(ProxyId) -> bool,
+    ) -> SearchResult {
+        let mut found = SearchResult::default();
         for rank in ranks {
             found.inspected += 1;
             if can_take(rank.proxy) {
@@ -225,16 +237,17 @@ impl ProxyIndex {
         found
     }
 
-    /// Chooses from a group that is sorted without regard to the target.
+    /// Chooses from the general ranking of a group. That ignores the target, so the first few proxies are compared by
+    /// their rank for this class of leases.
     fn compare(
         &self,
         group: &CandidateGroup,
         class: &LeaseClass,
         ranks: impl Iterator<Item = Rank>,
         can_take: impl Fn(ProxyId) -> bool,
-    ) -> Found {
+    ) -> SearchResult {
         let target = class.target.as_deref();
-        let mut found = Found::default();
+        let mut found = SearchResult::default();
         let mut best: Option<Rank> = None;
         let mut compared = 0;
         for sorted in ranks {
@@ -261,7 +274,9 @@ impl ProxyIndex {
             compared += 1;
             let is_unused = proxy.last_release(target) == 0;
             let is_good_enough = if class.spreads {
-                found.skipped += usize::from(!is_unused);
+                if !is_unused {
+                    found.skipped += 1;
+                }
                 // In a crawl of many sites, most sites need only one lease, and proxies soon forget them.
                 let is_first_lease = is_unused && group.targets.get(target) == 0;
                 rank.site_use == SiteUse::default() || is_first_lease || compared >= MAX_SEARCHED
@@ -276,7 +291,8 @@ impl ProxyIndex {
         found
     }
 
-    /// How many exits can be leased for a target; `enough` if there are more, or a gateway, whose leases share no exit.
+    /// How many exits can be leased for a target. It returns `enough` if there are more, or if a gateway is free,
+    /// whose leases share no exit.
     pub(super) fn free_exits(&mut self, request: &LeaseRequest, enough: usize) -> usize {
         let id = self.group_id(&request.candidates);
         let class = LeaseClass {
@@ -302,7 +318,8 @@ impl ProxyIndex {
         free
     }
 
-    /// Also returns how many proxies it has looked at. If these are too many, it assumes that there are `enough` exits.
+    /// Returns the number of free exits, and how many proxies it has looked at. After [`MAX_COUNTED`] proxies, it
+    /// assumes that there are `enough` exits.
     fn count_free_exits(&self, id: GroupId, class: &LeaseClass, enough: usize) -> (usize, usize) {
         let Some(group) = self.groups.get(&id) else {
             return (0, 0);
@@ -324,7 +341,8 @@ impl ProxyIndex {
         (exits.len(), inspected)
     }
 
-    /// The next leases of this class are chosen from a ranking of their own, if that helps. Returns whether it is new.
+    /// Gives a class of leases a ranking of its own, if that speeds up their choices. Returns whether the ranking is
+    /// new.
     pub(super) fn add_class_ranking(&mut self, id: GroupId, class: &LeaseClass) -> bool {
         let Some(group) = self.groups.get_mut(&id) else {
             return false;

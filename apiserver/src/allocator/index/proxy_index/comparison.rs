@@ -1,4 +1,5 @@
-//! Shows how the candidates of a lease compare, for the debug log. Unlike a choice, it creates no group or ranking.
+//! Shows the debug log how the proxies that a lease chooses from (its *candidates*) compare. Unlike a real choice,
+//! these lookups create no group of proxies and no ranking, so the log cannot change a decision.
 
 use crawl_api::pool::LeasePolicy;
 
@@ -15,7 +16,7 @@ use crate::allocator::rules::LeaseClass;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Strategy {
     Policy(LeasePolicy),
-    /// The lease belongs to a crawl that spreads its requests over the pool.
+    /// The lease rotates through the pool, and prefers the exit that its site has not seen for longest.
     Spread,
 }
 
@@ -25,6 +26,7 @@ impl ProxyIndex {
         Some((self.groups.get(&id)?, self.class_of(id, request)))
     }
 
+    /// The strategy that applies to a lease. It is `None` if the group of its candidates does not exist yet.
     pub(crate) fn strategy(&self, request: &LeaseRequest) -> Option<Strategy> {
         let (group, class) = self.group_and_class(request)?;
         if class.spreads {
@@ -53,7 +55,7 @@ impl ProxyIndex {
         free.take(number).chain(members.take(number)).collect()
     }
 
-    /// The same as [`Self::candidates_with_exit`], for a group that exists.
+    /// The candidates that have this exit. The result is empty if their group does not exist yet.
     pub(crate) fn known_with_exit(
         &self,
         exit: &SessionExit,

@@ -31,6 +31,7 @@ impl ProxyIndex {
         Some(cooldown)
     }
 
+    /// Adds a cooldown to the counts of the proxies that it covers and of their groups, or subtracts it.
     fn count_cooldown(&mut self, cooldown: &Cooldown, change: Change) {
         for id in self.limits.proxies_within(&cooldown.exit) {
             let Some(proxy) = self.proxies.get_mut(&id) else {
@@ -38,16 +39,17 @@ impl ProxyIndex {
             };
             let target = &cooldown.target;
             change(&mut proxy.cooldowns, target, 1);
-            let rested_before = proxy.rested_targets();
-            if cooldown.is_shared_in(proxy.namespace_and_name().0) {
+            let targets_before = proxy.rested_targets();
+            let (namespace, _) = proxy.namespace_and_name();
+            if cooldown.is_shared_in(namespace) {
                 change(&mut proxy.resting, target, 1);
             }
-            let rested = proxy.rested_targets();
+            let targets_after = proxy.rested_targets();
             for group in &proxy.groups {
                 if let Some(group) = self.groups.get_mut(group) {
                     change(&mut group.cooldowns, target, 1);
-                    group.resting.subtract_each(&rested_before);
-                    group.resting.add_each(&rested);
+                    group.resting.subtract_each(&targets_before);
+                    group.resting.add_each(&targets_after);
                 }
             }
         }

@@ -1,4 +1,8 @@
-//! Finds and creates the groups of candidates, and keeps their members and rankings current.
+//! Finds and creates groups, and keeps their members and rankings current.
+//!
+//! A *group* holds the proxies that a lease chooses from (its *candidates*): those of a pool, of a namespace, or with
+//! certain labels. A *ranking* is its free members, sorted best first. A group has a general ranking, and may have
+//! further ones for *classes* of leases with the same target and needs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -125,8 +129,8 @@ impl ProxyIndex {
         }
     }
 
-    /// The leases, cooldowns or sessions of an exit have changed for a target, or for [`ALL_TARGETS`]. This updates the
-    /// rankings of its proxies for the target. The `changed` proxy has also got or lost a lease.
+    /// Updates the ranks of the proxies with an exit, after its leases, cooldowns or sessions have changed for a
+    /// target or for [`ALL_TARGETS`]. `changed` is the proxy that has got or lost a lease, if there is one.
     pub(super) fn update_ranks_of_exit(
         &mut self,
         exit: &str,
@@ -178,7 +182,7 @@ impl ProxyIndex {
         }
     }
 
-    /// Creates the group if there is none.
+    /// The ID of the group for these candidates. It creates the group if there is none, and marks it as used.
     pub(super) fn group_id(&mut self, candidates: &Candidates) -> GroupId {
         self.group_lookups += 1;
         if let Some(id) = self.group_ids.get(candidates).copied() {
@@ -205,6 +209,8 @@ impl ProxyIndex {
         id
     }
 
+    /// Fills the new group of a selector with the matching proxies. If the namespace has too many such groups, the
+    /// oldest are removed.
     fn add_label_group(&mut self, id: GroupId, namespace: &Arc<str>, candidates: &Candidates) {
         let members = self.candidates(&Candidates::Namespace(Arc::clone(namespace)));
         let limit = if members.is_empty() {
@@ -237,12 +243,12 @@ impl ProxyIndex {
         self.sort_group(id, None);
     }
 
-    /// Removes the least recently used groups of a namespace until `left` are left.
-    fn remove_label_groups(&mut self, namespace: &str, left: usize) {
+    /// Removes the least recently used groups of a namespace until `keep` remain.
+    fn remove_label_groups(&mut self, namespace: &str, keep: usize) {
         let Some(groups) = self.label_groups.get_mut(namespace) else {
             return;
         };
-        while groups.len() > left {
+        while groups.len() > keep {
             let by_use = groups.iter().enumerate();
             let Some((oldest, _)) = by_use.min_by_key(|(_, group)| group.last_used) else {
                 return;

@@ -1,4 +1,6 @@
-//! Applies the pacing to groups of proxies.
+//! Applies the rule of `limits::pacing` to groups of proxies. A target is *paced* while most exits of a group are in
+//! cooldown for it: new leases for it are then spaced out. After the cooldowns, the pool is *half-open*, and stays
+//! paced until a request succeeds or some time has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,7 @@ impl ProxyIndex {
         self.pacing.next_grant(&key, || self.resting_exits(&key))
     }
 
-    /// A lease gets a slot.
+    /// Records that a lease has got a slot, so that the next one waits if the target is paced.
     pub(crate) fn count_paced_grant(&mut self, request: &LeaseRequest, now: Duration) {
         if let Some(key) = key(request) {
             let exits = self.resting_exits(&key);
@@ -24,7 +26,7 @@ impl ProxyIndex {
         }
     }
 
-    /// A lease did not use the slot that it got, so the next one may be granted at once.
+    /// Lets the next lease be granted at once, because the last one did not use its slot.
     pub(crate) fn cancel_paced_grant(&mut self, request: &LeaseRequest) {
         if let Some(key) = key(request) {
             self.pacing.cancel_grant(&key);
@@ -43,7 +45,7 @@ impl ProxyIndex {
         }
     }
 
-    /// The target accepts an exit again that it had refused.
+    /// Ends the half-open state of the pools with this exit, because the target accepts the exit again.
     pub(crate) fn end_half_open(&mut self, exit: &str, target: &Arc<str>) {
         for key in self.pool_keys(exit, target, |_| true) {
             self.capacity_freed |= self.pacing.end_half_open(&key);
@@ -61,7 +63,7 @@ impl ProxyIndex {
         exits.unwrap_or_default()
     }
 
-    /// The keys of the pools that have a proxy with this exit, in certain namespaces.
+    /// The keys of the pools that have a proxy with this exit, in the namespaces for which `is_owner` is true.
     fn pool_keys(
         &self,
         exit: &str,

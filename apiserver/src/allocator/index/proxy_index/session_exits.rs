@@ -1,4 +1,5 @@
-//! Finds the exit of a session, and other exits for it.
+//! Finds the proxies that have the exit of a sticky session, or a substitute in the same country. It also counts the
+//! sessions that *remember* each exit, because other leases avoid such exits.
 
 use std::sync::Arc;
 
@@ -41,12 +42,14 @@ impl ProxyIndex {
         self.members_with_exit(exit, group)
     }
 
+    /// The members of a group that have this exit. While an exit IP is unknown, the same proxy counts as the same
+    /// exit.
     pub(super) fn members_with_exit(&self, exit: &SessionExit, group: GroupId) -> Vec<ProxyId> {
         let same_proxy = self.id(&exit.proxy_uid).filter(|id| {
             // The exit IP was unknown, or is unknown now.
-            let now = self.get(*id).map(|proxy| &proxy.exit);
+            let present_exit = self.get(*id).map(|proxy| &proxy.exit);
             exit.exit.starts_with(UNKNOWN_EXIT)
-                || now.is_some_and(|now| now.starts_with(UNKNOWN_EXIT))
+                || present_exit.is_some_and(|it| it.starts_with(UNKNOWN_EXIT))
         });
         let mut proxies: Vec<_> = self
             .limits
@@ -62,7 +65,8 @@ impl ProxyIndex {
         proxies
     }
 
-    /// One of the best free proxies whose exit is in a country, is not bad, and is remembered by no session for the target.
+    /// One of the best free proxies in a country. Its latest result for the target must not be bad, and no session
+    /// may remember its exit for the target.
     pub(crate) fn choose_in_country(
         &mut self,
         lease: &LeaseFacts<'_>,

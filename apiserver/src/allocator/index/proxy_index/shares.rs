@@ -1,4 +1,5 @@
-//! Applies the fair shares to the proxies of a pool.
+//! Applies the rule of `limits::fair_share` to the proxies of a pool. If several namespaces may use a pool, one that
+//! already has its *share* must leave some slots and exits free for the others.
 
 use super::ProxyIndex;
 use crate::allocator::limits::fair_share::SlotUsage;

@@ -1,4 +1,7 @@
 //! Counts the leases, reservations and releases of each proxy.
+//!
+//! A slot is *reserved* for a waiting lease until that lease takes it. A release has two steps: the slot is free at
+//! once, but the lease counts against `maxLeasesPerTarget` until the release is stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +43,7 @@ impl ProxyIndex {
         self.slot_released = true;
     }
 
-    /// The release was not stored. The lease still holds its slot.
+    /// Gives a lease its slot back, because its release was not stored.
     pub(crate) fn cancel_release(&mut self, id: ProxyId, namespace: &Arc<str>) {
         if let Some(proxy) = self.proxies.get_mut(&id) {
             proxy.usage.finish_release();
@@ -50,7 +53,7 @@ impl ProxyIndex {
         self.update_ranks(id);
     }
 
-    /// The release is stored.
+    /// Frees the target of a lease whose release is stored.
     pub(crate) fn finish_release(
         &mut self,
         id: ProxyId,
@@ -133,6 +136,7 @@ impl ProxyIndex {
 }
 
 impl ProxyIndex {
+    /// Counts a release in the groups of a proxy, which estimate from that how often slots become free.
     pub(crate) fn count_release(&mut self, id: ProxyId, target: Option<&Arc<str>>, now: Duration) {
         let Some(proxy) = self.proxies.get(&id) else {
             return;
@@ -148,8 +152,8 @@ impl ProxyIndex {
         }
     }
 
-    /// When the client of a lease should try again, which needs a slot, or the end of a lease for a `target`. `earlier`
-    /// slots go to others.
+    /// When the client of a denied lease should try again. With a `target`, it waits for the end of a lease for that
+    /// target, and otherwise for any slot. `earlier` is the number of slots that go to others first.
     pub(crate) fn plan_retry(
         &mut self,
         lease: &LeaseRequest,

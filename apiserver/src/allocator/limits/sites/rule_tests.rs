@@ -1,6 +1,6 @@
 //! Tests what follows from refusals, by playing the reports of a few leases in virtual time.
 //!
-//! A refused exit pauses, and its pauses double until they run out after two minutes. A refusal that waiting cures
+//! A refused exit pauses, and its pauses grow until they run out after two minutes. A refusal that waiting cures
 //! teaches a rate. One that lasts is a ban if it has a *witness*: another exit that has worked for the same crawler
 //! meanwhile.
 
