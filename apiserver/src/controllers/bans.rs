@@ -1,7 +1,9 @@
-//! Stores what is remembered of bans after their cooldowns, and restores it at start.
+//! Stores what is remembered of bans after their cooldowns, and restores it at start. Above all, that is the number
+//! of bans in a row, which decides how long the next cooldown lasts.
 //!
-//! This happens after the response to a report, because the cooldown, which is stored before it, has the level too. A
-//! crash may lose the last reported successes, which only makes one cooldown longer.
+//! These records are written after the response to a report. That is safe, because the cooldown is stored before the
+//! response and has that number too. A crash may lose the last reported successes, which only makes one cooldown
+//! longer.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::store::Error;
@@ -13,15 +15,17 @@ use crate::allocator::ban_record::{BanRecord, KEY_PREFIXES};
 const BATCH_SIZE: usize = 64;
 
 impl ControllerContext {
-    /// Tries once, so that ended cooldowns are deleted from a full store, too.
+    /// Writes the outdated records. After a failure it leaves the rest for the next call, so that the caller can go
+    /// on to delete ended cooldowns even from a full store.
     pub(super) async fn store_bans(&self) {
         let writes = self.allocator.take_ban_writes();
         for (number, batch) in writes.chunks(BATCH_SIZE).enumerate() {
             let ops = batch.iter().map(|(_, op)| op.clone()).collect();
             if let Err(error) = self.store.txn(Vec::new(), ops).await {
                 self.back_off("storing bans", &error.into()).await;
-                let left = writes.iter().skip(number * BATCH_SIZE);
-                self.allocator.retry_bans(left.map(|(key, _)| key.clone()));
+                let unwritten = writes.iter().skip(number * BATCH_SIZE);
+                self.allocator
+                    .retry_bans(unwritten.map(|(key, _)| key.clone()));
                 return;
             }
         }

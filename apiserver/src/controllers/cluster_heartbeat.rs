@@ -29,7 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SILENCE: Duration = Duration::from_secs(6);
 /// The longest time between two requests.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
-/// The fewest pauses that must fit into the time that any lease has left. An outage that nobody notices then takes little of it.
+/// The fewest pauses between requests that must fit into the time that any lease has left. An outage that falls into
+/// a pause then takes little of that time.
 const PAUSES_BEFORE_END: u32 = 10;
 
 #[derive(Debug, Default)]
@@ -40,7 +41,7 @@ pub struct ClusterHeartbeat {
     pub(super) leases_extended: Notify,
 }
 
-/// An answer, or a request that was skipped. The times are monotonic.
+/// One round of the heartbeat: kube-apiserver has answered, or the request was skipped. The times are monotonic.
 #[derive(Clone, Copy, Debug)]
 struct Beat {
     at: Duration,
@@ -48,7 +49,8 @@ struct Beat {
 }
 
 impl Beat {
-    /// An outage may have begun right after the last answer. A pause of this process counts, too.
+    /// The length of the outage, if this beat is too long ago. It counts from the last answer, because the outage may
+    /// have begun right then. A standstill of this process counts too.
     fn outage(self, now: Duration) -> Option<Duration> {
         (now > self.at + MAX_SILENCE).then(|| now.saturating_sub(self.last_answer))
     }
@@ -104,16 +106,17 @@ impl ControllerContext {
                     highest = revision;
                     self.observe_answer();
                 },
-                Ok(Err(error))
-                    if !matches!(
+                Ok(Err(error)) => {
+                    let is_unavailable = matches!(
                         error.class(),
                         ErrorClass::Transient | ErrorClass::RateLimited
-                    ) =>
-                {
-                    // A refusal is an answer, too.
-                    self.observe_answer();
+                    );
+                    // Any other error, such as Forbidden, is an answer too.
+                    if !is_unavailable {
+                        self.observe_answer();
+                    }
                 },
-                Ok(Err(_)) | Err(_) => {},
+                Err(_timed_out) => {},
             }
             let is_down = self.heartbeat.outage(self.clock.elapsed()).is_some();
             if is_down && !has_warned {
@@ -123,15 +126,16 @@ impl ControllerContext {
             loop {
                 self.clock.sleep(INTERVAL).await;
                 let next_end = self.allocator.next_end();
-                if !self.heartbeat.try_skip(self.clock.elapsed(), next_end) {
+                let is_skipped = self.heartbeat.try_skip(self.clock.elapsed(), next_end);
+                if !is_skipped {
                     break;
                 }
             }
         }
     }
 
-    /// After an outage, a lease gets its duration twice: once because it does not count, and once for holders that retry slowly.
-    /// A whole new ttl after each short outage could keep abandoned leases for ever.
+    /// Records an answer. If it ends an outage, each lease gets twice the length of the outage: once because that
+    /// time does not count, and once for holders that retry slowly.
     fn observe_answer(&self) {
         let now = self.clock.elapsed();
         let outage = self.heartbeat.outage(now);
@@ -166,7 +170,7 @@ mod tests {
     #[test]
     fn requests_are_rare_unless_a_lease_ends_soon() {
         // A lease with the default ttl always has 200 s left.
-        for (left, in_an_hour) in [
+        for (seconds_left, requests_in_an_hour) in [
             (None, 180),
             (Some(200), 180),
             (Some(60), 600),
@@ -176,12 +180,14 @@ mod tests {
             let mut requests = 0;
             for now in (1..=1800).map(|beat| INTERVAL * beat) {
                 assert_eq!(heartbeat.outage(now), None);
-                if !heartbeat.try_skip(now, left.map(|left| now + seconds(left))) {
+                let next_end = seconds_left.map(|left| now + seconds(left));
+                let is_skipped = heartbeat.try_skip(now, next_end);
+                if !is_skipped {
                     requests += 1;
                     heartbeat.record_answer(now);
                 }
             }
-            assert_eq!(requests, in_an_hour, "{left:?}");
+            assert_eq!(requests, requests_in_an_hour, "{seconds_left:?}");
         }
     }
 

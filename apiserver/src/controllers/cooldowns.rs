@@ -8,6 +8,7 @@ use crate::allocator::cooldowns::CooldownKey;
 use crate::objects::cooldown_fields;
 
 impl ControllerContext {
+    /// Runs the controller. It wakes when a cooldown ends, or when the write of an object may have failed.
     pub(super) async fn sync_cooldowns(self) {
         loop {
             let changed = self.allocator.notifiers().cooldowns.notified();
@@ -45,6 +46,7 @@ impl ControllerContext {
     async fn sync_cooldown(&self, key: &CooldownKey) -> Result<(), ApiError> {
         let cooldowns = &self.collections.cooldowns;
         loop {
+            // This is set only if a user has changed the end. It tells whether a write overlaps the read below.
             let writes = self.allocator.moved_cooldown_writes(key);
             let stored = cooldowns.get_latest(&key.namespace, &key.name).await?;
             if let Some(writes) = writes {
@@ -52,7 +54,9 @@ impl ControllerContext {
                     .as_ref()
                     .filter(|stored| cooldown_fields::is_in_force(stored))
                     .map(|stored| cooldown_fields::cooldown(stored, &*self.clock));
-                if !self.allocator.observe_moved_cooldown(key, writes, in_force) {
+                let is_adopted = self.allocator.observe_moved_cooldown(key, writes, in_force);
+                if !is_adopted {
+                    // The object was written during the read, and the allocator asks for another one.
                     return Ok(());
                 }
             }

@@ -1,4 +1,7 @@
-//! Logs the bindings that were ended by writes whose outcome was unknown, such as after a lost response of the store.
+//! Completes the log of *bindings*, which has a line for each time that a lease has given up a proxy.
+//!
+//! A line is normally logged when the write commits. If the outcome of that write is unknown, as after a lost
+//! response of the store, this controller reads the lease to find out whether the binding has ended.
 
 use aggregated_api::error::ApiError;
 
@@ -17,6 +20,7 @@ impl ControllerContext {
         }
     }
 
+    /// Logs those of the bindings that their stored lease no longer has.
     async fn log_if_ended(&self, bindings: &[EndedBinding]) -> Result<(), ApiError> {
         self.wait_for_earlier_writes().await?;
         for binding in bindings {

@@ -37,7 +37,7 @@ impl ControllerContext {
         }
     }
 
-    /// Logs errors. [`Self::delete_leases_of_missing_pods`] tries again.
+    /// Deletes all leases of a pod. It only logs errors, because [`Self::delete_leases_of_missing_pods`] tries again.
     pub async fn delete_leases_of_pod(&self, pod_uid: &str) {
         for key in self.allocator.leases_of_pod(pod_uid) {
             let LeaseKey {
@@ -64,7 +64,8 @@ impl ControllerContext {
             let Some(lease) = lease else {
                 return Ok(());
             };
-            if self.delete_lease(&lease).await? {
+            let is_deleted = self.delete_lease(&lease).await?;
+            if is_deleted {
                 return Ok(());
             }
         }

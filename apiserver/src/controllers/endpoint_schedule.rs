@@ -1,6 +1,8 @@
-//! Limits the rate at which `ProxyEndpoint` objects are written. Urgent changes are written at once.
+//! Limits the rate at which `ProxyEndpoint` objects are written. Such an object shows the operator how a proxy is
+//! used, so it changes with every lease. Urgent changes, such as those during a drain, are written at once.
 //!
-//! Thousands of clients send reports, so these are stored in steps of 15 seconds, and a crash may lose the last few.
+//! The time of the last reported success changes only in steps of 15 seconds, because thousands of clients send
+//! reports. A crash may lose the last few.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -33,7 +35,7 @@ pub(super) struct EndpointSchedule {
 }
 
 impl EndpointSchedule {
-    /// `changed` has the uids of proxies, and says for each whether its change is urgent.
+    /// Schedules writes. `changed` has the uids of proxies, and says for each whether its change is urgent.
     pub(super) fn add(&mut self, changed: Vec<(Arc<str>, bool)>) {
         for (uid, urgent) in changed {
             if urgent {
@@ -47,7 +49,7 @@ impl EndpointSchedule {
         }
     }
 
-    /// Takes the proxies whose `ProxyEndpoint` must be written now.
+    /// Takes the proxies whose `ProxyEndpoint` must be written now, each with whether its change is urgent.
     pub(super) fn take_due(&mut self, now: Duration) -> Vec<(Arc<str>, bool)> {
         let mut due = Vec::new();
         for uid in std::mem::take(&mut self.urgent) {
@@ -104,7 +106,16 @@ impl EndpointSchedule {
 mod tests {
     use super::*;
 
-    fn proxies(count: usize, urgent: bool) -> Vec<(Arc<str>, bool)> {
+    fn normal_changes(count: usize) -> Vec<(Arc<str>, bool)> {
+        changes(count, false)
+    }
+
+    fn urgent_changes(count: usize) -> Vec<(Arc<str>, bool)> {
+        changes(count, true)
+    }
+
+    /// One change for each of the first `count` proxies.
+    fn changes(count: usize, urgent: bool) -> Vec<(Arc<str>, bool)> {
         (0..count)
             .map(|number| (Arc::from(format!("{number:04}")), urgent))
             .collect()
@@ -118,7 +129,7 @@ mod tests {
             for tenth in 0..10 {
                 let now = Duration::from_millis(second * 1000 + tenth * 100);
                 assert_eq!(schedule.take_idle(now), [], "all are busy");
-                schedule.add(proxies(1000, false));
+                schedule.add(normal_changes(1000));
                 writes += schedule.take_due(now).len();
             }
             assert_eq!(writes, 200, "in second {second}");
@@ -132,7 +143,7 @@ mod tests {
         for batch in 0..100 {
             let now = BATCH_INTERVAL * batch;
             schedule.take_idle(now);
-            schedule.add(proxies(100 * MAX_BATCH, false));
+            schedule.add(normal_changes(100 * MAX_BATCH));
             written.extend(schedule.take_due(now));
         }
         assert_eq!(written.len(), 100 * MAX_BATCH);
@@ -143,26 +154,26 @@ mod tests {
         let mut schedule = EndpointSchedule::default();
         let at = Duration::from_secs;
         for second in [10, 12] {
-            schedule.add(proxies(1, false));
-            schedule.add(proxies(1, true));
-            assert_eq!(schedule.take_due(at(second)), proxies(1, true));
+            schedule.add(normal_changes(1));
+            schedule.add(urgent_changes(1));
+            assert_eq!(schedule.take_due(at(second)), urgent_changes(1));
         }
-        schedule.add(proxies(1, false));
+        schedule.add(normal_changes(1));
         assert!(schedule.take_idle(at(16)).is_empty());
         assert_eq!(schedule.take_due(at(16)), []);
         assert_eq!(schedule.next(), Some(at(17)));
         assert!(schedule.take_idle(at(17)).is_empty());
-        assert_eq!(schedule.take_due(at(17)), proxies(1, false));
+        assert_eq!(schedule.take_due(at(17)), normal_changes(1));
     }
 
     #[test]
     fn urgent_changes_are_written_at_once() {
         let mut schedule = EndpointSchedule::default();
         let now = Duration::from_secs(1);
-        schedule.add(proxies(1000, false));
+        schedule.add(normal_changes(1000));
         assert_eq!(schedule.take_due(now).len(), 20);
         assert_eq!(schedule.next(), Some(Duration::from_millis(1100)));
-        schedule.add(proxies(1000, true));
+        schedule.add(urgent_changes(1000));
         assert_eq!(schedule.take_due(now).len(), 1000);
     }
 
@@ -170,10 +181,12 @@ mod tests {
     fn changes_shortly_after_each_other_are_written_together() {
         let mut schedule = EndpointSchedule::default();
         let mut batches = Vec::new();
-        for (milliseconds, proxy) in (1000..1300).step_by(10).zip(proxies(30, false)) {
+        for (milliseconds, proxy) in (1000..1300).step_by(10).zip(normal_changes(30)) {
             schedule.add(vec![proxy]);
             let due = schedule.take_due(Duration::from_millis(milliseconds));
-            batches.extend((!due.is_empty()).then_some(due.len()));
+            if !due.is_empty() {
+                batches.push(due.len());
+            }
         }
         assert_eq!(batches, [1, 10, 10]);
     }
@@ -183,13 +196,13 @@ mod tests {
         let mut schedule = EndpointSchedule::default();
         let at = Duration::from_secs;
         assert_eq!(schedule.next(), None);
-        schedule.add(proxies(1, false));
-        assert_eq!(schedule.take_due(at(10)), proxies(1, false));
-        schedule.add(proxies(1, false));
+        schedule.add(normal_changes(1));
+        assert_eq!(schedule.take_due(at(10)), normal_changes(1));
+        schedule.add(normal_changes(1));
         assert_eq!(schedule.take_due(at(14)), []);
         assert_eq!(schedule.next(), Some(at(15)));
         assert!(schedule.take_idle(at(15)).is_empty());
-        assert_eq!(schedule.take_due(at(15)), proxies(1, false));
+        assert_eq!(schedule.take_due(at(15)), normal_changes(1));
         assert_eq!(schedule.take_idle(at(20)), [Arc::from("0000")]);
         assert_eq!(schedule.next(), None);
     }

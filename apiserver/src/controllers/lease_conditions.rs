@@ -1,4 +1,7 @@
 //! Updates the conditions of leases when their proxy changes, and revokes leases whose proxy does not exist any more.
+//!
+//! The allocator derives a *disposition* from the state of each proxy: its leases stay, are warned, get a deadline,
+//! or end.
 
 use std::time::Duration;
 
@@ -30,7 +33,8 @@ impl ControllerContext {
         }
     }
 
-    /// Returns `false` if the lease was changed meanwhile.
+    /// Writes what a disposition means for one lease. Returns `false` if the lease was changed meanwhile, so that
+    /// this must be repeated.
     async fn apply_disposition(
         &self,
         tracked: &TrackedLease,

@@ -7,11 +7,13 @@ use super::{ControllerContext, RETRY_DELAY};
 use crate::allocator::lease::TrackedLease;
 use crate::objects::lease::status::{self, EndReason, REASON_DRAIN_TIMED_OUT};
 
+/// The most leases that are ended in one round.
 const BATCH_SIZE: usize = 256;
 
 impl ControllerContext {
     pub(super) async fn expire_leases(self) {
         loop {
+            // Holders cannot renew while kube-apiserver is down, so no lease expires then.
             if self.heartbeat.outage(self.clock.elapsed()).is_some() {
                 self.clock.sleep(RETRY_DELAY).await;
                 continue;

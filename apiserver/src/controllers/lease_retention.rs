@@ -7,6 +7,7 @@ use super::ControllerContext;
 use crate::allocator::lease::LeaseKey;
 use crate::objects::lease::status;
 
+/// The most leases that are deleted in one round.
 const BATCH_SIZE: usize = 256;
 
 impl ControllerContext {
@@ -18,6 +19,8 @@ impl ControllerContext {
                     context.ended_leases.add(key);
                     context.back_off("deleting an ended lease", &error).await;
                 } else {
+                    // From now on it is gone or counts as terminating, so it no longer counts as an ended lease with
+                    // finalizers.
                     context.ended_leases.set_kept(&key, false);
                 }
             })
@@ -31,7 +34,7 @@ impl ControllerContext {
             let Some(lease) = lease else {
                 return Ok(());
             };
-            // Finalizers keep it.
+            // It is deleted already, and only finalizers keep it.
             if lease.metadata.deletion_timestamp.is_some() {
                 return Ok(());
             }

@@ -9,7 +9,8 @@ use crate::access::{Access, MAX_AGE_OF_DENIALS};
 use crate::allocator::lease::LeaseKey;
 use crate::objects::lease::status::{self, EndReason};
 
-/// The age up to which a permission is relied on. With one interval and the grace period, it stays below a minute.
+/// How long the result of a permission check is reused. Together with one [`INTERVAL`] and the grace period, this
+/// ends a lease within a minute.
 const MAX_AGE: Duration = Duration::from_secs(15);
 /// The longest time between two rounds.
 const INTERVAL: Duration = MAX_AGE_OF_DENIALS;
@@ -28,9 +29,10 @@ impl ControllerContext {
         }
     }
 
-    /// Does one round. It logs errors, and the next round tries again.
+    /// Checks the permissions of all holders once, and ends the leases whose grace period is over. It only logs
+    /// errors, because the next round tries again.
     pub async fn review_holders(&self) {
-        let (live, others): (Vec<_>, Vec<_>) = self
+        let (live, untracked): (Vec<_>, Vec<_>) = self
             .access
             .leases()
             .into_iter()
@@ -43,7 +45,7 @@ impl ControllerContext {
             }
         })
         .await;
-        if let Err(error) = self.update_stored_holders(others).await {
+        if let Err(error) = self.update_stored_holders(untracked).await {
             tracing::warn!(%error, "the identities of holders cannot be written");
         }
     }
@@ -63,7 +65,9 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// `untracked` are leases that the allocator does not have. That is also so for a moment while one gives up its proxy.
+    /// Stores the changed identities of holders, and deletes those of ended leases. `untracked` are the leases that
+    /// the allocator does not have. They are read again, because a lease is also missing there for a moment while it
+    /// gives up its proxy.
     async fn update_stored_holders(&self, untracked: Vec<LeaseKey>) -> Result<(), ApiError> {
         let mut ended = Vec::new();
         for key in untracked {

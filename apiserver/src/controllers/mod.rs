@@ -132,7 +132,8 @@ impl ControllerContext {
         Ok(lease.filter(|lease| lease.metadata.uid.as_deref() == Some(&*key.uid)))
     }
 
-    /// What a write that takes the proxy from a lease must contain. It frees the slot, and logs the binding.
+    /// Frees the slot of a lease, and returns what its write must contain. When that commits, the log gets a line
+    /// about the proxy that the lease had.
     async fn release(
         &self,
         lease: &ProxyLease,
@@ -190,7 +191,7 @@ impl ControllerContext {
         }
     }
 
-    /// Commits a write of a grants record. Returns `false` after a conflict.
+    /// Commits a write of a proxy's internal record, without any object. Returns `false` after a conflict.
     async fn commit(&self, extras: TxnExtras) -> Result<bool, ApiError> {
         let TxnExtras {
             compares,

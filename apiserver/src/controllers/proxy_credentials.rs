@@ -62,7 +62,7 @@ impl CredentialReads {
         self.added.notify_one();
     }
 
-    /// Does nothing if a newer state of the proxy waits.
+    /// Schedules another read after a failure, unless a newer state of the proxy waits already.
     fn retry(&self, proxy: ProxyInfo, now: Duration) {
         let pending = &mut self.state.lock().pending;
         let waiting = u32::try_from(pending.len()).unwrap_or(u32::MAX);
@@ -110,7 +110,8 @@ impl CredentialReads {
 }
 
 impl ControllerContext {
-    /// Passes a new state of a proxy to the allocator.
+    /// Passes a new state of a proxy to the allocator. It keeps the known credentials if they still apply, and
+    /// otherwise schedules a read of the Secret.
     pub fn observe_proxy(&self, proxy: ProxyInfo) {
         let Some(auth) = &proxy.auth else {
             return self.allocator.observe_proxy(proxy);
@@ -174,7 +175,8 @@ impl ControllerContext {
             },
             Err(problem) => {
                 let problem: Arc<str> = problem.into();
-                if known.auth.and_then(|auth| auth.problem()).as_ref() != Some(&problem) {
+                let known_problem = known.auth.and_then(|auth| auth.problem());
+                if known_problem.as_ref() != Some(&problem) {
                     let namespace = &proxy.namespace;
                     let name = &proxy.name;
                     tracing::warn!(%namespace, %name, ?problem, "a proxy cannot be leased");

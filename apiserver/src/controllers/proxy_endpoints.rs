@@ -1,8 +1,9 @@
-//! Writes one `ProxyEndpoint` for each proxy.
+//! Writes one `ProxyEndpoint` for each proxy, which shows how the proxy is used.
 //!
-//! The operator reads it to drain a proxy, which needs two guarantees. `accepting: false` is written only after the
-//! stored grants record refuses grants. `active` includes leases whose release is not stored yet. So
-//! `accepting: false` with `active: 0` means that the proxy has no leases and gets no new ones.
+//! The operator reads it to drain a proxy, which needs two guarantees. First, `accepting: false` is written only
+//! after the proxy's stored *grants record*, which every grant compares, refuses new leases. Second, `active`
+//! includes leases whose release is not stored yet. So `accepting: false` with `active: 0` means that the proxy has
+//! no leases and gets no new ones.
 
 use std::sync::Arc;
 
@@ -75,10 +76,11 @@ impl ControllerContext {
         let writes_finished = self.allocator.notifiers().writes_finished.notified();
         tokio::pin!(writes_finished);
         writes_finished.as_mut().enable();
-        if let Some(limits) = self.allocator.write_limits(uid).await?
-            && !self.commit(limits).await?
-        {
-            return Ok(EndpointWrite::Retry);
+        if let Some(limits) = self.allocator.write_limits(uid).await? {
+            let is_committed = self.commit(limits).await?;
+            if !is_committed {
+                return Ok(EndpointWrite::Retry);
+            }
         }
         match self.allocator.snapshot(uid) {
             SnapshotResult::UnknownProxy => Ok(EndpointWrite::UpToDate),
@@ -165,9 +167,11 @@ impl ControllerContext {
                 continue;
             }
             let proxy = self.allocator.snapshot(&endpoint.spec.proxy_uid);
-            if proxy == SnapshotResult::UnknownProxy
-                && let Written::Conflict = endpoints.remove(&endpoint, TxnExtras::default()).await?
-            {
+            if proxy != SnapshotResult::UnknownProxy {
+                continue;
+            }
+            let removed = endpoints.remove(&endpoint, TxnExtras::default()).await?;
+            if let Written::Conflict = removed {
                 tracing::debug!(endpoint = ?endpoint.metadata.name, "not deleted, because it has changed");
             }
         }
@@ -187,7 +191,7 @@ fn owner(proxy: &ProxySnapshot) -> OwnerReference {
     }
 }
 
-/// `old` is the stored status of the same proxy.
+/// The status that shows a proxy. `old` is the stored status of the same proxy.
 fn endpoint_status(
     proxy: &ProxySnapshot,
     old: Option<&ProxyEndpointStatus>,
@@ -219,7 +223,8 @@ fn endpoint_status(
     }
 }
 
-/// Keeps the old time if there is no newer report, because earlier reports are not in memory after a restart.
+/// The time of the last reported success. It stays as stored if there is no newer report, because earlier reports are
+/// not in memory after a restart.
 fn last_success(proxy: &ProxySnapshot, old: Option<&ProxyEndpointStatus>) -> Option<Time> {
     let shown = old.and_then(|old| old.last_success_report_time.clone());
     let shown_at = shown.as_ref().map(|time| time.0);
@@ -232,7 +237,8 @@ fn last_success(proxy: &ProxySnapshot, old: Option<&ProxyEndpointStatus>) -> Opt
     }
 }
 
-/// Ignores the observed resourceVersion except during a drain. Otherwise every change of a `Proxy` would cause a write.
+/// Whether the stored object needs no write. The observed resourceVersion counts only while the proxy accepts no
+/// leases, because otherwise every change of a `Proxy` would cause a write.
 fn is_up_to_date(existing: &ProxyEndpoint, new: &ProxyEndpoint) -> bool {
     let (Some(shown), Some(status)) = (&existing.status, &new.status) else {
         return false;

@@ -18,8 +18,8 @@ use crate::objects::lease::status;
 use crate::objects::{cooldown_fields, site_fields};
 
 impl ControllerContext {
-    /// The ttl of every lease and session begins again, because it is unknown for how long the process did not run, and none may
-    /// end early.
+    /// Reads everything that the allocator needs from the store. The ttl of every lease and session begins again,
+    /// because it is unknown for how long the process did not run, and none may end early.
     pub async fn restore(&self) -> Result<(), ApiError> {
         self.allocator.start_restore();
         self.restore_bans().await?;
@@ -80,7 +80,7 @@ impl ControllerContext {
                 StoredState::Bound(_) | StoredState::Pending(..) => {
                     active += 1;
                     self.past_bindings.log().restore(lease);
-                    // Otherwise the demand of a running crawl would fall until its next report.
+                    // Otherwise the demand of a running crawler would fall until its next report.
                     let has_worked = lease.status.as_ref().and_then(|it| it.host_has_worked);
                     if has_worked == Some(true)
                         && let Some(host) = &stored.host
@@ -109,9 +109,12 @@ impl ControllerContext {
         Ok(())
     }
 
+    /// The numbers above which new *fencing tokens* begin. A token is the serial number under which a lease gets its
+    /// proxy, and must never repeat.
     fn token_floors(&self) -> TokenFloors {
         let revision = self.store.revision();
-        // Such a store may have lost grants. Each took a revision, so their tokens are below the present one.
+        // A store that was restored from a backup has skipped revisions, and may have lost grants. Each of those took
+        // a revision, so their tokens are below the present one.
         let has_skipped = revision >= REVISION_SKIP;
         TokenFloors {
             of_all_proxies: if has_skipped {

@@ -45,10 +45,15 @@ impl ControllerContext {
         .await;
     }
 
-    /// Returns the latest state if the lease was changed meanwhile.
+    /// Writes the new `expiresAt` of one lease. After a conflict it returns the latest state, with which the caller
+    /// tries again.
     async fn extend_lease(&self, mut lease: ProxyLease) -> Result<Option<ProxyLease>, ApiError> {
         // `lease_conditions.rs` updates draining leases, together with their conditions.
-        if status::is_draining(&lease) || !self.update_expires_at(&mut lease) {
+        if status::is_draining(&lease) {
+            return Ok(None);
+        }
+        let is_extended = self.update_expires_at(&mut lease);
+        if !is_extended {
             return Ok(None);
         }
         let key = fields::key(&lease);

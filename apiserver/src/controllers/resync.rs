@@ -1,4 +1,5 @@
-//! Reads leases and grants records again after writes that failed or whose outcome is unknown.
+//! Reads leases and grants records again after writes that failed or whose outcome is unknown, and corrects the
+//! allocator. The *grants record* of a proxy stores its limits and the serial number of its last lease.
 
 use std::sync::Arc;
 
@@ -41,11 +42,11 @@ impl ControllerContext {
             self.allocator.resync_proxy(uid, record, &stored);
         }
         for key in &resync.leases {
-            let proxy = || self.allocator.lease(&key.uid).and_then(|it| it.proxy);
-            let proxy_before = proxy();
+            let present_proxy = || self.allocator.lease(&key.uid).and_then(|it| it.proxy);
+            let proxy_before = present_proxy();
             match self.read_lease(key).await? {
-                // It has exchanged its proxy during the read, whose result may be outdated.
-                _ if proxy().is_some_and(|present| Some(present) != proxy_before) => {
+                // The lease has got another proxy during the read, whose result may be outdated.
+                _ if present_proxy().is_some_and(|present| Some(present) != proxy_before) => {
                     self.allocator.request_resync(key.clone());
                 },
                 Some(lease) if is_kept_by_finalizers(&lease) => {

@@ -1,7 +1,10 @@
-//! Writes the records of sessions that no grant has written, and deletes those of sessions that have ended.
+//! Keeps the stored records of sticky sessions current. Such a record says which exit a session has.
 //!
-//! Only a grant that changes a session writes its record, so most grants cost nothing extra. The record has no time, so
-//! that releases need not write it; after a restart its ttl begins again.
+//! A record is normally written together with the lease that changes it. This controller writes all other changes, as
+//! when a holder asks for another exit, and deletes the records of sessions that have ended.
+//!
+//! A record holds no time, so that a release need not write it. After a restart, the ttl of each session begins
+//! again.
 
 use std::time::Duration;
 
@@ -15,15 +18,16 @@ const INTERVAL: Duration = Duration::from_mins(1);
 impl ControllerContext {
     pub(super) async fn sync_sessions(self) {
         loop {
-            let outdated = self.allocator.notifiers().sessions.notified();
+            let record_changed = self.allocator.notifiers().sessions.notified();
             let writes = self.allocator.take_session_writes();
             if writes.is_empty() {
                 tokio::select! {
-                    () = outdated => {},
+                    () = record_changed => {},
                     () = self.clock.sleep(INTERVAL) => {},
                 }
                 continue;
             }
+            // An earlier write of the same record, whose outcome is unknown, must not overtake these.
             while let Err(error) = self.wait_for_earlier_writes().await {
                 self.back_off("writing sessions", &error).await;
             }

@@ -56,6 +56,7 @@ impl ControllerContext {
         }
     }
 
+    /// Gives the allocator the limits that a `ProxySite` has in the store.
     async fn read_site(&self, key: &SiteKey) -> Result<(), ApiError> {
         self.wait_for_earlier_writes().await?;
         let name = site::name_of(&key.domain);
@@ -66,7 +67,7 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// After a conflict, the next round has the lease again.
+    /// Revokes a lease whose site is blocked. After a conflict, the next round has the lease again.
     async fn revoke_blocked(&self, key: &LeaseKey) -> Result<(), ApiError> {
         if let Some(lease) = self.read_lease(key).await?
             && status::phase(&lease) == LeasePhase::Bound
@@ -77,11 +78,12 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// Writes objects whose state has changed. They take turns in the order of their keys, beginning after `last`.
+    /// Writes the objects whose state has changed. They take turns in the order of their keys, beginning after
+    /// `last_written`.
     async fn write_sites(
         &self,
         shown: &mut HashMap<SiteKey, Option<SiteState>>,
-        last: &mut Option<SiteKey>,
+        last_written: &mut Option<SiteKey>,
     ) {
         let states: HashMap<_, _> = self.allocator.site_states().into_iter().collect();
         let forgotten = shown.keys().filter(|key| !states.contains_key(key));
@@ -92,10 +94,10 @@ impl ControllerContext {
                 outdated.push((key, Some(state)));
             }
         }
-        let has_had_turn = |key: &SiteKey| Some(key) <= last.as_ref();
+        let has_had_turn = |key: &SiteKey| Some(key) <= last_written.as_ref();
         outdated.sort_by_cached_key(|(key, _)| (has_had_turn(key), key.clone()));
         outdated.truncate(WRITES_PER_ROUND);
-        *last = outdated.last().map(|(key, _)| key.clone());
+        *last_written = outdated.last().map(|(key, _)| key.clone());
         let writes = outdated.into_iter().map(|(key, state)| {
             let context = self.clone();
             async move { (context.write_site(&key, state.as_ref()).await, key, state) }
@@ -106,11 +108,14 @@ impl ControllerContext {
             .await;
         let mut failure = None;
         for (result, key, state) in results {
-            match (result, state) {
-                (Ok(true), Some(state)) => drop(shown.insert(key, Some(state))),
-                (Ok(true), None) => drop(shown.remove(&key)),
-                (Ok(false), _) => {},
-                (Err(error), _) => failure = Some(error),
+            match result {
+                Ok(true) => match state {
+                    Some(state) => drop(shown.insert(key, Some(state))),
+                    None => drop(shown.remove(&key)),
+                },
+                // After a conflict, the next round has the site again.
+                Ok(false) => {},
+                Err(error) => failure = Some(error),
             }
         }
         if let Some(error) = failure {
@@ -118,7 +123,8 @@ impl ControllerContext {
         }
     }
 
-    /// Without a state, the site has no limit any more. Returns `false` if the object was changed meanwhile.
+    /// Creates, updates or deletes one `ProxySite`. `state` is `None` if the site has no limit any more. Returns
+    /// `false` if the object was changed meanwhile.
     async fn write_site(&self, key: &SiteKey, state: Option<&SiteState>) -> Result<bool, ApiError> {
         let sites = &self.collections.sites;
         let name = site::name_of(&key.domain);

@@ -29,6 +29,7 @@ impl ControllerContext {
         }
     }
 
+    /// Stores a waiting lease with the proxy that is reserved for it, if its holder still has the permissions.
     async fn bind_lease(&self, key: &LeaseKey) -> Result<(), ApiError> {
         loop {
             let lease = self.read_lease(key).await?.filter(|lease| {
@@ -39,12 +40,14 @@ impl ControllerContext {
                 self.allocator.dequeue(&key.uid);
                 return Ok(());
             };
-            // A suspended lease has left the queue, and has given its slot back.
+            // If the holder has lost a permission, the review has taken the lease out of the queue and has freed its
+            // slot.
             if self.access.review(&key.uid, MAX_AGE_FOR_REQUESTS).await != Access::Open {
                 return Ok(());
             }
-            // The slot may be in one of those pools, so the lease joins the queue again.
-            if self.access.remove_denied_fallback_pools(&mut lease).await {
+            let has_lost_pools = self.access.remove_denied_fallback_pools(&mut lease).await;
+            if has_lost_pools {
+                // The slot may be in a fallback pool that the holder has lost, so the lease joins the queue again.
                 let leases = &self.collections.leases;
                 let written = leases.replace(lease, TxnExtras::default()).await?;
                 let Written::Committed(lease) = written else {

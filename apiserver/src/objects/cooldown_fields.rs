@@ -19,7 +19,7 @@ use crate::allocator::ban_history::BanKind;
 use crate::allocator::cooldowns::{ALL_TARGETS, Cooldown, CooldownKey, ReportedBan};
 use crate::allocator::proxy_info::{UNKNOWN_EXIT, exit_id};
 
-/// Namespace and name. A missing one is empty, but stored objects have both.
+/// The namespace and name of a cooldown. A missing one is empty, but stored objects have both.
 pub fn key(cooldown: &ProxyCooldown) -> CooldownKey {
     let part = |text: &Option<String>| Arc::from(text.as_deref().unwrap_or_default());
     CooldownKey {
@@ -48,7 +48,7 @@ pub(crate) fn validate_until(until: &Time, now: Timestamp) -> Option<FieldError>
     (until.0 <= now).then(|| FieldError::invalid("spec.until", until, detail))
 }
 
-/// A cooldown ends when it is deleted, even if finalizers keep its object.
+/// Whether the object has not been deleted. A cooldown ends with its deletion, even if finalizers keep the object.
 pub(crate) fn is_in_force(cooldown: &ProxyCooldown) -> bool {
     cooldown.metadata.deletion_timestamp.is_none()
 }
@@ -70,7 +70,7 @@ pub(crate) fn exit(spec: &ProxyCooldownSpec) -> Arc<str> {
     exit_id(spec.exit().as_deref(), proxy_uid)
 }
 
-/// Converts an object for the allocator.
+/// Converts a `ProxyCooldown` into the allocator's form, whose times are monotonic.
 pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
     let monotonic = |time: &Time| {
         let left = Duration::try_from(time.0.duration_since(clock.now()));
@@ -112,7 +112,7 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
     }
 }
 
-/// Converts a cooldown of the allocator.
+/// Converts a cooldown of the allocator into a `ProxyCooldown`.
 pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
     let proxy_uid = cooldown.exit.strip_prefix(UNKNOWN_EXIT);
     let target = Some(&*cooldown.target).filter(|target| *target != ALL_TARGETS);
@@ -157,7 +157,7 @@ pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
     object
 }
 
-/// Converts a monotonic time, rounded up to whole seconds.
+/// Converts a monotonic time into one of the wall clock, rounded up to whole seconds.
 pub fn wall_time(at: Duration, clock: &dyn Clock) -> Time {
     let left = at.saturating_sub(clock.elapsed()) + Duration::from_millis(999);
     let time = clock.now().checked_add(left).unwrap_or(Timestamp::MAX);

@@ -51,7 +51,7 @@ impl ReadStrategy<LeaseDemand> for LeaseDemands {
 }
 
 impl LeaseDemands {
-    /// `None` if there is no such pool.
+    /// Computes the `LeaseDemand` of a pool. Returns `None` if there is no such pool.
     fn compute(&self, ctx: &RequestCtx, key: &PoolKey) -> Option<LeaseDemand> {
         let pool = self.cluster.pool(key)?;
         let spec = LeaseDemandSpec {
@@ -76,6 +76,7 @@ impl LeaseDemands {
     }
 }
 
+/// Converts the allocator's numbers. The time and the fields about bans are left to the caller.
 fn status(demand: &PoolDemand, pool: &ProxyPool) -> LeaseDemandStatus {
     let number = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let unless_zero = |count: usize| (count > 0).then(|| number(count));

@@ -32,7 +32,8 @@ pub(super) fn validate_candidates(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
     errors.into()
 }
 
-/// The plugins and clients write a pool as `NAMESPACE/NAME`, so people also try that in a manifest.
+/// What is wrong with the name of a pool. The plugins and clients write a pool as `NAMESPACE/NAME`, so that form gets
+/// a message of its own.
 fn pool_name_errors(text: &str) -> Vec<String> {
     match text.split_once('/') {
         Some((namespace, name))

@@ -16,6 +16,7 @@ use super::proxyleases::LeaseStrategy;
 use crate::allocator::pool_info::PoolKey;
 use crate::objects::site_fields::reported_failure;
 
+/// What differs between `ProxyUsage` and `PoolUsage`.
 pub(super) trait UsageKind: Object + Default {
     /// Whether today's object shows what the crawlers are doing. The owner of a pool may not read what the crawlers of other
     /// namespaces have reported about their failures.
@@ -72,7 +73,8 @@ impl<K: UsageKind> ReadStrategy<K> for UsageStrategy {
         Ok(objects(self.sums::<K>(ctx, None)))
     }
 
-    /// A crawl that has got nothing yet needs an object too. That is no day with usage, so a plain list does not have it.
+    /// The objects of one day. Today's also show what the crawlers are doing, even in a namespace that has no usage
+    /// yet and is therefore missing from a plain list.
     async fn list_named(&self, ctx: &RequestCtx, name: &str) -> Result<Vec<K>, ApiError> {
         let mut days = self.sums::<K>(ctx, Some(name));
         let today = day_of(ctx.now);

@@ -82,7 +82,7 @@ impl State {
         let wanted_end = report.used_until + report.retry_after;
         let extends_cooldown = histories
             .iter()
-            .all(|key| wanted_end > self.ban_history.rest_end(key).max(now) + MIN_EXTENSION);
+            .all(|key| wanted_end > self.ban_history.cooldown_end(key).max(now) + MIN_EXTENSION);
         if self.has_reported_too_many(report) {
             return None;
         }
@@ -297,8 +297,12 @@ impl State {
     /// Adds a cooldown that was read at start.
     pub(crate) fn restore_cooldown(&mut self, cooldown: Cooldown) {
         if let Some((refusal, level)) = cooldown.cause {
-            self.ban_history
-                .restore_rest(history_of(&cooldown), refusal, level, cooldown.ends_at);
+            self.ban_history.restore_streak(
+                history_of(&cooldown),
+                refusal,
+                level,
+                cooldown.ends_at,
+            );
         }
         let is_foreign = |reporter: &Arc<str>| *reporter != cooldown.key.namespace;
         if cooldown.shared && cooldown.reporter.as_ref().is_some_and(is_foreign) {

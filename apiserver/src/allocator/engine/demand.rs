@@ -497,7 +497,7 @@ pub(crate) fn banned_proxies(state: &mut impl LockedState, pool: &PoolKey) -> us
     for chunk in members.chunks(PROXIES_PER_LOCK) {
         let proxies = chunk.iter().filter_map(|id| state.proxies.get(*id));
         for proxy in proxies.filter(|proxy| proxy.is_accepting()) {
-            by_site.add_each(&proxy.rested_targets());
+            by_site.add_each(&proxy.targets_in_shared_cooldown());
         }
         state.pause();
     }

@@ -253,7 +253,7 @@ impl State {
         {
             self.work.resync_proxies.insert(id);
         }
-        self.mark_endpoint_outdated(id, false);
+        self.mark_endpoint_outdated(id);
     }
 
     /// Whether a lease has another proxy by now.

@@ -31,7 +31,7 @@ impl State {
             }
             self.proxies
                 .finish_release(id, lease.target.as_ref(), &lease.key.namespace);
-            self.mark_endpoint_outdated(id, false);
+            self.mark_endpoint_outdated(id);
         }
     }
 

@@ -113,7 +113,7 @@ impl State {
             let history = report.shared_history();
             self.ban_history.add_owner_ban(&history, random)
         } else {
-            self.ban_history.first_ban_rest(random)
+            self.ban_history.first_ban_cooldown(random)
         };
         let id = self.proxies.id(uid);
         let visits = id.and_then(|id| self.visits(id, &report.lease_namespace));

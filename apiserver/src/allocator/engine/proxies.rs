@@ -43,7 +43,7 @@ impl State {
         let is_unchanged = proxy.update_version(&info);
         if is_unchanged {
             if !accepting {
-                self.mark_endpoint_outdated(id, true);
+                self.mark_endpoint_urgent(id);
             }
             return;
         }
@@ -70,7 +70,7 @@ impl State {
             self.set_disposition(id, disposition);
         }
         let is_urgent = !accepting || !was_accepting;
-        self.mark_endpoint_outdated(id, is_urgent);
+        self.schedule_endpoint_write(id, is_urgent);
     }
 
     /// Revokes the leases of a proxy whose object was deleted.
@@ -80,7 +80,7 @@ impl State {
         };
         self.proxies.set_info(id, None);
         self.set_disposition(id, LeaseDisposition::Revoke { reason });
-        self.mark_endpoint_outdated(id, true);
+        self.mark_endpoint_urgent(id);
     }
 
     fn set_disposition(&mut self, id: ProxyId, disposition: LeaseDisposition) {
@@ -92,8 +92,18 @@ impl State {
         }
     }
 
+    /// Schedules a write of the `ProxyEndpoint` that may wait for other changes.
+    pub(super) fn mark_endpoint_outdated(&mut self, id: ProxyId) {
+        self.schedule_endpoint_write(id, false);
+    }
+
+    /// Schedules a write of the `ProxyEndpoint` that must happen at once.
+    pub(super) fn mark_endpoint_urgent(&mut self, id: ProxyId) {
+        self.schedule_endpoint_write(id, true);
+    }
+
     /// Schedules a write of the `ProxyEndpoint`. It is always urgent during a drain, because the operator waits for it.
-    pub(crate) fn mark_endpoint_outdated(&mut self, id: ProxyId, urgent: bool) {
+    pub(crate) fn schedule_endpoint_write(&mut self, id: ProxyId, urgent: bool) {
         if let Some(proxy) = self.proxies.get(id) {
             let urgent = urgent || !proxy.is_accepting();
             let endpoints = &mut self.work.endpoints;
@@ -112,7 +122,7 @@ impl State {
         };
         if is_new_success(proxy.last_success(), at) {
             proxy.set_last_success(at);
-            self.mark_endpoint_outdated(id, false);
+            self.mark_endpoint_outdated(id);
         }
     }
 

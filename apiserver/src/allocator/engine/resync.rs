@@ -135,7 +135,7 @@ impl State {
                 None => self.observe_missing_lease(key),
             }
         }
-        self.mark_endpoint_outdated(id, true);
+        self.mark_endpoint_urgent(id);
     }
 
     /// Leaves a lease its slot, because the store has it on this proxy.

@@ -276,7 +276,7 @@ impl Allocator {
     pub fn retry_endpoint(&self, proxy_uid: &str, urgent: bool) {
         self.0.update(|state| {
             if let Some(id) = state.proxies().id(proxy_uid) {
-                state.mark_endpoint_outdated(id, urgent);
+                state.schedule_endpoint_write(id, urgent);
             }
         });
     }

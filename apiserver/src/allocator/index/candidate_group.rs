@@ -56,7 +56,7 @@ pub(super) struct CandidateGroup {
     pub(super) cooldowns: Counts,
     /// Number of members that are in cooldown for everybody, by target. Those whose cooldown applies to all targets
     /// count only for [`ALL_TARGETS`].
-    pub(super) resting: Counts,
+    pub(super) members_in_cooldown: Counts,
     /// Sessions that remember the exits of all members, by target.
     pub(super) sessions: Counts,
     /// Members with a free slot that can serve certain leases.
@@ -87,7 +87,7 @@ impl CandidateGroup {
             releases: ReleaseRates::default(),
             free: RankedProxies::default(),
             cooldowns: Counts::default(),
-            resting: Counts::default(),
+            members_in_cooldown: Counts::default(),
             sessions: Counts::default(),
             free_by_class: HashMap::new(),
             last_used: 0,
@@ -100,7 +100,8 @@ impl CandidateGroup {
         self.slots
             .count_namespaces(|counts| counts.add_all(proxy.usage.namespaces()));
         self.cooldowns.add_all(&proxy.cooldowns);
-        self.resting.add_each(&proxy.rested_targets());
+        self.members_in_cooldown
+            .add_each(&proxy.targets_in_shared_cooldown());
         self.sessions.add_all(&proxy.sessions);
         self.restricted += usize::from(restricts_targets(proxy));
         self.rotating += usize::from(rotates(proxy));
@@ -113,7 +114,8 @@ impl CandidateGroup {
             .count_namespaces(|counts| counts.subtract_all(proxy.usage.namespaces()));
         self.slots.remove(id);
         self.cooldowns.subtract_all(&proxy.cooldowns);
-        self.resting.subtract_each(&proxy.rested_targets());
+        self.members_in_cooldown
+            .subtract_each(&proxy.targets_in_shared_cooldown());
         self.sessions.subtract_all(&proxy.sessions);
         let restricted = usize::from(restricts_targets(proxy));
         self.restricted = self.restricted.saturating_sub(restricted);

@@ -199,7 +199,7 @@ impl ProxyIndex {
         }
         proxy.cooldowns = self.limits.count_cooldowns(proxy, |_| true);
         let (namespace, _) = proxy.namespace_and_name();
-        proxy.resting = self
+        proxy.shared_cooldowns = self
             .limits
             .count_cooldowns(proxy, |cooldown| cooldown.is_shared_in(namespace));
         proxy.sessions = self.sessions_of_exit(&proxy.exit);
@@ -334,7 +334,7 @@ impl ProxyIndex {
             assert!(group.slots.is_empty());
             let counts = [
                 &group.targets,
-                &group.resting,
+                &group.members_in_cooldown,
                 &group.cooldowns,
                 &group.sessions,
             ];

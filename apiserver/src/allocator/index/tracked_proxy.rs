@@ -51,7 +51,7 @@ pub(crate) struct TrackedProxy {
     /// Number of cooldowns of the exit, by target.
     pub(super) cooldowns: Counts,
     /// Number of cooldowns that apply to all namespaces, by target.
-    pub(super) resting: Counts,
+    pub(super) shared_cooldowns: Counts,
     /// Number of sessions that remember the exit, by target.
     pub(super) sessions: Counts,
     /// Sequence numbers of the last releases, by target.
@@ -69,7 +69,7 @@ impl TrackedProxy {
             alias: None,
             visits: Visits::default(),
             cooldowns: Counts::default(),
-            resting: Counts::default(),
+            shared_cooldowns: Counts::default(),
             sessions: Counts::default(),
             uid,
             info: None,
@@ -184,9 +184,9 @@ impl TrackedProxy {
 
     /// The targets for which it is in cooldown for all namespaces. If a cooldown applies to all targets, the result
     /// is only [`ALL_TARGETS`].
-    pub(crate) fn rested_targets(&self) -> Counts {
-        if self.resting.get(Some(ALL_TARGETS)) == 0 {
-            return self.resting.clone();
+    pub(crate) fn targets_in_shared_cooldown(&self) -> Counts {
+        if self.shared_cooldowns.get(Some(ALL_TARGETS)) == 0 {
+            return self.shared_cooldowns.clone();
         }
         let mut all = Counts::default();
         all.add(&ALL_TARGETS.into(), 1);

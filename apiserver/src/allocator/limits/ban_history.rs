@@ -161,7 +161,7 @@ impl BanHistory {
     }
 
     /// The length of the cooldown after the first ban of an exit.
-    pub(crate) fn first_ban_rest(&self, random: f64) -> Duration {
+    pub(crate) fn first_ban_cooldown(&self, random: f64) -> Duration {
         BanKind::Banned.cooldown(self.times, 1, random)
     }
 
@@ -185,7 +185,7 @@ impl BanHistory {
     }
 
     /// When the last cooldown ends; zero if there was none.
-    pub(crate) fn rest_end(&self, key: &HistoryKey) -> Duration {
+    pub(crate) fn cooldown_end(&self, key: &HistoryKey) -> Duration {
         self.get(key).cooldown_end()
     }
 
@@ -195,11 +195,11 @@ impl BanHistory {
 
     fn set(&mut self, key: HistoryKey, kind: BanKind, level: u32, cooldown_end: Duration) {
         self.changed.insert(key.clone());
-        self.restore_rest(key, kind, level, cooldown_end);
+        self.restore_streak(key, kind, level, cooldown_end);
     }
 
     /// Sets the level and the end of the cooldown, as a `ProxyCooldown` object has them.
-    pub(crate) fn restore_rest(
+    pub(crate) fn restore_streak(
         &mut self,
         key: HistoryKey,
         kind: BanKind,

@@ -30,14 +30,14 @@ pub(crate) struct Pacing {
 
 /// Numbers of the candidates that are in cooldown for a target, and of those that are not.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct RestingExits {
-    pub(crate) resting: usize,
+pub(crate) struct CooldownCounts {
+    pub(crate) in_cooldown: usize,
     pub(crate) others: usize,
 }
 
-impl RestingExits {
-    fn are_most(self) -> bool {
-        self.resting > self.others
+impl CooldownCounts {
+    fn are_most_in_cooldown(self) -> bool {
+        self.in_cooldown > self.others
     }
 }
 
@@ -46,14 +46,14 @@ impl Pacing {
     pub(crate) fn next_grant(
         &self,
         key: &PacingKey,
-        exits: impl FnOnce() -> RestingExits,
+        exits: impl FnOnce() -> CooldownCounts,
     ) -> Option<Duration> {
         let next = *self.next_grant.get(key)?;
         Some(next.min(self.end(key, exits())?))
     }
 
     /// Records that a lease has got a proxy. If its target is paced, the next lease has to wait.
-    pub(crate) fn count_grant(&mut self, key: PacingKey, exits: RestingExits, now: Duration) {
+    pub(crate) fn count_grant(&mut self, key: PacingKey, exits: CooldownCounts, now: Duration) {
         if self.end(&key, exits).is_some_and(|end| end > now) {
             self.next_grant.retain(|_, next| *next > now);
             self.next_grant.insert(key, now + pace(exits.others));
@@ -66,8 +66,9 @@ impl Pacing {
 
     /// Makes the pool half-open if most `exits` are in cooldown. `at` is the time at which one of these cooldowns
     /// ends.
-    pub(crate) fn start_half_open(&mut self, key: PacingKey, exits: RestingExits, at: Duration) {
-        if exits.are_most() && self.half_open_until.insert(key, at + INTERVAL).is_none() {
+    pub(crate) fn start_half_open(&mut self, key: PacingKey, exits: CooldownCounts, at: Duration) {
+        if exits.are_most_in_cooldown() && self.half_open_until.insert(key, at + INTERVAL).is_none()
+        {
             self.half_open_until.retain(|_, until| *until > at);
         }
     }
@@ -78,8 +79,8 @@ impl Pacing {
     }
 
     /// When the pacing ends. That is [`Duration::MAX`] while most exits are in cooldown.
-    fn end(&self, key: &PacingKey, exits: RestingExits) -> Option<Duration> {
-        if exits.are_most() {
+    fn end(&self, key: &PacingKey, exits: CooldownCounts) -> Option<Duration> {
+        if exits.are_most_in_cooldown() {
             return Some(Duration::MAX);
         }
         self.half_open_until.get(key).copied()

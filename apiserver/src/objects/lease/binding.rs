@@ -1,4 +1,5 @@
-//! A proxy that a lease has or had. Reports are about one of them.
+//! A *binding* is one assignment of a proxy to a lease. A lease can have several, one after the other, and each
+//! report is about one of them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,8 @@ pub struct Binding {
     pub pool: Option<Arc<str>>,
     /// Whether the lease has a fallback pool after that one.
     pub can_fall_back: bool,
-    /// Fencing token. With the uid of the proxy, it identifies the binding.
+    /// The serial number of this binding among those of the proxy (its *fencing token*). With the uid of the proxy,
+    /// it identifies the binding.
     pub token: i64,
     /// The exit that the proxy had, as the allocator identifies it.
     pub exit: Arc<str>,

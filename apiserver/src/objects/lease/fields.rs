@@ -56,6 +56,7 @@ pub fn max_wait(spec: &ProxyLeaseSpec) -> Duration {
     Duration::from_secs(u64::try_from(spec.wait_seconds).unwrap_or(0))
 }
 
+/// Whether the holder follows the rate that the server tells it.
 pub fn keeps_pace(spec: &ProxyLeaseSpec) -> bool {
     spec.keeps_pace == Some(true)
 }
@@ -85,6 +86,7 @@ fn session(
     })
 }
 
+/// The *crawl* of a lease: the set of leases that one process rotates through a pool for one site.
 pub(crate) fn crawl(namespace: &str, spec: &ProxyLeaseSpec) -> Option<Arc<CrawlKey>> {
     let crawl = spec.crawl.as_ref()?;
     let needed = crawl.needed_leases.and_then(|it| it.try_into().ok());
@@ -161,21 +163,21 @@ pub fn changed_fields(
     let has_same_policy =
         session_policy.unwrap_or_default() == old.session_policy.unwrap_or_default();
     [
-        changed("spec.poolRef", has_same_pool, &old.pool_ref, pool_ref),
+        changed_unless("spec.poolRef", has_same_pool, &old.pool_ref, pool_ref),
         compare("spec.selector", &old.selector, selector),
-        changed("spec.target", has_same_target, &old.target, target),
+        changed_unless("spec.target", has_same_target, &old.target, target),
         compare("spec.ttlSeconds", &old.ttl_seconds, ttl_seconds),
         compare("spec.schemes", &old.schemes, schemes),
         compare("spec.waitSeconds", &old.wait_seconds, wait_seconds),
         compare("spec.requestID", &old.request_id, request_id),
         compare("spec.session", &old.session, session),
-        changed(
+        changed_unless(
             "spec.sessionTTLSeconds",
             has_same_session_ttl,
             &old.session_ttl_seconds,
             session_ttl_seconds,
         ),
-        changed(
+        changed_unless(
             "spec.sessionPolicy",
             has_same_policy,
             &old.session_policy,
@@ -195,10 +197,11 @@ pub fn changed_fields(
 }
 
 fn compare<T: Serialize + PartialEq>(path: &'static str, old: &T, new: &T) -> Option<ChangedField> {
-    changed(path, old == new, old, new)
+    changed_unless(path, old == new, old, new)
 }
 
-fn changed<T: Serialize>(
+/// Describes the change of a field, unless its two values count as equal.
+fn changed_unless<T: Serialize>(
     path: &'static str,
     is_equal: bool,
     old: &T,

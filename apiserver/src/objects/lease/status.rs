@@ -1,4 +1,7 @@
 //! Reads and writes the status of a lease.
+//!
+//! A lease's *token* is the serial number under which it got its proxy, so a lease that has one has had a proxy
+//! before. The *disposition* of a proxy says whether its leases stay, are warned, or must end.
 
 use std::time::Duration;
 
@@ -152,7 +155,8 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
         && let Some(session) = &mut constraints.session
     {
         // A lease that waits after `Replace` wants another exit than that of its session.
-        session.waits &= status.is_none_or(|status| status.last_token.is_none());
+        let had_proxy = status.is_some_and(|status| status.last_token.is_some());
+        session.waits = session.waits && !had_proxy;
     }
     let session = constraints
         .as_ref()
@@ -355,6 +359,7 @@ pub fn endpoint(proxy: &ProxyInfo) -> Option<LeasedEndpoint> {
     })
 }
 
+/// Sets the status of a lease that has ended for this reason.
 pub fn set_ended(lease: &mut ProxyLease, reason: EndReason<'_>, now: Timestamp) {
     let lost_access;
     let (phase, text) = match reason {

@@ -1,4 +1,5 @@
-//! Create: an exit rests for the proxies and the leases of the namespace, until the time that the user wants.
+//! Creates a cooldown that a user asks for. Until the time in its spec, the exit is not leased for the target. That
+//! applies to the proxies of the cooldown's namespace, and also to the leases of that namespace.
 
 use std::net::IpAddr;
 
@@ -22,8 +23,9 @@ const MAX_COOLDOWNS_OF_EXIT: usize = 100;
 
 #[async_trait]
 impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
-    /// An object without a name gets one from its exit IP and target. It cannot come from git, so it also gets these two in
-    /// their canonical form, and covers the whole /64 if a pool counts that as one exit.
+    /// Completes a new cooldown. One without a name gets a name from its exit IP and target. No GitOps tool can
+    /// manage such an object, so these two are also rewritten in their canonical form, and it covers the whole /64 if
+    /// a pool counts that as one exit.
     fn prepare(&self, ctx: &RequestCtx, cooldown: &mut ProxyCooldown) -> Result<(), ApiError> {
         cooldown.status = Some(ProxyCooldownStatus::default());
         cooldown_fields::prepare(cooldown);
@@ -37,7 +39,9 @@ impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
             }
             let exit = cooldown_fields::exit(&cooldown.spec);
             let target = cooldown.spec.target.as_deref().unwrap_or(ALL_TARGETS);
-            let key = CooldownKey::for_exit(&ctx.namespace.as_str().into(), &exit, target, false);
+            let is_shared = false;
+            let key =
+                CooldownKey::for_exit(&ctx.namespace.as_str().into(), &exit, target, is_shared);
             *name = Some(key.name.to_string());
         }
         Ok(())
@@ -126,7 +130,8 @@ impl CooldownStrategy {
         address.is_some_and(|address| self.allocator.counts_prefix_of(&address, namespace))
     }
 
-    /// All cooldowns are in memory, and those of an exit are looked at whenever one of its proxies is leased.
+    /// Fails if the namespace has too many cooldowns, in all or for this exit. The limits exist because all cooldowns
+    /// are in memory, and those of an exit are looked at whenever one of its proxies is leased.
     fn check_limits(&self, cooldown: &Cooldown) -> Result<(), ApiError> {
         let CooldownKey { namespace, name } = &cooldown.key;
         let number = self.cooldowns.counts(namespace).all;
@@ -146,7 +151,12 @@ impl CooldownStrategy {
             .requested_cooldowns(&cooldown.exit, namespace);
         // The remedy is a cooldown for all targets, so there is room for one of those beyond the limit.
         let is_for_all = &*cooldown.target == ALL_TARGETS;
-        if of_exit < MAX_COOLDOWNS_OF_EXIT + usize::from(is_for_all) {
+        let limit = if is_for_all {
+            MAX_COOLDOWNS_OF_EXIT + 1
+        } else {
+            MAX_COOLDOWNS_OF_EXIT
+        };
+        if of_exit < limit {
             return Ok(());
         }
         let why = format!(

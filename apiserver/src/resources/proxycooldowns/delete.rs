@@ -1,4 +1,5 @@
-//! Delete: the exit can be leased again, and the bans before are forgotten.
+//! Deletes a cooldown. Its exit can be leased again at once, and its earlier bans no longer lengthen the next
+//! cooldown.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::{CommitHook, DeleteStrategy, RequestCtx, TxnExtras};
@@ -24,6 +25,8 @@ impl DeleteStrategy<ProxyCooldown> for CooldownStrategy {
     }
 }
 
+/// Tells the allocator of a deletion once it is committed. If it is dropped before that, a controller reads the
+/// object again.
 struct PendingDelete {
     allocator: Allocator,
     key: Option<CooldownKey>,

@@ -1,4 +1,4 @@
-//! The resource `proxycooldowns`: exits that rest for a target. Reports of lease holders create them, and users do.
+//! The resource `proxycooldowns`: exits that must not be leased for a target. Reports and users create them.
 //!
 //! The allocator has all cooldowns in memory. It learns of a new one before the object is written, so that no lease gets
 //! the exit meanwhile.
@@ -40,8 +40,11 @@ pub fn resource(
 fn merge(stored: &ProxyCooldown, new: &ProxyCooldown) -> ProxyCooldown {
     let owner_ban = |cooldown: &ProxyCooldown| cooldown.status.as_ref()?.owner_ban.clone();
     let tenant_ban = |cooldown: &ProxyCooldown| cooldown.status.as_ref()?.tenant_ban.clone();
-    let is_later = stored.spec.until.0 > new.spec.until.0;
-    let mut merged = if is_later { stored } else { new }.clone();
+    let mut merged = if stored.spec.until.0 > new.spec.until.0 {
+        stored.clone()
+    } else {
+        new.clone()
+    };
     merged.metadata = stored.metadata.clone();
     let status = merged.status.get_or_insert_default();
     status.owner_ban = owner_ban(new).or_else(|| owner_ban(stored));

@@ -51,25 +51,17 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
             until,
         } = &new.spec;
         // Another spelling of the same exit or site is no change.
-        let fixed = [
-            (
-                "spec.exitIP",
-                exit_ip,
-                new.spec.canonical_exit_ip() == old.spec.canonical_exit_ip(),
-            ),
-            ("spec.proxyUID", proxy_uid, *proxy_uid == old.spec.proxy_uid),
-            (
-                "spec.target",
-                target,
-                new.spec.domain() == old.spec.domain(),
-            ),
-        ];
         let detail = "field is immutable: create a cooldown with another name";
-        let mut errors: Vec<_> = fixed
-            .into_iter()
-            .filter(|(_, _, is_same)| !is_same)
-            .map(|(field, new, _)| FieldError::invalid(field, new, detail))
-            .collect();
+        let mut errors = Vec::new();
+        if new.spec.canonical_exit_ip() != old.spec.canonical_exit_ip() {
+            errors.push(FieldError::invalid("spec.exitIP", exit_ip, detail));
+        }
+        if *proxy_uid != old.spec.proxy_uid {
+            errors.push(FieldError::invalid("spec.proxyUID", proxy_uid, detail));
+        }
+        if new.spec.domain() != old.spec.domain() {
+            errors.push(FieldError::invalid("spec.target", target, detail));
+        }
         if *prefix_length != old.spec.prefix_length {
             errors.push(FieldError::invalid(
                 "spec.prefixLength",
@@ -89,15 +81,15 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
         new: &ProxyCooldown,
         old: &ProxyCooldown,
     ) -> Result<TxnExtras, ApiError> {
-        let is_moved = new.spec.until != old.spec.until && cooldown_fields::is_in_force(old);
+        let has_new_end = new.spec.until != old.spec.until && cooldown_fields::is_in_force(old);
         let cooldown = cooldown_fields::cooldown(new, &*ctx.clock);
-        if is_moved && self.allocator.cooldown(&cooldown.key).is_none() {
-            // It had ended, and begins again.
+        if has_new_end && self.allocator.cooldown(&cooldown.key).is_none() {
+            // The cooldown had ended, and begins again.
             self.check_limit_of_exit(&cooldown)?;
         }
         Ok(if ctx.dry_run {
             TxnExtras::default()
-        } else if is_moved {
+        } else if has_new_end {
             TxnExtras::with_hook(self.allocator.move_cooldown_end(cooldown))
         } else {
             TxnExtras::with_hook(DeleteIfEnded(self.allocator.clone(), cooldown.key))
@@ -105,7 +97,8 @@ impl UpdateStrategy<ProxyCooldown> for CooldownStrategy {
     }
 }
 
-/// An update can remove the reason for which an ended cooldown [is kept](cooldown_fields::is_kept_after_end).
+/// Lets the controller check after an update whether the object must be deleted. The update may have removed the
+/// reason for which an ended cooldown [is kept](cooldown_fields::is_kept_after_end).
 struct DeleteIfEnded(Allocator, CooldownKey);
 
 impl CommitHook for DeleteIfEnded {

@@ -1,5 +1,7 @@
 //! What happens to the exit and to the session when a report takes the proxy from a lease. [`decide`] has the whole rule.
 //!
+//! A *crawl* is a set of leases that rotate through the exits of a pool for one site.
+//!
 //! Cooldowns and pauses are not decided here, because a refusal causes them whether or not the lease leaves.
 
 use crawl_api::lease::ProxyLease;
@@ -35,7 +37,7 @@ pub(super) enum ProxyKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseKind {
     /// The lease belongs to no crawl. It may have a session.
-    Plain,
+    WithoutCrawl,
     /// The lease belongs to a crawl whose host has recently served a page.
     WorkingCrawl,
     /// The lease belongs to a crawl that is still searching for an exit that its host accepts.
@@ -101,18 +103,18 @@ pub(super) fn decide(
     }
 }
 
-/// The first arm that matches decides.
+/// Says what happens to the exit. The first arm that matches decides.
 fn exit_fate(
     departure: Departure,
     report: &ParsedReport,
     proxy: ProxyKind,
     lease: LeaseKind,
 ) -> ExitFate {
-    let is_crawl = lease != LeaseKind::Plain;
+    let is_crawl = lease != LeaseKind::WithoutCrawl;
     match report.event {
         Event::Failure => ExitFate::ComesLast(BadResult::Failed),
         _ if proxy != ProxyKind::Fixed => ExitFate::Unchanged,
-        // The exit already pauses or rests.
+        // The exit already pauses or is in cooldown.
         _ if departure == Departure::Moved => ExitFate::Unchanged,
         // A crawl that has fallen back gets its least used exit anyway.
         _ if is_crawl && report.has_fallen_back() => ExitFate::Unchanged,
@@ -133,7 +135,8 @@ fn exit_fate(
     }
 }
 
-/// After a rate limit, a session returns to its exit when that has rested. At a gateway, no exit rests.
+/// Says what happens to the session. After a rate limit, it returns to its exit when the cooldown is over. A gateway
+/// gets no cooldowns, so there it needs another exit.
 fn session_fate(report: &ParsedReport, proxy: ProxyKind) -> SessionFate {
     match proxy {
         ProxyKind::Fixed if report.is_rate_limit() => SessionFate::KeepsExit,

@@ -1,4 +1,8 @@
-//! Passes the requests that holders report to everything that counts them.
+//! Passes the requests that holders report to everything that counts them: the daily usage, the activity of each
+//! site, the metrics, the log of bindings, and the traffic of each proxy.
+//!
+//! A *binding* is one assignment of a proxy to a lease. A holder reports either the requests since its last report,
+//! or, if it names itself as a *sender*, its running totals for the binding.
 
 use std::sync::Arc;
 
@@ -30,6 +34,7 @@ impl LeaseStrategy {
         Some(growth)
     }
 
+    /// Counts requests everywhere but in the daily usage, which the caller has updated.
     fn count_beside_usage(&self, binding: &Binding, counts: RequestCounts) {
         let requests = totals_of_traffic(counts);
         self.note_counts(binding, counts);

@@ -1,6 +1,6 @@
 //! Create: the lease gets a proxy from the [`allocator`](crate::allocator), waits for one, or is denied.
 //!
-//! aggregated-api then stores the lease and the grants record of the proxy in one transaction.
+//! aggregated-api then stores the lease and the proxy's record of grants in one transaction.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -43,6 +43,7 @@ const MAX_HOSTS_LENGTH: usize = 120;
 fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let metadata = &lease.metadata;
     let spec = &lease.spec;
+    // A generated name or a random ID differs in each attempt, so it identifies nothing.
     let is_generated = metadata.generate_name.as_deref().unwrap_or_default() != "";
     let is_random = has_random_id(metadata);
     let name = metadata
@@ -107,7 +108,8 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
         errors
     }
 
-    /// Policies see a lease that has no proxy yet, with its holder and the domain of its target.
+    /// Completes the lease as admission policies see it: without a proxy yet, but with its holder and the domain of
+    /// its target.
     fn complete_for_admission(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
         let holder = set_holder(&ctx.user, lease);
         status::set_pending(lease, holder, ctx.now);
@@ -154,6 +156,7 @@ fn validate_session(spec: &ProxyLeaseSpec) -> Vec<FieldError> {
 }
 
 impl LeaseStrategy {
+    /// Asks the allocator for a slot, and plans the write of the lease as bound or waiting.
     async fn grant(
         &self,
         ctx: &RequestCtx,
@@ -198,7 +201,7 @@ impl LeaseStrategy {
                 },
             };
             self.warn_of_ceiling(ctx, &lease);
-            // It comes first, so that the holder is known before a waiting lease gets a slot.
+            // This hook runs first, so that the holder's identity is known before a waiting lease gets a slot.
             let identity = self.context.access.add(&lease, &ctx.user);
             return Ok(CreatePlan::Write {
                 object: lease,
@@ -262,7 +265,8 @@ impl LeaseStrategy {
         })
     }
 
-    /// Dry runs do not count, because doctor, the dashboard and waiting crawlers use them only to ask for the reason.
+    /// Counts a denial in the metrics. Dry runs do not count, because `kubectl px doctor`, the dashboard and waiting
+    /// crawlers use them only to ask for the reason.
     fn count_denial(&self, ctx: &RequestCtx, reason: &str) {
         if !ctx.dry_run {
             self.metrics.count_denial(reason);
@@ -306,8 +310,9 @@ impl LeaseStrategy {
         Ok(CreatePlan::write(lease))
     }
 
-    /// The server sees the target of a lease, and none of its requests. So it cannot keep a lease without a target, or for a
-    /// whole domain, from the hosts that the proxy must avoid.
+    /// Warns if the lease may reach hosts that its proxy must avoid, or that have put its exit in cooldown. The
+    /// server sees only the target of a lease and none of its requests, so it cannot prevent that for a lease without
+    /// a target, or for a whole domain.
     fn warn_of_wide_target(
         &self,
         ctx: &RequestCtx,

@@ -1,5 +1,7 @@
-//! The URL of a leased proxy with user name and password: in the response to a create, and later by
-//! `proxyleases/credentials`. It is never stored.
+//! Gives the holder the URL of its proxy with user name and password: in the response to a create, and later through
+//! `proxyleases/credentials`. That URL is never stored.
+//!
+//! A login may depend on the lease's *token*, the serial number under which it got the proxy.
 
 use std::sync::Arc;
 
@@ -62,7 +64,7 @@ pub(super) fn create_response(lease: &ProxyLease, proxy: &ProxyInfo) -> Option<B
     Some(response)
 }
 
-/// The login for the present binding of a lease, or why there is none. Returns `None` if the proxy needs no login.
+/// The login for the present proxy of a lease, or why there is none. Returns `None` if the proxy needs no login.
 fn credentials_of(
     lease: &ProxyLease,
     proxy: &ProxyInfo,
@@ -76,8 +78,9 @@ fn credentials_of(
     Some(auth.credentials_of(&proxy.uid, token, &session_seed(lease)))
 }
 
-/// At a gateway, leases with the same seed have the same exit: all of a session, until a ban. A lease without a session
-/// keeps its exit until it gets another proxy, and with it another token.
+/// The text from which the user name at a gateway is derived. Leases with the same seed have the same exit. All
+/// leases of a session share one until a ban. A lease without a session keeps its seed until it gets another proxy,
+/// and with it another token.
 fn session_seed(lease: &ProxyLease) -> String {
     let status = lease.status.as_ref();
     let number = status.and_then(|status| status.vendor_session);
@@ -91,7 +94,8 @@ fn session_seed(lease: &ProxyLease) -> String {
 }
 
 impl LeaseStrategy {
-    /// The response to a repeated create, as [`create_response`].
+    /// The response to a repeated create: the lease with the credentials of its proxy. It is `None` if there are none
+    /// to add.
     pub(super) fn repeated_response(
         &self,
         lease: &ProxyLease,
@@ -129,7 +133,7 @@ impl LeaseStrategy {
         })
     }
 
-    /// `None` if the `Proxy` was deleted.
+    /// The proxy of a lease. It is `None` if the `Proxy` was deleted.
     fn proxy_of(&self, lease: &ProxyLease) -> Result<Option<ProxyInfo>, ApiError> {
         let leased = lease
             .status

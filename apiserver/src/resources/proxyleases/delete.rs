@@ -42,7 +42,7 @@ impl DeleteStrategy<ProxyLease> for LeaseStrategy {
         })
     }
 
-    /// Finalizers delay the deletion, but the lease has no proxy any more.
+    /// Marks a lease as released while finalizers delay its deletion, because it has no proxy any more.
     fn prepare_finalizing(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
         if !status::has_ended(lease) {
             status::set_ended(lease, EndReason::Released, ctx.now);

@@ -1,4 +1,12 @@
-//! What a report does to everything but its lease: it is counted, and may pause its exit, start a cooldown or close a pool.
+//! Applies a report to everything except its lease. The report is added to the statistics, and a refusal in it may
+//! have three effects:
+//!
+//! - The exit *pauses* for some seconds, if its holder follows the pace that the server tells it.
+//! - The exit gets a cooldown.
+//! - The pool is *closed* for the site, so that leases go to a fallback pool.
+//!
+//! Each report is about one *binding*: one assignment of a proxy to a lease. A report can be repeated, so
+//! [`Progress`] remembers which steps are done.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +29,20 @@ use crate::resources::proxycooldowns;
 /// What the server has concluded from a report. It is kept, so that a repeat of the report gets the same answer.
 #[derive(Default)]
 pub(super) struct Effect {
+    /// What follows from its refusal for the exit: a pause, a cooldown, or nothing.
     pub(super) verdict: Verdict,
     /// Whether the report is a refusal in a closed pool.
     pub(super) is_pool_closed: bool,
-    is_counted: bool,
+    /// Whether the server has acted on the report. The response shows this as `status.counted`.
+    is_accepted: bool,
     /// The refusal for which the exit gets a cooldown.
-    refusal: Option<Box<RefusalReport>>,
+    cooldown_cause: Option<Box<RefusalReport>>,
 }
 
 impl LeaseStrategy {
-    /// Counts and judges a report, and stores its cooldown. It skips the steps that `progress` shows as done. `binding` is
-    /// `None` if it is unknown.
-    pub(super) async fn take_in(
+    /// Adds a report to the statistics, stores the cooldown that it causes, and returns the status for the response.
+    /// It skips the steps that `progress` shows as done. `binding` is `None` if the server does not know it.
+    pub(super) async fn apply_report(
         &self,
         ctx: &RequestCtx,
         report: &mut ParsedReport,
@@ -54,42 +64,47 @@ impl LeaseStrategy {
             return Ok(status);
         }
         if let Some(sender) = &report.spec.sender {
-            report.counts = self.count_totals(binding, sender).or(report.counts);
+            let growth_of_totals = self.count_totals(binding, sender);
+            report.counts = growth_of_totals.or(report.counts);
             if sender.last {
                 self.usage.store_last_counts(&binding.lease).await;
             }
         }
         let site = Arc::clone(report.target.as_ref().unwrap_or(&binding.target));
         if progress.stage == Stage::New {
-            (progress.effect, status.pace) = self.count_event(ctx, report, binding, &site)?;
-            progress.stage = Stage::Counted;
+            let (effect, pace) = self.evaluate(ctx, report, binding, &site)?;
+            progress.effect = effect;
+            status.pace = pace;
+            progress.stage = Stage::Evaluated;
         } else {
-            report.judge(progress.effect.verdict);
+            report.turn_into_ban_if_proven(progress.effect.verdict);
             if report.spec.pace.is_some() {
                 status.pace = self.allocator.pace(&binding.lease.uid);
             }
         }
         let effect = &mut progress.effect;
-        if progress.stage == Stage::Counted {
-            effect.is_counted = match &effect.refusal {
+        if progress.stage == Stage::Evaluated {
+            effect.is_accepted = match &effect.cooldown_cause {
                 Some(refusal) => self.store_refusal(ctx, refusal).await?,
                 None => true,
             };
             if site == binding.target {
                 effect.is_pool_closed = self.observe_report(binding, report);
             }
-            progress.stage = Stage::Judged;
+            progress.stage = Stage::Applied;
         }
-        let rest_end = effect
-            .refusal
+        let cooldown_end = effect
+            .cooldown_cause
             .as_ref()
             .and_then(|it| self.allocator.rest_end(it));
-        status.rest_until = rest_end.map(|end| cooldown_fields::wall_time(end, &*ctx.clock));
-        status.counted = effect.is_counted;
+        status.rest_until = cooldown_end.map(|end| cooldown_fields::wall_time(end, &*ctx.clock));
+        status.counted = effect.is_accepted;
         Ok(status)
     }
 
-    fn count_event(
+    /// Adds a new report to the statistics, and decides whether it causes a cooldown. Also returns the holder's next
+    /// pace.
+    fn evaluate(
         &self,
         ctx: &RequestCtx,
         report: &mut ParsedReport,
@@ -100,7 +115,7 @@ impl LeaseStrategy {
         self.note_report(binding, report, site);
         let paced = self.count_pace(report, binding)?;
         let verdict = paced.as_ref().map(|it| it.verdict).unwrap_or_default();
-        report.judge(verdict);
+        report.turn_into_ban_if_proven(verdict);
         let spec = &report.spec;
         let namespace = &binding.lease.namespace;
         if report.is_request() {
@@ -111,20 +126,23 @@ impl LeaseStrategy {
                 .report_target_success(&self.counted_exit(binding), site, namespace);
         }
         let is_paused = paced.is_some() && verdict != Verdict::Cooldown;
-        let cooldown = match report.event {
+        let cooldown_kind = match report.event {
+            // A gateway gets no cooldown. Only the session changes its exit there.
             Event::Ban { .. } if self.is_gateway(binding) => {
                 self.replace_session_exit(binding);
                 None
             },
-            // The growing cooldowns of trials would delay the return to the pool.
-            Event::Ban { is_plain } => {
-                let is_on_trial =
-                    *site == binding.target && self.is_pool_refused(binding, is_plain);
-                (!is_on_trial).then_some(BanKind::Banned)
+            // While leases only try whether a closed pool works again, a ban starts no cooldown. Each one would be longer
+            // than the last, and would delay the return to the pool.
+            Event::Ban { client } => {
+                let is_in_refused_pool =
+                    *site == binding.target && self.is_pool_refused(binding, client);
+                (!is_in_refused_pool).then_some(BanKind::Banned)
             },
             Event::Refusal { .. } => {
-                let rests = !is_paused && spec.block.is_none() && !self.is_gateway(binding);
-                rests.then_some(BanKind::RateLimited)
+                let needs_cooldown =
+                    !is_paused && spec.block.is_none() && !self.is_gateway(binding);
+                needs_cooldown.then_some(BanKind::RateLimited)
             },
             Event::Page => {
                 self.allocator
@@ -133,37 +151,37 @@ impl LeaseStrategy {
             },
             Event::Routine | Event::Failure | Event::Response | Event::Error => None,
         };
-        let refusal = cooldown.map(|refusal| RefusalReport {
-            refusal,
+        let cooldown_cause = cooldown_kind.map(|kind| RefusalReport {
+            refusal: kind,
             exit: self.counted_exit(binding),
             target: Arc::clone(site),
             proxy_namespace: Arc::clone(&binding.proxy_namespace),
             lease_namespace: Arc::clone(namespace),
             used_until: binding.ended_at.unwrap_or_else(|| ctx.clock.elapsed()),
             retry_after: Duration::from_secs(spec.retry_after_seconds.unwrap_or(0).into()),
-            banned_proxy: (!report.names_rate).then(|| Arc::clone(&binding.proxy_uid)),
+            banned_proxy: (!report.says_rate_limit).then(|| Arc::clone(&binding.proxy_uid)),
         });
         let effect = Effect {
             verdict,
-            refusal: refusal.map(Box::new),
+            cooldown_cause: cooldown_cause.map(Box::new),
             ..Effect::default()
         };
         Ok((effect, paced.and_then(|it| it.pace)))
     }
 
-    /// Whether the proxy is a gateway. A ban concerns one of its many exits, so the others do not rest.
+    /// Whether the proxy is a gateway. A ban concerns one of its many exits, so the proxy gets no cooldown.
     pub(super) fn is_gateway(&self, binding: &Binding) -> bool {
         let proxy = self.allocator.proxy(&binding.proxy_uid);
         proxy.is_some_and(|proxy| proxy.is_gateway())
     }
 
-    /// The exit for which reports about a binding count. That is a whole /64 if the pool says so.
+    /// The exit that a report about a binding concerns. That is a whole /64 if the pool says so.
     pub(super) fn counted_exit(&self, binding: &Binding) -> Arc<str> {
         self.allocator
             .counted_exit(&binding.proxy_uid, &binding.exit)
     }
 
-    /// The next lease of the same session gets another exit.
+    /// Makes the next lease of the binding's session get another exit.
     pub(super) fn replace_session_exit(&self, binding: &Binding) {
         if let Some(session) = &binding.session {
             self.allocator
@@ -171,7 +189,7 @@ impl LeaseStrategy {
         }
     }
 
-    /// Starts the cooldown for a refusal, and stores it. Returns whether the report counts.
+    /// Starts the cooldown for a refusal, and stores it. Returns whether the report is accepted.
     async fn store_refusal(
         &self,
         ctx: &RequestCtx,

@@ -1,4 +1,8 @@
-//! `spec.failure` and `spec.block` of a report, and the successes that end a failure.
+//! Handles what a report says about the health of a host or a proxy.
+//!
+//! `spec.failure` says that requests keep failing, and blames either the proxy or the host, its *owner*. `spec.block`
+//! names a block page. A later success ends the failure. A *binding* is the assignment of a proxy to a lease that the
+//! report is about.
 
 use std::sync::Arc;
 
@@ -56,7 +60,7 @@ fn validate_block(field: &str, name: Option<&str>) -> Option<FieldError> {
     })
 }
 
-/// What the report itself says of the host. Its `traffic` counts like that of a renewal.
+/// The success that the report itself shows, apart from its counts.
 fn success_in(report: &ParsedReport) -> Option<HostNews> {
     if report.has_page() {
         return Some(HostNews::Page);
@@ -65,7 +69,8 @@ fn success_in(report: &ParsedReport) -> Option<HostNews> {
     (pace.successes > 0 || pace.tunnels > Some(0)).then_some(HostNews::Unconfirmed)
 }
 
-/// A holder may count a refused request as a success too, so the successes must outnumber the refusals.
+/// The success that counts show. A holder may count a refused request as a success too, so the successes must
+/// outnumber the refusals.
 fn success_in_counts(counts: RequestCounts) -> Option<HostNews> {
     let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals);
     if outweighs(counts.seen_successes()) {
@@ -82,12 +87,12 @@ impl LeaseStrategy {
     /// Remembers what a valid report says of its site: the block page or the status of a refusal, and a failure or a success.
     /// `site` is the registrable domain that the report is about.
     pub(super) fn note_report(&self, binding: &Binding, report: &ParsedReport, site: &str) {
-        let of_failure = report
+        let block_of_failure = report
             .spec
             .failure
             .as_ref()
             .and_then(|it| it.block.as_ref());
-        let block = report.spec.block.as_ref().or(of_failure);
+        let block = report.spec.block.as_ref().or(block_of_failure);
         let is_refusal = matches!(report.event, Event::Refusal { .. } | Event::Ban { .. });
         // A report that is about no request has a status only to name the refusals among the counts.
         let names_status = report.event == Event::Routine && report.spec.in_traffic == Some(true);
@@ -99,10 +104,10 @@ impl LeaseStrategy {
             self.traffic
                 .add_refusal_status(&binding.proxy_uid, site, status);
         }
-        if let Some(answer) = block.cloned().or_else(|| status.map(|it| it.to_string())) {
+        if let Some(refused_with) = block.cloned().or_else(|| status.map(|it| it.to_string())) {
             let pool = binding.candidates();
             self.allocator
-                .note_refusal(&binding.lease, site, pool, answer);
+                .note_refusal(&binding.lease, site, pool, refused_with);
         }
         if let Some(name) = block {
             let host = binding.host.as_deref().filter(|_| site == &*binding.target);
@@ -121,6 +126,7 @@ impl LeaseStrategy {
         self.note_news(binding, success_in_counts(counts));
     }
 
+    /// Passes a success on to the records of the exit and of the host.
     fn note_news(&self, binding: &Binding, news: Option<HostNews>) {
         if matches!(news, Some(HostNews::Page | HostNews::PagesAndRefusals)) {
             self.allocator
@@ -138,11 +144,14 @@ impl LeaseStrategy {
         };
         // Successes count for the target of the lease, which may be the whole domain. They must be able to end the failure.
         let is_own_site = target::domain_of(&host) == &*binding.target;
-        let of_lease = binding.host.as_deref().filter(|_| is_own_site);
+        let host_of_lease = binding.host.as_deref().filter(|_| is_own_site);
         let failure = Failure::new(failure.owner, &*host, &failure.answer)
             .with_block(failure.block.as_deref());
         let news = HostNews::Failure(failure, Arc::clone(&binding.proxy_uid));
-        self.allocator
-            .observe_host(&binding.lease.namespace, of_lease.unwrap_or(&host), news);
+        self.allocator.observe_host(
+            &binding.lease.namespace,
+            host_of_lease.unwrap_or(&host),
+            news,
+        );
     }
 }

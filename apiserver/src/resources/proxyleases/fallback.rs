@@ -1,4 +1,7 @@
 //! Fallback pools: which ones a lease may get, and what its reports and renewals say about its present pool.
+//!
+//! A pool that a site keeps refusing is *closed* for that site, and later *on trial*: leases use it again, but one
+//! refusal closes it. In both states it counts as *refused*. A *binding* is one assignment of a proxy to a lease.
 
 use std::sync::Arc;
 
@@ -8,7 +11,7 @@ use crawl_api::lease::ProxyLease;
 use crawl_api::lease_report::RequestCounts;
 
 use super::LeaseStrategy;
-use super::meaning::{Event, ParsedReport};
+use super::meaning::{ClientKind, Event, ParsedReport};
 use crate::allocator::closed_pools::Observation;
 use crate::allocator::pool_info::PoolKey;
 use crate::allocator::sites::SiteKey;
@@ -35,15 +38,20 @@ fn success_in(report: &ParsedReport) -> Option<Observation> {
     of_counts(report.routine_counts()?)
 }
 
+/// The refusal that a report shows. A rate limit is none, because it does not close a pool.
 fn refusal_in(report: &ParsedReport, exit: Arc<str>) -> Option<Observation> {
     match report.event {
-        _ if report.names_rate => None,
+        _ if report.says_rate_limit => None,
         Event::Refusal { evidence, .. } => {
             let is_news = evidence.is_some_and(|it| it.unexplained && !it.has_passed);
             is_news.then_some(Observation::Refusal)
         },
-        Event::Ban { is_plain: true } => Some(Observation::PlainBan(exit)),
-        Event::Ban { is_plain: false } => Some(Observation::Ban(exit)),
+        Event::Ban {
+            client: ClientKind::ReportsOnlyBans,
+        } => Some(Observation::PlainBan(exit)),
+        Event::Ban {
+            client: ClientKind::SeesResponses,
+        } => Some(Observation::Ban(exit)),
         Event::Routine | Event::Response => report
             .has_fallen_back()
             .then_some(Observation::FallbackWorked),
@@ -93,7 +101,8 @@ impl LeaseStrategy {
         Ok(allowed)
     }
 
-    /// Follows changes of the pool and of the holder's permissions. If these cannot be read, the list stays as it is.
+    /// Updates `status.fallbackPools` after changes of the pool or of the holder's permissions. If these cannot be
+    /// read, the list stays as it is.
     pub(super) async fn update_fallback_pools(&self, ctx: &RequestCtx, lease: &mut ProxyLease) {
         if !status::is_held_by(lease, &ctx.user.name) {
             self.context
@@ -105,12 +114,14 @@ impl LeaseStrategy {
         }
     }
 
-    /// Whether the pool of a binding is closed or on trial for its site. `is_plain` asks for a client that reports nothing
-    /// but bans, for which tunnels count as successes.
-    pub(super) fn is_pool_refused(&self, binding: &Binding, is_plain: bool) -> bool {
+    /// Whether the pool of a binding is closed or on trial for its site. For a client that reports only bans, tunnels
+    /// count as successes.
+    pub(super) fn is_pool_refused(&self, binding: &Binding, client: ClientKind) -> bool {
+        let reports_only_bans = client == ClientKind::ReportsOnlyBans;
         binding.can_fall_back
-            && site_and_pool(binding)
-                .is_some_and(|(site, pool)| self.allocator.is_refused(&site, &pool, is_plain))
+            && site_and_pool(binding).is_some_and(|(site, pool)| {
+                self.allocator.is_refused(&site, &pool, reports_only_bans)
+            })
     }
 
     /// Tells the allocator what a report shows about its pool. Returns whether the report is a refusal in a closed pool.
@@ -127,17 +138,26 @@ impl LeaseStrategy {
             .counts
             .and_then(|it| self.of_mostly_good(binding, it));
         self.observe(binding, successes.chain(mostly_good).chain(refusal));
-        is_refusal && self.is_pool_refused(binding, report.event == Event::Ban { is_plain: true })
+        let client = if let Event::Ban { client } = report.event {
+            client
+        } else {
+            ClientKind::SeesResponses
+        };
+        is_refusal && self.is_pool_refused(binding, client)
     }
 
-    /// A holder may count a refused request as a success too. So mostly good requests keep a pool open, but pass no trial.
+    /// What counts with some refusals show about a pool. A holder may count a refused request as a success too. So
+    /// mostly good requests keep a pool open, but do not end a trial.
     fn of_mostly_good(&self, binding: &Binding, counts: RequestCounts) -> Option<Observation> {
         let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals.max(1));
-        if outweighs(counts.seen_successes()) && !self.is_pool_refused(binding, false) {
+        if outweighs(counts.seen_successes())
+            && !self.is_pool_refused(binding, ClientKind::SeesResponses)
+        {
             return Some(Observation::Success);
         }
-        (outweighs(counts.traffic.ok) && !self.is_pool_refused(binding, true))
-            .then_some(Observation::Tunnels)
+        (outweighs(counts.traffic.ok)
+            && !self.is_pool_refused(binding, ClientKind::ReportsOnlyBans))
+        .then_some(Observation::Tunnels)
     }
 
     /// Tells the allocator how requests through the pool of a binding have fared, and logs if that closes or opens the pool.
@@ -152,7 +172,7 @@ impl LeaseStrategy {
             .allocator
             .observe_requests(&site, &pool, seen.into_iter().collect());
         if has_changed {
-            let change = if self.is_pool_refused(binding, false) {
+            let change = if self.is_pool_refused(binding, ClientKind::SeesResponses) {
                 "closed"
             } else {
                 "open again"

@@ -135,7 +135,8 @@ impl LeaseStrategy {
             .await
     }
 
-    /// As [`Self::check_holder`], for the name of a lease and its holder.
+    /// Fails if the user is neither `holder` nor a controller of Kubernetes, and lacks the verb `manage` for the
+    /// lease of this name.
     pub(super) async fn check_user(
         &self,
         ctx: &RequestCtx,
@@ -169,7 +170,8 @@ impl LeaseStrategy {
         Err(ApiError::forbidden(self.resource(), lease, &why))
     }
 
-    /// As [`set_holder`], but fails if an owner or the pod of the user's token does not exist.
+    /// Determines the holder of a new lease with [`set_holder`]. Fails if an owner or the pod of the user's token
+    /// does not exist.
     pub(super) async fn assign_holder(
         &self,
         user: &User,

@@ -1,4 +1,4 @@
-//! A lease gives up its proxy in a report or a renewal, and then ends or waits for another one.
+//! Takes the proxy from a lease during a report or a renewal. The lease then ends, or waits for another proxy.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::objects::lease::{fields, status};
 
 impl LeaseStrategy {
-    /// Frees the slot that the lease had `before`, and returns what the write of `lease` must contain. The hook of `counts`
-    /// runs first, so that the binding log has the last requests.
+    /// Frees the slot that the lease had `before`, and returns what the write of `lease` must contain. The hook of
+    /// `counts` runs first, so that the log line about the ended assignment has the last requests.
     pub(super) async fn leave_proxy(
         &self,
         ctx: &RequestCtx,
@@ -37,10 +37,8 @@ impl LeaseStrategy {
             waiting: (!status::has_ended(lease)).then(|| status::stored_lease(lease)),
         });
         let ended = EndedBinding::of(before, cause, Some(&ctx.user.name), ctx.now);
-        Ok(self
-            .past_bindings
-            .log()
-            .log_on_commit(ended, joined(joined(counts, slot), afterwards)))
+        let extras = joined(joined(counts, slot), afterwards);
+        Ok(self.past_bindings.log().log_on_commit(ended, extras))
     }
 }
 
@@ -49,6 +47,7 @@ struct PendingRelease {
     allocator: Allocator,
     ended_leases: Arc<EndedLeases>,
     key: LeaseKey,
+    /// Whether finalizers will keep the lease when it is deleted.
     is_kept: bool,
     /// The lease as it is stored now, if it waits for another proxy.
     waiting: Option<StoredLease>,

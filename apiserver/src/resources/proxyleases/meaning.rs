@@ -1,5 +1,6 @@
-//! What a report means. On the wire, `result: OK` also stands for counts, a pace, an offer or a failure, so each report is
-//! parsed once, and everything else reads the result.
+//! Works out what a report means. In the API, `result: OK` does not always mean a good page: such a report may only
+//! carry counts, ask for the next pace, offer its exit for rotation, or name a failure. So each report is parsed once
+//! into an [`Event`], and everything else reads that.
 
 use std::sync::Arc;
 
@@ -7,6 +8,15 @@ use crawl_api::lease_report::{AfterReport, LeaseReportSpec, ReportResult, Reques
 use crawl_api::pace::Evidence;
 
 use crate::allocator::sites::Verdict;
+
+/// How much a client can tell about its requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientKind {
+    /// It reports good pages and refusals too.
+    SeesResponses,
+    /// It sends its requests through tunnels, and reports nothing but bans.
+    ReportsOnlyBans,
+}
 
 /// The event that a report tells of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +36,7 @@ pub(super) enum Event {
         is_error: bool,
     },
     Ban {
-        /// Whether the client reports nothing but bans.
-        is_plain: bool,
+        client: ClientKind,
     },
     /// No response has come.
     Error,
@@ -39,8 +48,9 @@ pub(super) struct ParsedReport {
     pub(super) event: Event,
     /// The registrable domain of `spec.target`.
     pub(super) target: Option<Arc<str>>,
-    /// Whether the response was a rate limit, whatever the report calls it. `Banned` is the default of the forwarder's `/report`.
-    pub(super) names_rate: bool,
+    /// Whether the response itself says that it is a rate limit, whatever the report calls it. The forwarder's
+    /// `/report` calls every refusal `Banned` by default.
+    pub(super) says_rate_limit: bool,
     /// The requests that are new to the server: the increments of `spec.traffic`, or the growth of the totals.
     pub(super) counts: Option<RequestCounts>,
 }
@@ -48,6 +58,7 @@ pub(super) struct ParsedReport {
 impl ParsedReport {
     pub(super) fn new(spec: &LeaseReportSpec, target: Option<Arc<str>>) -> Self {
         let mut spec = spec.clone();
+        // Running totals contain the increments, which must not be counted twice.
         if has_totals(&spec) {
             spec.traffic = None;
             if let Some(offer) = &mut spec.rotation {
@@ -57,7 +68,7 @@ impl ParsedReport {
         let is_busy = spec.http_status == Some(503) && spec.retry_after_seconds.is_some();
         Self {
             event: event_of(&spec),
-            names_rate: (spec.http_status == Some(429) || is_busy) && spec.block.is_none(),
+            says_rate_limit: (spec.http_status == Some(429) || is_busy) && spec.block.is_none(),
             counts: spec.traffic,
             target,
             spec,
@@ -117,11 +128,13 @@ impl ParsedReport {
         }
     }
 
-    /// Turns an unexplained refusal into a ban if it has outlasted the pauses.
-    pub(super) fn judge(&mut self, verdict: Verdict) {
-        if verdict == Verdict::Cooldown && self.is_unexplained() && !self.names_rate {
+    /// Turns an unexplained refusal into a ban if the verdict says that waiting has not cured it.
+    pub(super) fn turn_into_ban_if_proven(&mut self, verdict: Verdict) {
+        if verdict == Verdict::Cooldown && self.is_unexplained() && !self.says_rate_limit {
             self.spec.result = ReportResult::Banned;
-            self.event = Event::Ban { is_plain: false };
+            self.event = Event::Ban {
+                client: ClientKind::SeesResponses,
+            };
         }
     }
 }
@@ -134,11 +147,11 @@ fn event_of(spec: &LeaseReportSpec) -> Event {
     let has_only_counts = spec.in_traffic == Some(true) && spec.then.is_none();
     let asks_for_pace_or_exit = spec.pace.is_some() || spec.rotation.is_some();
     let is_routine = has_only_counts || spec.block.is_some() || asks_for_pace_or_exit;
-    let leaves = spec.then == Some(AfterReport::Replace) || spec.fallback_worked == Some(true);
+    let leaves_exit = spec.then == Some(AfterReport::Replace) || spec.fallback_worked == Some(true);
     match spec.result {
         ReportResult::Ok if spec.failure.is_some() => Event::Failure,
         ReportResult::Ok if is_routine => Event::Routine,
-        ReportResult::Ok if leaves => Event::Response,
+        ReportResult::Ok if leaves_exit => Event::Response,
         ReportResult::Ok => Event::Page,
         ReportResult::RateLimited => {
             let mut evidence = spec.pace.as_ref().and_then(|pace| pace.evidence);
@@ -149,8 +162,11 @@ fn event_of(spec: &LeaseReportSpec) -> Event {
             let is_error = spec.block.is_none() && spec.http_status.is_none_or(|it| it >= 500);
             Event::Refusal { evidence, is_error }
         },
+        ReportResult::Banned if spec.only_bans == Some(true) => Event::Ban {
+            client: ClientKind::ReportsOnlyBans,
+        },
         ReportResult::Banned => Event::Ban {
-            is_plain: spec.only_bans == Some(true),
+            client: ClientKind::SeesResponses,
         },
         ReportResult::Error => Event::Error,
     }

@@ -1,4 +1,8 @@
-//! The pace of a lease, in its status and in reports.
+//! Handles the *pace* of a lease: the rate that its holder is told to keep, and the *pause* of its exit after a
+//! refusal. A holder with `spec.keepsPace` reports its requests in `spec.pace`, and gets the next pace in the
+//! response.
+//!
+//! A *binding* is the assignment of a proxy to a lease that a report is about.
 
 use std::time::Duration;
 
@@ -16,7 +20,7 @@ use crate::objects::lease::{fields, status};
 use crate::objects::target_domain;
 use crate::resources::check_proxies_listed;
 
-/// The fraction of its stored value to which a share of a ceiling may fall without a write.
+/// The fraction of its stored value to which a lease's share of a ceiling may fall before the lease must be written.
 const SMALL_FALL: f64 = 0.9;
 
 pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
@@ -24,7 +28,7 @@ pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
     has_no_site.then(|| FieldError::forbidden(fields::KEEPS_PACE, "needs spec.target"))
 }
 
-/// `target` is the registrable domain that the report names.
+/// Checks `spec.pace` of a report. `target` is the registrable domain that the report names.
 pub(super) fn validate_report(
     lease: &ProxyLease,
     report: &LeaseReportSpec,
@@ -61,13 +65,13 @@ impl LeaseStrategy {
             return Ok(None);
         };
         let refusal = if let Event::Refusal { evidence, is_error } = report.event {
-            let asked = spec.retry_after_seconds;
+            let retry_after_seconds = spec.retry_after_seconds;
             Some(Refusal {
                 evidence,
                 is_error,
                 is_block: spec.block.is_some(),
                 status: spec.http_status.filter(|_| spec.block.is_none()),
-                retry_after: asked.map(|seconds| Duration::from_secs(seconds.into())),
+                retry_after: retry_after_seconds.map(|seconds| Duration::from_secs(seconds.into())),
             })
         } else {
             None
@@ -149,7 +153,10 @@ impl LeaseStrategy {
         let stored = &mut lease.status.get_or_insert_default().share_of_ceiling;
         let earlier = std::mem::replace(stored, share);
         match (earlier, share) {
-            (Some(old), Some(new)) => !(SMALL_FALL * old.0..=old.0).contains(&new.0),
+            (Some(old), Some(new)) => {
+                let tolerated = SMALL_FALL * old.0..=old.0;
+                !tolerated.contains(&new.0)
+            },
             (old, new) => old != new,
         }
     }

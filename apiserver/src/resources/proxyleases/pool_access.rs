@@ -15,6 +15,7 @@ use crate::access::rule::{describe_closed_pool, has_selector, lease_from};
 use crate::allocator::pool_info::PoolKey;
 
 impl LeaseStrategy {
+    /// Fails if the user may not lease from the pool, or if it does not exist.
     pub(super) async fn check_pool_access(
         &self,
         ctx: &RequestCtx,

@@ -1,5 +1,8 @@
-//! How far the server has got with the last reports about each binding, so that a report acts once. It is planned again after
-//! a conflict, and a sender repeats it if the answer is lost.
+//! Remembers how far the server has got with recent reports, so that each one acts only once. A report is handled
+//! again after a write conflict, and its sender repeats it if the response is lost.
+//!
+//! A report is identified by its *binding* (one assignment of a proxy to a lease), its sender, and its sequence
+//! number.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,19 +17,21 @@ use super::effect::Effect;
 use crate::objects::lease::binding::Binding;
 use crate::usage::ledger::binding_id;
 
-/// The shortest time for which a report is remembered. It is the longest pause, and no client repeats a refusal after its pause.
+/// The shortest time for which a report is remembered. It equals the longest pause of a refused exit, because no
+/// client repeats a refusal after its pause.
 const MEMORY: Duration = crawl_api::pace::MAX_PAUSE;
 /// The most reports that are remembered about one binding. A batch rarely has more than three.
 const REPORTS_OF_A_BINDING: usize = 8;
 
+/// The last step that a report has completed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     #[default]
     New,
-    /// Its requests and its refusal are counted.
-    Counted,
-    /// Its cooldown is stored, and its pool has been judged.
-    Judged,
+    /// It is in the statistics, and it is decided whether it causes a cooldown.
+    Evaluated,
+    /// Its cooldown is stored, and it has counted for or against closing its pool.
+    Applied,
     /// It has been answered, and the lease has kept its proxy.
     Answered,
     /// It has taken the proxy from the lease.
@@ -47,19 +52,19 @@ pub struct RecentReports(parking_lot::Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    by_binding: HashMap<u64, VecDeque<Recent>>,
+    by_binding: HashMap<u64, VecDeque<RecentReport>>,
     swept_at: Duration,
 }
 
-struct Recent {
+struct RecentReport {
     sender: Box<str>,
     sequence: i64,
     progress: Arc<Mutex<Progress>>,
-    at: Duration,
+    arrived_at: Duration,
 }
 
 impl RecentReports {
-    /// The progress of a report. That of a report without a sender lasts only as long as its request.
+    /// Locks the progress of a report. If the report names no sender, its progress lasts only as long as its request.
     pub(super) async fn lock(
         &self,
         ctx: &RequestCtx,
@@ -94,13 +99,14 @@ impl Table {
     ) -> Option<Arc<Mutex<Progress>>> {
         if now > self.swept_at + MEMORY / 4 {
             self.swept_at = now;
-            let is_recent = |last: &Recent| last.at + MEMORY >= now;
+            let is_recent = |last: &RecentReport| last.arrived_at + MEMORY >= now;
             self.by_binding
                 .retain(|_, reports| reports.back().is_some_and(is_recent));
             shrink_if_sparse(&mut self.by_binding);
         }
         let reports = self.by_binding.entry(binding_id(binding)).or_default();
-        let is_not_older = |it: &&Recent| *it.sender == sender.id && it.sequence >= sender.sequence;
+        let is_not_older =
+            |it: &&RecentReport| *it.sender == sender.id && it.sequence >= sender.sequence;
         if let Some(first) = reports.iter().find(is_not_older) {
             return (first.sequence == sender.sequence).then(|| Arc::clone(&first.progress));
         }
@@ -108,11 +114,11 @@ impl Table {
             reports.pop_front();
         }
         let progress = Arc::default();
-        reports.push_back(Recent {
+        reports.push_back(RecentReport {
             sender: sender.id.as_str().into(),
             sequence: sender.sequence,
             progress: Arc::clone(&progress),
-            at: now,
+            arrived_at: now,
         });
         Some(progress)
     }

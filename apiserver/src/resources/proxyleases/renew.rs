@@ -1,6 +1,8 @@
 //! `proxyleases/renew`: the ttl of the lease begins again. If its proxy is drained, the lease ends earlier.
 //!
-//! If its budget is spent, or another pool serves its site now, the lease gives up its proxy instead, and waits for another one.
+//! If its budget is spent, or another pool serves its site now, the lease gives up its proxy instead, and waits for
+//! another one. A renewal may also carry the counts of requests for its *binding*, the present assignment of a proxy
+//! to the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use crawl_api::lease_report::RequestCounts;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
+use super::meaning::ClientKind;
 use super::{LeaseStrategy, fallback, response_metadata};
 use crate::allocator::joined;
 use crate::allocator::lease::LeaseKey;
@@ -48,7 +51,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
             RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
         counts.tunnels = body.tunnels.filter(|it| *it > 0);
         let binding = Binding::of(&lease, &*ctx.clock).filter(|_| !ctx.dry_run);
-        let counted = count_on_commit(strategy, binding.as_ref(), Some(counts));
+        let counting = count_on_commit(strategy, binding.as_ref(), Some(counts));
         if let Some(binding) = &binding {
             strategy.observe(binding, fallback::of_counts(counts));
             let growth = strategy.usage.since_renewal(binding);
@@ -57,7 +60,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
                     // A client sends its newest totals just before a renewal.
                     strategy.past_bindings.log().note_totals(binding, true);
                 }
-                return Box::pin(strategy.leave_at_renewal(ctx, &lease, why, counted)).await;
+                return Box::pin(strategy.leave_at_renewal(ctx, &lease, why, counting)).await;
             }
         }
         let key = fields::key(&lease);
@@ -106,22 +109,25 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         } else {
             TxnExtras::with_hook(PendingRenewal {
                 strategy: Arc::clone(strategy),
-                renewal: Some((key, renewed_at.0, elapsed + ttl)),
+                key: Some(key),
+                renewed_at: renewed_at.0,
+                expires_at: elapsed + ttl,
                 has_response: counts.traffic.ok > 0 || counts.refusals > 0,
             })
         };
         Ok(SubresourceWrite {
             parent: Some(lease),
-            extras: joined(counted, extras),
+            extras: joined(counting, extras),
             body: answer,
         })
     }
 }
 
 impl LeaseStrategy {
-    /// Says why the lease must give up its proxy at this renewal, if it must. A holder that reports no traffic may be unable
-    /// to follow its lease to another proxy, so it stays in its pool.
-    /// `growth` is that of its totals since the last renewal, which is counted already.
+    /// Says why the lease must give up its proxy at this renewal, if it must. `growth` is how much the holder's
+    /// running totals have grown since the last renewal, which is counted already.
+    ///
+    /// A holder that reports no traffic may be unable to follow its lease to another proxy, so it stays in its pool.
     fn cause_to_leave(
         &self,
         lease: &ProxyLease,
@@ -136,7 +142,8 @@ impl LeaseStrategy {
             .filter(|_| counts == RequestCounts::default())
             .unwrap_or(counts);
         let has_fallen_back = status::pool(lease)? != lease.spec.pool_ref.as_ref()?.name;
-        let may_change_pool = has_fallen_back || self.is_pool_refused(binding, false);
+        let may_change_pool =
+            has_fallen_back || self.is_pool_refused(binding, ClientKind::SeesResponses);
         if !may_change_pool || counts == RequestCounts::default() {
             return None;
         }
@@ -144,7 +151,7 @@ impl LeaseStrategy {
         if !self.allocator.should_change_pool(&constraints, counts) {
             return None;
         }
-        if self.is_pool_refused(binding, false) {
+        if self.is_pool_refused(binding, ClientKind::SeesResponses) {
             Some("because its pool is closed for the site")
         } else {
             Some("because it returns from its fallback pool")
@@ -157,12 +164,12 @@ impl LeaseStrategy {
         ctx: &RequestCtx,
         before: &ProxyLease,
         why: &str,
-        counted: TxnExtras,
+        counting: TxnExtras,
     ) -> Result<SubresourceWrite<ProxyLease, LeaseRenewal>, ApiError> {
         let mut lease = before.clone();
         status::set_replaced(&mut lease, why, ctx.now);
         let extras = self
-            .leave_proxy(ctx, before, &lease, status::REASON_REPLACED, counted)
+            .leave_proxy(ctx, before, &lease, status::REASON_REPLACED, counting)
             .await?;
         let body = LeaseRenewal {
             metadata: response_metadata(&lease),
@@ -219,22 +226,26 @@ fn check_name(body: &LeaseRenewal, name: &str) -> Result<(), ApiError> {
 /// A renewal whose transaction has not finished.
 struct PendingRenewal {
     strategy: Arc<LeaseStrategy>,
-    /// The lease, when it was renewed, and the monotonic time at which it expires.
-    renewal: Option<(LeaseKey, Timestamp, Duration)>,
+    /// It is taken when the transaction has finished.
+    key: Option<LeaseKey>,
+    renewed_at: Timestamp,
+    /// The monotonic time at which the lease expires.
+    expires_at: Duration,
+    /// Whether the counts show that a response has come through the proxy.
     has_response: bool,
 }
 
 impl CommitHook for PendingRenewal {
     fn committed(mut self: Box<Self>, _: Revision) {
-        let Some((key, renewed_at, expires_at)) = self.renewal.take() else {
+        let Some(key) = self.key.take() else {
             return;
         };
         let strategy = &self.strategy;
         let allocator = &strategy.allocator;
-        allocator.confirm_renewal(&key.uid, renewed_at, expires_at);
+        allocator.confirm_renewal(&key.uid, self.renewed_at, self.expires_at);
         strategy.usage.note_renewal(&key);
         if self.has_response {
-            allocator.report_success(&key.uid, renewed_at);
+            allocator.report_success(&key.uid, self.renewed_at);
         }
     }
 }
@@ -242,7 +253,7 @@ impl CommitHook for PendingRenewal {
 impl Drop for PendingRenewal {
     fn drop(&mut self) {
         // The store may have committed the renewal although its response was lost. Then the lease must not end early.
-        if let Some((key, ..)) = self.renewal.take() {
+        if let Some(key) = self.key.take() {
             self.strategy.allocator.request_resync(key);
         }
     }

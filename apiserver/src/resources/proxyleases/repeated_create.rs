@@ -106,7 +106,8 @@ impl LeaseStrategy {
         })
     }
 
-    /// Another host of the same site is the same target, unless the target lists of the leased proxy exclude it.
+    /// Reports `spec.target` as changed if the repeat names another host of the same site, and the target lists of
+    /// the leased proxy exclude that host. Otherwise all hosts of a site are the same target.
     fn excluded_host(&self, lease: &ProxyLease, existing: &ProxyLease) -> Option<ChangedField> {
         let host = target_domain::host_of(&lease.spec);
         if host == target_domain::host_of(&existing.spec) {
@@ -128,14 +129,15 @@ impl LeaseStrategy {
         })
     }
 
-    /// `detail` says why the create does not repeat the one that made the lease.
+    /// The error for a name that is taken. `detail` says why the create does not repeat the one that made the lease.
     fn already_exists(&self, name: &str, detail: &str) -> ApiError {
         let message = format!("{} {name:?} already exists {detail}", self.resource());
         ApiError::new(StatusCode::CONFLICT, "AlreadyExists", message)
             .regarding(self.resource(), name)
     }
 
-    /// The reason is not `AlreadyExists`, because clients would retry with other generated names without end.
+    /// The error for a requestID that was used with another spec. Its reason is not `AlreadyExists`, because clients
+    /// would retry with other generated names without end.
     fn request_id_reused(&self, first: &ProxyLease, changed: &[ChangedField]) -> ApiError {
         let name = first.name_any();
         let id = first.spec.request_id.as_deref().unwrap_or_default();
@@ -153,7 +155,7 @@ impl LeaseStrategy {
             )
     }
 
-    /// If another pod repeats the create, such as a restarted one, the lease ends with that pod from now on.
+    /// Makes the lease end with the pod that repeats the create, if that is another one, as after a restart.
     async fn move_to_pod(
         &self,
         ctx: &RequestCtx,

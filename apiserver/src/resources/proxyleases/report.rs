@@ -1,11 +1,19 @@
 //! `proxyleases/report`: the holder reports the result of a request through its proxy.
 //!
-//! If a site refused the exit, the exit rests: a `ProxyCooldown` is stored before the response. The `ProxyEndpoint` shows
-//! the time of the last response that came through the proxy.
+//! If a site has refused the exit, a `ProxyCooldown` may be stored before the response. The `ProxyEndpoint` shows the
+//! time of the last response that came through the proxy.
 //!
-//! A report takes four steps. [`meaning`](super::meaning) parses it, and [`reported_binding`](super::reported_binding) finds
-//! the proxy that it is about. [`effect`](super::effect) counts it, and starts cooldowns. If the lease then gives up its
-//! proxy, [`consequences`] says what happens to the exit and the session.
+//! A report takes four steps:
+//!
+//! 1. [`meaning`](super::meaning) parses it.
+//! 2. [`reported_binding`](super::reported_binding) finds its *binding*: the assignment of a proxy to the lease that
+//!    it is about.
+//! 3. [`effect`](super::effect) counts it, and starts cooldowns.
+//! 4. If the lease then gives up its proxy, [`consequences`] says what happens to the exit and the session.
+//!
+//! A client that names itself as the *sender* may repeat a report, and [`Stage`] says how far the original has got.
+//! An *offer* is a report with `spec.rotation`, which asks to exchange the exit. A lease is *suspended* while its
+//! holder lacks a permission.
 
 use std::sync::Arc;
 
@@ -79,7 +87,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
             return Err(strategy.suspended_report(&lease, spec, suspension));
         }
         let mut result = strategy
-            .take_in(ctx, &mut report, reported.known(), &mut progress)
+            .apply_report(ctx, &mut report, reported.known(), &mut progress)
             .await?;
 
         let phase_before = status::phase(&lease);
@@ -120,6 +128,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         })
     }
 
+    /// Counts a report whose lease has been deleted, if the server still remembers its binding.
     async fn respond_without_parent(
         &self,
         ctx: &RequestCtx,
@@ -140,7 +149,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
             .lock(ctx, spec.sender.as_ref(), Some(&binding))
             .await;
         let status = strategy
-            .take_in(ctx, &mut report, Some(&binding), &mut progress)
+            .apply_report(ctx, &mut report, Some(&binding), &mut progress)
             .await?;
         if !ctx.dry_run && progress.stage < Stage::Answered {
             progress.stage = Stage::Answered;
@@ -293,7 +302,8 @@ fn invalid(lease: &str, error: FieldError) -> ApiError {
     ApiError::invalid(LEASE_GROUP, Report::KIND, lease, &[error])
 }
 
-/// Does what [`validate`] does, and also refuses the fields that this lease cannot use.
+/// Checks a report with [`validate`], and refuses the fields that this lease cannot use. Returns the registrable
+/// domain of `spec.target`.
 fn validate_for_lease(
     spec: &LeaseReportSpec,
     lease: &ProxyLease,
@@ -386,7 +396,7 @@ impl LeaseStrategy {
 
     fn lease_kind(&self, lease: &ProxyLease, binding: &Binding) -> LeaseKind {
         if lease.spec.crawl.is_none() {
-            LeaseKind::Plain
+            LeaseKind::WithoutCrawl
         } else if self.allocator.host_has_worked(&binding.lease.uid) {
             LeaseKind::WorkingCrawl
         } else {
@@ -443,7 +453,7 @@ impl CommitHook for AcceptedReport {
             return;
         };
         let log = strategy.past_bindings.log();
-        // As in the usage, a wish for another exit is no page.
+        // A report that only asks for another exit is no page, here as in the daily usage.
         if report.is_request() && report.event != Event::Response {
             log.count_report(binding, &report.spec);
         }

@@ -1,4 +1,5 @@
-//! Finds the binding that a report is about. A report can arrive after its lease has left the proxy.
+//! Finds the *binding* that a report is about: one assignment of a proxy to a lease. That need not be the present
+//! one, because a report can arrive after its lease has left the proxy.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::RequestCtx;
@@ -43,8 +44,8 @@ impl ReportedBinding {
 }
 
 impl LeaseStrategy {
-    /// `named` is `spec.binding` of the report. Without it, the report is about the proxy that the lease shows, and fails
-    /// if there is none.
+    /// Finds the binding that a report has `named` in `spec.binding`. A report that names none is about the proxy
+    /// that the lease shows, and fails if there is none.
     pub(super) fn find_binding(
         &self,
         ctx: &RequestCtx,

@@ -77,15 +77,14 @@ impl ReviewStrategy<LeaseReview> for Review {
         let exceeded = strategy
             .allocator
             .exceeded_quota(&strategy.new_lease(ctx, &lease, &holder));
-        let status = review
-            .status
-            .insert(status(ctx, verdicts, exceeded.as_ref()));
-        strategy.add_reports(ctx, constraints.target.as_deref(), status);
+        let mut status = status(ctx, verdicts, exceeded.as_ref());
+        strategy.add_reports(ctx, constraints.target.as_deref(), &mut status);
         if let Candidates::Pool(pool) = &constraints.candidates
             && constraints.pools.first().is_some_and(|own| own != pool)
         {
             status.fallback_pool = Some(pool.name.to_string());
         }
+        review.status = Some(status);
         Ok(review)
     }
 }
@@ -118,6 +117,7 @@ impl LeaseStrategy {
     }
 }
 
+/// The lease that the review asks about.
 fn lease(spec: &LeaseReviewSpec) -> ProxyLease {
     let LeaseReviewSpec {
         pool_ref,
@@ -138,6 +138,8 @@ fn lease(spec: &LeaseReviewSpec) -> ProxyLease {
     ProxyLease::new("", spec)
 }
 
+/// Builds the status from the verdict for each proxy. If a quota is `exceeded`, that excludes the proxies that are
+/// otherwise free.
 fn status(
     ctx: &RequestCtx,
     mut verdicts: Vec<ProxyVerdict>,
@@ -174,6 +176,7 @@ fn status(
         .collect();
     reasons.sort_by_key(|reason| -reason.proxies);
 
+    // The free proxies come first, and then the others by reason and name.
     verdicts.sort_by(|a, b| {
         let key = |verdict: &ProxyVerdict| {
             let reason = verdict.excluded.as_ref().map(|excluded| excluded.reason);

@@ -1,4 +1,6 @@
-//! `spec.rotation` of a report: the lease keeps its exit, exchanges it in the same transaction, or gives way.
+//! Handles `spec.rotation` of a report, with which a holder *offers* the exit of its lease back. The lease then keeps
+//! its exit, *exchanges* it for another one in the same transaction, or *gives way*: it ends, so that a waiting lease
+//! gets the exit.
 
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{RequestCtx, TxnExtras};
@@ -16,7 +18,9 @@ use crate::allocator::disposition::LeaseDisposition;
 use crate::objects::lease::{fields, status};
 use crate::resources::check_proxies_listed;
 
+/// Refuses `spec.crawl` without a target, or together with a session.
 pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
+    // Only a lease with `spec.crawl` rotates.
     spec.crawl.as_ref()?;
     let detail = match (&spec.target, &spec.session) {
         (None, _) => "needs spec.target",
@@ -26,6 +30,7 @@ pub(super) fn validate_spec(spec: &ProxyLeaseSpec) -> Option<FieldError> {
     Some(FieldError::forbidden("spec.crawl", detail))
 }
 
+/// Refuses an offer that the lease cannot make, or that contradicts other fields of the report.
 pub(super) fn validate_report(lease: &ProxyLease, report: &LeaseReportSpec) -> Option<FieldError> {
     report.rotation?;
     let detail = if lease.spec.crawl.is_none() {
@@ -46,7 +51,7 @@ impl LeaseStrategy {
         &self,
         ctx: &RequestCtx,
         lease: &mut ProxyLease,
-        asked: RotationRequest,
+        offer: RotationRequest,
     ) -> Result<(Rotation, Option<TxnExtras>), ApiError> {
         check_proxies_listed(&self.cluster)?;
         self.update_fallback_pools(ctx, lease).await;
@@ -59,7 +64,7 @@ impl LeaseStrategy {
         rotation.free_exits = free_exits.try_into().unwrap_or(u32::MAX);
         match self
             .allocator
-            .rotate(&key.uid, &constraints, asked, ctx.dry_run)
+            .rotate(&key.uid, &constraints, offer, ctx.dry_run)
             .await?
         {
             Move::Stay(wait) => {
@@ -84,9 +89,9 @@ impl LeaseStrategy {
         Ok((rotation, extras))
     }
 
-    /// Answers a repeated offer from what the lease has now. `result` has its binding, and `stage_on_arrival` says how far
-    /// the original has got. Only the offer that has caused an exchange gets the new exit, because an offer is no way to
-    /// read a password.
+    /// Answers a repeated offer from what the lease has now. `result.binding` is its present proxy, `offered` is the
+    /// one that it offered, and `stage_on_arrival` says how far the original report has got. Only the offer that has
+    /// caused an exchange gets the new exit, because an offer must not be a way to read a password.
     pub(super) fn recall_rotation(
         &self,
         ctx: &RequestCtx,

@@ -33,7 +33,7 @@ impl StoreSpace {
         if !self.store.is_full() {
             return Ok(());
         }
-        if !self.is_probe_due() {
+        if !self.try_start_probe() {
             return Err(Error::NoSpace);
         }
         let probe = Op::Put(Arc::from(PROBE_KEY), Bytes::new());
@@ -41,8 +41,9 @@ impl StoreSpace {
         Ok(())
     }
 
-    /// Returns `true` once per [`PROBE_INTERVAL`]. Deletes wait for each probe, however many clients retry.
-    fn is_probe_due(&self) -> bool {
+    /// Claims the next probe, and returns `true` once per [`PROBE_INTERVAL`]. Deletes have to wait behind each probe,
+    /// so there must be few, however many clients retry.
+    fn try_start_probe(&self) -> bool {
         let now = self.clock.elapsed();
         let mut next_probe = self.next_probe.lock();
         let is_due = *next_probe <= now;
@@ -66,7 +67,7 @@ mod tests {
         let store = RedbStore::in_memory(Options::default()).unwrap();
         let space = StoreSpace::new(Arc::new(store), Arc::new(clock.clone()));
         for _ in 0..3 {
-            let probes = (0..1000).filter(|_| space.is_probe_due()).count();
+            let probes = (0..1000).filter(|_| space.try_start_probe()).count();
             assert_eq!(probes, 1);
             clock.advance(PROBE_INTERVAL);
         }

@@ -1,4 +1,5 @@
-//! What a request about an existing lease may get if its holder has lost its [access](crate::access).
+//! Decides what a request about an existing lease may get if its holder has lost its [access](crate::access). The
+//! lease is first *suspended* for a grace period, and is revoked if the permission does not come back.
 
 use aggregated_api::error::ApiError;
 use aggregated_api::registry::RequestCtx;
@@ -11,11 +12,12 @@ use super::LeaseStrategy;
 use crate::access::{Access, GRACE_PERIOD, MAX_AGE_FOR_REQUESTS, MAX_AGE_OF_DENIALS};
 use crate::objects::lease::{fields, status};
 
-/// A lease gets no other proxy, no password and no more time. The text says which permission its holder lacks.
+/// Says that a lease is suspended: it gets no other proxy, no password and no more time. The text says which
+/// permission its holder lacks.
 pub(super) struct Suspension(String);
 
 impl Suspension {
-    /// The answer to a crawl that offers its exit. The default outcome is `Kept`.
+    /// The answer to a holder that offers its exit for rotation: the lease keeps it, which is the default outcome.
     pub(super) fn kept_exit() -> Rotation {
         let mut rotation = Rotation::default();
         rotation.retry_after_milliseconds = MAX_AGE_OF_DENIALS
@@ -70,7 +72,10 @@ impl LeaseStrategy {
     ) -> Result<(), ApiError> {
         let suspension = self.review_access(ctx, lease).await?;
         self.check_bound(lease, action)?;
-        suspension.map_or(Ok(()), |it| Err(self.suspended(lease, &it)))
+        match suspension {
+            Some(suspension) => Err(self.suspended(lease, &suspension)),
+            None => Ok(()),
+        }
     }
 
     /// The answer to a request that a suspension forbids. Our clients repeat a renewal after this error, until the lease

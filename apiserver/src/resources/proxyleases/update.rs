@@ -68,6 +68,7 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         self.review_access(ctx, &mut old.clone()).await?;
         let existing = old.metadata.owner_references.as_deref();
         self.check_owners(new, existing.unwrap_or_default()).await?;
+        // The rest is for an ended lease that gets its first finalizer or loses its last. Such leases have a quota.
         let is_kept = will_be_kept(new);
         if !status::has_ended(old) || is_kept == will_be_kept(old) {
             return Ok(TxnExtras::default());

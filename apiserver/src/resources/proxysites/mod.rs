@@ -43,6 +43,8 @@ pub fn resource(sites: Collection<ProxySite>, allocator: Allocator) -> Resource<
 }
 
 impl SiteStrategy {
+    /// The hook that gives the allocator the new limits when the write is committed. `limits` is `None` for a
+    /// deletion.
     fn extras(&self, ctx: &RequestCtx, site: &ProxySite, limits: Option<SiteLimits>) -> TxnExtras {
         if ctx.dry_run {
             return TxnExtras::default();
@@ -51,6 +53,7 @@ impl SiteStrategy {
     }
 }
 
+/// Checks that the object is named after a registrable domain.
 fn validate_name(site: &ProxySite) -> Option<FieldError> {
     let generates_name = site.metadata.generate_name.as_deref().unwrap_or_default() != "";
     let name = site.name_any();
@@ -82,7 +85,7 @@ fn validate_ceilings(spec: &ProxySiteSpec) -> Vec<FieldError> {
         Some(FieldError::invalid(field, &rate, &detail))
     });
     let has_no_effect =
-        spec.share_timeout_seconds.is_some() && ceilings.iter().all(|it| it.1.is_none());
+        spec.share_timeout_seconds.is_some() && ceilings.iter().all(|(_, rate)| rate.is_none());
     let timeout = has_no_effect.then(|| {
         let detail = "needs spec.maxRequestsPerSecond or spec.maxRequestsPerSecondPerExit";
         FieldError::forbidden("spec.shareTimeoutSeconds", detail)
@@ -123,8 +126,10 @@ impl CreateStrategy<ProxySite> for SiteStrategy {
             return Err(ApiError::forbidden(self.sites.resource(), &name, &why));
         }
         let domain = site::domain_of(&object.name_any());
-        if domain.parse::<IpAddr>().is_err() && target::domain_of(&format!("a.{domain}")) != domain
-        {
+        // Below a public suffix such as `co.uk`, each subdomain is a site of its own.
+        let is_public_suffix = domain.parse::<IpAddr>().is_err()
+            && target::domain_of(&format!("a.{domain}")) != domain;
+        if is_public_suffix {
             ctx.warn(format!(
                 "{domain} is a public suffix, so this object covers only this very host and no site below it: create one \
                  for each site"

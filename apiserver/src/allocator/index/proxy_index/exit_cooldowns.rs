@@ -39,17 +39,17 @@ impl ProxyIndex {
             };
             let target = &cooldown.target;
             change(&mut proxy.cooldowns, target, 1);
-            let targets_before = proxy.rested_targets();
+            let targets_before = proxy.targets_in_shared_cooldown();
             let (namespace, _) = proxy.namespace_and_name();
             if cooldown.is_shared_in(namespace) {
-                change(&mut proxy.resting, target, 1);
+                change(&mut proxy.shared_cooldowns, target, 1);
             }
-            let targets_after = proxy.rested_targets();
+            let targets_after = proxy.targets_in_shared_cooldown();
             for group in &proxy.groups {
                 if let Some(group) = self.groups.get_mut(group) {
                     change(&mut group.cooldowns, target, 1);
-                    group.resting.subtract_each(&targets_before);
-                    group.resting.add_each(&targets_after);
+                    group.members_in_cooldown.subtract_each(&targets_before);
+                    group.members_in_cooldown.add_each(&targets_after);
                 }
             }
         }

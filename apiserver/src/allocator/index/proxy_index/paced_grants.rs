@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::ProxyIndex;
 use crate::allocator::limits::cooldowns::{ALL_TARGETS, Cooldown};
-use crate::allocator::limits::pacing::{PacingKey, RestingExits};
+use crate::allocator::limits::pacing::{CooldownCounts, PacingKey};
 use crate::allocator::model::constraints::Candidates;
 use crate::allocator::model::request::LeaseRequest;
 
@@ -15,13 +15,13 @@ impl ProxyIndex {
     /// When the next lease with this request may be granted, if its target is paced.
     pub(crate) fn next_paced_grant(&self, request: &LeaseRequest) -> Option<Duration> {
         let key = key(request)?;
-        self.pacing.next_grant(&key, || self.resting_exits(&key))
+        self.pacing.next_grant(&key, || self.cooldown_counts(&key))
     }
 
     /// Records that a lease has got a slot, so that the next one waits if the target is paced.
     pub(crate) fn count_paced_grant(&mut self, request: &LeaseRequest, now: Duration) {
         if let Some(key) = key(request) {
-            let exits = self.resting_exits(&key);
+            let exits = self.cooldown_counts(&key);
             self.pacing.count_grant(key, exits, now);
         }
     }
@@ -40,7 +40,7 @@ impl ProxyIndex {
         }
         let is_owner = |namespace: &str| ended.is_shared_in(namespace);
         for key in self.pool_keys(&ended.exit, &ended.target, is_owner) {
-            let exits = self.resting_exits(&key);
+            let exits = self.cooldown_counts(&key);
             self.pacing.start_half_open(key, exits, ended.ends_at);
         }
     }
@@ -52,12 +52,13 @@ impl ProxyIndex {
         }
     }
 
-    fn resting_exits(&self, (candidates, target): &PacingKey) -> RestingExits {
+    fn cooldown_counts(&self, (candidates, target): &PacingKey) -> CooldownCounts {
         let exits = self.group(candidates).map(|group| {
-            let resting = group.resting.get(Some(ALL_TARGETS)) + group.resting.get(Some(target));
-            RestingExits {
-                resting,
-                others: group.members.len().saturating_sub(resting),
+            let in_cooldown = group.members_in_cooldown.get(Some(ALL_TARGETS))
+                + group.members_in_cooldown.get(Some(target));
+            CooldownCounts {
+                in_cooldown,
+                others: group.members.len().saturating_sub(in_cooldown),
             }
         });
         exits.unwrap_or_default()
