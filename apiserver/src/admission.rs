@@ -1,5 +1,5 @@
-//! The cluster's validating policies and webhooks, and the resource `leaseadmissions`, from which `kubectl px doctor`
-//! learns about them.
+//! Applies the cluster's validating policies and webhooks to leases. It also serves the resource `leaseadmissions`,
+//! from which `kubectl px doctor` learns which of them match and whether they work.
 
 use std::sync::Arc;
 
@@ -39,8 +39,8 @@ pub fn serve(
     })
 }
 
-/// The server is ready even if it may not list the policies. It then refuses writes, but an unavailable APIService would
-/// also stop the deletion of all namespaces.
+/// Adds the checks of `/readyz` for admission. The server is ready even if it may not list the policies. It then
+/// refuses writes, but an unavailable APIService would also stop the deletion of all namespaces.
 pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
     if admission.mode() == Mode::Report {
         return;
@@ -67,6 +67,7 @@ struct AdmissionStrategy {
 }
 
 impl AdmissionStrategy {
+    /// Joins the computation that runs now, or starts a new one.
     fn read(&self, now: Timestamp) -> impl Future<Output = LeaseAdmission> + use<> {
         let mut running = self.running.lock();
         let shared = running

@@ -35,8 +35,10 @@ use crate::{admission, backup, data_format, memory, replication, storage, watche
 
 /// How long a new leader waits for the lists of its watches before it handles requests.
 const MAX_LIST_WAIT: Duration = Duration::from_secs(3);
-/// How often it looks whether those lists have come.
+/// How often a new leader looks whether the lists of its watches have come.
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
+/// The time that the process gets to stop, beyond the times that the flags give to open requests.
+const SHUTDOWN_MARGIN: Duration = Duration::from_secs(5);
 
 /// Runs the process until it is told to stop.
 ///
@@ -58,7 +60,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let supervisor = Supervisor::new();
     supervisor.spawn_closing("admin endpoints", admin.serve(supervisor.closing()));
 
-    let grace = args.shutdown_grace + args.shutdown_delay_duration + Duration::from_secs(5);
+    let grace = args.shutdown_grace + args.shutdown_delay_duration + SHUTDOWN_MARGIN;
     let startup = Startup {
         store_opened: health.ready_flag("store", "the store is being opened"),
         started: health.ready_flag("start", "starting"),
@@ -90,7 +92,7 @@ pub async fn run_maintenance(args: &Args) -> anyhow::Result<()> {
     Ok(admin.serve(stop).await?)
 }
 
-/// Returns `None` if the flags name no files.
+/// Loads the serving certificate that the flags name. Returns `None` if they name none.
 async fn load_certificate_files(args: &Args) -> anyhow::Result<Option<Arc<ReloadingCertificate>>> {
     let files = args
         .tls_cert_file
@@ -149,6 +151,7 @@ impl Startup {
             return Ok(()); // The process stops.
         };
         expiry_metric::register(&self.metrics, Arc::clone(&certificate))?;
+        // If replicas share the store, it is *fenced*: it accepts writes only while this replica is the leader.
         let unfenced: Arc<dyn Store> = Arc::<TransformedStore>::clone(&opened.store);
         let (store, candidate, replication): (Arc<dyn Store>, _, _) = if opened.is_shared {
             let port = self.listener.local_addr()?.port();
@@ -239,7 +242,8 @@ impl Startup {
         Ok(())
     }
 
-    /// Followers watch the policies too, so that they know them when they become the leader.
+    /// Starts to watch the admission policies. Replicas that are not the leader do that too, so that they know the
+    /// policies when they take over.
     fn start_admission(&self, client: &Client) -> anyhow::Result<Arc<ValidatingAdmission>> {
         let mode = if self.args.enforce_admission {
             Mode::Enforce
@@ -338,7 +342,8 @@ impl Leader {
     /// Restores the leases, and starts watches and controllers. `health` gets the readiness checks of the watches.
     async fn start(&self, health: &Health) -> anyhow::Result<()> {
         data_format::check_and_record(&*self.store).await?;
-        // Before the restore, because the allocator compares the versions of its keys later.
+        // Values are encrypted anew before the restore, because that changes the versions that the allocator
+        // remembers.
         let encrypted = self
             .store
             .rewrite_stale()

@@ -196,7 +196,8 @@ pub fn log_with_environment(flags: &LogArgs) -> LogArgs {
     with_directives(flags, &rust_log.to_string_lossy())
 }
 
-/// The directives do not replace `--log-level`, or the debug lines of one module would switch off the binding log.
+/// Appends directives to `--log-level`. They do not replace it, or the debug lines of one module would switch off the
+/// log of ended leases.
 fn with_directives(flags: &LogArgs, directives: &str) -> LogArgs {
     let mut log = flags.clone();
     if !directives.trim().is_empty() {
@@ -328,23 +329,22 @@ mod tests {
     fn the_times_for_bans_have_the_defaults_of_the_allocator_and_bounds() {
         let args = Args::parse_from(["lease-apiserver", "--store=memory"]);
         let defaults = crate::allocator::ban_history::BanTimes::default();
-        assert_eq!(
-            (args.lease_cooldown, args.lease_ban_after),
-            (defaults.first_cooldown, defaults.patience)
-        );
+        assert_eq!(args.lease_cooldown, defaults.first_cooldown);
+        assert_eq!(args.lease_ban_after, defaults.patience);
         assert_eq!(first_cooldown("90s"), Ok(Duration::from_secs(90)));
-        assert!(
-            ["0s", "13h", "x"]
-                .map(first_cooldown)
-                .iter()
-                .all(Result::is_err)
-        );
-        assert!(["1s", "1h"].map(ban_after).iter().all(Result::is_err));
+        for invalid in ["0s", "13h", "x"] {
+            assert!(first_cooldown(invalid).is_err(), "{invalid}");
+        }
+        for invalid in ["1s", "1h"] {
+            assert!(ban_after(invalid).is_err(), "{invalid}");
+        }
     }
 
     #[test]
     fn the_maximum_ttl_is_within_the_limits_of_the_api() {
         assert_eq!(max_ttl("1h"), Ok(Duration::from_hours(1)));
-        assert!(max_ttl("5s").is_err() && max_ttl("25h").is_err() && max_ttl("x").is_err());
+        for invalid in ["5s", "25h", "x"] {
+            assert!(max_ttl(invalid).is_err(), "{invalid}");
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Logs one line of JSON for each binding that ends: who used which exit, when, and for which site.
+//! Logs one line of JSON for each binding that ends: who used which exit, when, and for which site. A *binding* is one
+//! assignment of a proxy to a lease, and its *fencing token* is its serial number on that proxy.
 //!
 //! Every write that takes a proxy from a lease carries a hook, which logs when the write is committed. If the hook is dropped
 //! instead, the write may still have been committed. Then `controllers/ended_bindings.rs` reads the lease to find out.
@@ -34,7 +35,7 @@ use crate::proxy_traffic::{counted_result, totals_of_report};
 pub(crate) const DELETED: &str = "Deleted";
 /// The cause if the lease was deleted because its pod has ended.
 pub(crate) const POD_ENDED: &str = "PodEnded";
-/// The cause if a crawl has exchanged the exit, or has given way to a waiting lease.
+/// The cause if a rotating lease has exchanged its exit, or has ended in favour of a waiting lease.
 pub(crate) const ROTATED: &str = "Rotated";
 
 /// How many logged bindings are remembered, so that a write which lost the race to end one does not log it again.
@@ -72,10 +73,12 @@ struct Counts {
     refusals: i64,
     errors: i64,
     bytes: i64,
-    /// The binding began before this process became the leader, or its last totals have not come.
+    /// Whether counts are missing: the binding began before this process became the leader, or its holder's last
+    /// totals have not come.
     #[serde(rename = "counts_incomplete")]
     incomplete: bool,
-    /// Whether the newest totals were the last ones. It is `None` if the holder has sent no totals.
+    /// Whether the holder has marked its newest running totals as final. It is `None` if the holder has sent no
+    /// totals.
     #[serde(skip)]
     has_last_totals: Option<bool>,
 }
@@ -110,7 +113,7 @@ pub(crate) struct EndedBinding {
     ended_by: Option<String>,
 }
 
-/// Begins like the lines of `--log-format=json`.
+/// One line of the log. It begins like the lines of `--log-format=json`.
 #[derive(Serialize)]
 struct Line<'a> {
     timestamp: Timestamp,
@@ -129,7 +132,7 @@ fn open_binding(lease: &ProxyLease) -> Option<LeaseBinding> {
 }
 
 impl EndedBinding {
-    /// `lease` is the state before the end. Returns `None` if it has no proxy.
+    /// Describes the binding that `lease` has before it ends. Returns `None` if the lease has no proxy.
     pub(crate) fn of(
         lease: &ProxyLease,
         cause: &'static str,
@@ -228,6 +231,7 @@ impl BindingLog {
         });
     }
 
+    /// Notes that the holder has sent running totals, and whether they are its final ones.
     pub(crate) fn note_totals(&self, binding: &Binding, are_last: bool) {
         if binding.ended_at.is_none() {
             let id = self.id(&binding.lease.uid, &binding.proxy_uid, binding.token);
@@ -297,7 +301,8 @@ impl BindingLog {
 impl State {
     /// Takes the counts of a binding. Returns `None` if it is already logged.
     fn finish(&mut self, id: Id) -> Option<Counts> {
-        if !self.logged.insert(id) {
+        let is_new = self.logged.insert(id);
+        if !is_new {
             return None;
         }
         if self.oldest_logged_first.len() == MAX_REMEMBERED

@@ -27,7 +27,7 @@ pub fn command() -> clap::Command {
 }
 
 impl Invocation {
-    /// `matches` are from [`command`].
+    /// Reads what [`command`] has parsed.
     pub fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         if matches.subcommand().is_some() {
             return backup::Command::from_arg_matches(matches).map(Self::Backup);
@@ -58,6 +58,7 @@ mod tests {
         ));
         assert!(matches!(parse("x check-backup"), Ok(Invocation::Backup(_))));
         assert!(parse("x --etcd-prefix=/a backup --store=memory").is_err());
-        assert!(parse("x").is_err() && parse("x restore").is_err());
+        assert!(parse("x").is_err());
+        assert!(parse("x restore").is_err());
     }
 }

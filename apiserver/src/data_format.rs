@@ -5,10 +5,11 @@ use anyhow::Context;
 
 pub(crate) const KEY: &str = "/internal/format";
 
-/// Raise it with every change that the last release would misread, and say so in docs/operate/upgrade.md.
+/// The format that this version writes. Raise it with every change that the last release would misread, and say so in
+/// docs/operate/upgrade.md.
 ///
-/// 1. Grants records list their holders.
-/// 2. They do not. Version 0.1.0 writes this format, but not its number.
+/// 1. The stored record of each proxy lists the holders of its leases.
+/// 2. It no longer does. Version 0.1.0 writes this format, but does not store its number.
 const FORMAT: u64 = 2;
 
 /// Reads the value of [`KEY`], and refuses the data of a newer version.

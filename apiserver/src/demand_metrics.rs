@@ -30,7 +30,7 @@ struct Gauges {
     banned: IntGaugeVec,
 }
 
-/// A replica has no series before it is the leader, and none of deleted pools.
+/// Registers the metrics. A replica has no series before it is the leader, and none of deleted pools.
 pub fn register(
     registry: &Registry,
     allocator: Allocator,

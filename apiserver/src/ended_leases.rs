@@ -1,4 +1,4 @@
-//! Ended leases that will be deleted. They are kept for a minute, so that their holders can read why they ended.
+//! Ended leases that will be deleted. They stay for a minute, so that their holders can read why they ended.
 //!
 //! Controllers add leases. `controllers/lease_retention.rs` deletes them.
 
@@ -14,16 +14,16 @@ use tokio::sync::Notify;
 
 use crate::allocator::lease::LeaseKey;
 
-/// How long an ended lease is kept.
+/// How long an ended lease stays.
 const RETENTION: Duration = Duration::from_mins(1);
-/// The most ended leases that are kept. If there are more, the oldest are deleted earlier.
+/// The most ended leases that stay. If there are more, the oldest are deleted earlier.
 const MAX_LEASES: usize = 10_000;
 
 #[derive(Debug)]
 pub struct EndedLeases {
     clock: Arc<dyn Clock>,
     queue: Mutex<Queue>,
-    /// Uids of those that finalizers will keep, by namespace.
+    /// The uids of the ended leases that finalizers will keep after their deletion, by namespace.
     kept: Mutex<HashMap<Arc<str>, HashSet<Arc<str>>>>,
     added: Notify,
 }
@@ -49,6 +49,7 @@ impl EndedLeases {
         })
     }
 
+    /// Schedules the deletion of a lease, unless it is scheduled already.
     pub fn add(&self, key: LeaseKey) {
         let deadline = self.clock.elapsed() + RETENTION;
         let mut queue = self.queue.lock();
@@ -80,6 +81,7 @@ impl EndedLeases {
         self.kept.lock().get(namespace).map_or(0, HashSet::len)
     }
 
+    /// Forgets a lease that was deleted before its time.
     pub fn remove(&self, key: &LeaseKey) {
         self.set_kept(key, false);
         let mut queue = self.queue.lock();

@@ -142,7 +142,7 @@ impl LeaseApi {
     }
 }
 
-/// `/readyz` shows this warning and still succeeds, because clients must be able to delete leases.
+/// Makes `/readyz` warn of a full store. It still succeeds, because clients must be able to delete leases.
 fn warn_when_full(health: &Health, store: Arc<dyn Store>) {
     health.warning("store space", move || {
         if store.is_full() {

@@ -10,7 +10,7 @@ use runtime_kit::clock::SystemClock;
 use runtime_kit::logging::{self, LogArgs, LogFormat};
 use runtime_kit::open_files;
 
-/// A create takes 8 % less processor time than with glibc's allocator.
+/// The memory allocator. With it, the create of a lease takes 8 % less processor time than with glibc's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use aggregated_api::registry::StoreCache;
 use runtime_kit::clock::Clock;
 
-/// Changes stay in memory for this time, and at most twice as long. A watch that resumes before them reads the store.
+/// The shortest time for which changes of objects stay in memory. They stay at most twice as long. A watch that
+/// resumes from an older revision reads the store.
 const HISTORY_IN_MEMORY: Duration = Duration::from_secs(30);
 
 /// Turns off transparent huge pages for this process. Each has 2 MiB, and is resident while a byte of it is in use.

@@ -82,8 +82,10 @@ impl Metrics {
         }))
     }
 
+    /// Counts the one request that a report is about, unless the holder's sums contain it.
     pub fn count_report(&self, report: &LeaseReportSpec) {
-        // `count_traffic` counts these results, but no refusals.
+        // With `inTraffic`, `count_traffic` counts successes and errors. It counts no refusals, so these are always
+        // counted here.
         let is_summed = matches!(report.result, ReportResult::Ok | ReportResult::Error);
         if is_summed && report.in_traffic == Some(true) {
             return;
@@ -95,6 +97,7 @@ impl Metrics {
         self.requests.with_label_values(&labels).inc();
     }
 
+    /// Counts the sums of requests and bytes that a holder has sent.
     pub fn count_traffic(&self, traffic: Traffic) {
         let Traffic { ok, errors, bytes } = traffic;
         for (outcome, count) in [(ReportResult::Ok, ok), (ReportResult::Error, errors)] {
@@ -105,6 +108,7 @@ impl Metrics {
         self.bytes.inc_by(u64::try_from(bytes).unwrap_or(0));
     }
 
+    /// Counts a ban whose cooldown applies only to the namespace that reported it.
     pub fn count_throttled_report(&self) {
         self.throttled_reports.inc();
     }

@@ -1,4 +1,6 @@
-//! The bindings that leases have given up, for reports that come later.
+//! Remembers the bindings that leases have given up, so that reports which arrive later still count. A *binding* is
+//! one assignment of a proxy to a lease. It ends when the lease does, or in an *exchange*, when a rotating lease gets
+//! another exit.
 //!
 //! They are only in memory, so reports about a lease that was deleted before a restart do not count.
 
@@ -26,14 +28,14 @@ pub struct PastBindings {
     log: Arc<BindingLog>,
 }
 
-/// Uid of the proxy, and fencing token.
-type Grant = (Arc<str>, i64);
+/// Identifies a binding by the uid of the proxy and the binding's serial number on it.
+type BindingId = (Arc<str>, i64);
 
 #[derive(Debug, Default)]
 struct Bindings {
-    by_grant: HashMap<Grant, Box<Binding>>,
+    by_id: HashMap<BindingId, Box<Binding>>,
     /// The last binding by namespace and name of the lease.
-    by_lease: HashMap<(Arc<str>, Arc<str>), Grant>,
+    by_lease: HashMap<(Arc<str>, Arc<str>), BindingId>,
     oldest_first: VecDeque<Added>,
     /// The number of bindings in `oldest_first` that ended in an exchange.
     exchanged: usize,
@@ -42,7 +44,7 @@ struct Bindings {
 #[derive(Debug)]
 struct Added {
     at: Duration,
-    grant: Grant,
+    id: BindingId,
     is_exchanged: bool,
 }
 
@@ -76,18 +78,20 @@ impl PastBindings {
         };
         let now = self.clock.elapsed();
         binding.ended_at.get_or_insert(now);
-        let grant = (Arc::clone(&binding.proxy_uid), binding.token);
+        let id = (Arc::clone(&binding.proxy_uid), binding.token);
         let lease = lease_name(&binding);
         let mut bindings = self.bindings.lock();
-        bindings.by_lease.insert(lease, grant.clone());
-        let earlier = bindings.by_grant.insert(grant.clone(), Box::new(binding));
+        bindings.by_lease.insert(lease, id.clone());
+        let earlier = bindings.by_id.insert(id.clone(), Box::new(binding));
         if earlier.is_none() {
             bindings.oldest_first.push_back(Added {
                 at: now,
-                grant,
+                id,
                 is_exchanged,
             });
-            bindings.exchanged += usize::from(is_exchanged);
+            if is_exchanged {
+                bindings.exchanged += 1;
+            }
         }
         bindings.forget_old(now);
     }
@@ -100,16 +104,17 @@ impl PastBindings {
         named: Option<&LeaseBinding>,
     ) -> Option<Binding> {
         let bindings = self.bindings.lock();
-        let grant = match named {
+        let id = match named {
             Some(named) => (Arc::from(named.proxy_uid.as_str()), named.token),
             None => bindings
                 .by_lease
                 .get(&(namespace.into(), name.into()))?
                 .clone(),
         };
-        let binding = bindings.by_grant.get(&grant)?;
+        let binding = bindings.by_id.get(&id)?;
         let lease = &binding.lease;
-        ((&*lease.namespace, &*lease.name) == (namespace, name)).then(|| Binding::clone(binding))
+        let is_of_this_lease = *lease.namespace == *namespace && *lease.name == *name;
+        is_of_this_lease.then(|| Binding::clone(binding))
     }
 
     /// Frees old bindings also while no lease is deleted. Runs for ever.
@@ -118,7 +123,7 @@ impl PastBindings {
             self.clock.sleep(MAX_REPORT_DELAY / 10).await;
             let mut bindings = self.bindings.lock();
             bindings.forget_old(self.clock.elapsed());
-            shrink_if_sparse(&mut bindings.by_grant);
+            shrink_if_sparse(&mut bindings.by_id);
             shrink_if_sparse(&mut bindings.by_lease);
             bindings.oldest_first.shrink_to_fit();
         }
@@ -135,17 +140,17 @@ impl Bindings {
     fn forget_old(&mut self, now: Duration) {
         while self.must_forget_oldest(now)
             && let Some(Added {
-                grant,
-                is_exchanged,
-                ..
+                id, is_exchanged, ..
             }) = self.oldest_first.pop_front()
         {
-            self.exchanged -= usize::from(is_exchanged);
-            let Some(binding) = self.by_grant.remove(&grant) else {
+            if is_exchanged {
+                self.exchanged -= 1;
+            }
+            let Some(binding) = self.by_id.remove(&id) else {
                 continue;
             };
             let lease = lease_name(&binding);
-            if self.by_lease.get(&lease) == Some(&grant) {
+            if self.by_lease.get(&lease) == Some(&id) {
                 self.by_lease.remove(&lease);
             }
         }

@@ -1,4 +1,4 @@
-//! Requests that lease holders have reported in the last hour, by proxy and site. For `proxymetrics`.
+//! Requests that lease holders have reported in the last hour, by proxy and site, for `proxymetrics`.
 //!
 //! They are only in memory, so they begin again when another replica takes over.
 
@@ -29,6 +29,7 @@ const MAX_SITES_IN_TOTAL: usize = 100_000;
 #[derive(Debug)]
 pub struct ProxyTraffic {
     clock: Arc<dyn Clock>,
+    /// The previous period and the present one.
     periods: Mutex<[Period; 2]>,
 }
 
@@ -70,7 +71,7 @@ impl ProxyTraffic {
         })
     }
 
-    /// `target` is a registrable domain or [`ALL_TARGETS`].
+    /// Adds requests through a proxy. `target` is a registrable domain or [`ALL_TARGETS`].
     pub fn add(&self, proxy_uid: &Arc<str>, target: &Arc<str>, requests: RequestTotals) {
         let now = self.clock.elapsed();
         let mut periods = self.periods.lock();
@@ -81,11 +82,13 @@ impl ProxyTraffic {
         present.sites += proxy.busiest.len() - before;
     }
 
+    /// Remembers the status with which a site has last refused a proxy.
     pub(crate) fn add_refusal_status(&self, proxy_uid: &Arc<str>, site: &str, status: u16) {
         let site = site.into();
         self.add(proxy_uid, &site, RequestTotals::default());
         let mut periods = self.periods.lock();
-        let proxy = periods[1].proxies.get_mut(proxy_uid);
+        let [_, present] = &mut *periods;
+        let proxy = present.proxies.get_mut(proxy_uid);
         if let Some(proxy) = proxy.filter(|it| it.busiest.contains_key(&site)) {
             proxy.statuses.insert(site, status);
         }
@@ -130,7 +133,8 @@ impl ProxyTraffic {
         let now = self.clock.elapsed();
         let mut periods = self.periods.lock();
         let periods = periods_at(&mut periods, now);
-        let age = now.saturating_sub(periods[0].start);
+        let [previous, _] = &*periods;
+        let age = now.saturating_sub(previous.start);
         let since = self.clock.now().checked_sub(age).unwrap_or(Timestamp::MIN);
         let mut periods_by_proxy: HashMap<_, Vec<_>> = HashMap::new();
         for (uid, sites) in periods.iter().flat_map(|period| &period.proxies) {
@@ -197,14 +201,16 @@ pub(crate) fn totals_of_traffic(counts: RequestCounts) -> RequestTotals {
     }
 }
 
-/// The previous and the present period at a time.
+/// Begins a new period if it is time, and returns the previous and the present one.
 fn periods_at(periods: &mut [Period; 2], now: Duration) -> &mut [Period; 2] {
-    let age = now.saturating_sub(periods[1].start);
+    let [previous, present] = &mut *periods;
+    let age = now.saturating_sub(present.start);
     if age >= PERIOD * 2 {
-        *periods = [Period::new(now), Period::new(now)];
+        *previous = Period::new(now);
+        *present = Period::new(now);
     } else if age >= PERIOD {
-        periods.swap(0, 1);
-        periods[1] = Period::new(periods[0].start + PERIOD);
+        let next = Period::new(present.start + PERIOD);
+        *previous = std::mem::replace(present, next);
     }
     periods
 }
@@ -306,19 +312,19 @@ mod tests {
     fn requests_count_for_an_hour_at_most() {
         let clock = SteppedClock::default();
         let traffic = ProxyTraffic::new(Arc::new(clock.clone()));
+        let mut ages = Vec::new();
         let mut sums = Vec::new();
         for minutes in [0, 29, 29, 29, 60] {
             clock.advance(Duration::from_mins(minutes));
             let (since, proxies) = traffic.all();
             let age = clock.now().duration_since(since).as_mins();
-            sums.push((
-                age,
-                proxies.values().map(|proxy| proxy.total.ok).sum::<i64>(),
-            ));
+            ages.push(age);
+            sums.push(proxies.values().map(|proxy| proxy.total.ok).sum::<i64>());
             traffic.add(&"a".into(), &"example.com".into(), ok(1));
         }
         // At 0, 29, 58, 87 and 147 minutes. Periods begin at 0, 30, 60 and 147.
-        assert_eq!(sums, [(0, 0), (29, 1), (58, 2), (57, 1), (0, 0)]);
+        assert_eq!(ages, [0, 29, 58, 57, 0]);
+        assert_eq!(sums, [0, 1, 2, 1, 0]);
     }
 
     #[test]

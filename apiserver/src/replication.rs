@@ -14,8 +14,8 @@ use crate::args::Args;
 use crate::leader_election::{Candidate, FencedStore};
 use crate::resources::needs_leader;
 
-/// Returns the store that this process must use, the candidate for the leader election, and the configuration for the
-/// API server. `port` is that of the API.
+/// Returns three things: the store that this process must use, which accepts writes only while it is the leader; its
+/// candidate for the leader election; and the configuration for the API server. `port` is that of the API.
 pub async fn prepare(
     args: &Args,
     port: u16,
@@ -37,6 +37,8 @@ pub async fn prepare(
     Ok((fenced, candidate, replication))
 }
 
+/// The address at which the other replicas reach this one. Unless a flag names it, it is the one from which this
+/// process reaches etcd.
 async fn advertised_address(args: &Args) -> anyhow::Result<IpAddr> {
     if let Some(address) = args.advertise_address {
         return Ok(address);

@@ -1,4 +1,4 @@
-//! Recent answers of kube-apiserver, so that all leases of a holder share one request.
+//! Caches recent answers of kube-apiserver about permissions and labels, so that all leases of a holder share one request.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -54,6 +54,7 @@ impl<Q: Clone + Eq + Hash, A: Clone> Answers<Q, A> {
         value
     }
 
+    /// Drops the answers that are older than [`FORGET_AFTER`], except where a question is being asked again.
     pub(super) fn forget_old(&self) {
         let oldest = self.clock.elapsed().saturating_sub(FORGET_AFTER);
         self.latest.lock().retain(|_, latest| {

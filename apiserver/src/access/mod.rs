@@ -28,9 +28,9 @@ use crate::objects::lease::fields;
 
 /// How long a denial must last before it ends a lease. A GitOps tool may delete a RoleBinding and create it again.
 pub const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// The age up to which a request relies on an earlier permission. The authorizer's own cache keeps one for as long.
+/// How long a request reuses an earlier permission. The authorizer's own cache keeps one for as long.
 pub(crate) const MAX_AGE_FOR_REQUESTS: Duration = Duration::from_secs(10);
-/// The age up to which a denial is relied on, and so how soon a suspended lease can go on.
+/// How long a denial is reused, and so how soon a suspended lease can go on.
 pub(crate) const MAX_AGE_OF_DENIALS: Duration = Duration::from_secs(5);
 
 /// What a lease may still get. The texts say which permission its holder lacks.
@@ -60,6 +60,14 @@ struct State {
     users: HashSet<Arc<User>>,
 }
 
+/// Whether the store has the identity of a holder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Storage {
+    Saved,
+    Unsaved,
+}
+
+/// One lease, with what is known about its holder.
 struct Entry {
     claim: Claim,
     /// The monotonic time at which this identity was seen first. An older denial may be outdated.
@@ -76,7 +84,7 @@ struct Suspension {
 }
 
 impl State {
-    fn insert(&mut self, mut claim: Claim, now: Duration, is_saved: bool) {
+    fn insert(&mut self, mut claim: Claim, now: Duration, storage: Storage) {
         if let Some(known) = self.users.get(&claim.user) {
             claim.user = Arc::clone(known);
         } else {
@@ -86,7 +94,7 @@ impl State {
         let entry = Entry {
             claim,
             known_since: now,
-            is_saved,
+            is_saved: storage == Storage::Saved,
             // A new token does not begin the grace period again.
             suspension: self.leases.remove(&uid).and_then(|old| old.suspension),
         };
@@ -107,7 +115,7 @@ impl Entry {
             .max(passed_deadline.unwrap_or_default())
     }
 
-    /// Takes in the result of a check that began at `began` and has ended `now`.
+    /// Begins, keeps or ends the suspension after a check that ran from `began` until `now`.
     fn apply(&mut self, finding: Finding, began: Duration, now: Duration) -> Access {
         self.suspension = match finding {
             Finding::Allowed => None,
@@ -164,6 +172,7 @@ impl HolderAccess {
         } else {
             began.saturating_sub(max_age)
         };
+        // A denial must be more recent than a permission, so one that may be too old is checked again.
         let mut finding = self.rule.check(&claim, present_pool.as_ref(), oldest).await;
         if matches!(finding, Finding::Denied(_)) && oldest < oldest_denial {
             finding = self
@@ -265,7 +274,7 @@ impl HolderAccess {
         let known = state.leases.get(uid);
         if known.is_none_or(|entry| entry.claim.user != *holder) {
             let claim = Claim::of(lease, Arc::clone(holder));
-            state.insert(claim, self.clock.elapsed(), false);
+            state.insert(claim, self.clock.elapsed(), Storage::Unsaved);
         }
     }
 
@@ -277,7 +286,9 @@ impl HolderAccess {
     /// Adds a lease that was read at the start, with its stored holder.
     pub(crate) fn restore(&self, lease: &ProxyLease, holder: User) {
         let claim = Claim::of(lease, Arc::new(holder));
-        self.state.lock().insert(claim, self.clock.elapsed(), true);
+        self.state
+            .lock()
+            .insert(claim, self.clock.elapsed(), Storage::Saved);
     }
 
     /// Forgets the holders of leases that have ended, by the uids of these leases.
@@ -334,6 +345,6 @@ impl Drop for PendingEntry {
     fn drop(&mut self) {
         let now = self.access.clock.elapsed();
         let mut state = self.access.state.lock();
-        state.insert(self.claim.clone(), now, true);
+        state.insert(self.claim.clone(), now, Storage::Saved);
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> 
         Op::Delete(_) => 0,
     };
     let largest = ops.iter().map(size).max().unwrap_or_default();
-    // The other half is left for what a store that wraps another one adds.
+    // Half of the permitted operations are left free, because a store that wraps this one may add some.
     let per_transaction = (MAX_VALUE_BYTES / largest.max(1)).clamp(1, MAX_OPERATIONS / 2);
     for part in ops.chunks(per_transaction) {
         store.txn(Vec::new(), part.to_vec()).await?;

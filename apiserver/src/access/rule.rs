@@ -83,7 +83,7 @@ impl Requirement {
             Self::Create => {
                 format!("user {user:?} may not create proxyleases in namespace {namespace:?}")
             },
-            Self::Pool(pool) => describe_closed_pool(pool, namespace, user),
+            Self::Pool(pool) => describe_forbidden_pool(pool, namespace, user),
         }
     }
 }
@@ -132,6 +132,7 @@ impl AccessRule {
         }
     }
 
+    /// Whether the holder meets one requirement. It is `None` if that could not be checked.
     pub(super) async fn is_met(
         &self,
         requirement: &Requirement,
@@ -191,6 +192,7 @@ impl AccessRule {
         Some(pool.allows_namespace(namespace, &labels).unwrap_or(true))
     }
 
+    /// Whether RBAC allows the holder something. It is `None` if that could not be checked.
     async fn may(&self, claim: &Claim, attributes: Attributes, oldest: Duration) -> Option<bool> {
         let question = (Arc::clone(&claim.user), attributes);
         let ask = async {
@@ -220,13 +222,14 @@ pub(crate) fn has_selector(pool: &ProxyPool) -> bool {
         .is_some_and(|allowed| allowed.selector.is_some())
 }
 
-pub(crate) fn describe_closed_pool(pool: &PoolKey, namespace: &str, user: &str) -> String {
+pub(crate) fn describe_forbidden_pool(pool: &PoolKey, namespace: &str, user: &str) -> String {
     format!(
         "pool {}/{} is not open to namespace {namespace:?}, and user {user:?} may not {VERB_LEASE:?} from it",
         pool.namespace, pool.name
     )
 }
 
+/// The permission to use the verb `lease` on a pool.
 pub(crate) fn lease_from(pool: &PoolKey) -> Attributes {
     Attributes::Resource {
         verb: VERB_LEASE.to_owned(),
@@ -239,6 +242,7 @@ pub(crate) fn lease_from(pool: &PoolKey) -> Attributes {
     }
 }
 
+/// The permission to create a lease of this name, or of any name if `name` is empty.
 fn create_in(namespace: &str, name: &str) -> Attributes {
     Attributes::Resource {
         verb: "create".to_owned(),

@@ -1,11 +1,12 @@
 //! Decides which lease gets which proxy.
 //!
-//! For a create, [`Allocator::grant`] chooses a proxy and takes one of its slots in memory, under one lock. The caller
-//! then commits one transaction, which writes the lease and the grants record of the proxy. If it fails, or its outcome
-//! is unknown, a controller reads both from the store again (`resync`). The allocator itself does no I/O.
+//! For a create, [`Allocator::grant`] chooses a proxy and takes one of its slots in memory, under one lock. The
+//! caller then commits one transaction. It writes the lease and the proxy's *grants record*, which has the proxy's
+//! limits and the serial number of its last lease. If the transaction fails, or its outcome is unknown, a controller
+//! reads both from the store again, which is called a *resync*. The allocator itself does no I/O.
 //!
-//! Its layers are [`model`], [`limits`], [`rules`], [`index`], [`engine`] and [`handle`]. Each uses only those before it,
-//! which `hack/lint/check-dependencies.sh` checks. Begin with [`rules::check`].
+//! Its layers are [`model`], [`limits`], [`rules`], [`index`], [`engine`] and [`handle`]. Each uses only those before
+//! it, which `hack/lint/check-dependencies.sh` checks. Begin with [`rules::check`].
 
 mod engine;
 mod handle;

@@ -19,7 +19,8 @@ use crate::allocator::sessions;
 use crate::leader_election;
 
 pub(super) const MAGIC: &[u8] = b"lease-apiserver backup\n";
-/// Raise it with every change of this layout. That of the keys and values is in [`crate::data_format`].
+/// The version of this layout. Raise it with every change. The version of the keys and values is in
+/// [`crate::data_format`].
 const FORMAT: u64 = 1;
 const NUMBER_BYTES: usize = 8;
 const HEADER_BYTES: usize = MAGIC.len() + 4 * NUMBER_BYTES;
@@ -58,7 +59,8 @@ pub(super) enum UnreadableBackup {
 }
 
 impl Backup {
-    /// `store` returns values as they are stored, so encrypted ones stay so.
+    /// Takes a backup of everything but the keys of the leader election. `store` must return values as they are
+    /// stored, so that encrypted ones stay encrypted.
     pub(super) async fn of(store: &dyn Store, now: Timestamp) -> Result<Self, Error> {
         let mut snapshot = Snapshot::of(store).await?;
         snapshot
@@ -97,6 +99,7 @@ impl Backup {
         if file.is_empty() {
             return Err(UnreadableBackup::Empty);
         }
+        // A file that ends within the magic bytes counts as cut off. Other files are recognised by their first bytes.
         if !file.starts_with(MAGIC) && !MAGIC.starts_with(file) {
             return Err(match &file[..] {
                 [0x1f, 0x8b, ..] => UnreadableBackup::Gzip,
@@ -187,7 +190,7 @@ mod tests {
         [content, &Sha256::digest(content)].concat().into()
     }
 
-    /// Later versions must read this too.
+    /// The file of [`backup`] in format 1, without its checksum. Later versions must read it too.
     const FORMAT_1: &[u8] = b"lease-apiserver backup\n\
         \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x7f\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\x01\x02\
         \0\0\0\0\0\0\0\x02/a\0\0\0\0\0\0\0\x03one\

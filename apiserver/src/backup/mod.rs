@@ -60,7 +60,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns a line for the user.
+    /// Runs the command, and returns a line for the user.
     pub async fn run(self, clock: &dyn Clock) -> anyhow::Result<String> {
         runtime_kit::tls::install_default_provider();
         match self {
@@ -111,6 +111,7 @@ async fn write_backup(
     Ok(backup)
 }
 
+/// Gets the content of a backup: from the server that has the embedded store open, or else from the store itself.
 async fn take_backup(args: &StoreArgs, clock: &dyn Clock) -> anyhow::Result<Bytes> {
     let backup = match &args.store {
         StoreUrl::Memory => bail!(NO_MEMORY),
@@ -222,6 +223,8 @@ async fn restore(
     })
 }
 
+/// Refuses a path for the database whose folder is missing, or that is a backup, because the user has mixed up the
+/// flags.
 fn check_destination(path: &Path) -> anyhow::Result<()> {
     let has_folder = path.parent().is_some_and(Path::is_dir);
     ensure!(has_folder, "its folder does not exist: create it");

@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::file::Backup;
 
-/// Backups are sent one at a time, so a client that does not read delays the next one by this time.
+/// The longest time for sending a backup. They are sent one at a time, so a client that does not read delays the next
+/// one by this time.
 const SEND_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -76,7 +77,7 @@ async fn send_next(
     Ok(())
 }
 
-/// What the server of this database sends. `None` if no server listens.
+/// Receives a backup from the server that has this database open. Returns `None` if no server listens.
 pub(super) async fn receive(database: &Path) -> anyhow::Result<Option<Bytes>> {
     let path = path_of(database);
     let context = || format!("cannot read from {}", path.display());

@@ -40,7 +40,7 @@ pub struct ClusterCache {
 }
 
 impl ClusterCache {
-    /// If `namespaces` is empty, all namespaces are watched.
+    /// Creates an empty cache for these namespaces, or for all if `namespaces` is empty.
     pub fn new(namespaces: &[String]) -> Self {
         Self {
             scopes: Scope::of(namespaces),
@@ -91,7 +91,7 @@ impl ClusterCache {
         *self.quotas_watch.read() == WatchState::Synced
     }
 
-    /// The pool has only [the fields that leases need](super::pool_fields).
+    /// The pool with this key. It has only [the fields that leases need](super::pool_fields).
     pub fn pool(&self, key: &PoolKey) -> Option<Arc<ProxyPool>> {
         self.pools.read().get(key).cloned()
     }
@@ -111,7 +111,7 @@ impl ClusterCache {
     pub fn is_pod_running(&self, namespace: &str, name: &str, uid: &str) -> bool {
         let pods = self.pods.read();
         pods.get(uid)
-            .is_some_and(|pod| (&*pod.namespace, &*pod.name) == (namespace, name))
+            .is_some_and(|pod| pod.namespace == namespace && pod.name == name)
     }
 
     pub fn has_pod(&self, uid: &str) -> bool {

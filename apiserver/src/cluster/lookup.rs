@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use super::pool_fields::PoolFields;
 use crate::allocator::pool_info::PoolKey;
 
-/// Short, because a client of the lease API waits for the answer.
+/// The longest wait for kube-apiserver. It is short, because a client of the lease API waits for the answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[async_trait]
@@ -37,10 +37,10 @@ pub trait ClusterLookup: Send + Sync {
         owner: &OwnerReference,
     ) -> Result<bool, LookupError>;
 
-    /// The pool has only [the fields that leases need](super::pool_fields).
+    /// Reads a pool, but only [the fields that leases need](super::pool_fields).
     async fn pool(&self, key: &PoolKey) -> Result<Option<ProxyPool>, LookupError>;
 
-    /// Empty if the namespace does not exist.
+    /// The labels of a namespace. They are empty if it does not exist.
     async fn namespace_labels(&self, name: &str) -> Result<BTreeMap<String, String>, LookupError>;
 
     async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Secret>, LookupError>;

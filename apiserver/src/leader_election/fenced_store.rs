@@ -1,4 +1,7 @@
-//! A store that accepts writes only from the leader.
+//! A store that accepts writes only from the leader. This is called *fencing*.
+//!
+//! The version of the key [`EPOCH`] grows with each new leader. Every write compares it with the version that this
+//! process wrote when it was elected, so a leader that was replaced cannot write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -106,7 +109,7 @@ impl Store for FencedStore {
         self.inner.is_full()
     }
 
-    /// The comparison takes space in each transaction.
+    /// The limit of the inner store, less the space that the comparison takes in each transaction.
     fn max_transaction_bytes(&self) -> usize {
         self.inner.max_transaction_bytes() - EPOCH.len()
     }

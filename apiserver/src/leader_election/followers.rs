@@ -1,5 +1,6 @@
-//! The followers of the present leader. Each stores the fingerprint of its certificate, so that the leader accepts the
-//! requests that it forwards.
+//! The *followers* of the present leader: the other replicas, which forward writes to it. Each stores the fingerprint
+//! of its certificate, so that the leader accepts their requests. The *epoch* is a number that grows with each new
+//! leader.
 //!
 //! A shared secret would not do, because anyone who reads a backup could then act as any user.
 
@@ -15,11 +16,11 @@ use parking_lot::Mutex;
 
 use super::{EPOCH, Epoch};
 
-/// The next part of a key is the version of [`EPOCH`]. So a new leader does not accept the followers of an earlier one,
-/// of which some may have ended long ago.
+/// The prefix of the followers' keys. The epoch comes next, so a new leader does not accept the followers of an
+/// earlier one, of which some may have ended long ago.
 const PREFIX: &str = "/internal/allocator/followers/";
 /// How many old keys are deleted in one transaction.
-const BATCH: usize = 100;
+const DELETES_PER_TRANSACTION: usize = 100;
 
 fn key(epoch: u64, fingerprint: &str) -> String {
     format!("{PREFIX}{epoch}/{fingerprint}")
@@ -40,7 +41,9 @@ pub(super) async fn delete_earlier(store: &dyn Store, epoch: u64) -> Result<(), 
     let present = key(epoch, "");
     let mut from = PREFIX.to_owned();
     loop {
-        let listing = store.list(PREFIX, None, Some(&from), Some(BATCH)).await?;
+        let listing = store
+            .list(PREFIX, None, Some(&from), Some(DELETES_PER_TRANSACTION))
+            .await?;
         let deletes: Vec<_> = listing
             .records
             .iter()
@@ -51,6 +54,7 @@ pub(super) async fn delete_earlier(store: &dyn Store, epoch: u64) -> Result<(), 
             let is_leader = Compare::Version(EPOCH.into(), epoch);
             store.txn(vec![is_leader], deletes).await?;
         }
+        // The next page begins with the first possible key after this one.
         match listing.records.last() {
             Some(last) if listing.more => from = format!("{}\0", last.key),
             Some(_) | None => return Ok(()),

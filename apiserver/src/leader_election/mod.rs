@@ -41,7 +41,7 @@ pub struct LostLeadership;
 /// Version of [`EPOCH`] that this process wrote; 0 if it is not the leader.
 type Epoch = Arc<AtomicU64>;
 
-/// The value of [`EPOCH`] and [`HEARTBEAT`]. The fingerprint differs after a restart.
+/// Says who the leader is, as the value of [`EPOCH`] and [`HEARTBEAT`]. The fingerprint differs after a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
     name: String,
@@ -137,7 +137,8 @@ impl Candidate {
                 Ok(Attempt::Follower(_)) if followed.is_some() => ready.set_ready(),
                 Ok(Attempt::Follower(_)) => {},
                 Err(error) => {
-                    // The leader could not write a heartbeat either.
+                    // The timeout begins again, because the leader may not have been able to write a heartbeat
+                    // either.
                     seen = None;
                     let error = runtime_kit::chain(&error).to_string();
                     tracing::warn!(error, "the leader cannot be read from the store");
@@ -148,7 +149,7 @@ impl Candidate {
         }
     }
 
-    /// Forwards requests to the leader from now on. `followed` is the last one.
+    /// Forwards requests to this leader from now on, unless it is `followed` already.
     async fn follow(
         &self,
         following: &Following,
@@ -174,6 +175,7 @@ impl Candidate {
         self.leader.send_replace(Leader::This);
     }
 
+    /// Tries once to become the leader, which is possible if there is no heartbeat or it has timed out.
     async fn try_take_over(&self, seen: &mut SeenHeartbeat) -> Result<Attempt, Error> {
         let heartbeat = self.store.get(HEARTBEAT).await?;
         let epoch = self.store.get(EPOCH).await?;
@@ -188,20 +190,22 @@ impl Candidate {
             self.epoch.store(epoch_version, Ordering::Release);
             return Ok(Attempt::Elected);
         }
-        if let Some(heartbeat) = &heartbeat
-            && !self.has_timed_out(heartbeat, seen)
-        {
-            return Ok(Attempt::Follower(Following {
-                epoch: epoch_version,
+        if let Some(heartbeat) = &heartbeat {
+            let has_timed_out = self.observe_heartbeat(heartbeat, seen);
+            if !has_timed_out {
                 // The keys were not read in one transaction, so they may belong to different leaders.
-                leader: epoch
+                let leader = epoch
                     .filter(|epoch| epoch.value == heartbeat.value)
                     .and_then(|epoch| {
                         serde_json::from_slice(&epoch.value)
                             .inspect_err(|error| tracing::warn!(%error, "{EPOCH} cannot be read"))
                             .ok()
-                    }),
-            }));
+                    });
+                return Ok(Attempt::Follower(Following {
+                    epoch: epoch_version,
+                    leader,
+                }));
+            }
         }
         let epoch_key: Arc<str> = EPOCH.into();
         let heartbeat_key: Arc<str> = HEARTBEAT.into();
@@ -226,7 +230,8 @@ impl Candidate {
         }
     }
 
-    fn has_timed_out(&self, heartbeat: &Record, seen: &mut SeenHeartbeat) -> bool {
+    /// Notes the heartbeat in `seen`, and returns whether it has stayed the same for [`HEARTBEAT_TIMEOUT`].
+    fn observe_heartbeat(&self, heartbeat: &Record, seen: &mut SeenHeartbeat) -> bool {
         let now = self.clock.elapsed();
         let since = match seen {
             Some((revision, since)) if *revision == heartbeat.mod_revision => *since,

@@ -1,4 +1,5 @@
-//! Several candidates on one store in memory, each with a clock of its own.
+//! Tests the leader election with several candidates on one store in memory, each with a clock of its own. A
+//! candidate writes through a *fenced* store, which accepts writes only while it is the leader.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,8 @@ use runtime_kit::admin::Health;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The real time after which a test that waits gives up.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Process {
     fenced: Arc<FencedStore>,
@@ -48,6 +50,11 @@ impl Process {
         }
     }
 
+    /// Tries to take over without having seen a heartbeat before. Returns whether this process is the leader then.
+    async fn wins_at_once(&self) -> bool {
+        self.try_take_over(&mut None).await.is_none()
+    }
+
     /// Writes one heartbeat, or finds out that another replica is the leader.
     async fn write_heartbeat(&self) -> Option<LostLeadership> {
         let lead = self.candidate.lead();
@@ -64,7 +71,7 @@ impl Process {
                 self.wake().await;
             }
         };
-        let outcome = tokio::time::timeout(PATIENCE, outcome).await;
+        let outcome = tokio::time::timeout(TEST_TIMEOUT, outcome).await;
         outcome.expect("a heartbeat or an end")
     }
 
@@ -81,6 +88,7 @@ fn store() -> Arc<RedbStore> {
     Arc::new(RedbStore::in_memory(Options::default()).unwrap())
 }
 
+/// The message of a write that the store must have refused.
 fn refused(result: Result<Outcome, Error>) -> String {
     match result {
         Err(error @ Error::Unavailable { .. }) => error.to_string(),
@@ -94,7 +102,7 @@ async fn the_first_candidate_leads_and_the_others_only_read_while_it_sends_heart
     let one = Process::on(&store, "one");
     let two = Process::on(&store, "two");
     assert!(refused(one.put("early").await).contains("not the leader"));
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     assert!(matches!(one.put("x").await, Ok(Outcome::Committed(_))));
     let mut seen = None;
     for _ in 0..10 {
@@ -113,7 +121,7 @@ async fn a_leader_without_heartbeats_is_replaced_and_cannot_write() {
     let store = store();
     let one = Process::on(&store, "one");
     let two = Process::on(&store, "two");
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     let mut seen = None;
     assert!(two.try_take_over(&mut seen).await.is_some());
     two.clock.advance(HEARTBEAT_INTERVAL * 5);
@@ -135,22 +143,22 @@ async fn a_leader_that_resigns_is_replaced_at_once() {
     let store = store();
     let one = Process::on(&store, "one");
     let two = Process::on(&store, "two");
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     one.candidate.resign().await;
-    assert_eq!(two.try_take_over(&mut None).await, None);
+    assert!(two.wins_at_once().await);
     // A second resignation does not affect the new leader.
     one.candidate.resign().await;
     assert!(matches!(two.put("x").await, Ok(Outcome::Committed(_))));
-    assert!(one.try_take_over(&mut None).await.is_some());
+    assert!(!one.wins_at_once().await);
 }
 
 #[tokio::test]
 async fn a_candidate_notices_its_election_although_the_response_was_lost() {
     let store = store();
     let one = Process::on(&store, "one");
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     one.candidate.epoch.store(0, Ordering::Release);
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     assert!(matches!(one.put("x").await, Ok(Outcome::Committed(_))));
 }
 
@@ -173,7 +181,7 @@ async fn one_of_many_candidates_leads_and_all_others_are_ready_and_follow_it() {
     let campaigns: Vec<_> = campaigns.collect();
     let settled = async {
         loop {
-            let others: Vec<_> = processes
+            let followed: Vec<_> = processes
                 .iter()
                 .map(|process| process.candidate.leader().borrow().clone())
                 .filter_map(|leader| match leader {
@@ -181,8 +189,8 @@ async fn one_of_many_candidates_leads_and_all_others_are_ready_and_follow_it() {
                     Leader::This | Leader::Unknown => None,
                 })
                 .collect();
-            if others.len() == 7 && health.ready().is_ok() {
-                return others;
+            if followed.len() == processes.len() - 1 && health.ready().is_ok() {
+                return followed;
             }
             // The leader writes no heartbeats here, so time passes only for those who do not know it yet.
             for process in &processes {
@@ -193,7 +201,7 @@ async fn one_of_many_candidates_leads_and_all_others_are_ready_and_follow_it() {
             tokio::task::yield_now().await;
         }
     };
-    let followed = tokio::time::timeout(PATIENCE, settled).await.unwrap();
+    let followed = tokio::time::timeout(TEST_TIMEOUT, settled).await.unwrap();
     for process in &processes {
         let is_leader = *process.candidate.leader().borrow() == Leader::This;
         assert_eq!(process.put("x").await.is_ok(), is_leader);
@@ -230,14 +238,14 @@ async fn only_the_leader_accepts_requests_of_replicas_and_only_of_its_followers(
         }
         accepted
     };
-    assert_eq!(one.try_take_over(&mut None).await, None);
+    assert!(one.wins_at_once().await);
     follow(&two).await;
     assert_eq!(accepted(&one).await, ["two"]);
     assert!(accepted(&two).await.is_empty());
     one.candidate.resign().await;
     assert!(accepted(&one).await.is_empty());
 
-    assert_eq!(two.try_take_over(&mut None).await, None);
+    assert!(two.wins_at_once().await);
     assert!(accepted(&two).await.is_empty());
     follow(&three).await;
     assert_eq!(two.write_heartbeat().await, None);

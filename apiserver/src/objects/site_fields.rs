@@ -1,4 +1,7 @@
 //! Converts between a `ProxySite` and what the allocator knows of its site.
+//!
+//! The allocator's times are seconds of the monotonic clock. A *closed* pool is one that the site keeps refusing, so
+//! that leases use a fallback pool.
 
 use crawl_api::conditions::api_time;
 use crawl_api::lease_report::ReportedFailure;
@@ -25,7 +28,7 @@ pub fn key(object: &ProxySite) -> SiteKey {
     }
 }
 
-/// An object that is being deleted has no limits, even if finalizers keep it.
+/// The limits in the spec. An object that is being deleted has none, even if finalizers keep it.
 pub fn limits(object: &ProxySite) -> SiteLimits {
     if object.metadata.deletion_timestamp.is_some() {
         return SiteLimits::default();
@@ -48,6 +51,7 @@ pub fn learned_object(key: &SiteKey) -> ProxySite {
     object
 }
 
+/// Whether the server has created the object and no user has added anything, so that the server may delete it.
 pub fn is_only_learned(object: &ProxySite) -> bool {
     object.spec == ProxySiteSpec::default()
         && object.labels().contains_key(LABEL_LEARNED)
@@ -100,6 +104,7 @@ fn to_seconds(time: &Time, clock: &dyn Clock) -> f64 {
     clock.elapsed().as_secs_f64() - clock.now().duration_since(time.0).as_secs_f64()
 }
 
+/// Converts seconds of the monotonic clock to a time of the API.
 fn to_time(seconds: f64, clock: &dyn Clock) -> Option<Time> {
     let ago = SignedDuration::try_from_secs_f64(clock.elapsed().as_secs_f64() - seconds);
     clock.now().checked_sub(ago.ok()?).ok().map(api_time)
@@ -157,6 +162,7 @@ pub(crate) fn reported_failure(last: &LastFailure, clock: &dyn Clock) -> Reporte
     shown
 }
 
+/// The status that shows the state of a site.
 pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
     let mut status = ProxySiteStatus::default();
     status.hosts = state
@@ -195,7 +201,7 @@ pub fn status(state: &SiteState, clock: &dyn Clock) -> ProxySiteStatus {
     status
 }
 
-/// Rounds to three digits, so that `kubectl get` can be read.
+/// Rounds to three significant digits, so that the output of `kubectl get` is easy to read. Tiny numbers become 0.
 fn rounded(number: f64) -> f64 {
     if number < 0.0005 {
         return 0.0;

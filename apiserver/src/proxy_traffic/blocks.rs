@@ -63,7 +63,8 @@ mod tests {
         }
         let broad = blocks.list(Some("broad"));
         assert!(broad.len() <= MAX_RECORDS);
-        assert_eq!(broad.last().unwrap().1.at.as_secs(), 29_999);
+        let (_, newest) = broad.last().unwrap();
+        assert_eq!(newest.at.as_secs(), 29_999);
         assert_eq!(blocks.list(Some("quiet")).len(), 1);
     }
 }

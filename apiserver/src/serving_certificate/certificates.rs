@@ -38,16 +38,16 @@ impl Certificates {
         now: Timestamp,
         previous: Option<&Self>,
     ) -> Result<Self, rcgen::Error> {
-        // Clocks of clients may be behind.
-        let from = date(now, -1);
-        let until = date(now, VALID_DAYS);
+        // It is valid from the day before, because the clocks of clients may be behind.
+        let (from_year, from_month, from_day) = date(now, -1);
+        let (until_year, until_month, until_day) = date(now, VALID_DAYS);
         let build_params = |common_name: &str, names: Vec<String>| {
             let mut params = CertificateParams::new(names)?;
             params
                 .distinguished_name
                 .push(DnType::CommonName, common_name);
-            params.not_before = date_time_ymd(from.0, from.1, from.2);
-            params.not_after = date_time_ymd(until.0, until.1, until.2);
+            params.not_before = date_time_ymd(from_year, from_month, from_day);
+            params.not_after = date_time_ymd(until_year, until_month, until_day);
             params.use_authority_key_identifier_extension = true;
             Ok::<_, rcgen::Error>(params)
         };
@@ -79,7 +79,7 @@ impl Certificates {
         remaining
     }
 
-    /// Returns `None` if the certificate cannot be read or is not for `host_name`.
+    /// When the certificate is valid. Returns `None` if it cannot be read or is not for `host_name`.
     pub(super) fn validity(&self, host_name: &str) -> Option<Validity> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;

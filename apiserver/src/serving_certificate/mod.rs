@@ -149,6 +149,8 @@ impl ManagedCertificate {
         }
     }
 
+    /// Does one check. It renews the Secret if necessary, gives the APIService its authorities, and serves the stored
+    /// certificate once kube-apiserver trusts it.
     async fn update(&mut self) -> Result<(), Error> {
         let service = self.registration.read().await?;
         let now = self.clock.elapsed();
@@ -202,6 +204,7 @@ impl ManagedCertificate {
         }
     }
 
+    /// Whether all kube-apiservers have had time to learn the authority of this certificate.
     fn is_trusted(&self, certificates: &Certificates) -> bool {
         let now = self.clock.elapsed();
         self.trusted.as_ref().is_some_and(|trusted| {
@@ -210,7 +213,7 @@ impl ManagedCertificate {
         })
     }
 
-    /// Called when the APIService has the authorities of `stored`.
+    /// Notes that the APIService has the authorities of `stored`, unless that is known already.
     fn note_trusted(&mut self, stored: Certificates) {
         let known = self.trusted.as_ref().map(|trusted| &trusted.authority);
         if known != stored.authorities.first() {

@@ -4,10 +4,11 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::certificates::Certificates;
 
-/// A certificate is replaced when it is valid for less than this. Replicas that cannot reach the API server have this
+/// The remaining validity at which a certificate is replaced. Replicas that cannot reach the API server have this
 /// time to get a new one.
-const REMAINING: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// How long the previous authority stays trusted. New certificates are valid from the day before.
+const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// How long the previous authority stays trusted, from the start of the new certificate's validity. That is the day
+/// before it was issued.
 const OVERLAP: SignedDuration = SignedDuration::from_hours(3 * 24);
 
 pub(super) enum Action<'a> {
@@ -22,16 +23,19 @@ pub(super) fn plan<'a>(
     host_name: &str,
     now: Timestamp,
 ) -> Action<'a> {
-    let validity = stored.and_then(|stored| Some((stored, stored.validity(host_name)?)));
-    match validity {
-        None => Action::Issue,
-        Some((_, validity)) if validity.until.duration_since(now) < REMAINING => Action::Issue,
-        Some((stored, validity))
-            if stored.authorities.len() > 1 && now.duration_since(validity.from) > OVERLAP =>
-        {
-            Action::RemovePrevious(stored)
-        },
-        Some((stored, _)) => Action::Use(stored),
+    let Some(stored) = stored else {
+        return Action::Issue;
+    };
+    let Some(validity) = stored.validity(host_name) else {
+        return Action::Issue;
+    };
+    let has_previous_authority = stored.authorities.len() > 1;
+    if validity.until.duration_since(now) < MIN_REMAINING_VALIDITY {
+        Action::Issue
+    } else if has_previous_authority && now.duration_since(validity.from) > OVERLAP {
+        Action::RemovePrevious(stored)
+    } else {
+        Action::Use(stored)
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// The two objects in kube-apiserver.
+/// What the fake kube-apiserver has: the `caBundle` of the APIService, and the Secret.
 #[derive(Default)]
 struct Objects {
     ca_bundle: Value,
@@ -19,10 +19,13 @@ struct Objects {
 }
 
 impl Objects {
+    /// Answers a request for the Secret or for the APIService. `written` is the body of a write, and `None` for a read.
     fn respond(&mut self, is_secret: bool, written: Option<Value>) -> Option<Value> {
         if is_secret {
-            self.secret_reads += u32::from(written.is_none());
-            self.secret = written.or_else(|| self.secret.take());
+            match written {
+                Some(secret) => self.secret = Some(secret),
+                None => self.secret_reads += 1,
+            }
             return self.secret.clone();
         }
         if let Some(patch) = written {
@@ -42,7 +45,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a replica, and lets it settle.
+    /// Starts a replica, and lets it do the two checks after which it has nothing left to change.
     async fn replica(&self, folder: &Path) -> ManagedCertificate {
         let objects = Arc::clone(&self.objects);
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -68,6 +71,7 @@ impl Cluster {
         replica
     }
 
+    /// Lets a replica do its regular check a number of `times`, each after the usual interval.
     async fn check(&self, replica: &mut ManagedCertificate, times: u32) {
         for _ in 0..times {
             self.clock.advance(INTERVAL);
@@ -110,5 +114,6 @@ async fn a_deleted_secret_is_replaced_and_another_replica_follows_without_a_paus
     assert!(served(&second) == old, "kube-apiserver needs more time");
     cluster.check(&mut second, 1).await;
     first.update().await.unwrap();
-    assert!(served(&second) != old && served(&second) == served(&first));
+    assert!(served(&second) != old);
+    assert!(served(&second) == served(&first));
 }

@@ -23,10 +23,12 @@ struct PoolSums {
     pool: PoolKey,
     last_price: Money,
     sites: BTreeMap<Arc<str>, UsageTotals>,
+    /// The sum of all sites that have no entry in `sites`.
     others: UsageTotals,
 }
 
 impl DaySums {
+    /// Adds usage to the sums of a site. Usage without a site counts with the `others` of its pool.
     pub(super) fn add(&mut self, pool: PoolKey, price: Money, site: &Arc<str>, more: UsageTotals) {
         let index = if let Some(index) = self.pools.iter().position(|known| known.pool == pool) {
             index
@@ -51,8 +53,8 @@ impl DaySums {
         }
     }
 
-    /// Adds half of the sites to the others. If only the smallest one made room, a site that begins late would have no time
-    /// to grow.
+    /// Makes room by adding the half of the sites with the least usage to the `others` of their pools. If only the
+    /// smallest one made room, a site that begins late would have no time to grow.
     fn merge_smaller_half(&mut self) {
         let mut sites = Vec::new();
         for (index, sums) in self.pools.iter().enumerate() {
@@ -62,8 +64,8 @@ impl DaySums {
         sites.sort_unstable();
         for (_, index, site) in sites.into_iter().take(MAX_SITES / 2) {
             let sums = &mut self.pools[index];
-            sums.others
-                .add(sums.sites.remove(&site).unwrap_or_default());
+            let merged = sums.sites.remove(&site).unwrap_or_default();
+            sums.others.add(merged);
         }
     }
 

@@ -1,8 +1,12 @@
-//! The running totals that the senders of one namespace have reported for each binding, so that only their growth counts.
+//! The *ledger* of a namespace remembers the running totals that its holders have reported, so that only their growth
+//! is added to the daily sums.
 //!
-//! The totals of open bindings are saved in the same write as the daily sums. After a kill, the next report of such a binding
-//! makes up for what was not saved. A binding that has ended gets no further report, so its last report stores an
-//! [`EndRecord`] if it has unsaved counts.
+//! Totals belong to a *binding*, which is one assignment of a proxy to a lease, and to a *sender*, which is one
+//! process that reports on it. A binding is *open* until its lease gives the proxy up.
+//!
+//! A *snapshot* of the open bindings is saved in the same write as the daily sums. After a kill, the next report of
+//! such a binding makes up for what was not saved. A binding that has ended gets no further report, so its last
+//! report stores an [`EndRecord`] if it has unsaved counts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,8 +45,8 @@ pub(crate) fn binding_id(binding: &Binding) -> Id {
 #[serde(from = "StoredTotals", into = "StoredTotals")]
 struct Totals([i64; 6]);
 
-/// A list keeps the stored records small. It lacks the error pages, because they only count for the speed of a crawl, which
-/// leaves out the first report after a restart.
+/// The stored form of [`Totals`], which is a list to keep the records small. It lacks the error pages, because they
+/// only count for the present speed of a crawler, and that leaves out the first report after a restart.
 type StoredTotals = [i64; 5];
 
 impl From<StoredTotals> for Totals {
@@ -85,7 +89,8 @@ impl Totals {
         counts
     }
 
-    /// Tunnels and error pages are a part of the successes, so they add nothing to the daily sums by themselves.
+    /// Whether these totals change the daily sums. Tunnels and error pages are a part of the successes, so they add
+    /// nothing by themselves.
     fn is_usage(self) -> bool {
         let [counts @ .., _tunnels, _error_pages] = self.0;
         counts != [0; 4]
@@ -95,6 +100,7 @@ impl Totals {
         Self(std::array::from_fn(|i| self.0[i].saturating_add(more.0[i])))
     }
 
+    /// By how much each total exceeds the earlier one.
     fn above(self, earlier: Self) -> Self {
         Self(std::array::from_fn(|i| (self.0[i] - earlier.0[i]).max(0)))
     }
@@ -113,7 +119,10 @@ impl Senders {
     fn advance(&mut self, sender: Id, totals: Totals) -> Totals {
         let index = self.0.iter().position(|(id, _)| *id == sender);
         let earlier = match index {
-            Some(index) => self.0.remove(index).1,
+            Some(index) => {
+                let (_, earlier) = self.0.remove(index);
+                earlier
+            },
             None => Totals::default(),
         };
         if self.0.len() == MAX_SENDERS {
@@ -165,15 +174,17 @@ pub(super) struct Ledger {
     open: HashMap<Arc<str>, OpenBinding>,
     /// The totals of ended bindings, with the time at which each can be forgotten.
     ended: HashMap<Id, (Senders, Duration)>,
-    /// The number of the last snapshot that was taken, and of the last one that is stored.
+    /// The number of the last snapshot that was taken.
     taken: u64,
+    /// The number of the last snapshot that is stored.
     pub(super) saved: u64,
     /// The store keys of the end records that may exist, with their snapshots.
     pub(super) end_records: Vec<(Arc<str>, u64)>,
 }
 
 impl Ledger {
-    /// Returns the growth of the totals. `restored_at` is when this process began to count.
+    /// Records the new totals of a sender, and returns their growth. `restored_at` is when this process began to
+    /// count.
     pub(super) fn advance(
         &mut self,
         binding: &Binding,
@@ -195,9 +206,11 @@ impl Ledger {
                 }
                 return self.ended_senders(id, now).advance(sender, totals).counts();
             }
+            // The lease has a new binding, so its earlier one has ended.
+            let (senders, _) = self.ended.remove(&id).unwrap_or_default();
             let next = OpenBinding {
                 id,
-                senders: self.ended.remove(&id).unwrap_or_default().0,
+                senders,
                 ..OpenBinding::default()
             };
             if let Some(earlier) = self.open.insert(Arc::clone(uid), next) {
@@ -215,7 +228,8 @@ impl Ledger {
 
     fn ended_senders(&mut self, id: Id, now: Duration) -> &mut Senders {
         let new = (Senders::default(), now + MAX_REPORT_DELAY);
-        &mut self.ended.entry(id).or_insert(new).0
+        let (senders, _) = self.ended.entry(id).or_insert(new);
+        senders
     }
 
     /// The growth since the last renewal. It is `None` if the binding has no totals.
@@ -230,6 +244,7 @@ impl Ledger {
         }
     }
 
+    /// What must be stored when a lease gives up its proxy. It is `None` if a stored snapshot has all its counts.
     pub(super) fn end_record(&self, lease_uid: &str) -> Option<EndRecord> {
         let open = self.open.get(lease_uid)?;
         let (snapshot, account) = open.last_growth.clone()?;
@@ -264,7 +279,7 @@ impl Ledger {
         }
     }
 
-    /// Returns what the restored sums lack of an ended binding.
+    /// Applies an end record that was read at start, and returns what the restored sums lack of its binding.
     pub(super) fn replay(&mut self, record: &EndRecord, now: Duration) -> RequestCounts {
         if record.snapshot <= self.saved {
             return RequestCounts::default();

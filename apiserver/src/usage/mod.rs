@@ -1,6 +1,9 @@
 //! The daily sums of requests, bytes and cost, and the budgets that they are compared with.
 //!
 //! The leader counts in memory, so no request waits for the store. [`storage`] writes the sums that have changed.
+//!
+//! Requests are reported for a *binding*, which is one assignment of a proxy to a lease. A holder that names itself
+//! as a *sender* reports running totals, and the [`ledger`] turns those into their growth.
 
 mod day;
 pub(crate) mod ledger;
@@ -204,7 +207,8 @@ impl Usage {
             .collect()
     }
 
-    /// Proxies without a pool count as a pool with an empty name.
+    /// The keys of the sums in which a binding counts today. Proxies without a pool count as a pool with an empty
+    /// name.
     fn keys_of(&self, binding: &Binding) -> (DayKey, PoolKey) {
         let pool = PoolKey {
             namespace: Arc::clone(&binding.proxy_namespace),
@@ -214,7 +218,8 @@ impl Usage {
         ((day_of(self.clock.now()), namespace), pool)
     }
 
-    /// A pool that was deleted, or is not listed yet after a start, has the price of its last traffic.
+    /// The price per gigabyte of a pool. One that was deleted, or is not listed yet after a start, has the price of
+    /// its last traffic.
     fn price(&self, state: &State, key: &PoolKey) -> Money {
         let price = match self.cluster.pool(key) {
             Some(pool) => amount(pool.spec.price_per_gb.as_deref()),
@@ -242,16 +247,18 @@ impl Usage {
         state
             .days
             .range(first_key(day)..)
-            .take_while(|(key, _)| key.0 == day)
+            .take_while(|((day_of_sums, _), _)| *day_of_sums == day)
             .flat_map(|(key, sums)| sums.pools().map(move |pool| (key, pool)))
             .filter_map(|(key, pool)| {
                 let budget = self.budget(state, key, pool)?;
-                Some(((Arc::clone(&key.1), pool.clone()), budget))
+                let (_, namespace) = key;
+                Some(((Arc::clone(namespace), pool.clone()), budget))
             })
             .collect()
     }
 }
 
+/// The key that sorts before those of all namespaces on a day.
 fn first_key(day: Date) -> DayKey {
     (day, Arc::default())
 }

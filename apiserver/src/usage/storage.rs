@@ -1,5 +1,8 @@
 //! Writes the daily sums and their [ledgers](super::ledger) to the store, reads them at the start, and deletes old ones.
 //!
+//! A ledger has the running totals that holders have reported. A *snapshot* is its stored form, and an *end record* has the
+//! last totals of a lease that gave up its proxy between two snapshots.
+//!
 //! A write has the whole sums and not their growth, so it can be repeated if its outcome is unknown.
 //!
 //! A namespace's day is one record, so more leases or sites cause no more writes, and no request waits for them.
@@ -81,6 +84,7 @@ impl Drop for PendingEndRecord {
 }
 
 impl Usage {
+    /// Reads the sums and the snapshots, and adds what the end records have beyond them.
     pub(crate) async fn restore(&self) -> Result<(), Error> {
         let list = |prefix: &'static str| self.store.list(prefix, None, None, None);
         let now = self.clock.elapsed();
@@ -116,7 +120,7 @@ impl Usage {
         self.end_record_write(lease).unwrap_or_default()
     }
 
-    /// Returns `None` if the lease has no unsaved counts.
+    /// The write of a lease's end record. Returns `None` if the lease has no unsaved counts.
     fn end_record_write(self: &Arc<Self>, lease: &LeaseKey) -> Option<TxnExtras> {
         let namespace = &lease.namespace;
         let record = self
@@ -187,7 +191,10 @@ impl Usage {
     async fn save(&self) -> Result<(), Error> {
         let _saving = self.saving.lock().await;
         let unsaved = self.state.lock().unsaved.clone();
-        let namespaces: BTreeSet<_> = unsaved.into_iter().map(|key| key.1).collect();
+        let namespaces: BTreeSet<_> = unsaved
+            .into_iter()
+            .map(|(_, namespace)| namespace)
+            .collect();
         let writes: Vec<_> = namespaces
             .into_iter()
             .map(|it| self.save_namespace(it))
@@ -202,7 +209,7 @@ impl Usage {
             let days: Vec<_> = state
                 .unsaved
                 .iter()
-                .filter(|key| key.1 == namespace)
+                .filter(|(_, of_namespace)| *of_namespace == namespace)
                 .filter_map(|key| Some((key.clone(), Arc::clone(state.days.get(key)?))))
                 .collect();
             let snapshot = state.ledgers.get_mut(&namespace).map(Ledger::snapshot);
@@ -221,7 +228,7 @@ impl Usage {
             if state
                 .days
                 .get(&key)
-                .is_some_and(|now| Arc::ptr_eq(now, &sums))
+                .is_some_and(|present| Arc::ptr_eq(present, &sums))
             {
                 state.unsaved.remove(&key);
             }
@@ -237,12 +244,14 @@ impl Usage {
             let State { ledgers, days, .. } = &mut *self.state.lock();
             ledgers.retain(|namespace, ledger| {
                 ledger.forget_old(has_proxy, self.clock.elapsed());
-                if ledger.is_empty() && days.keys().all(|key| key.1 != *namespace) {
+                if ledger.is_empty() && days.keys().all(|(_, other)| other != namespace) {
                     outdated.push(snapshot_key(namespace));
                     return false;
                 }
                 let saved = ledger.saved;
-                let records = ledger.end_records.extract_if(.., |it| it.1 <= saved);
+                let records = ledger
+                    .end_records
+                    .extract_if(.., |(_, snapshot)| *snapshot <= saved);
                 outdated.extend(records.map(|(key, _)| key));
                 true
             });
@@ -267,14 +276,15 @@ impl Usage {
             let mut state = self.state.lock();
             state.unsaved.remove(&key);
             let deleted = state.days.remove(&key).unwrap_or_default();
+            let (_, namespace) = &key;
             for pool in deleted.pools() {
                 let is_used_later = state
                     .days
                     .iter()
-                    .filter(|(other, _)| other.1 == key.1)
+                    .filter(|((_, other), _)| other == namespace)
                     .any(|(_, sums)| sums.pools().any(|used| used == pool));
                 if !is_used_later {
-                    self.counters.remove(&key.1, pool);
+                    self.counters.remove(namespace, pool);
                 }
             }
         }

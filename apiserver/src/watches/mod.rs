@@ -89,13 +89,14 @@ trait WatchHandler: Send + Sync + 'static {
     /// Top-level fields that are not decoded.
     const UNNEEDED: &'static [&'static str] = &[];
 
-    /// `None` without the uid or name, which every stored object has.
+    /// The key of an object. It is `None` without the uid or name, which every stored object has.
     fn key(metadata: &ObjectMeta) -> Option<Self::Key>;
 
-    /// An object was listed, created or changed.
+    /// Handles an object that was listed, created or changed.
     fn applied(&self, key: &Self::Key, object: Self::Object);
 
-    /// The same for an object that cannot be read. Without a readable part, its last state stays.
+    /// Handles a listed, created or changed object that cannot be decoded. If no part of it is readable, its last
+    /// state stays.
     fn unreadable(&self, key: &Self::Key, object: Unreadable<Self::Object>) {
         if let Some(part) = object.readable_part {
             self.applied(key, part);
@@ -104,7 +105,7 @@ trait WatchHandler: Send + Sync + 'static {
 
     fn deleted(&self, key: Self::Key) -> impl Future<Output = ()> + Send;
 
-    /// A list is complete. All objects of its scope that it lacks were deleted.
+    /// Handles the end of a list. All objects of its scope that it lacks were deleted.
     fn listed(&self, list: CompleteList<Self::Key>) -> impl Future<Output = ()> + Send;
 
     fn set_state(&self, state: WatchState);
@@ -160,7 +161,8 @@ async fn handle_events<H: WatchHandler>(
                     ready.set_ready();
                     was_ready = true;
                 }
-                if logged_errors.remove(&scope).is_some() {
+                let earlier_error = logged_errors.remove(&scope);
+                if earlier_error.is_some() {
                     let namespace = scope.namespace();
                     tracing::info!(namespace, "watching {} again", H::PLURAL);
                 }

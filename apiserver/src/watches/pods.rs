@@ -1,4 +1,4 @@
-//! Watches the metadata of pods.
+//! Watches the metadata of running pods, so that the leases of a pod are deleted when it ends.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::WatchHandler;
 use crate::cluster::cache::{Pod, WatchState};
 use crate::controllers::ControllerContext;
 
-/// The watch reports a deletion when a pod no longer matches.
+/// The field selector of the watch. A pod that ends no longer matches it, which the watch reports as a deletion.
 pub(super) const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 pub(super) struct PodHandler(pub(super) ControllerContext);

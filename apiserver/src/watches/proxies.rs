@@ -42,7 +42,8 @@ impl WatchHandler for ProxyHandler {
         self.0.observe_proxy(info);
     }
 
-    /// Its leases stay as they are. It gets no new ones, because the unreadable field may forbid them.
+    /// Stops new leases for a proxy that cannot be decoded, because the unreadable field may forbid them. Its present
+    /// leases stay as they are.
     fn unreadable(&self, uid: &Arc<str>, proxy: Unreadable<Proxy>) {
         let allocator = &self.0.allocator;
         let info = match &proxy.readable_part {

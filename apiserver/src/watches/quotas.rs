@@ -89,22 +89,19 @@ mod tests {
 
     #[test]
     fn quantities_are_read_as_kube_apiserver_stores_them() {
-        let counts = ["0", "5", "1k", "2Ki", "3e2", "9E", "9Ei", "x", "5m"].map(parse_count);
-        let large = 9_000_000_000_000_000_000;
-        assert_eq!(
-            counts,
-            [
-                Some(0),
-                Some(5),
-                Some(1000),
-                Some(2048),
-                Some(300),
-                Some(large),
-                Some(9 << 60),
-                None,
-                None
-            ]
-        );
+        for (quantity, count) in [
+            ("0", Some(0)),
+            ("5", Some(5)),
+            ("1k", Some(1000)),
+            ("2Ki", Some(2048)),
+            ("3e2", Some(300)),
+            ("9E", Some(9_000_000_000_000_000_000)),
+            ("9Ei", Some(9 << 60)),
+            ("x", None),
+            ("5m", None),
+        ] {
+            assert_eq!(parse_count(quantity), count, "{quantity}");
+        }
     }
 
     #[test]

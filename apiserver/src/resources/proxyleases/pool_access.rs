@@ -11,7 +11,7 @@ use crawl_api::pool::ProxyPool;
 use kube::ResourceExt;
 
 use super::{LeaseStrategy, invalid};
-use crate::access::rule::{describe_closed_pool, has_selector, lease_from};
+use crate::access::rule::{describe_forbidden_pool, has_selector, lease_from};
 use crate::allocator::pool_info::PoolKey;
 
 impl LeaseStrategy {
@@ -34,7 +34,7 @@ impl LeaseStrategy {
         };
         // This comes before the check that the pool exists. Otherwise users could find out the names of all pools.
         if !self.may_lease(ctx, &key, pool.as_deref()).await? {
-            let why = describe_closed_pool(&key, &ctx.namespace, &ctx.user.name);
+            let why = describe_forbidden_pool(&key, &ctx.namespace, &ctx.user.name);
             let name = lease.name_any();
             return Err(ApiError::forbidden(self.resource(), &name, &why));
         }
