@@ -1,7 +1,13 @@
-//! Choice, binding, refusal, review, dry run and demand agree with each other in random states. `random_operations` checks
-//! that the choice follows the documented rules.
+//! Checks in random states that all ways to ask for a proxy agree with each other:
 //!
-//! `ALLOCATOR_SEED` sets the first seed, `ALLOCATOR_RUNS` the number of runs.
+//! - a create, which gets a proxy, waits or is denied
+//! - the dry run of that create
+//! - the *review*, which gives a verdict for each proxy, as `kubectl px why` shows it
+//! - the *binding* of a waiting lease to the slot that was reserved for it
+//! - the *demand* that the pool reports to autoscalers
+//!
+//! `random_operations` checks that the choice follows the documented rules. `ALLOCATOR_SEED` sets the first seed, and
+//! `ALLOCATOR_RUNS` the number of runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +37,11 @@ const HOSTS: [Option<&str>; 4] = [
     Some("www.a.example"),
     Some("b.example"),
 ];
-const NAMESPACES: [&str; 3] = ["crawlers", "crawlers", "fleet"];
+/// The namespace of the proxies.
+const FLEET: &str = "fleet";
+const CRAWLERS: &str = "crawlers";
+/// The namespaces from which that of a lease is drawn.
+const NAMESPACES: [&str; 3] = [CRAWLERS, CRAWLERS, FLEET];
 
 struct Run {
     rng: StdRng,
@@ -41,8 +51,14 @@ struct Run {
     seen: BTreeSet<&'static str>,
 }
 
-/// What a review says: the uids of the free proxies, and the number of others by reason.
-type Review = (BTreeSet<Arc<str>>, BTreeMap<&'static str, usize>);
+/// What a review says.
+#[derive(Default)]
+struct Review {
+    /// The uids of the proxies that the lease could get.
+    free: BTreeSet<Arc<str>>,
+    /// The number of the other proxies, by the reason that excludes them.
+    counts: BTreeMap<&'static str, usize>,
+}
 
 #[test]
 #[ignore = "group: slow"]
@@ -90,10 +106,7 @@ fn a_reservation_is_lost_if_the_proxy_changes_so_that_a_create_would_not_get_it(
             exit_ip: Some("203.0.113.7".into()),
             ..testing::proxy("taken", 1)
         });
-        simulation
-            .start_grant(&for_target(Some("b.example")))
-            .unwrap()
-            .unwrap();
+        simulation.expect_grant(&for_target(Some("b.example")));
         let lease = NewLease {
             wait: TTL,
             ..simulation.new_lease()
@@ -136,7 +149,7 @@ impl Run {
         for at in 0..run.proxies.len() {
             run.change_proxy(at);
             if is_large && at < 150 {
-                run.cool(at, "a.example", 3600, false);
+                run.start_cooldown(at, "a.example", 3600, CRAWLERS);
             }
         }
         run
@@ -152,8 +165,12 @@ impl Run {
             0 => self.change_proxy(at),
             1 => {
                 let target = self.pick(&["a.example", "a.example", "b.example", ALL_TARGETS]);
-                let shared = self.rng.random_bool(0.8);
-                self.cool(at, target, 100, shared);
+                let namespace = if self.rng.random_bool(0.8) {
+                    FLEET
+                } else {
+                    CRAWLERS
+                };
+                self.start_cooldown(at, target, 100, namespace);
             },
             2 => {
                 self.simulation
@@ -216,10 +233,11 @@ impl Run {
         self.simulation.allocator.observe_proxy(proxy);
     }
 
-    fn cool(&self, at: usize, target: &str, seconds: u64, shared: bool) {
+    /// A cooldown in the namespace of the proxies applies to everybody, and any other only to its own namespace.
+    fn start_cooldown(&self, at: usize, target: &str, seconds: u64, namespace: &str) {
         let proxy = &self.proxies[at];
         let exit = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
-        let namespace = if shared { "fleet" } else { "crawlers" };
+        let shared = namespace == FLEET;
         self.simulation.allocator.restore_cooldown(Cooldown {
             key: CooldownKey::for_exit(&namespace.into(), &exit, target, shared),
             exit,
@@ -251,27 +269,25 @@ impl Run {
     }
 }
 
-/// The six ways to ask.
+/// The ways to ask for a proxy.
 impl Run {
     fn review(&mut self, constraints: &LeaseConstraints) -> Review {
-        let (mut free, mut counts) = Review::default();
-        for verdict in self
-            .simulation
-            .allocator
-            .review(constraints)
-            .now_or_never()
-            .unwrap()
-            .unwrap()
-        {
+        let Review {
+            mut free,
+            mut counts,
+        } = Review::default();
+        let reviewing = self.simulation.allocator.review(constraints);
+        for verdict in reviewing.now_or_never().unwrap().unwrap() {
             match verdict.excluded {
                 None => drop(free.insert(verdict.uid)),
                 Some(excluded) => *counts.entry(excluded.reason).or_default() += 1,
             }
         }
         self.seen.extend(counts.keys());
-        (free, counts)
+        Review { free, counts }
     }
 
+    /// Asks for a random lease in each way, and compares the answers.
     fn create(&mut self) {
         let allocator = self.simulation.allocator.clone();
         let constraints = self.constraints();
@@ -280,7 +296,7 @@ impl Run {
             ..self.simulation.new_lease()
         };
         lease.key.namespace = Arc::clone(&constraints.namespace);
-        let (free, counts) = self.review(&constraints);
+        let Review { free, counts } = self.review(&constraints);
         let dry_run = allocator
             .preview(&constraints, &lease)
             .now_or_never()
@@ -294,14 +310,12 @@ impl Run {
         } else {
             assert!(free.is_empty(), "{constraints:?}: {free:?}");
         }
-        match (
-            dry_run,
-            allocator
-                .grant(&constraints, &lease)
-                .now_or_never()
-                .unwrap()
-                .unwrap(),
-        ) {
+        let outcome = allocator
+            .grant(&constraints, &lease)
+            .now_or_never()
+            .unwrap()
+            .unwrap();
+        match (dry_run, outcome) {
             (Ok(Decision::Granted(shown)), GrantOutcome::Granted(slot, extras)) => {
                 assert!(free.contains(&slot.proxy.uid));
                 // In a large pool, the dry run may have added a ranking that orders equal proxies differently.
@@ -312,7 +326,8 @@ impl Run {
                 self.simulation.settle();
             },
             (Err(shown), GrantOutcome::Denied(denial)) => {
-                assert_eq!((&shown.counts, &denial.counts), (&counts, &counts));
+                assert_eq!(shown.counts, counts);
+                assert_eq!(denial.counts, counts);
                 self.demand_if_denied(&constraints, &denial);
             },
             (Ok(Decision::Waits), GrantOutcome::Waits(extras)) => {
@@ -345,6 +360,7 @@ impl Run {
         }
     }
 
+    /// Checks and returns the demand that the pool would have if this lease were denied.
     fn demand_if_denied(&self, constraints: &LeaseConstraints, denial: &Denial) -> PoolDemand {
         let allocator = &self.simulation.allocator;
         allocator.add_denied(1, constraints, denial);
@@ -367,21 +383,20 @@ impl Run {
                     .keys()
                     .any(|name| Reason::named(name).unwrap().shortage() == shortage)
             };
-            let expected = if has(Shortage::Cooldown) && !has(Shortage::InUse) {
-                (0, 1)
-            } else if has(Shortage::Mismatch) && !has(Shortage::InUse) {
-                (0, 0)
-            } else {
-                (1, 0)
-            };
+            // A proxy that is merely in use outweighs cooldowns, and those outweigh proxies that do not fit.
+            let lacks_only = |shortage| has(shortage) && !has(Shortage::InUse);
+            let is_in_cooldown = lacks_only(Shortage::Cooldown);
+            let is_denied = !is_in_cooldown && !lacks_only(Shortage::Mismatch);
             let scaling = demand.for_scaling;
-            assert_eq!((scaling.denied, scaling.denied_in_cooldown), expected);
+            assert_eq!(scaling.denied, usize::from(is_denied));
+            assert_eq!(scaling.denied_in_cooldown, usize::from(is_in_cooldown));
             assert_eq!(demand.all.denied + demand.all.denied_in_cooldown, 1);
         }
         demand
     }
 
-    /// The lease gets a slot through the queue. Sometimes the proxy changes before it is bound.
+    /// Lets a lease get one of the `free` proxies through the queue. Sometimes the proxy changes before the lease is
+    /// bound.
     fn bind(&mut self, constraints: &LeaseConstraints, lease: NewLease, free: &BTreeSet<Arc<str>>) {
         let allocator = self.simulation.allocator.clone();
         let uid = Arc::clone(&lease.key.uid);
@@ -416,7 +431,7 @@ impl Run {
             allocator.dequeue(&uid);
             // With another reservation, its session may have moved.
             if !has_other || constraints.session.is_none() {
-                assert!(!self.review(constraints).0.contains(&reserved));
+                assert!(!self.review(constraints).free.contains(&reserved));
             }
             return;
         };

@@ -1,4 +1,5 @@
-//! Which proxy a lease gets, and why it gets none.
+//! Tests which proxy a lease gets, and why it gets none. `proxy(name, slots)` is a healthy member of the pool that
+//! all leases ask for. A proxy *flaps* if its health keeps changing.
 
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::pool_info::PoolInfo;
 use crate::allocator::testing::{self, proxy};
 
-fn granted(simulation: &mut Simulation, constraints: &LeaseConstraints) -> String {
-    let slot = simulation.start_grant(constraints).unwrap().unwrap();
+/// Grants and stores a lease, and returns the name of its proxy.
+fn take_proxy(simulation: &mut Simulation, constraints: &LeaseConstraints) -> String {
+    let slot = simulation.expect_grant(constraints);
     simulation.settle();
     slot.proxy.name.to_string()
 }
@@ -28,10 +30,7 @@ fn the_last_slot_goes_to_one_of_two_concurrent_creates() {
     let mut simulation = Simulation::new();
     simulation.allocator.observe_proxy(proxy("a", 1));
     assert!(simulation.start_grant(&for_target(None)).unwrap().is_ok());
-    let denial = simulation
-        .start_grant(&for_target(None))
-        .unwrap()
-        .unwrap_err();
+    let denial = simulation.expect_denial(&for_target(None));
     assert_eq!(denial.counts, [(denial::AT_CAPACITY, 1)].into());
     simulation.settle();
     assert_eq!(simulation.leases.len(), 1);
@@ -46,7 +45,7 @@ fn proxies_are_chosen_by_load_then_latency_then_last_release() {
         simulation.allocator.observe_proxy(proxy);
     }
     let order: Vec<_> = (0..6)
-        .map(|_| granted(&mut simulation, &for_target(None)))
+        .map(|_| take_proxy(&mut simulation, &for_target(None)))
         .collect();
     assert_eq!(
         order,
@@ -61,19 +60,19 @@ fn the_exit_that_a_target_released_last_is_chosen_last() {
         simulation.allocator.observe_proxy(proxy(name, 3));
     }
     let shop = for_target(Some("shop.example"));
-    let first = granted(&mut simulation, &shop);
+    let first = take_proxy(&mut simulation, &shop);
     simulation.start_release(&last_lease(&simulation));
     simulation.settle();
-    let second = granted(&mut simulation, &shop);
+    let second = take_proxy(&mut simulation, &shop);
     simulation.start_release(&last_lease(&simulation));
     simulation.settle();
-    let third = granted(&mut simulation, &shop);
+    let third = take_proxy(&mut simulation, &shop);
     simulation.start_release(&last_lease(&simulation));
     simulation.settle();
     let mut all = [first.clone(), second, third];
     all.sort();
     assert_eq!(all, ["a", "b", "c"]);
-    assert_eq!(granted(&mut simulation, &shop), first);
+    assert_eq!(take_proxy(&mut simulation, &shop), first);
 }
 
 #[test]
@@ -91,7 +90,7 @@ fn pack_fills_one_proxy_before_the_next() {
         simulation.allocator.observe_proxy(proxy(name, 2));
     }
     let order: Vec<_> = (0..4)
-        .map(|_| granted(&mut simulation, &for_target(Some("x.example"))))
+        .map(|_| take_proxy(&mut simulation, &for_target(Some("x.example"))))
         .collect();
     assert_eq!(order[0], order[1]);
     assert_eq!(order[2], order[3]);
@@ -105,9 +104,9 @@ fn leases_for_one_target_share_a_gateway_up_to_its_max_leases() {
     simulation.allocator.observe_proxy(gateway);
     let shop = for_target(Some("shop.example"));
     for _ in 0..3 {
-        assert_eq!(granted(&mut simulation, &shop), "gateway");
+        assert_eq!(take_proxy(&mut simulation, &shop), "gateway");
     }
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.counts, [(denial::AT_CAPACITY, 1)].into());
 }
 
@@ -131,11 +130,11 @@ fn a_flapping_proxy_is_chosen_only_when_no_other_has_a_free_slot() {
             simulation.allocator.observe_proxy(proxy.clone());
         }
         let shop = for_target(Some("shop.example"));
-        let order: Vec<_> = (0..3).map(|_| granted(&mut simulation, &shop)).collect();
+        let order: Vec<_> = (0..3).map(|_| take_proxy(&mut simulation, &shop)).collect();
         assert_eq!(order, ["steady", "steady", "flapping"], "{policy:?}");
         simulation.start_release(&Arc::from("lease-1"));
         simulation.settle();
-        assert_eq!(granted(&mut simulation, &shop), "steady");
+        assert_eq!(take_proxy(&mut simulation, &shop), "steady");
 
         // Without flapping it is chosen first, because it is faster.
         for lease in ["lease-2", "lease-3", "lease-4"] {
@@ -146,7 +145,7 @@ fn a_flapping_proxy_is_chosen_only_when_no_other_has_a_free_slot() {
         flapping.flapping = false;
         simulation.allocator.observe_proxy(flapping);
         assert_eq!(
-            granted(&mut simulation, &for_target(Some("new.example"))),
+            take_proxy(&mut simulation, &for_target(Some("new.example"))),
             "flapping"
         );
     }
@@ -162,7 +161,7 @@ fn flapping_proxies_also_come_last_in_the_ranking_of_a_target() {
     }
     let shop = for_target(Some("shop.example"));
     let order: Vec<u32> = (0..200)
-        .map(|_| granted(&mut simulation, &shop).parse().unwrap())
+        .map(|_| take_proxy(&mut simulation, &shop).parse().unwrap())
         .collect();
     let (first, last) = order.split_at(100);
     assert!(first.iter().all(|number| number % 2 == 1), "{order:?}");
@@ -204,9 +203,9 @@ fn a_denial_counts_each_proxy_for_one_reason() {
         proxy.denied_targets = vec!["example.com".into()];
     });
     let shop = for_target(Some("shop.example.com"));
-    assert_eq!(granted(&mut simulation, &shop), "shared");
-    assert_eq!(granted(&mut simulation, &shop), "full");
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    assert_eq!(take_proxy(&mut simulation, &shop), "shared");
+    assert_eq!(take_proxy(&mut simulation, &shop), "full");
+    let denial = simulation.expect_denial(&shop);
     let expected = [
         (denial::AT_CAPACITY, 2),
         (denial::AT_TARGET_CAPACITY, 1),
@@ -230,34 +229,23 @@ fn a_denial_counts_each_proxy_for_one_reason() {
     assert_eq!(body["code"], 409);
     assert_eq!(body["details"]["retryAfterSeconds"], 60);
     let causes = body["details"]["causes"].as_array().unwrap();
-    let sum: usize = causes
-        .iter()
-        .map(|cause| {
-            cause["message"]
-                .as_str()
-                .unwrap()
-                .split(' ')
-                .next()
-                .unwrap()
-        })
-        .map(|count| count.parse::<usize>().unwrap())
-        .sum();
-    assert_eq!(sum, 9);
+    // The message of each cause begins with its number of proxies.
+    let proxies_of = |cause: &serde_json::Value| -> usize {
+        let (count, _) = cause["message"].as_str().unwrap().split_once(' ').unwrap();
+        count.parse().unwrap()
+    };
+    assert_eq!(causes.iter().map(proxies_of).sum::<usize>(), 9);
     let message = body["message"].as_str().unwrap();
-    assert!(
-        message.contains("of 9 proxies") && message.contains("2 AtCapacity"),
-        "{message}"
-    );
+    assert!(message.contains("of 9 proxies"), "{message}");
+    assert!(message.contains("2 AtCapacity"), "{message}");
 }
 
 #[test]
 fn without_candidates_the_denial_says_so() {
     let mut simulation = Simulation::new();
-    let denial = simulation
-        .start_grant(&for_target(None))
-        .unwrap()
-        .unwrap_err();
-    assert_eq!((denial.candidates, denial.counts.len()), (0, 0));
+    let denial = simulation.expect_denial(&for_target(None));
+    assert_eq!(denial.candidates, 0);
+    assert!(denial.counts.is_empty());
     assert!(denial.retry_seconds(simulation.now()) >= 1);
 }
 
@@ -273,28 +261,14 @@ fn a_selector_matches_the_current_labels() {
         ..for_target(None)
     };
     simulation.allocator.observe_proxy(proxy("a", 5));
-    assert_eq!(granted(&mut simulation, &by("eu")), "a");
-    assert_eq!(
-        simulation
-            .start_grant(&by("us"))
-            .unwrap()
-            .unwrap_err()
-            .candidates,
-        0
-    );
+    assert_eq!(take_proxy(&mut simulation, &by("eu")), "a");
+    assert_eq!(simulation.expect_denial(&by("us")).candidates, 0);
     let mut moved = proxy("a", 5);
     moved.resource_version = 2;
     moved.labels.insert("geo".into(), "us".into());
     simulation.allocator.observe_proxy(moved);
-    assert_eq!(granted(&mut simulation, &by("us")), "a");
-    assert_eq!(
-        simulation
-            .start_grant(&by("eu"))
-            .unwrap()
-            .unwrap_err()
-            .candidates,
-        0
-    );
+    assert_eq!(take_proxy(&mut simulation, &by("us")), "a");
+    assert_eq!(simulation.expect_denial(&by("eu")).candidates, 0);
 }
 
 #[test]
@@ -308,10 +282,10 @@ fn a_target_with_leases_on_many_exits_gets_the_other_exits() {
     let shop = for_target(Some("shop.example"));
     let mut names = std::collections::BTreeSet::new();
     for _ in 0..400 {
-        names.insert(granted(&mut simulation, &shop));
+        names.insert(take_proxy(&mut simulation, &shop));
     }
     assert_eq!(names.len(), 400, "each exit once");
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.counts, [(denial::AT_TARGET_CAPACITY, 400)].into());
     simulation.start_release(&Arc::from("lease-17"));
     simulation.settle();

@@ -1,4 +1,9 @@
-//! Exits that rest for a target.
+//! Tests the cooldowns that follow from reported bans. The names of the tests say that an exit *rests* while it is in
+//! cooldown.
+//!
+//! The proxies are in the namespace `fleet`, and any other namespace is a *tenant*. A target is *paced* while most
+//! exits are in cooldown for it: new leases for it are then spaced out. After the cooldowns, the pool is *half-open*,
+//! and stays paced until a request succeeds or a minute has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +21,8 @@ use crate::allocator::testing::proxy;
 
 const SHOP: &str = "shop.example";
 
+/// The report that a site has just banned an exit. An exit without a known IP is called `proxy/` and the uid of its
+/// proxy.
 fn ban(exit: &str, target: &str, lease_namespace: &str, simulation: &Simulation) -> RefusalReport {
     RefusalReport {
         refusal: BanKind::Banned,
@@ -29,6 +36,7 @@ fn ban(exit: &str, target: &str, lease_namespace: &str, simulation: &Simulation)
     }
 }
 
+/// Reports a refusal, and stores its cooldown. Returns `None` if the report changes nothing.
 fn report(simulation: &Simulation, report: &RefusalReport) -> Option<Cooldown> {
     let (cooldown, pending) = simulation.allocator.report_refusal(report)?;
     pending.finish();
@@ -47,7 +55,7 @@ fn try_grant(
         .map_err(|denial| format!("{:?}", denial.counts))
 }
 
-fn of(namespace: &str, target: &str) -> LeaseConstraints {
+fn lease_in(namespace: &str, target: &str) -> LeaseConstraints {
     LeaseConstraints {
         namespace: namespace.into(),
         ..for_target(Some(target))
@@ -80,7 +88,7 @@ fn a_banned_exit_rests_for_its_target_on_every_proxy_that_has_it() {
     };
     simulation.allocator.observe_proxy(moved);
     let shop = for_target(Some(SHOP));
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.counts, [(denial::IN_COOLDOWN, 1)].into());
     assert_eq!(denial.free_at, Some(cooldown.ends_at));
     assert!(try_grant(&mut simulation, &for_target(Some("b.example"))).is_ok());
@@ -123,13 +131,14 @@ fn a_tenant_can_rest_a_fifth_of_a_shared_pool_for_others_and_all_for_itself() {
     let bans: Vec<_> = bans.collect();
     assert_eq!(bans.iter().filter(|ban| ban.shared).count(), 2);
     let namespaces: Vec<_> = bans.iter().map(|ban| &*ban.key.namespace).collect();
-    assert_eq!((namespaces[0], namespaces[9]), ("fleet", "tenant"));
-    let denied = try_grant(&mut simulation, &of("tenant", SHOP)).unwrap_err();
+    assert_eq!(namespaces[0], "fleet");
+    assert_eq!(namespaces[9], "tenant");
+    let denied = try_grant(&mut simulation, &lease_in("tenant", SHOP)).unwrap_err();
     assert_eq!(denied, r#"{"InCooldown": 10}"#);
     for _ in 0..8 {
-        assert!(try_grant(&mut simulation, &of("other", SHOP)).is_ok());
+        assert!(try_grant(&mut simulation, &lease_in("other", SHOP)).is_ok());
     }
-    let denied = try_grant(&mut simulation, &of("other", SHOP)).unwrap_err();
+    let denied = try_grant(&mut simulation, &lease_in("other", SHOP)).unwrap_err();
     assert_eq!(denied, r#"{"AtTargetCapacity": 8, "InCooldown": 2}"#);
 }
 
@@ -225,7 +234,7 @@ fn a_choice_skips_few_proxies_although_most_exits_rest() {
         let name = try_grant(&mut simulation, &for_target(Some(SHOP))).unwrap();
         assert_eq!(name.parse::<usize>().unwrap() % 10, 0);
     }
-    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    let inspected = simulation.inspected_proxies();
     assert!(inspected < 10 * 64, "{inspected}");
 }
 
@@ -259,7 +268,7 @@ fn leases_for_a_target_are_paced_while_most_exits_rest_for_it() {
     }
     let shop = for_target(Some(SHOP));
     assert!(try_grant(&mut simulation, &shop).is_ok());
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.retry_seconds(simulation.now()), 30);
     let expected = [
         (denial::IN_COOLDOWN, 3),
@@ -281,7 +290,8 @@ fn leases_for_a_target_are_paced_while_most_exits_rest_for_it() {
     assert_eq!(simulation.allocator.take_bindings(), [lease.key]);
 }
 
-/// Three of four exits have just returned together, and one lease for the shop was granted since.
+/// A pool in which the cooldowns of three of four exits have just ended together. One lease for the shop was granted
+/// since.
 fn start_half_open_pool() -> Simulation {
     let mut simulation = Simulation::new();
     for name in ["a", "b", "c", "never-banned"] {
@@ -297,7 +307,7 @@ fn start_half_open_pool() -> Simulation {
     simulation.clock.advance(Duration::from_hours(1));
     let shop = for_target(Some(SHOP));
     assert!(try_grant(&mut simulation, &shop).is_ok());
-    let denial = simulation.start_grant(&shop).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.main_reason(), denial::PACED);
     assert_eq!(denial.retry_seconds(simulation.now()), 15);
     simulation

@@ -1,4 +1,7 @@
-//! The debug log, from which a reader must be able to explain each decision.
+//! Tests the debug log, from which a reader must be able to explain each decision of the allocator.
+//!
+//! The proxies of a test pool are called `fleet/0`, `fleet/1` and so on, and the leases `lease-1`, `lease-2` and so
+//! on. A *crawl* is a set of leases that rotate through the pool.
 
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -13,8 +16,8 @@ use futures::FutureExt;
 use tracing::Dispatch;
 use tracing::level_filters::LevelFilter;
 
-use super::fair_shares::{start, take_all, wait};
-use super::rotation::{crawl, rotate, take};
+use super::fair_shares::{private_pool, shared_pool, take_all, wait};
+use super::rotation::{Offer, crawl, rotate, take};
 use super::simulation::{Simulation, for_session, for_target};
 use crate::allocator::closed_pools::Observation;
 use crate::allocator::constraints::LeaseConstraints;
@@ -28,8 +31,9 @@ const SHOP: Option<&str> = Some("shop.example");
 /// The value of `RUST_LOG` that the manual names.
 const FILTER: &str = "lease_apiserver::allocator=debug";
 
-/// While there is only one subscriber, `tracing` asks just that of the first thread that reaches a line whether it is wanted.
-/// That may be the thread of another test, which has none.
+/// A subscriber that logs nothing, and exists only so that there are two. With a single one, `tracing` caches whether
+/// a line is wanted from the first thread that reaches it. That may be the thread of another test, which has no
+/// subscriber.
 static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| {
     let silent = tracing_subscriber::fmt().with_max_level(LevelFilter::OFF);
     Dispatch::new(silent.finish())
@@ -83,7 +87,7 @@ fn unhealthy(info: ProxyInfo) -> ProxyInfo {
 
 #[test]
 fn a_grant_names_its_strategy_and_what_has_decided_against_each_other_proxy() {
-    let mut simulation = start(false, &[1, 2, 2]);
+    let mut simulation = private_pool(&[1, 2, 2]);
     take(&mut simulation, &for_target(None));
     take(&mut simulation, &for_target(None));
     let slow = ProxyInfo {
@@ -166,7 +170,7 @@ fn the_log_says_that_a_session_has_kept_its_exit_or_why_it_has_not() {
 
 #[test]
 fn the_log_says_why_a_lease_is_refused_and_follows_one_that_waits() {
-    let mut simulation = start(false, &[1]);
+    let mut simulation = private_pool(&[1]);
     let first = take(&mut simulation, &for_target(SHOP));
     let lines = capture(|| simulation.start_grant(&for_target(SHOP)));
     assert_line(&lines, &["lease-2", "no proxy is free", "no waitSeconds"]);
@@ -197,7 +201,7 @@ fn the_log_says_why_a_lease_is_refused_and_follows_one_that_waits() {
 
 #[test]
 fn a_lease_that_waits_beside_a_free_slot_is_explained_once() {
-    let mut simulation = start(false, &[3]);
+    let mut simulation = private_pool(&[3]);
     take(&mut simulation, &for_target(SHOP));
     let other = take(&mut simulation, &for_target(None));
     let lines = capture(|| wait(&mut simulation, &for_target(SHOP)));
@@ -206,17 +210,17 @@ fn a_lease_that_waits_beside_a_free_slot_is_explained_once() {
         simulation.start_release(&other);
         simulation.settle();
     });
-    assert_eq!(lines, [""; 0]);
+    assert!(lines.is_empty(), "{lines:#?}");
 }
 
 #[test]
 fn a_quota_is_named_and_a_dry_run_is_not_logged() {
-    let mut simulation = start(false, &[1]);
+    let mut simulation = private_pool(&[1]);
     let lease = simulation.new_lease();
     let constraints = for_target(None);
     let allocator = &simulation.allocator;
     let lines = capture(|| allocator.preview(&constraints, &lease).now_or_never());
-    assert_eq!(lines, [""; 0]);
+    assert!(lines.is_empty(), "{lines:#?}");
     allocator.observe_quota(("crawlers".into(), "none".into()), Some(0));
     let lines = capture(|| allocator.grant(&constraints, &lease).now_or_never());
     assert_line(&lines, &["is refused", "exceeded quota: none"]);
@@ -224,11 +228,11 @@ fn a_quota_is_named_and_a_dry_run_is_not_logged() {
 
 #[test]
 fn the_log_follows_a_crawl_from_exit_to_exit() {
-    let mut simulation = start(false, &[1, 1]);
+    let mut simulation = private_pool(&[1, 1]);
     let uid = take(&mut simulation, &crawl("crawlers", "a"));
-    let lines = capture(|| rotate(&mut simulation, &uid, true));
+    let lines = capture(|| rotate(&mut simulation, &uid, Offer::OnlyIfNeeded));
     assert_line(&lines, &["keeps its proxy", "proxy=fleet/0", "only if"]);
-    let lines = capture(|| rotate(&mut simulation, &uid, false));
+    let lines = capture(|| rotate(&mut simulation, &uid, Offer::Always));
     assert_line(
         &lines,
         &["moves to another proxy", "proxy=fleet/1", "rotation"],
@@ -236,7 +240,7 @@ fn the_log_follows_a_crawl_from_exit_to_exit() {
 
     take(&mut simulation, &crawl("crawlers", "a"));
     wait(&mut simulation, &crawl("crawlers", "b"));
-    let lines = capture(|| rotate(&mut simulation, &uid, false));
+    let lines = capture(|| rotate(&mut simulation, &uid, Offer::Always));
     assert_line(
         &lines,
         &["gives its proxy up", "waiting_lease=crawlers/lease-3"],
@@ -245,7 +249,7 @@ fn the_log_follows_a_crawl_from_exit_to_exit() {
 
 #[test]
 fn an_exit_that_pauses_and_a_closed_pool_are_named() {
-    let mut simulation = start(false, &[1, 1]);
+    let mut simulation = private_pool(&[1, 1]);
     let refused = take(&mut simulation, &for_target(SHOP));
     let refusal = Refusal {
         retry_after: Some(Duration::from_secs(30)),
@@ -262,6 +266,7 @@ fn an_exit_that_pauses_and_a_closed_pool_are_named() {
         namespace: "crawlers".into(),
         domain: "shop.example".into(),
     };
+    // Sixteen refusals in a row close a pool for the site, so that leases use the next one.
     let refusals = vec![Observation::FallbackWorked; 16];
     simulation
         .allocator
@@ -280,7 +285,7 @@ fn an_exit_that_pauses_and_a_closed_pool_are_named() {
 
 #[test]
 fn a_large_pool_gets_a_few_short_lines() {
-    let mut simulation = start(false, &[1; 1000]);
+    let mut simulation = private_pool(&[1; 1000]);
     let lines = capture(|| take(&mut simulation, &for_target(SHOP)));
     assert_line(&lines, &["and 28 more", "32 of the 1000 candidates"]);
     assert_eq!(lines.len(), 3);
@@ -325,7 +330,7 @@ fn no_line_has_a_login() {
 
 /// The proxies that 200 leases get, and the amount of work that this is.
 fn run_busy_pool() -> (Vec<Arc<str>>, usize) {
-    let mut simulation = start(true, &[2; 150]);
+    let mut simulation = shared_pool(&[2; 150]);
     let kinds = [
         for_target(SHOP),
         for_target(None),

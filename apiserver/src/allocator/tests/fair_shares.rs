@@ -1,4 +1,8 @@
-//! Shares of a pool that several namespaces use.
+//! Tests the fair shares of a pool that several namespaces use.
+//!
+//! The *share* of a namespace is an equal part of the pool, and at most half of it. A namespace that has its share
+//! must leave a tenth of the slots free, and also a tenth of the exits for each site. Its waiting leases come after
+//! those of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,8 +33,17 @@ fn lease_for(target: Option<&str>, namespace: &str) -> LeaseConstraints {
     }
 }
 
-/// A pool with a proxy for each number in `slots`.
-pub(super) fn start(is_shared: bool, slots: &[usize]) -> Simulation {
+/// A pool that other namespaces may use, with a proxy for each number in `slots`.
+pub(super) fn shared_pool(slots: &[usize]) -> Simulation {
+    start(true, slots)
+}
+
+/// A pool without fair shares, with a proxy for each number in `slots`.
+pub(super) fn private_pool(slots: &[usize]) -> Simulation {
+    start(false, slots)
+}
+
+fn start(is_shared: bool, slots: &[usize]) -> Simulation {
     let simulation = Simulation::new();
     let info = PoolInfo {
         is_shared,
@@ -54,6 +67,7 @@ pub(super) fn take_all(simulation: &mut Simulation, lease: &LeaseConstraints) ->
     leases
 }
 
+/// Adds a lease to the queue, and returns its uid.
 pub(super) fn wait(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
     let mut lease = NewLease {
         wait: Duration::from_mins(5),
@@ -78,7 +92,7 @@ fn release_in(simulation: &mut Simulation, namespace: &str) -> Vec<Arc<str>> {
 
 #[test]
 fn a_namespace_leaves_a_tenth_of_a_shared_pool_to_others() {
-    let mut simulation = start(true, &[5; 4]);
+    let mut simulation = shared_pool(&[5; 4]);
     assert_eq!(take_all(&mut simulation, &lease_in("crawlers")), 18);
     let refused = simulation.start_grant(&lease_in("crawlers")).unwrap();
     let counts = refused.unwrap_err().counts;
@@ -89,42 +103,49 @@ fn a_namespace_leaves_a_tenth_of_a_shared_pool_to_others() {
 
 #[test]
 fn a_namespace_leaves_a_tenth_of_the_proxies_for_a_site_to_others() {
-    let mut simulation = start(true, &[5; 20]);
+    let mut simulation = shared_pool(&[5; 20]);
     let crawlers = lease_for(SHOP, "crawlers");
     let others = lease_for(SHOP, "others");
     assert_eq!(take_all(&mut simulation, &crawlers), 18);
-    let refused = simulation.start_grant(&crawlers).unwrap().unwrap_err();
+    let refused = simulation.expect_denial(&crawlers);
     let counts = [
         (denial::ABOVE_FAIR_SHARE, 2),
         (denial::AT_TARGET_CAPACITY, 18),
     ];
     assert_eq!(refused.counts, counts.into());
     assert_eq!(take_all(&mut simulation, &others), 2);
-    let above = wait(&mut simulation, &crawlers);
+    let above_share = wait(&mut simulation, &crawlers);
     for _ in 0..8 {
         let waiting = wait(&mut simulation, &others);
         assert_eq!(release_in(&mut simulation, "crawlers"), [waiting]);
     }
-    assert!(simulation.allocator.lease(&above).unwrap().proxy.is_none());
+    assert!(
+        simulation
+            .allocator
+            .lease(&above_share)
+            .unwrap()
+            .proxy
+            .is_none()
+    );
     let other_site = lease_for(Some("b.example"), "crawlers");
-    simulation.start_grant(&other_site).unwrap().unwrap();
+    simulation.expect_grant(&other_site);
 }
 
 #[test]
 fn a_pool_of_one_namespace_can_be_used_to_the_last_proxy_for_a_site() {
-    let mut simulation = start(false, &[5; 20]);
+    let mut simulation = private_pool(&[5; 20]);
     assert_eq!(take_all(&mut simulation, &lease_for(SHOP, "crawlers")), 20);
 }
 
 #[test]
 fn one_namespace_can_use_all_proxies_of_a_small_shared_pool_for_a_site() {
-    let mut simulation = start(true, &[5; 9]);
+    let mut simulation = shared_pool(&[5; 9]);
     assert_eq!(take_all(&mut simulation, &lease_for(SHOP, "crawlers")), 9);
 }
 
 #[test]
 fn the_leases_for_a_site_can_take_nine_tenths_of_the_slots_of_a_gateway() {
-    let mut simulation = start(true, &[]);
+    let mut simulation = shared_pool(&[]);
     let mut gateway = proxy("gateway", 100);
     gateway.exit_mode = ExitMode::Session;
     simulation.allocator.observe_proxy(gateway);
@@ -134,24 +155,24 @@ fn the_leases_for_a_site_can_take_nine_tenths_of_the_slots_of_a_gateway() {
 
 #[test]
 fn a_session_can_have_several_leases_on_its_exit_when_the_other_exits_are_for_others() {
-    let mut simulation = start(true, &[5; 20]);
+    let mut simulation = shared_pool(&[5; 20]);
     let shop = for_session(SHOP, "account-7");
-    let first = simulation.start_grant(&shop).unwrap().unwrap();
+    let first = simulation.expect_grant(&shop);
     simulation.settle();
     take_all(&mut simulation, &lease_for(SHOP, "crawlers"));
-    let second = simulation.start_grant(&shop).unwrap().unwrap();
+    let second = simulation.expect_grant(&shop);
     assert_eq!(first.proxy.uid, second.proxy.uid);
 }
 
 #[test]
 fn a_pool_of_one_namespace_can_be_used_to_the_last_slot() {
-    let mut simulation = start(false, &[5; 4]);
+    let mut simulation = private_pool(&[5; 4]);
     assert_eq!(take_all(&mut simulation, &lease_in("crawlers")), 20);
 }
 
 #[test]
 fn the_owner_of_a_shared_pool_cannot_take_the_slots_for_others_by_selecting_proxies_without_it() {
-    let mut simulation = start(true, &[5; 4]);
+    let mut simulation = shared_pool(&[5; 4]);
     assert_eq!(take_all(&mut simulation, &lease_in("fleet")), 18);
     let mut own = proxy("own", 1);
     own.pool = None;
@@ -160,22 +181,22 @@ fn the_owner_of_a_shared_pool_cannot_take_the_slots_for_others_by_selecting_prox
         candidates: Candidates::Namespace("fleet".into()),
         ..lease_in("fleet")
     };
-    let slot = simulation.start_grant(&any).unwrap().unwrap();
+    let slot = simulation.expect_grant(&any);
     assert_eq!(&*slot.proxy.name, "own");
     simulation.settle();
-    let refused = simulation.start_grant(&any).unwrap().unwrap_err();
+    let refused = simulation.expect_denial(&any);
     assert!(refused.counts.contains_key(denial::ABOVE_FAIR_SHARE));
 }
 
 #[test]
 fn freed_slots_go_first_to_namespaces_with_less_than_their_share() {
-    let mut simulation = start(true, &[5; 4]);
+    let mut simulation = shared_pool(&[5; 4]);
     take_all(&mut simulation, &lease_in("crawlers"));
     take_all(&mut simulation, &lease_in("others"));
-    let above = wait(&mut simulation, &lease_in("crawlers"));
-    let below = [(); 9].map(|()| wait(&mut simulation, &lease_in("others")));
-    // Until both have ten.
-    for waiting in &below[..8] {
+    let above_share = wait(&mut simulation, &lease_in("crawlers"));
+    let below_share = [(); 9].map(|()| wait(&mut simulation, &lease_in("others")));
+    // Eight slots change hands, until both namespaces have ten.
+    for waiting in &below_share[..8] {
         let bound = release_in(&mut simulation, "crawlers");
         assert_eq!(bound, [Arc::clone(waiting)]);
     }
@@ -183,21 +204,26 @@ fn freed_slots_go_first_to_namespaces_with_less_than_their_share() {
     let bound = [(); 3].map(|()| release_in(&mut simulation, "others"));
     assert_eq!(
         bound[0],
-        [Arc::clone(&below[8])],
+        [Arc::clone(&below_share[8])],
         "it is below its share again"
     );
-    assert!(bound[1].is_empty() && bound[2].is_empty());
-    assert!(simulation.allocator.lease(&above).unwrap().proxy.is_none());
+    assert!(bound[1].is_empty());
+    assert!(bound[2].is_empty());
+    assert!(
+        simulation
+            .allocator
+            .lease(&above_share)
+            .unwrap()
+            .proxy
+            .is_none()
+    );
 }
 
 #[test]
 fn a_refused_namespace_gets_a_slot_after_the_time_in_the_denial() {
-    let mut simulation = start(true, &[5; 4]);
+    let mut simulation = shared_pool(&[5; 4]);
     for _ in 0..18 {
-        simulation
-            .start_grant(&lease_in("crawlers"))
-            .unwrap()
-            .unwrap();
+        simulation.expect_grant(&lease_in("crawlers"));
         simulation.settle();
         simulation.clock.advance(Duration::from_secs(1));
     }
@@ -205,25 +231,20 @@ fn a_refused_namespace_gets_a_slot_after_the_time_in_the_denial() {
     // Three leases must end: then one slot is free besides the two for others.
     let refused = simulation.start_grant(&lease_in("crawlers")).unwrap();
     let wait = refused.unwrap_err().retry_seconds(simulation.now());
-    assert_eq!(wait, 60 - 18 + 2);
+    // The third lease began at second 2 and lasts 60 seconds, and it is second 18 now.
+    assert_eq!(wait, 2 + 60 - 18);
     simulation.clock.advance(Duration::from_secs(wait.into()));
     simulation.expire();
-    simulation
-        .start_grant(&lease_in("crawlers"))
-        .unwrap()
-        .unwrap();
+    simulation.expect_grant(&lease_in("crawlers"));
 }
 
 #[test]
 fn clients_without_a_slot_come_back_when_others_have_released_theirs() {
-    let mut simulation = start(false, &[5; 4]);
+    let mut simulation = private_pool(&[5; 4]);
     take_all(&mut simulation, &lease_in("crawlers"));
     for _ in 0..9 {
         release_in(&mut simulation, "crawlers");
-        simulation
-            .start_grant(&lease_in("crawlers"))
-            .unwrap()
-            .unwrap();
+        simulation.expect_grant(&lease_in("crawlers"));
         simulation.settle();
         simulation.clock.advance(Duration::from_secs(1));
     }
@@ -252,8 +273,7 @@ const PROXIES: usize = 12;
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        12 => (0..NAMESPACES.len(), prop::bool::weighted(0.7), any::<bool>())
-            .prop_map(|(namespace, has_target, waits)| Step::Create { namespace, has_target, waits }),
+        12 => (0..NAMESPACES.len(), prop::bool::weighted(0.7), any::<bool>()).prop_map(|(namespace, has_target, waits)| Step::Create { namespace, has_target, waits }),
         6 => any::<usize>().prop_map(Step::Release),
         1 => (0..PROXIES, 1..5_usize).prop_map(|(proxy, slots)| Step::Resize { proxy, slots }),
     ]
@@ -280,25 +300,36 @@ fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) 
     let free_slots: Vec<_> = free_slots.collect();
     let free: usize = free_slots.iter().sum();
     let slots = simulation.leases.len() + free;
-    if free == 0 || !(is_below_share(&used_by(&|_| true), slots) || (free - 1) * 10 >= slots) {
+    if free == 0 {
+        return false;
+    }
+    let leaves_a_tenth = (free - 1) * 10 >= slots;
+    if !leaves_a_tenth && !is_below_share(&used_by(&|_| true), slots) {
         return false;
     }
     if lease.target.is_none() {
         return true;
     }
     let used = used_by(&|row| row.target == lease.target);
-    let free = free_slots.iter().enumerate().filter(|(number, free)| {
+    let is_free_for_site = |(number, free_slots): &(usize, &usize)| {
         let uid = format!("uid-{number}");
-        **free > 0 && used_by(&|row| *row.proxy == *uid && row.target == lease.target).is_empty()
-    });
-    let free = free.count();
-    let all = used.values().sum::<usize>() + free;
-    free > 0 && (is_below_share(&used, all) || free * 10 > all)
+        let leases_for_site = used_by(&|row| *row.proxy == *uid && row.target == lease.target);
+        **free_slots > 0 && leases_for_site.is_empty()
+    };
+    let free_exits = free_slots
+        .iter()
+        .enumerate()
+        .filter(is_free_for_site)
+        .count();
+    let all_exits = used.values().sum::<usize>() + free_exits;
+    free_exits > 0 && (is_below_share(&used, all_exits) || free_exits * 10 > all_exits)
 }
 
+/// Plays the steps. After each one, equal leases must have been served in order, and none may wait while a proxy is
+/// free for it.
 fn run(steps: Vec<Step>) {
     let mut sizes = [3; PROXIES];
-    let mut simulation = start(true, &sizes);
+    let mut simulation = shared_pool(&sizes);
     let mut version = 1;
     let mut waiting: Vec<(LeaseConstraints, Arc<str>)> = Vec::new();
     for step in steps {

@@ -1,4 +1,5 @@
-//! How many proxies a create, an exchange or a report looks at. This must not depend on the size of the pool.
+//! Tests how many proxies the allocator looks at for a create, a report, or the *exchange* of an exit by a lease that
+//! rotates. That number must not depend on the size of the pool. A *crawl* is a set of leases that rotate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +7,8 @@ use std::time::Duration;
 use crawl_api::lease::denial;
 use crawl_api::pace::PaceReport;
 
-use super::fair_shares::start;
-use super::rotation::{crawl, rotate, take};
+use super::fair_shares::private_pool;
+use super::rotation::{Offer, crawl, rotate, take};
 use super::setting;
 use super::simulation::{Simulation, TTL, for_session, for_target};
 use crate::allocator::BadResult;
@@ -20,11 +21,11 @@ use crate::allocator::sessions::{SessionExit, SessionRecord};
 use crate::allocator::sites::Refusal;
 use crate::allocator::testing::proxy;
 
-/// `ALLOCATOR_PROXIES` sets another size of the busy pools.
+/// The size of the pools. `ALLOCATOR_PROXIES` sets another one for the slow tests.
 const PROXIES: usize = 5_000;
 const SHOP: Option<&str> = Some("shop.example");
 
-fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
+fn start_cooldown(simulation: &Simulation, exit: &Arc<str>, target: &str) {
     simulation.allocator.restore_cooldown(Cooldown {
         key: CooldownKey::for_exit(&"fleet".into(), exit, target, true),
         exit: Arc::clone(exit),
@@ -38,7 +39,8 @@ fn rest(simulation: &Simulation, exit: &Arc<str>, target: &str) {
     });
 }
 
-fn fill(simulation: &Simulation, proxy_uid: &Arc<str>) {
+/// Gives a proxy a lease of another namespace, which takes its only slot.
+fn occupy(simulation: &Simulation, proxy_uid: &Arc<str>) {
     simulation.allocator.restore_lease(StoredLease {
         host: None,
         token: None,
@@ -61,7 +63,8 @@ fn fill(simulation: &Simulation, proxy_uid: &Arc<str>) {
     });
 }
 
-fn remember(simulation: &Simulation, proxy_uid: &Arc<str>, exit: &Arc<str>) {
+/// Adds a session at the shop that has this exit, and is named after the proxy.
+fn add_session(simulation: &Simulation, proxy_uid: &Arc<str>, exit: &Arc<str>) {
     let session = for_session(SHOP, proxy_uid).session_key().unwrap();
     simulation.allocator.restore_session(SessionRecord {
         session,
@@ -79,17 +82,17 @@ fn remember(simulation: &Simulation, proxy_uid: &Arc<str>, exit: &Arc<str>) {
     });
 }
 
-/// Of each ten proxies, `resting` rest for the shop, `full` are full, and one is free. The others have the exits of sessions at
-/// the shop. The free ones come last.
-fn start_busy_pool(proxies: usize, resting: usize, full: usize) -> Simulation {
+/// A pool in which `in_cooldown` tenths of the proxies are in cooldown for the shop, `full` tenths are full, and the
+/// last tenth is free. All others have the exits of sessions at the shop.
+fn start_busy_pool(proxies: usize, in_cooldown: usize, full: usize) -> Simulation {
     let simulation = Simulation::new();
     for number in 0..proxies {
         let proxy = proxy(&number.to_string(), 1);
         let exit = exit_id(None, &proxy.uid);
         match number * 10 / proxies {
-            tenth if tenth < resting => rest(&simulation, &exit, "shop.example"),
-            tenth if tenth < resting + full => fill(&simulation, &proxy.uid),
-            ..9 => remember(&simulation, &proxy.uid, &exit),
+            tenth if tenth < in_cooldown => start_cooldown(&simulation, &exit, "shop.example"),
+            tenth if tenth < in_cooldown + full => occupy(&simulation, &proxy.uid),
+            ..9 => add_session(&simulation, &proxy.uid, &exit),
             _ => {},
         }
         simulation.allocator.observe_proxy(proxy);
@@ -99,13 +102,12 @@ fn start_busy_pool(proxies: usize, resting: usize, full: usize) -> Simulation {
 
 /// Average number of proxies that a create looks at.
 fn inspected(simulation: &mut Simulation, creates: &[LeaseConstraints]) -> usize {
-    let count =
-        |simulation: &Simulation| simulation.allocator.shared().read().proxies().inspected();
+    let count = |simulation: &Simulation| simulation.inspected_proxies();
     let before = count(simulation);
     for constraints in creates {
-        // Leases are paced while most exits rest.
+        // New leases are spaced out while most exits are in cooldown.
         simulation.clock.advance(Duration::from_secs(1));
-        simulation.start_grant(constraints).unwrap().unwrap();
+        simulation.expect_grant(constraints);
         simulation.settle();
     }
     (count(simulation) - before) / creates.len()
@@ -116,18 +118,18 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
     let mut simulation = Simulation::new();
     for number in 0..PROXIES {
         let proxy = proxy(&number.to_string(), 1);
-        rest(&simulation, &exit_id(None, &proxy.uid), "shop.example");
+        start_cooldown(&simulation, &exit_id(None, &proxy.uid), "shop.example");
         simulation.allocator.observe_proxy(proxy);
     }
     for _ in 0..2 {
         for session in 0..100 {
             let lease = for_session(SHOP, &session.to_string());
-            let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
+            let denial = simulation.expect_denial(&lease);
             assert_eq!(denial.counts, [(denial::IN_COOLDOWN, PROXIES)].into());
         }
         simulation.clock.advance(Duration::from_secs(1));
     }
-    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    let inspected = simulation.inspected_proxies();
     let expected = 3 * PROXIES;
     assert_eq!(
         inspected, expected,
@@ -141,9 +143,9 @@ fn start_full_pool() -> Simulation {
     for number in 0..PROXIES {
         let proxy = proxy(&number.to_string(), 1);
         if number == 0 {
-            remember(&simulation, &proxy.uid, &exit_id(None, &proxy.uid));
+            add_session(&simulation, &proxy.uid, &exit_id(None, &proxy.uid));
         }
-        fill(&simulation, &proxy.uid);
+        occupy(&simulation, &proxy.uid);
         simulation.allocator.observe_proxy(proxy);
     }
     simulation
@@ -152,14 +154,14 @@ fn start_full_pool() -> Simulation {
 #[test]
 fn denied_creates_for_many_sites_share_one_look_at_a_full_pool() {
     let mut simulation = start_full_pool();
-    rest(&simulation, &exit_id(None, "uid-7"), "shop.example");
+    start_cooldown(&simulation, &exit_id(None, "uid-7"), "shop.example");
     for site in 0..100 {
         let lease = for_target(Some(&format!("site-{site}.example")));
-        let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
+        let denial = simulation.expect_denial(&lease);
         assert_eq!(denial.counts, [(denial::AT_CAPACITY, PROXIES)].into());
         assert_eq!(denial.free_at, Some(simulation.now() + TTL));
     }
-    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    let inspected = simulation.inspected_proxies();
     assert_eq!(inspected, PROXIES);
 
     let denial = simulation.start_grant(&for_target(SHOP)).unwrap();
@@ -172,13 +174,11 @@ fn a_denied_create_that_needs_the_exit_of_its_session_looks_at_no_other() {
     let mut simulation = start_full_pool();
     let mut lease = for_session(SHOP, "uid-0");
     lease.session.as_mut().unwrap().required = true;
-    let denial = simulation.start_grant(&lease).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(&lease);
     let expected = [(denial::AT_CAPACITY, 1), (denial::OTHER_EXIT, PROXIES - 1)];
-    assert_eq!(
-        (denial.candidates, denial.counts),
-        (PROXIES, expected.into())
-    );
-    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    assert_eq!(denial.candidates, PROXIES);
+    assert_eq!(denial.counts, expected.into());
+    let inspected = simulation.inspected_proxies();
     assert_eq!(inspected, 1);
 }
 
@@ -186,9 +186,11 @@ fn a_denied_create_that_needs_the_exit_of_its_session_looks_at_no_other() {
 #[ignore = "group: slow"]
 fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
     let proxies = setting("ALLOCATOR_PROXIES", PROXIES);
-    for (resting, full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
-        println!("of {proxies} proxies, {resting} tenths rest and {full} tenths are full");
-        check_creates(start_busy_pool(proxies, resting, full), proxies);
+    for (in_cooldown, full) in [(9, 0), (0, 9), (0, 0), (3, 3)] {
+        println!(
+            "of {proxies} proxies, {in_cooldown} tenths are in cooldown and {full} tenths are full"
+        );
+        check_creates(start_busy_pool(proxies, in_cooldown, full), proxies);
     }
 }
 
@@ -233,7 +235,7 @@ fn work_of(simulation: &mut Simulation, mut step: impl FnMut(&mut Simulation, us
 /// exchange and a create.
 fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
     const LEASES: usize = 4;
-    let mut simulation = start(false, &vec![1; proxies]);
+    let mut simulation = private_pool(&vec![1; proxies]);
     let constraints = crawl("crawlers", "a");
     let mut page = PaceReport::default();
     page.successes = 1;
@@ -243,12 +245,12 @@ fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
         let uid = take(&mut simulation, &constraints);
         assert_eq!(*simulation.leases[&uid].proxy, format!("uid-{number}"));
         let allocator = &simulation.allocator;
-        match number {
-            _ if number >= proxies - good => drop(allocator.report_pace(&uid, &page, None)),
-            _ if number % 2 == 0 => {
-                drop(allocator.report_pace(&uid, &PaceReport::default(), refusal));
-            },
-            _ => allocator.count_bad_result(&uid, BadResult::Slow),
+        if number >= proxies - good {
+            allocator.report_pace(&uid, &page, None);
+        } else if number % 2 == 0 {
+            allocator.report_pace(&uid, &PaceReport::default(), refusal);
+        } else {
+            allocator.count_bad_result(&uid, BadResult::Slow);
         }
         simulation.start_release(&uid);
         simulation.settle();
@@ -265,7 +267,8 @@ fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
     let exchanges = work_of(&mut simulation, |simulation, number| {
         let uid = &leases[number % LEASES];
         simulation.allocator.free_exits(uid, &constraints);
-        assert!(is_good(&rotate(simulation, uid, false).unwrap()));
+        let next_proxy = rotate(simulation, uid, Offer::Always).unwrap();
+        assert!(is_good(&next_proxy));
     });
     let creates = work_of(&mut simulation, |simulation, _| {
         let uid = take(simulation, &constraints);
@@ -281,10 +284,12 @@ fn work_in_used_pool(proxies: usize, good: usize) -> [usize; 3] {
 fn a_crawl_that_has_used_a_large_pool_causes_no_more_work_than_in_a_small_one() {
     let proxies = setting("ALLOCATOR_PROXIES", 10_000);
     // With four good exits, the crawl holds all of them, so every search for another one fails.
-    for (few, many) in [(99, proxies - 1), (10, proxies / 10), (4, 4)] {
-        let small = work_in_used_pool(100, few);
-        let large = work_in_used_pool(proxies, many);
-        println!("{few} of 100 exits are good: {small:?}; {many} of {proxies}: {large:?}");
+    for (good_of_small, good_of_large) in [(99, proxies - 1), (10, proxies / 10), (4, 4)] {
+        let small = work_in_used_pool(100, good_of_small);
+        let large = work_in_used_pool(proxies, good_of_large);
+        println!(
+            "{good_of_small} of 100 exits are good: {small:?}; {good_of_large} of {proxies}: {large:?}"
+        );
         for (small, large) in small.into_iter().zip(large) {
             assert!(large <= 2 * small, "{large} against {small}");
         }

@@ -1,5 +1,9 @@
-//! Random sequences of grants, renewals, releases, changes of proxies, lost responses and crashes. Their transactions
-//! are decided in random order.
+//! Plays random sequences of grants, renewals, releases, bans, changes of proxies, lost responses and crashes. The
+//! store decides their transactions in random order. No sequence may exceed a limit or lose a slot.
+//!
+//! A target is *paced* while most proxies are in cooldown for it: new leases for it are then spaced out. After the
+//! cooldowns, the pool is *half-open*, and stays paced for up to a minute. A lease's *token* is the serial number
+//! under which it got its proxy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +21,12 @@ use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::proxy_info::{ProxyInfo, exit_id};
 use crate::allocator::{Denial, Slot, grants_record, testing};
 
-/// Of leases. The proxies are in `fleet`.
+/// The namespaces of the leases. The proxies are in `fleet`.
 const NAMESPACES: [&str; 3] = ["fleet", "crawlers", "others"];
 const TARGETS: [Option<&str>; 3] = [None, Some("a.example"), Some("b.example")];
 
+/// One operation. Its numbers choose from the constants above, or from the leases, proxies or transactions that
+/// exist.
 #[derive(Clone, Debug)]
 enum Step {
     Grant {
@@ -31,6 +37,7 @@ enum Step {
     Release(usize),
     Renew(usize),
     Advance(u64),
+    /// Changes `maxLeases` of a proxy.
     Limit {
         proxy: usize,
         max: usize,
@@ -43,6 +50,7 @@ enum Step {
         proxy: usize,
         flapping: bool,
     },
+    /// The store decides a pending transaction. Its response is lost unless `reported`.
     Decide {
         at: usize,
         reported: bool,
@@ -53,7 +61,9 @@ enum Step {
         namespace: usize,
         refusal: BanKind,
     },
+    /// A user deletes a cooldown.
     Forgive(usize),
+    /// The store decides all pending transactions.
     Settle,
     Crash,
 }
@@ -86,7 +96,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The last two share an exit.
+/// Four proxies with two slots each. The last two share an exit.
 fn fleet() -> Vec<ProxyInfo> {
     let mut proxies: Vec<_> = ["a", "b", "c", "d"]
         .map(|name| testing::proxy(name, 2))
@@ -142,7 +152,7 @@ fn check_targets(simulation: &Simulation, proxies: &[ProxyInfo]) {
     taken.sort();
     taken.dedup();
     let all = taken.len();
-    taken.dedup_by(|a, b| (&a.0, &a.1) == (&b.0, &b.1));
+    taken.dedup_by_key(|(exit, target, _)| (Arc::clone(exit), Arc::clone(target)));
     assert_eq!(
         taken.len(),
         all,
@@ -151,9 +161,9 @@ fn check_targets(simulation: &Simulation, proxies: &[ProxyInfo]) {
     );
 }
 
-/// Time between two leases for a target; `None` unless more than half of the proxies rest for it, for everybody.
+/// Time between two leases for a target; `None` unless more than half of the proxies are in cooldown for it, for everybody.
 fn pace(simulation: &Simulation, proxies: &[ProxyInfo], target: &str) -> Option<Duration> {
-    let rests = |proxy: &&ProxyInfo| {
+    let is_in_cooldown = |proxy: &&ProxyInfo| {
         let exit = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
         simulation.cooldowns.values().any(|cooldown| {
             cooldown.exit == exit
@@ -162,21 +172,21 @@ fn pace(simulation: &Simulation, proxies: &[ProxyInfo], target: &str) -> Option<
                 && cooldown.ends_at > simulation.now()
         })
     };
-    let resting = proxies.iter().filter(rests).count();
-    let others = u32::try_from(proxies.len() - resting).unwrap();
-    (resting * 2 > proxies.len()).then(|| Duration::from_mins(1) / others.max(1))
+    let in_cooldown = proxies.iter().filter(is_in_cooldown).count();
+    let others = u32::try_from(proxies.len() - in_cooldown).unwrap();
+    (in_cooldown * 2 > proxies.len()).then(|| Duration::from_mins(1) / others.max(1))
 }
 
-/// Whether a lease is paced shortly after the end of a rest. This asks the allocator; `random_operations` checks the exact rule.
+/// Whether a lease is paced shortly after the end of a cooldown. This asks the allocator; `random_operations` checks the exact rule.
 fn is_half_open(
     simulation: &Simulation,
     constraints: &LeaseConstraints,
-    rest_ends: &[Duration],
+    cooldown_ends: &[Duration],
 ) -> bool {
     let now = simulation.now();
     // A minute of being half-open, and at most a minute until the next lease.
     let is_recent = |end: &Duration| (*end..*end + Duration::from_mins(2)).contains(&now);
-    rest_ends.iter().any(is_recent)
+    cooldown_ends.iter().any(is_recent)
         && simulation.allocator.shared().update(|state| {
             state.end_cooldowns(now);
             state
@@ -202,18 +212,19 @@ fn is_free(
     };
     let held = simulation.leases.values();
     let taken = held.clone().filter(|row| row.proxy == proxy.uid).count();
-    let busy = held
+    let is_used_for_target = held
         .filter(|row| exit(&row.proxy) == exit(&proxy.uid) && !shares(row))
         .any(|row| target.is_some() && row.target.as_deref() == target);
     let exit_id = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
-    let rests = simulation.cooldowns.values().any(|cooldown| {
+    let is_in_cooldown = simulation.cooldowns.values().any(|cooldown| {
         let owner = &cooldown.key.namespace;
         cooldown.exit == exit_id
             && (&*cooldown.target == ALL_TARGETS || Some(&*cooldown.target) == target)
             && (cooldown.shared || *owner == proxy.namespace || *owner == constraints.namespace)
             && cooldown.ends_at > simulation.now()
     });
-    proxy.accepting.is_ok() && taken < proxy.max_leases && !busy && !rests
+    let has_free_slot = proxy.accepting.is_ok() && taken < proxy.max_leases;
+    has_free_slot && !is_used_for_target && !is_in_cooldown
 }
 
 /// Checks that one of the `free` proxies was chosen, and a flapping one only if all of them are flapping.
@@ -257,13 +268,82 @@ fn check_sessions(simulation: &Simulation, exits: &BTreeMap<Arc<SessionKey>, Arc
     assert_eq!(stored, *exits);
 }
 
+/// What the test remembers in order to predict the allocator's answers.
+#[derive(Default)]
+struct Expected {
+    /// When the next lease for each paced target may be granted.
+    next_paced: BTreeMap<&'static str, Duration>,
+    cooldown_ends: Vec<Duration>,
+    /// The exit of each session. It never changes, because all exits stay.
+    session_exits: BTreeMap<Arc<SessionKey>, Arc<str>>,
+}
+
+fn exit_of(proxy: &ProxyInfo) -> Arc<str> {
+    exit_id(proxy.exit_ip.as_deref(), &proxy.uid)
+}
+
+/// Asks for a lease, and checks the answer. Which proxies are free is predictable only while no write is pending.
+fn check_grant(
+    simulation: &mut Simulation,
+    proxies: &[ProxyInfo],
+    expected: &mut Expected,
+    constraints: &LeaseConstraints,
+    target: Option<&'static str>,
+) {
+    let session = constraints.session_key();
+    let is_predictable = simulation.pending.is_empty();
+    let paced = target.and_then(|target| Some((target, pace(simulation, proxies, target)?)));
+    let next_grant = paced.and_then(|(target, _)| expected.next_paced.get(target));
+    let is_too_early = next_grant.is_some_and(|next| *next > simulation.now())
+        || is_half_open(simulation, constraints, &expected.cooldown_ends);
+    let free: Vec<_> = proxies
+        .iter()
+        .filter(|_| !is_too_early)
+        .filter(|proxy| is_free(simulation, proxies, proxy, constraints, |_| false))
+        .collect();
+    // A session must get its own exit if that is free, apart from the session's other leases.
+    let is_of_session = |row: &LeaseRow| row.session == session;
+    let is_free_for_session = |exit: &Arc<str>| {
+        let mut with_exit = proxies.iter().filter(|proxy| exit_of(proxy) == *exit);
+        with_exit.any(|proxy| is_free(simulation, proxies, proxy, constraints, is_of_session))
+    };
+    let required_exit = session
+        .as_ref()
+        .and_then(|session| expected.session_exits.get(session))
+        .cloned()
+        .filter(|exit| !is_too_early && is_free_for_session(exit));
+
+    let answer = simulation.start_grant(constraints);
+
+    if let (Some((target, pace)), Some(Ok(_))) = (paced, &answer) {
+        expected.next_paced.insert(target, simulation.now() + pace);
+    }
+    match answer.as_ref().filter(|_| is_predictable) {
+        Some(Ok(slot)) if session.is_some() => {
+            let exit = exit_of(&slot.proxy);
+            assert!(
+                required_exit.is_none_or(|required| required == exit),
+                "{slot:?}"
+            );
+        },
+        Some(answer) => check_choice(&free, answer),
+        None => {},
+    }
+    if let (Some(session), Some(Ok(slot))) = (session, &answer) {
+        let exit = exit_of(&slot.proxy);
+        expected.session_exits.entry(session).or_insert(exit);
+    }
+    if let Some(Err(denial)) = answer {
+        assert_eq!(denial.counts.values().sum::<usize>(), denial.candidates);
+        assert_eq!(denial.candidates, proxies.len());
+        assert!(denial.retry_seconds(simulation.now()) >= 1);
+    }
+}
+
 fn run(steps: Vec<Step>) {
     let mut simulation = Simulation::new();
     let mut proxies = fleet();
-    let mut next_paced: BTreeMap<&str, Duration> = BTreeMap::new();
-    let mut rest_ends = Vec::new();
-    // The exit of each session. It never changes, because all exits stay.
-    let mut exits: BTreeMap<Arc<SessionKey>, Arc<str>> = BTreeMap::new();
+    let mut expected = Expected::default();
     for proxy in &proxies {
         simulation.allocator.observe_proxy(proxy.clone());
     }
@@ -282,50 +362,13 @@ fn run(steps: Vec<Step>) {
                         None => for_target(TARGETS[target]),
                     }
                 };
-                let session = constraints.session_key();
-                let settled = simulation.pending.is_empty();
-                let paced = TARGETS[target]
-                    .and_then(|target| Some((target, pace(&simulation, &proxies, target)?)));
-                let next = paced.and_then(|(target, _)| next_paced.get(target));
-                let is_denied = next.is_some_and(|next| *next > simulation.now());
-                let is_denied = is_denied || is_half_open(&simulation, &constraints, &rest_ends);
-                let free: Vec<_> = proxies
-                    .iter()
-                    .filter(|_| !is_denied)
-                    .filter(|proxy| is_free(&simulation, &proxies, proxy, &constraints, |_| false))
-                    .collect();
-                let own_exit = session.as_ref().and_then(|session| exits.get(session));
-                let can_return = own_exit.is_some_and(|exit| {
-                    let shares = |row: &LeaseRow| row.session == session;
-                    proxies.iter().any(|proxy| {
-                        !is_denied
-                            && exit_id(proxy.exit_ip.as_deref(), &proxy.uid) == *exit
-                            && is_free(&simulation, &proxies, proxy, &constraints, shares)
-                    })
-                });
-                let own_exit = own_exit.cloned().filter(|_| can_return);
-                let answer = simulation.start_grant(&constraints);
-                if let (Some((target, pace)), Some(Ok(_))) = (paced, &answer) {
-                    next_paced.insert(target, simulation.now() + pace);
-                }
-                match answer.as_ref().filter(|_| settled) {
-                    Some(Ok(slot)) if session.is_some() => {
-                        let proxy = &slot.proxy;
-                        let exit = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
-                        assert!(own_exit.is_none_or(|own| own == exit), "{slot:?}");
-                    },
-                    Some(answer) => check_choice(&free, answer),
-                    None => {},
-                }
-                if let (Some(session), Some(Ok(slot))) = (session, &answer) {
-                    let exit = exit_id(slot.proxy.exit_ip.as_deref(), &slot.proxy.uid);
-                    exits.entry(session).or_insert(exit);
-                }
-                if let Some(Err(denial)) = answer {
-                    assert_eq!(denial.counts.values().sum::<usize>(), denial.candidates);
-                    assert_eq!(denial.candidates, count);
-                    assert!(denial.retry_seconds(simulation.now()) >= 1);
-                }
+                check_grant(
+                    &mut simulation,
+                    &proxies,
+                    &mut expected,
+                    &constraints,
+                    TARGETS[target],
+                );
             },
             Step::Release(at) => {
                 let uid = simulation
@@ -406,7 +449,9 @@ fn run(steps: Vec<Step>) {
                     retry_after: Duration::ZERO,
                     banned_proxy: None,
                 });
-                rest_ends.extend(cooldown.map(|cooldown| cooldown.ends_at));
+                expected
+                    .cooldown_ends
+                    .extend(cooldown.map(|cooldown| cooldown.ends_at));
             },
             Step::Forgive(at) => {
                 let at = at % simulation.cooldowns.len().max(1);
@@ -420,13 +465,13 @@ fn run(steps: Vec<Step>) {
                 simulation.settle();
                 simulation.write_sessions();
                 check_memory(&simulation);
-                check_sessions(&simulation, &exits);
+                check_sessions(&simulation, &expected.session_exits);
             },
             Step::Crash => {
-                next_paced.clear();
+                expected.next_paced.clear();
                 simulation.crash(&proxies);
                 let sessions = simulation.sessions.values();
-                exits = sessions
+                expected.session_exits = sessions
                     .map(|record| (Arc::clone(&record.session), Arc::clone(&record.exit.exit)))
                     .collect();
                 check_memory(&simulation);
@@ -485,7 +530,8 @@ proptest! {
     }
 }
 
-/// Whatever writes are pending or have failed, no list of logins refuses a lease that the store has.
+/// Checks that the list of valid tokens for each proxy's machine admits every stored lease, whatever writes are
+/// pending or have failed.
 fn check_logins(simulation: &Simulation) {
     for row in simulation.leases.values() {
         let bindings = simulation.allocator.bindings(&row.proxy).unwrap();

@@ -1,4 +1,5 @@
-//! Limits on the number of leases.
+//! Tests the limits on the number of leases of a namespace and of a pod. A lease counts as soon as it is granted,
+//! even while its write is pending.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use crate::allocator::quotas::{ExceededQuota, LeaseLimits};
 use crate::allocator::testing::proxy;
 use crate::allocator::{Allocator, GrantOutcome};
 
+/// A simulation with these limits, and one proxy with four slots.
 fn start(per_namespace: usize, per_pod: usize) -> Simulation {
     let mut simulation = Simulation::new();
     let limits = LeaseLimits {
@@ -64,6 +66,7 @@ fn creates_whose_writes_are_pending_count() {
         grant(&simulation, &leases[2]),
         GrantOutcome::Granted(..)
     ));
+    // Their writes have been pending up to here.
     drop((first, second));
 }
 
@@ -86,8 +89,10 @@ fn a_lease_that_moves_to_another_pod_counts_there() {
     };
     let (first, _) = create("one");
     let (second, _) = create("one");
-    assert!(!create("one").1);
-    assert!(create("two").1);
+    let (_, is_granted) = create("one");
+    assert!(!is_granted, "the pod has two leases");
+    let (_, is_granted) = create("two");
+    assert!(is_granted);
     let allocator = &simulation.allocator;
     let moved = allocator.move_to_pod(&first, Some("two")).unwrap();
     moved.on_commit.unwrap().committed(2);
@@ -106,7 +111,11 @@ enum Step {
     Create,
     Release(usize),
     Quota(Option<usize>),
-    Decide { at: usize, reported: bool },
+    /// The store decides one of the pending transactions. Its response is lost unless `reported`.
+    Decide {
+        at: usize,
+        reported: bool,
+    },
 }
 
 fn step() -> impl Strategy<Value = Step> {

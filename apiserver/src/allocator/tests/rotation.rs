@@ -1,4 +1,8 @@
-//! Crawls that exchange their exits, and give way to each other.
+//! Tests leases that rotate through a pool.
+//!
+//! A *crawl* is the set of leases that one process has for one site. Its holder regularly *offers* the exit of each
+//! lease back. The lease then keeps it, exchanges it for another one, or *gives way*: it ends, so that a waiting
+//! lease gets the exit. The leases that a crawl has beyond its need are *extra*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +14,7 @@ use crawl_api::proxy::NotAccepting;
 use crawl_api::rotation::RotationRequest;
 use futures::FutureExt;
 
-use super::fair_shares::{start, take_all, wait};
+use super::fair_shares::{private_pool, shared_pool, take_all, wait};
 use super::simulation::{Simulation, for_session, for_target};
 use crate::allocator::Move;
 use crate::allocator::constraints::{CrawlKey, LeaseConstraints};
@@ -21,6 +25,16 @@ use crate::allocator::testing::{pool, proxy};
 
 const SHOP: Option<&str> = Some("shop.example");
 
+/// Why a holder offers its exit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Offer {
+    /// It wants the next exit.
+    Always,
+    /// It would keep its exit, unless that is needed elsewhere.
+    OnlyIfNeeded,
+}
+
+/// The constraints of a crawl at the shop, which needs 16 leases.
 pub(super) fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
     let key = CrawlKey {
         namespace: namespace.into(),
@@ -35,20 +49,24 @@ pub(super) fn crawl(namespace: &str, id: &str) -> LeaseConstraints {
     }
 }
 
+/// Grants and stores a lease, and returns its uid.
 pub(super) fn take(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Arc<str> {
-    simulation.start_grant(constraints).unwrap().unwrap();
+    simulation.expect_grant(constraints);
     simulation.settle();
     format!("lease-{}", simulation.lease_count).into()
 }
 
-/// The transaction is pending afterwards, if there is one.
-fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: bool) {
+/// Offers the exit of a lease. The transaction is pending afterwards, if there is one.
+fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, offer: Offer) {
     let row = simulation.leases[uid].clone();
     let constraints = crawl(&row.key.namespace, &row.crawl.unwrap().id);
-    let mut asked = RotationRequest::default();
-    asked.only_if_needed = only_if_needed;
+    let mut request = RotationRequest::default();
+    request.only_if_needed = offer == Offer::OnlyIfNeeded;
     simulation.clock.advance(Duration::from_millis(20));
-    let rotating = simulation.allocator.rotate(uid, &constraints, asked, false);
+    let is_dry_run = false;
+    let rotating = simulation
+        .allocator
+        .rotate(uid, &constraints, request, is_dry_run);
     match rotating.now_or_never().unwrap().unwrap() {
         Move::Exchange(exchange) => {
             let (slot, extras) = *exchange.unwrap();
@@ -59,13 +77,10 @@ fn start_rotation(simulation: &mut Simulation, uid: &Arc<str>, only_if_needed: b
     }
 }
 
-/// Returns the proxy that the lease has afterwards.
-pub(super) fn rotate(
-    simulation: &mut Simulation,
-    uid: &Arc<str>,
-    only_if_needed: bool,
-) -> Option<String> {
-    start_rotation(simulation, uid, only_if_needed);
+/// Offers the exit of a lease, and stores all that follows. Returns the proxy that the lease has afterwards, or
+/// `None` if it has ended.
+pub(super) fn rotate(simulation: &mut Simulation, uid: &Arc<str>, offer: Offer) -> Option<String> {
+    start_rotation(simulation, uid, offer);
     simulation.settle();
     simulation.start_bindings();
     simulation.settle();
@@ -79,12 +94,13 @@ fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usi
     let mut held = vec![0; crawlers.len()];
     for _ in 0..100 {
         for (uid, row) in simulation.leases.clone() {
-            held[crawlers
+            let crawler = crawlers
                 .iter()
                 .position(|it| it.crawl == row.crawl)
-                .unwrap()] += 1;
+                .unwrap();
+            held[crawler] += 1;
             if row.crawl.is_some() {
-                rotate(simulation, &uid, true);
+                rotate(simulation, &uid, Offer::OnlyIfNeeded);
             }
             for (uid, crawler) in waiting.iter_mut().zip(crawlers) {
                 if simulation.leases.contains_key(uid) {
@@ -98,14 +114,14 @@ fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usi
 
 #[test]
 fn a_crawl_uses_all_exits_equally_whatever_their_latency_and_their_other_sites() {
-    // The larger pool has a ranking for the crawl.
+    // The larger pool takes another path, because it keeps a sorted list of its proxies for the crawl.
     for exits in [100, 300] {
         check_equal_use(exits);
     }
 }
 
 fn check_equal_use(exits: u32) {
-    let mut simulation = start(false, &[]);
+    let mut simulation = private_pool(&[]);
     for number in 0..exits {
         let latency_bucket = 16 << (number % 5);
         simulation.allocator.observe_proxy(ProxyInfo {
@@ -125,9 +141,8 @@ fn check_equal_use(exits: u32) {
         .cycle()
         .take(3 * usize::try_from(exits).unwrap())
     {
-        *visits
-            .entry(rotate(&mut simulation, uid, false))
-            .or_insert(0) += 1;
+        let proxy = rotate(&mut simulation, uid, Offer::Always);
+        *visits.entry(proxy).or_insert(0) += 1;
     }
     assert_eq!(
         visits.into_values().collect::<Vec<_>>(),
@@ -137,13 +152,13 @@ fn check_equal_use(exits: u32) {
 
 #[test]
 fn a_crawl_keeps_its_exit_in_a_packed_pool_and_leaves_that_of_a_session_alone() {
-    let mut simulation = start(false, &[5; 3]);
+    let mut simulation = private_pool(&[5; 3]);
     let session = take(&mut simulation, &for_session(SHOP, "account"));
     simulation.start_release(&session);
     let uid = take(&mut simulation, &crawl("crawlers", "a"));
     let visited = |simulation: &mut Simulation| -> BTreeSet<_> {
         (0..6)
-            .filter_map(|_| rotate(simulation, &uid, false))
+            .filter_map(|_| rotate(simulation, &uid, Offer::Always))
             .collect()
     };
     assert_eq!(
@@ -160,7 +175,7 @@ fn a_crawl_keeps_its_exit_in_a_packed_pool_and_leaves_that_of_a_session_alone() 
 
 #[test]
 fn a_lease_leaves_a_surplus_proxy_as_soon_as_another_has_room() {
-    let mut simulation = start(false, &[5]);
+    let mut simulation = private_pool(&[5]);
     let uid = take(&mut simulation, &crawl("crawlers", "a"));
     simulation.allocator.observe_proxy(ProxyInfo {
         accepting: Err(NotAccepting::Surplus),
@@ -168,10 +183,16 @@ fn a_lease_leaves_a_surplus_proxy_as_soon_as_another_has_room() {
         resource_version: 2,
         ..proxy("0", 5)
     });
-    assert_eq!(rotate(&mut simulation, &uid, true).unwrap(), "uid-0");
+    assert_eq!(
+        rotate(&mut simulation, &uid, Offer::OnlyIfNeeded).unwrap(),
+        "uid-0"
+    );
     for name in ["1", "2"] {
         simulation.allocator.observe_proxy(proxy(name, 5));
-        assert_eq!(rotate(&mut simulation, &uid, true).unwrap(), "uid-1");
+        assert_eq!(
+            rotate(&mut simulation, &uid, Offer::OnlyIfNeeded).unwrap(),
+            "uid-1"
+        );
     }
 }
 
@@ -181,7 +202,7 @@ fn crawlers_get_equal_shares_of_four_exits() {
         let crawlers: Vec<_> = (0..number)
             .map(|id| crawl("crawlers", &id.to_string()))
             .collect();
-        let shares = shares(&mut start(false, &[5; 4]), &crawlers);
+        let shares = shares(&mut private_pool(&[5; 4]), &crawlers);
         assert!(
             shares.iter().all(|share| share * number >= 90),
             "{shares:?}"
@@ -193,23 +214,22 @@ fn crawlers_get_equal_shares_of_four_exits() {
 fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
     let mut crawlers: Vec<_> = (0..7).map(|id| crawl("others", &id.to_string())).collect();
     crawlers.push(crawl("crawlers", "alone"));
-    let shares = shares(&mut start(true, &[5; 4]), &crawlers);
-    assert!(
-        shares[7] >= 48 && shares.iter().all(|share| *share >= 6),
-        "{shares:?}"
-    );
+    let shares = shares(&mut shared_pool(&[5; 4]), &crawlers);
+    let share_of_lone_crawler = shares[7];
+    assert!(share_of_lone_crawler >= 48, "{shares:?}");
+    assert!(shares.iter().all(|share| *share >= 6), "{shares:?}");
 }
 
 #[test]
 fn leases_that_never_rotate_get_at_most_half_of_the_exits_from_a_crawl() {
     let crawlers = [crawl("crawlers", "a"), for_target(SHOP)];
-    assert_eq!(shares(&mut start(false, &[5; 4]), &crawlers), [50, 49]);
-    assert_eq!(shares(&mut start(false, &[5]), &crawlers), [100, 0]);
+    assert_eq!(shares(&mut private_pool(&[5; 4]), &crawlers), [50, 49]);
+    assert_eq!(shares(&mut private_pool(&[5]), &crawlers), [100, 0]);
 }
 
 #[test]
 fn extra_leases_leave_an_eighth_of_a_quota_to_others() {
-    let mut simulation = start(false, &[5; 40]);
+    let mut simulation = private_pool(&[5; 40]);
     let quota = ("crawlers".into(), "quota".into());
     simulation
         .allocator
@@ -221,19 +241,19 @@ fn extra_leases_leave_an_eighth_of_a_quota_to_others() {
         take(&mut simulation, &constraints);
     }
     assert_eq!(simulation.leases.len(), 21);
-    assert!(rotate(&mut simulation, &uid, true).is_some());
+    assert!(rotate(&mut simulation, &uid, Offer::OnlyIfNeeded).is_some());
     take(&mut simulation, &for_target(None));
-    assert_eq!(rotate(&mut simulation, &uid, true), None);
+    assert_eq!(rotate(&mut simulation, &uid, Offer::OnlyIfNeeded), None);
 }
 
 #[test]
 fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_one_proxy() {
     for is_committed in [false, true] {
-        let mut simulation = start(false, &[1, 1]);
+        let mut simulation = private_pool(&[1, 1]);
         let uid = take(&mut simulation, &crawl("crawlers", "a"));
-        start_rotation(&mut simulation, &uid, false);
+        start_rotation(&mut simulation, &uid, Offer::Always);
         if is_committed {
-            simulation.decide(0, false);
+            simulation.finish_oldest_write_without_response();
         }
         simulation.pending.clear();
         simulation.settle();
@@ -254,7 +274,7 @@ fn short_crawls_return_to_a_refused_exit_only_if_its_pool_would_replace_it() {
         (true, "crawlers", false),
         (false, "fleet", false),
     ] {
-        let mut simulation = start(false, &[1, 1]);
+        let mut simulation = private_pool(&[1, 1]);
         let info = PoolInfo {
             replaces_banned,
             ..PoolInfo::DEFAULT

@@ -1,4 +1,5 @@
-//! Leases with sessions.
+//! Tests leases with sticky sessions. A session keeps its exit. While that is unavailable, the session uses a
+//! *substitute*, and returns later. If the exit is gone or was replaced, the session moves for good.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,10 +8,11 @@ use std::time::Duration;
 use crawl_api::lease::{denial, session_moved};
 use crawl_api::names::LABEL_EXIT_COUNTRY;
 use crawl_api::proxy::{ExitMode, NotAccepting};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::simulation::{Simulation, for_session, for_target};
 use crate::allocator::Slot;
-use crate::allocator::constraints::LeaseConstraints;
+use crate::allocator::constraints::{Candidates, LeaseConstraints};
 use crate::allocator::engine::bans::RefusalReport;
 use crate::allocator::lease::NewLease;
 use crate::allocator::limits::ban_history::BanKind;
@@ -19,6 +21,7 @@ use crate::allocator::testing::proxy;
 
 const SHOP: Option<&str> = Some("shop.example");
 
+/// A lease with `sessionPolicy: Required`, which accepts only the exit of its session.
 fn required(target: Option<&str>, name: &str) -> LeaseConstraints {
     let mut constraints = for_session(target, name);
     constraints.session.as_mut().unwrap().required = true;
@@ -26,13 +29,13 @@ fn required(target: Option<&str>, name: &str) -> LeaseConstraints {
 }
 
 fn grant(simulation: &mut Simulation, constraints: &LeaseConstraints) -> Slot {
-    let slot = simulation.start_grant(constraints).unwrap().unwrap();
+    let slot = simulation.expect_grant(constraints);
     simulation.settle();
     slot
 }
 
-/// Names of the proxy, and why the session has moved.
-fn summary(slot: &Slot) -> (&str, Option<&'static str>) {
+/// The name of the proxy, and why the session has moved, if it has.
+fn proxy_and_move(slot: &Slot) -> (&str, Option<&'static str>) {
     let moved = slot.session.moved.as_ref();
     (&slot.proxy.name, moved.map(|moved| moved.reason))
 }
@@ -85,16 +88,16 @@ fn twenty_sessions_get_and_keep_twenty_exits_in_a_pool_that_is_90_percent_busy()
     assert_eq!(visit_all(&mut simulation), exits);
 }
 
-/// Selects one proxy by a label.
-fn pin(simulation: &Simulation, mut proxy: ProxyInfo) -> crate::allocator::constraints::Candidates {
+/// Gives a proxy a label of its own, and returns the selector that matches only this proxy.
+fn pin(simulation: &Simulation, mut proxy: ProxyInfo) -> Candidates {
     let label = ("only".to_owned(), proxy.name.to_string());
-    proxy.labels.insert(label.0.clone(), label.1.clone());
+    proxy.labels.extend([label.clone()]);
     simulation.allocator.observe_proxy(proxy);
-    let selector = k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector {
+    let selector = LabelSelector {
         match_labels: Some([label].into()),
         match_expressions: None,
     };
-    crate::allocator::constraints::Candidates::labels("fleet", &selector).unwrap()
+    Candidates::labels("fleet", &selector).unwrap()
 }
 
 #[test]
@@ -138,7 +141,10 @@ fn leases_of_a_session_share_its_exit_beyond_the_limit_of_the_target() {
     let session = for_session(SHOP, "account");
     let exit = grant(&mut simulation, &session).proxy.name;
     for _ in 0..2 {
-        assert_eq!(summary(&grant(&mut simulation, &session)), (&*exit, None));
+        assert_eq!(
+            proxy_and_move(&grant(&mut simulation, &session)),
+            (&*exit, None)
+        );
     }
     assert_ne!(grant(&mut simulation, &for_target(SHOP)).proxy.name, exit);
     let denial = simulation.start_grant(&for_target(SHOP)).unwrap();
@@ -160,11 +166,12 @@ fn a_session_uses_one_substitute_while_its_exit_is_unavailable_and_then_returns(
     change(&simulation, &mut own, unhealthy);
     let substitute = visit(&mut simulation, &session);
     let unavailable = session_moved::EXIT_UNAVAILABLE;
-    assert_eq!(summary(&substitute).1, Some(unavailable));
+    let (_, reason) = proxy_and_move(&substitute);
+    assert_eq!(reason, Some(unavailable));
     for _ in 0..3 {
         let again = visit(&mut simulation, &session);
         assert_eq!(
-            summary(&again),
+            proxy_and_move(&again),
             (&*substitute.proxy.name, Some(unavailable))
         );
     }
@@ -172,7 +179,10 @@ fn a_session_uses_one_substitute_while_its_exit_is_unavailable_and_then_returns(
     let expected = [(denial::OTHER_EXIT, 3), (denial::UNHEALTHY, 1)];
     assert_eq!(denial.unwrap_err().counts, expected.into());
     change(&simulation, &mut own, |own| own.accepting = Ok(()));
-    assert_eq!(summary(&visit(&mut simulation, &session)), ("own", None));
+    assert_eq!(
+        proxy_and_move(&visit(&mut simulation, &session)),
+        ("own", None)
+    );
 }
 
 #[test]
@@ -205,19 +215,26 @@ fn a_lost_exit_is_replaced_by_the_same_ip_then_by_the_same_country() {
         allocator.observe_proxy_deletion(&proxy.uid, "ProxyGone");
     };
     delete(&simulation, &first);
-    assert_eq!(summary(&visit(&mut simulation, &session)), ("twin", None));
+    assert_eq!(
+        proxy_and_move(&visit(&mut simulation, &session)),
+        ("twin", None)
+    );
     delete(&simulation, &twin);
-    let refused = simulation
-        .start_grant(&required(SHOP, "account"))
-        .unwrap()
-        .unwrap_err();
+    let refused = simulation.expect_denial(&required(SHOP, "account"));
     assert_eq!(refused.counts, [(denial::SESSION_EXIT_GONE, 21)].into());
     let gone = Some(session_moved::EXIT_GONE);
-    assert_eq!(summary(&visit(&mut simulation, &session)), ("german", gone));
-    assert_eq!(summary(&visit(&mut simulation, &session)), ("german", None));
+    assert_eq!(
+        proxy_and_move(&visit(&mut simulation, &session)),
+        ("german", gone)
+    );
+    assert_eq!(
+        proxy_and_move(&visit(&mut simulation, &session)),
+        ("german", None)
+    );
     delete(&simulation, &german);
     let moved = visit(&mut simulation, &session);
-    assert!(moved.proxy.name.starts_with("fr-") && moved.session.moved.is_some());
+    assert!(moved.proxy.name.starts_with("fr-"));
+    assert!(moved.session.moved.is_some());
 }
 
 #[test]
@@ -230,7 +247,10 @@ fn a_session_whose_exit_ip_becomes_known_stays() {
     simulation.allocator.observe_proxy(proxy("other", 9));
     let known = |own: &mut ProxyInfo| own.exit_ip = Some("203.0.113.7".into());
     change(&simulation, &mut own, known);
-    assert_eq!(summary(&visit(&mut simulation, &session)), ("own", None));
+    assert_eq!(
+        proxy_and_move(&visit(&mut simulation, &session)),
+        ("own", None)
+    );
     let record = simulation.sessions.values().next().unwrap();
     assert_eq!(&*record.exit.exit, "203.0.113.7");
 }
@@ -256,7 +276,7 @@ fn a_holder_can_replace_the_exit_of_a_session_once() {
     assert_eq!(moved.reason, session_moved::EXIT_REPLACED);
     replace(&simulation);
     let third = grant(&mut simulation, &session);
-    assert_eq!(summary(&third), (&*second.proxy.name, None));
+    assert_eq!(proxy_and_move(&third), (&*second.proxy.name, None));
 }
 
 #[test]
@@ -266,7 +286,7 @@ fn a_gateway_has_one_exit_for_a_session_until_a_ban() {
     rotating.exit_mode = ExitMode::Rotating;
     simulation.allocator.observe_proxy(rotating);
     let session = for_session(SHOP, "account");
-    let refused = simulation.start_grant(&session).unwrap().unwrap_err();
+    let refused = simulation.expect_denial(&session);
     assert_eq!(refused.counts, [(denial::ROTATING_EXIT, 1)].into());
     assert_eq!(
         grant(&mut simulation, &for_target(SHOP)).proxy.name,
@@ -290,7 +310,7 @@ fn a_gateway_has_one_exit_for_a_session_until_a_ban() {
     let slot = grant(&mut simulation, &session);
     assert_eq!(slot.session.vendor_session, Some(1));
     let moved = Some(session_moved::EXIT_REPLACED);
-    assert_eq!(summary(&slot), ("gateway", moved));
+    assert_eq!(proxy_and_move(&slot), ("gateway", moved));
 }
 
 #[test]
@@ -344,6 +364,7 @@ fn a_waiting_lease_follows_its_session_to_another_exit() {
     assert_eq!(&*slot.proxy.name, "b");
 }
 
+/// A lease with `sessionWaits`, which accepts no other exit while that of its session is merely in use.
 fn patient(target: Option<&str>, name: &str) -> LeaseConstraints {
     let mut constraints = for_session(target, name);
     constraints.session.as_mut().unwrap().waits = true;
@@ -355,7 +376,7 @@ fn denial_reasons(
     simulation: &mut Simulation,
     constraints: &LeaseConstraints,
 ) -> Vec<&'static str> {
-    let denial = simulation.start_grant(constraints).unwrap().unwrap_err();
+    let denial = simulation.expect_denial(constraints);
     denial.counts.into_keys().collect()
 }
 
@@ -375,13 +396,13 @@ fn a_session_that_waits_leaves_neither_its_exit_nor_its_substitute_because_they_
         own.accepting = Err(NotAccepting::Draining);
     });
     let moved = ("b", Some(session_moved::EXIT_UNAVAILABLE));
-    assert_eq!(summary(&visit(&mut simulation, &session)), moved);
+    assert_eq!(proxy_and_move(&visit(&mut simulation, &session)), moved);
     grant(&mut simulation, &for_target(None));
     let rival = simulation.lease_count;
     simulation.allocator.observe_proxy(proxy("c", 1));
     assert_eq!(denial_reasons(&mut simulation, &session), in_use);
     release(&mut simulation, rival);
-    assert_eq!(summary(&visit(&mut simulation, &session)), moved);
+    assert_eq!(proxy_and_move(&visit(&mut simulation, &session)), moved);
 }
 
 #[test]
@@ -439,6 +460,6 @@ fn a_choice_skips_few_proxies_although_sessions_remember_most_exits() {
         exits.insert(grant(&mut simulation, &for_target(SHOP)).proxy.name);
     }
     assert_eq!(exits.len(), 2_000);
-    let inspected = simulation.allocator.shared().read().proxies().inspected();
+    let inspected = simulation.inspected_proxies();
     assert!(inspected < 64 * 64, "{inspected}");
 }

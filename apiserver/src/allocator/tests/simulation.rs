@@ -1,4 +1,10 @@
-//! An allocator with a simulated store. Tests decide when each transaction is committed or fails.
+//! An allocator with a simulated store, in virtual time.
+//!
+//! A method whose name begins with `start_` changes the allocator and leaves its transaction *pending*. The test then
+//! decides when that commits or fails, usually with [`Simulation::settle`], which finishes all of them.
+//!
+//! The store has a *grants record* for each proxy, with its limits and its last *token*, the serial number under
+//! which a lease got the proxy. A *resync* reads records and leases again after a write whose outcome is unknown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -58,10 +64,11 @@ pub(super) struct Pending {
 
 pub(super) struct Simulation {
     pub(super) allocator: Allocator,
-    /// For the allocator after a crash.
+    /// The limits that the allocator gets after a crash.
     pub(super) limits: LeaseLimits,
     pub(super) pools: BTreeMap<PoolKey, PoolInfo>,
     pub(super) clock: SteppedClock,
+    /// The stored grants records, each with its version.
     pub(super) records: HashMap<Arc<str>, (u64, GrantsRecord)>,
     /// The stored records of sessions.
     pub(super) sessions: BTreeMap<Arc<str>, SessionRecord>,
@@ -76,6 +83,7 @@ pub(super) struct Simulation {
     pub(super) lease_count: u32,
 }
 
+/// The constraints of a lease in the namespace `crawlers` for the pool `fleet/eu`.
 pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
     let schemes = [
         crawl_api::endpoint::Scheme::Http,
@@ -92,7 +100,7 @@ pub(crate) fn for_target(target: Option<&str>) -> LeaseConstraints {
     }
 }
 
-/// For a lease with a session, which is remembered for a month.
+/// The constraints of a lease with a session, which is remembered for a month.
 pub(super) fn for_session(target: Option<&str>, name: &str) -> LeaseConstraints {
     let constraints = for_target(target);
     let key = SessionKey {
@@ -112,7 +120,7 @@ pub(super) fn for_session(target: Option<&str>, name: &str) -> LeaseConstraints 
     }
 }
 
-/// The leases of a simulation are numbered in the order of their creation.
+/// The number of a lease. They are called `lease-1`, `lease-2` and so on, in the order of their creation.
 pub(super) fn number_of(lease: &LeaseKey) -> u32 {
     let number = lease.uid.strip_prefix("lease-");
     number.unwrap().parse().unwrap()
@@ -199,6 +207,23 @@ impl Simulation {
         }
     }
 
+    /// Takes a slot that must be free; the transaction is pending.
+    #[track_caller]
+    pub(super) fn expect_grant(&mut self, constraints: &LeaseConstraints) -> Slot {
+        self.start_grant(constraints).unwrap().unwrap()
+    }
+
+    /// Asks for a slot that must be denied.
+    #[track_caller]
+    pub(super) fn expect_denial(&mut self, constraints: &LeaseConstraints) -> Denial {
+        self.start_grant(constraints).unwrap().unwrap_err()
+    }
+
+    /// The number of proxies that all choices and denials have looked at so far.
+    pub(super) fn inspected_proxies(&self) -> usize {
+        self.allocator.shared().read().proxies().inspected()
+    }
+
     /// Adds the transaction that stores a lease with a slot.
     pub(super) fn add_pending_grant(&mut self, key: LeaseKey, slot: &Slot, extras: TxnExtras) {
         let lease = self.allocator.lease(&key.uid).unwrap();
@@ -251,7 +276,7 @@ impl Simulation {
         }
     }
 
-    /// Stores the cooldown that a report causes, if it counts. The rest has no random part.
+    /// Stores the cooldown that a report causes, if it counts. The random part of its length is fixed.
     pub(super) fn report(&mut self, report: &RefusalReport) -> Option<Cooldown> {
         let now = self.now();
         let state = self.allocator.shared();
@@ -261,7 +286,7 @@ impl Simulation {
         Some(counted)
     }
 
-    /// What `controllers/cooldowns.rs` does.
+    /// Deletes the objects of ended cooldowns, as `controllers/cooldowns.rs` does.
     pub(super) fn delete_ended_cooldowns(&mut self) {
         for key in self.allocator.take_outdated_cooldowns() {
             if self.allocator.cooldown(&key).is_none() {
@@ -289,17 +314,18 @@ impl Simulation {
             ops,
             on_commit,
         } = extras;
-        let holds = compares.iter().all(|compare| match compare {
+        let versions_match = compares.iter().all(|compare| match compare {
             Compare::Version(key, version) => {
                 self.records.get(key).map_or(0, |(version, _)| *version) == *version
             },
             Compare::ModRevision(..) => panic!("grants compare versions"),
         });
-        let lease_holds = match &lease {
+        let lease_exists_if_needed = match &lease {
             LeaseOp::Put(_) | LeaseOp::Wait(_) | LeaseOp::None => true,
             LeaseOp::Remove(uid) => self.stored_lease(uid).is_some(),
         };
-        if holds && lease_holds {
+        let is_committed = versions_match && lease_exists_if_needed;
+        if is_committed {
             let mut gave_up_proxy = None;
             for op in ops {
                 match op {
@@ -342,7 +368,17 @@ impl Simulation {
                 }
             }
         }
-        holds && lease_holds
+        is_committed
+    }
+
+    /// Decides the oldest pending transaction. Returns whether it was committed.
+    pub(super) fn finish_oldest_write(&mut self) -> bool {
+        self.decide(0, true)
+    }
+
+    /// Decides the oldest pending transaction, but the allocator gets no response.
+    pub(super) fn finish_oldest_write_without_response(&mut self) {
+        self.decide(0, false);
     }
 
     fn write_session(&mut self, op: Op) {
@@ -355,7 +391,7 @@ impl Simulation {
         }
     }
 
-    /// Does the same as `controllers/sessions.rs`.
+    /// Stores the changed sessions, as `controllers/sessions.rs` does.
     pub(super) fn write_sessions(&mut self) {
         for (session, op) in self.allocator.take_session_writes() {
             self.write_session(op);
@@ -371,12 +407,12 @@ impl Simulation {
     /// Decides all pending transactions, oldest first, and resyncs.
     pub(super) fn settle(&mut self) {
         while !self.pending.is_empty() {
-            self.decide(0, true);
+            self.finish_oldest_write();
         }
         self.resync();
     }
 
-    /// Does the same as `controllers/resync.rs`.
+    /// Corrects the allocator from the store after failed writes, as `controllers/resync.rs` does.
     pub(super) fn resync(&mut self) {
         loop {
             let Resync { proxies, leases } = self.allocator.take_resync();
@@ -403,7 +439,7 @@ impl Simulation {
         }
     }
 
-    /// Does the same as `controllers/lease_expiry.rs`.
+    /// Ends the leases whose time is up, as `controllers/lease_expiry.rs` does.
     pub(super) fn expire(&mut self) {
         for lease in self.allocator.expired(usize::MAX) {
             self.start_release(&lease.key.uid);

@@ -1,4 +1,7 @@
-//! Leases that wait for a proxy, and requestIDs.
+//! Tests leases that wait for a proxy, and creates that repeat a `requestID`.
+//!
+//! A free slot is first *reserved* for the oldest waiting lease that accepts it. A controller then *binds* the lease,
+//! which means that it stores the lease with that proxy. The tests play this controller.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +36,7 @@ fn wait_for(simulation: &mut Simulation, target: Option<&str>) -> Arc<str> {
 }
 
 /// Leases for which a slot was reserved since the last call.
-fn served(simulation: &Simulation) -> Vec<String> {
+fn take_reserved(simulation: &Simulation) -> Vec<String> {
     simulation
         .allocator
         .take_bindings()
@@ -46,19 +49,16 @@ fn served(simulation: &Simulation) -> Vec<String> {
 fn a_freed_slot_goes_to_the_oldest_waiting_lease_before_new_ones() {
     let mut simulation = Simulation::new();
     simulation.allocator.observe_proxy(proxy("a", 1));
-    simulation.start_grant(&for_target(None)).unwrap().unwrap();
+    simulation.expect_grant(&for_target(None));
     simulation.settle();
     let first = wait_for(&mut simulation, None);
     let second = wait_for(&mut simulation, None);
-    assert!(served(&simulation).is_empty());
+    assert!(take_reserved(&simulation).is_empty());
 
     simulation.start_release(&Arc::from("lease-1"));
     simulation.settle();
-    assert_eq!(served(&simulation), [&*first]);
-    let denial = simulation
-        .start_grant(&for_target(None))
-        .unwrap()
-        .unwrap_err();
+    assert_eq!(take_reserved(&simulation), [&*first]);
+    let denial = simulation.expect_denial(&for_target(None));
     assert_eq!(denial.counts, [(denial::RESERVED_FOR_WAITERS, 1)].into());
 
     let (slot, extras) = simulation.allocator.bind(&first).unwrap();
@@ -73,14 +73,11 @@ fn a_freed_slot_goes_to_the_oldest_waiting_lease_before_new_ones() {
 fn a_waiting_lease_that_cannot_be_served_does_not_block_others() {
     let mut simulation = Simulation::new();
     simulation.allocator.observe_proxy(proxy("a", 2));
-    simulation
-        .start_grant(&for_target(Some("shop.example")))
-        .unwrap()
-        .unwrap();
+    simulation.expect_grant(&for_target(Some("shop.example")));
     simulation.settle();
     wait_for(&mut simulation, Some("shop.example"));
     let other = wait_for(&mut simulation, Some("other.example"));
-    assert_eq!(served(&simulation), [&*other]);
+    assert_eq!(take_reserved(&simulation), [&*other]);
 }
 
 /// Leases of the namespace `fleet` whose selector matches all proxies there.
@@ -100,7 +97,7 @@ fn proxies_are_sorted_once_for_each_selector_of_waiting_leases() {
         simulation
             .allocator
             .observe_proxy(proxy(&number.to_string(), 1));
-        simulation.start_grant(&for_target(None)).unwrap().unwrap();
+        simulation.expect_grant(&for_target(None));
     }
     simulation.settle();
     for number in 0..MAX_WAITING_SELECTORS {
@@ -120,7 +117,7 @@ fn proxies_are_sorted_once_for_each_selector_of_waiting_leases() {
         simulation.start_release(&format!("lease-{number}").into());
         simulation.settle();
     }
-    assert_eq!(served(&simulation).len(), 10);
+    assert_eq!(take_reserved(&simulation).len(), 10);
     assert_eq!(groups(&simulation), sorted);
 }
 
@@ -147,10 +144,10 @@ fn one_change_tries_a_limited_number_of_waiting_leases() {
     assert!(examined < 2000, "{examined}");
 
     // The controller continues.
-    let mut bound = served(&simulation);
+    let mut bound = take_reserved(&simulation);
     while bound.is_empty() {
         assert!(simulation.allocator.shared().read().has_untried_waiters());
-        bound = served(&simulation);
+        bound = take_reserved(&simulation);
     }
     assert_eq!(bound, [&*waiting[499]]);
 }
@@ -158,6 +155,7 @@ fn one_change_tries_a_limited_number_of_waiting_leases() {
 #[test]
 fn leases_of_a_namespace_wait_with_a_limited_number_of_selectors() {
     let mut simulation = Simulation::new();
+    // Creates a lease that may wait. Returns `None` if it does, and otherwise why it is refused.
     let mut grant = |constraints: &LeaseConstraints| {
         let lease = NewLease {
             wait: WAIT,
@@ -215,7 +213,7 @@ fn bind_with_lost_answer(state: StoredState) -> (Simulation, [Arc<str>; 2]) {
     let first = wait_for(&mut simulation, None);
     let second = wait_for(&mut simulation, None);
     simulation.allocator.observe_proxy(proxy("a", 1));
-    assert_eq!(served(&simulation), [&*first]);
+    assert_eq!(take_reserved(&simulation), [&*first]);
     let (_, extras) = simulation.allocator.bind(&first).unwrap();
     drop(extras);
     let proxies = simulation.allocator.take_resync().proxies;
@@ -231,22 +229,23 @@ fn bind_with_lost_answer(state: StoredState) -> (Simulation, [Arc<str>; 2]) {
 fn a_lease_whose_binding_failed_keeps_its_position_in_the_queue() {
     let (simulation, [first, second]) =
         bind_with_lost_answer(StoredState::Pending(for_target(None), WAIT));
-    assert_eq!(served(&simulation), [&*first], "not {second}");
+    assert_eq!(take_reserved(&simulation), [&*first], "not {second}");
 }
 
 #[test]
 fn a_waiting_lease_is_bound_although_the_response_was_lost() {
     let (simulation, [first, _]) = bind_with_lost_answer(StoredState::Bound("uid-a".into()));
-    assert!(served(&simulation).is_empty());
+    assert!(take_reserved(&simulation).is_empty());
     let bound = simulation.allocator.lease(&first).unwrap();
-    assert!(bound.committed && bound.proxy.is_some());
+    assert!(bound.committed);
+    assert!(bound.proxy.is_some());
     assert_eq!(simulation.allocator.totals().active_leases, 1);
 }
 
 #[test]
 fn the_slot_of_a_lease_that_ended_during_its_binding_goes_to_the_next() {
     let (simulation, [_, second]) = bind_with_lost_answer(StoredState::Ended);
-    assert_eq!(served(&simulation), [&*second]);
+    assert_eq!(take_reserved(&simulation), [&*second]);
 }
 
 #[test]
@@ -255,9 +254,9 @@ fn the_reserved_slot_of_a_lease_that_leaves_the_queue_goes_to_the_next() {
     let first = wait_for(&mut simulation, None);
     let second = wait_for(&mut simulation, None);
     simulation.allocator.observe_proxy(proxy("a", 1));
-    assert_eq!(served(&simulation), [&*first]);
+    assert_eq!(take_reserved(&simulation), [&*first]);
     simulation.allocator.dequeue(&first);
-    assert_eq!(served(&simulation), [&*second]);
+    assert_eq!(take_reserved(&simulation), [&*second]);
     assert!(simulation.allocator.bind(&first).is_none());
 }
 
@@ -265,16 +264,10 @@ fn the_reserved_slot_of_a_lease_that_leaves_the_queue_goes_to_the_next() {
 fn a_waiting_lease_expires_when_its_wait_is_over() {
     let mut simulation = Simulation::new();
     let uid = wait_for(&mut simulation, None);
-    assert!(simulation.allocator.expired(9).is_empty());
+    assert!(simulation.allocator.expired(usize::MAX).is_empty());
     simulation.clock.advance(WAIT);
-    assert_eq!(
-        simulation
-            .allocator
-            .expired(9)
-            .first()
-            .map(|lease| Arc::clone(&lease.key.uid)),
-        Some(uid)
-    );
+    let expired = simulation.allocator.expired(usize::MAX);
+    assert_eq!(expired[0].key.uid, uid);
 }
 
 #[test]
@@ -338,23 +331,23 @@ fn after_a_restart_waiting_leases_get_no_proxy_before_the_leases_of_all_exits_ar
     });
     simulation.allocator.observe_proxy(twins[1].clone());
     let shop = for_target(Some("shop.example"));
-    simulation.start_grant(&shop).unwrap().unwrap();
+    simulation.expect_grant(&shop);
     simulation.settle();
     let key = simulation.new_lease().key;
     let waits = stored(&key, StoredState::Pending(shop, WAIT));
     simulation.waiting.insert(Arc::clone(&key.uid), waits);
     simulation.crash(&twins);
-    assert!(served(&simulation).is_empty());
+    assert!(take_reserved(&simulation).is_empty());
     simulation.start_release(&Arc::from("lease-1"));
     simulation.settle();
-    assert_eq!(served(&simulation), [&*key.uid]);
+    assert_eq!(take_reserved(&simulation), [&*key.uid]);
 }
 
 #[test]
 fn a_restart_never_ends_a_lease_early() {
     let mut simulation = Simulation::new();
     simulation.allocator.observe_proxy(proxy("a", 2));
-    simulation.start_grant(&for_target(None)).unwrap().unwrap();
+    simulation.expect_grant(&for_target(None));
     simulation.settle();
     simulation.clock.advance(Duration::from_secs(59));
     simulation
@@ -362,7 +355,7 @@ fn a_restart_never_ends_a_lease_early() {
         .step_wall(jiff::SignedDuration::from_hours(5));
     simulation.crash(&[proxy("a", 2)]);
     simulation.clock.advance(Duration::from_secs(59));
-    assert!(simulation.allocator.expired(9).is_empty());
+    assert!(simulation.allocator.expired(usize::MAX).is_empty());
     simulation.clock.advance(Duration::from_secs(1));
-    assert_eq!(simulation.allocator.expired(9).len(), 1);
+    assert_eq!(simulation.allocator.expired(usize::MAX).len(), 1);
 }

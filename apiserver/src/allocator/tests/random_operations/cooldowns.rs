@@ -1,4 +1,5 @@
-//! Reports of lease holders, and cooldowns.
+//! The random operations that start and end cooldowns. Each is applied to both the allocator and the reference model.
+//! After each change, `bind_waiting` gives waiting leases the slots that have become free.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use crate::allocator::tests::simulation::TTL;
 
 /// Reports and cooldowns.
 impl Driver {
+    /// A random holder reports a success, a rate limit or a ban. It then keeps its lease, releases it, or asks for
+    /// another exit.
     pub(super) fn report(&mut self) {
         let Some(uid) = self.pick_lease(|lease| lease.proxy.is_some()) else {
             return;
@@ -51,8 +54,10 @@ impl Driver {
             .extend(counted.map(|counted| (counted.key.clone(), counted)));
         self.bind_waiting(None);
         match self.rng.random_range(0..3) {
+            // The holder keeps its proxy.
             0 => {},
             1 => self.end(&uid),
+            // It asks for another exit. Its session moves too, unless the cause is a rate limit.
             _ => {
                 self.avoid(&key, &exit, &target);
                 if let Some(session) = session.filter(|_| refusal != Some(BanKind::RateLimited)) {
@@ -65,6 +70,7 @@ impl Driver {
         }
     }
 
+    /// Keeps the namespace of a lease away from the exit that it gives up, for a few seconds.
     fn avoid(&mut self, key: &LeaseKey, exit: &Arc<str>, target: &Arc<str>) {
         self.allocator().avoid_exit(key, exit, target);
         let avoided = CooldownKey {
@@ -97,7 +103,8 @@ impl Driver {
         self.bind_waiting(Some(added));
     }
 
-    pub(super) fn forgive(&mut self) {
+    /// A user deletes a cooldown.
+    pub(super) fn delete_cooldown(&mut self) {
         let keys: Vec<_> = self.simulation.cooldowns.keys().cloned().collect();
         if let Some(key) = self.pick(&keys) {
             self.simulation.cooldowns.remove(&key);
@@ -108,7 +115,7 @@ impl Driver {
     }
 
     /// A user creates a cooldown.
-    pub(super) fn cool(&mut self) {
+    pub(super) fn create_cooldown(&mut self) {
         let Some(proxy) = self.pick_proxy() else {
             return;
         };

@@ -1,4 +1,5 @@
-//! Proxies and quotas, and restarts of the server.
+//! The random operations that change proxies and quotas, or restart the server. Each is applied to both the allocator
+//! and the reference model. After each change, `bind_waiting` gives waiting leases the slots that have become free.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ impl Driver {
         self.bind_waiting(None);
     }
 
-    /// Several proxies may have the same exit IP.
+    /// Adds a proxy with a random pool, scheme, label and exit IP. Several proxies may have the same exit IP.
     pub(super) fn add_proxy(&mut self) {
         if self.model.proxies.len() >= MAX_PROXIES {
             return;
@@ -74,7 +75,8 @@ impl Driver {
         }
     }
 
-    /// The leases of the proxy are revoked.
+    /// Deletes a proxy. Checks that exactly its leases are revoked, and that its stored record can be removed
+    /// afterwards.
     pub(super) fn delete(&mut self, uid: &Arc<str>) {
         self.model.proxies.remove(uid);
         self.allocator().observe_proxy_deletion(uid, "ProxyGone");
@@ -115,7 +117,7 @@ impl Driver {
         self.allocator().observe_quota(quota, limit);
     }
 
-    /// All times begin again, and waiting leases keep their order.
+    /// Restarts the server. The ttl or the wait of each lease begins again, and waiting leases keep their order.
     pub(super) fn restart(&mut self) {
         self.simulation.write_sessions();
         let proxies: Vec<_> = self.model.proxies.values().cloned().collect();

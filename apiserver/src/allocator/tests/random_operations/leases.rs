@@ -1,4 +1,7 @@
-//! Leases: creates, renewals, and all ways in which they end.
+//! The random operations on leases: creates, renewals, and all ways in which they end. Each is applied to both the
+//! allocator and the reference model, which checks the allocator's answer.
+//!
+//! A free slot is first *reserved* for a waiting lease. The lease is *bound* when it is stored with that proxy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use crate::allocator::tests::simulation::TTL;
 
 /// Leases.
 impl Driver {
+    /// Draws what a new lease asks for. Only the namespace of the proxies may choose them without a pool.
     pub(super) fn constraints(&mut self) -> LeaseConstraints {
         let namespace: Arc<str> = self.pick(&NAMESPACES).unwrap().into();
         let labels = LabelSelector {
@@ -74,6 +78,7 @@ impl Driver {
         in_namespace.count() >= quota.min(LIMITS.per_namespace) || of_pod.count() >= LIMITS.per_pod
     }
 
+    /// Creates a random lease, and checks that it is granted, waits or is refused as the model says.
     pub(super) fn create(&mut self) {
         let constraints = self.constraints();
         let namespace = Arc::clone(&constraints.namespace);
@@ -109,23 +114,26 @@ impl Driver {
             .cloned()
             .collect();
         let has_quota = !self.is_quota_reached(&new);
-        let must_fail = wait.is_zero() || self.model.is_exit_gone(&constraints);
+        let cannot_wait = wait.is_zero() || self.model.is_exit_gone(&constraints);
         let outcome = self.allocator().grant(&constraints, &new).now_or_never();
         match outcome.expect("no write is pending").unwrap() {
             GrantOutcome::QuotaExceeded(exceeded) => assert!(!has_quota, "{exceeded}"),
             GrantOutcome::Denied(denial) => {
-                assert!(has_quota && must_fail, "{constraints:?}: {denial:?}");
+                assert!(has_quota, "{constraints:?}: {denial:?}");
+                assert!(cannot_wait, "{constraints:?}: {denial:?}");
                 assert!(free.is_empty(), "{constraints:?}: {denial:?}, but {free:?}");
                 let candidates = self.model.candidates(&constraints).len();
                 assert_eq!(denial.candidates, candidates);
                 assert_eq!(denial.counts.values().sum::<usize>(), candidates);
             },
             GrantOutcome::Waits(extras) => {
-                assert!(has_quota && !must_fail, "{constraints:?}");
+                assert!(has_quota, "{constraints:?}");
+                assert!(!cannot_wait, "{constraints:?}");
                 assert!(free.is_empty(), "{constraints:?} waits, but {free:?}");
                 let stored = waiting(&lease, wait);
                 self.simulation.add_pending_wait(stored, extras);
-                if self.try_commit() {
+                let is_stored = self.try_commit();
+                if is_stored {
                     let ends_at = self.model.now + wait;
                     let lease = Lease { ends_at, ..lease };
                     self.model.leases.insert(Arc::clone(&lease.key.uid), lease);
@@ -136,7 +144,8 @@ impl Driver {
                 self.model.assign(lease, &slot.proxy.uid);
                 let uid = Arc::clone(&new.key.uid);
                 self.simulation.add_pending_grant(new.key, &slot, extras);
-                if !self.try_commit() {
+                let is_stored = self.try_commit();
+                if !is_stored {
                     self.model.leases.remove(&uid);
                 }
             },
@@ -173,7 +182,7 @@ impl Driver {
                 match is_bound {
                     Some(true) => lease.ends_at = self.model.now + TTL,
                     Some(false) => lease.proxy = None,
-                    // The list has it twice.
+                    // The list of reserved leases has this one twice.
                     None => assert_eq!(
                         lease.proxy.is_some(),
                         self.simulation.leases.contains_key(&uid)
@@ -183,6 +192,8 @@ impl Driver {
         }
     }
 
+    /// If the allocator has newly reserved a slot for this lease, checks that it was the lease's turn, and gives it
+    /// the slot in the model too.
     pub(super) fn observe_reservation(&mut self, uid: &Arc<str>) {
         let state = self.simulation.allocator.shared().read();
         let reserved = state
@@ -214,7 +225,8 @@ impl Driver {
     }
 
     pub(super) fn end(&mut self, uid: &Arc<str>) {
-        if self.simulation.waiting.remove(uid).is_some() {
+        let was_waiting = self.simulation.waiting.remove(uid).is_some();
+        if was_waiting {
             self.allocator().dequeue(uid);
         } else {
             self.simulation.start_release(uid);
@@ -242,6 +254,7 @@ impl Driver {
         self.model.leases.get_mut(&uid).unwrap().ends_at = ends_at;
     }
 
+    /// Lets time pass, and checks that exactly the leases whose time is up expire.
     pub(super) fn advance(&mut self) {
         let time = Duration::from_secs(self.rng.random_range(1..40));
         self.simulation.clock.advance(time);

@@ -1,7 +1,8 @@
-//! Random operations, one after the other. After each, the allocator must agree with the rules in [`reference_model`].
+//! Applies random operations to the allocator and to a simple [`reference_model`] of the documented rules. After each
+//! operation, both must agree. The other modules each add some operations to the [`Driver`].
 //!
-//! Every run starts with an empty store, and prints its seed. `ALLOCATOR_SEED` sets the first seed, `ALLOCATOR_STEPS` the number
-//! of steps of all runs.
+//! Every run starts with an empty store, and prints its seed. `ALLOCATOR_SEED` sets the first seed, and
+//! `ALLOCATOR_STEPS` the number of steps of all runs together.
 
 mod cooldowns;
 mod fleet;
@@ -28,7 +29,7 @@ use crate::allocator::{Allocator, testing};
 const DEFAULT_STEPS: u64 = 6_000;
 const STEPS_PER_RUN: u64 = 300;
 const MAX_PROXIES: usize = 8;
-/// Of leases. The proxies are in the first one.
+/// The namespaces of the leases. The proxies are in the first one.
 const NAMESPACES: [&str; 3] = ["fleet", "crawlers", "others"];
 const TARGETS: [Option<&str>; 3] = [None, Some("a.example"), Some("b.example")];
 const LIMITS: LeaseLimits = LeaseLimits {
@@ -36,6 +37,7 @@ const LIMITS: LeaseLimits = LeaseLimits {
     per_pod: 4,
 };
 
+/// Applies each operation to both the allocator in `simulation` and the `model`.
 struct Driver {
     rng: StdRng,
     simulation: Simulation,
@@ -82,6 +84,7 @@ impl Driver {
         let mut simulation = Simulation::new();
         simulation.limits = LIMITS;
         simulation.pools = [(pool("eu"), shared), (pool("us"), packed)].into();
+        // A restart gives the allocator these limits and pools.
         simulation.crash(&[]);
         let model = Model::new(&simulation.pools);
         let mut driver = Self {
@@ -114,8 +117,8 @@ impl Driver {
             83..86 => self.delete_proxy(),
             86..92 => self.change_proxy(),
             92..94 => self.change_quota(),
-            94..97 => self.forgive(),
-            97..99 => self.cool(),
+            94..97 => self.delete_cooldown(),
+            97..99 => self.create_cooldown(),
             _ => self.restart(),
         }
     }
@@ -171,6 +174,8 @@ impl Driver {
 
 /// Checks.
 impl Driver {
+    /// Checks that the allocator and the model have the same leases, sessions and demand, and that no lease waits
+    /// although a proxy is free for it.
     fn check(&self) {
         let leases = self.model.leases.values();
         let (bound, waiting): (Vec<_>, Vec<_>) = leases.partition(|lease| lease.proxy.is_some());
@@ -236,7 +241,8 @@ impl Driver {
         let state = self.simulation.allocator.shared().read();
         let leases = format!("{:?}", state.leases());
         assert_eq!(leases, format!("{:?}", LeaseIndex::default()));
-        assert!(state.waiting().len() == 0 && !state.waiting().has_unserved());
+        assert_eq!(state.waiting().len(), 0);
+        assert!(!state.waiting().has_unserved());
         state.proxies().assert_empty();
     }
 }

@@ -1,5 +1,9 @@
 //! The rules of `docs/leases/leasing.md` and `docs/sites/bans.md` in their simplest form. Proxies and leases are in lists, and every
 //! question is answered by reading them all.
+//!
+//! The *share* of a namespace in a shared pool is an equal part of it, and at most half. A target is *paced* while
+//! most exits are in cooldown for it: new leases for it are then spaced out. After the cooldowns, the pool is
+//! *half-open*, and stays paced for a minute. A session uses a *substitute* while its own exit is unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,14 +95,17 @@ impl Model {
     }
 
     fn may_take(&self, lease: &LeaseConstraints, proxy: &ProxyInfo) -> bool {
-        proxy.accepting.is_ok()
-            && self.leases_on(proxy) < proxy.max_leases
-            && fits(lease, proxy)
-            && !self.rests(proxy, lease)
-            && self.has_target_capacity(proxy, lease)
-            && self.session_accepts(proxy, lease)
-            && self.leaves_enough_to_others(proxy, &lease.namespace)
-            && self.leaves_enough_exits(proxy, lease)
+        let has_free_slot = proxy.accepting.is_ok() && self.leases_on(proxy) < proxy.max_leases;
+        let may_use_exit = || {
+            !self.is_in_cooldown(proxy, lease)
+                && self.has_target_capacity(proxy, lease)
+                && self.session_accepts(proxy, lease)
+        };
+        let is_fair = || {
+            self.leaves_enough_to_others(proxy, &lease.namespace)
+                && self.leaves_enough_exits(proxy, lease)
+        };
+        has_free_slot && fits(lease, proxy) && may_use_exit() && is_fair()
     }
 
     /// Whether some candidates are leasable, and the lease fits none of them.
@@ -117,7 +124,7 @@ impl Model {
 
 /// Exits.
 impl Model {
-    fn rests(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
+    fn is_in_cooldown(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         self.cooldown_end(proxy, lease).is_some()
     }
 
@@ -133,28 +140,30 @@ impl Model {
         cooldowns.map(|cooldown| cooldown.ends_at).max()
     }
 
-    /// Time between two leases for the target: one a minute for each exit that does not rest. `None` unless more than half
-    /// of the candidates rest for everybody, or the pool is half-open.
+    /// The time between two leases for the target, so that each exit outside a cooldown gets one a minute. It is
+    /// `None` unless more than half of the candidates are in cooldown for everybody, or the pool is half-open.
     fn pace(&self, lease: &LeaseConstraints) -> Option<Duration> {
         let half_open_until = self.half_open_until.get(&pace_key(lease)?);
-        let (resting, others) = self.count_resting_and_others(lease);
-        let is_paced = resting > others || half_open_until.is_some_and(|until| *until > self.now);
+        let (in_cooldown, others) = self.count_in_cooldown_and_others(lease);
+        let is_paced =
+            in_cooldown > others || half_open_until.is_some_and(|until| *until > self.now);
         is_paced.then(|| Duration::from_mins(1) / u32::try_from(others).unwrap().max(1))
     }
 
-    fn count_resting_and_others(&self, lease: &LeaseConstraints) -> (usize, usize) {
+    fn count_in_cooldown_and_others(&self, lease: &LeaseConstraints) -> (usize, usize) {
         let target = lease.target.as_ref();
-        let (resting, others): (Vec<_>, Vec<_>) =
+        let (in_cooldown, others): (Vec<_>, Vec<_>) =
             self.candidates(lease).into_iter().partition(|proxy| {
                 let exit = exit(proxy);
                 self.cooldowns.values().any(|cooldown| {
                     cooldown.shared && cooldown.exit == exit && is_for(cooldown, target)
                 })
             });
-        (resting.len(), others.len())
+        (in_cooldown.len(), others.len())
     }
 
-    /// If an exit returns while most of its pool rests for the target, the pool is half-open for a minute.
+    /// Removes the cooldowns that have ended. If most of a pool was in cooldown for the target at that time, the pool
+    /// is half-open for a minute.
     pub(super) fn end_cooldowns(&mut self) {
         let mut ended: Vec<_> = self.cooldowns.values().cloned().collect();
         ended.retain(|cooldown| cooldown.ends_at <= self.now);
@@ -167,8 +176,8 @@ impl Model {
                 };
                 let members = self.candidates(&lease);
                 let has_exit = members.iter().any(|proxy| exit(proxy) == cooldown.exit);
-                let (resting, others) = self.count_resting_and_others(&lease);
-                if cooldown.shared && has_exit && resting > others {
+                let (in_cooldown, others) = self.count_in_cooldown_and_others(&lease);
+                if cooldown.shared && has_exit && in_cooldown > others {
                     let until = cooldown.ends_at + Duration::from_mins(1);
                     self.half_open_until
                         .insert(pace_key(&lease).unwrap(), until);
@@ -178,7 +187,7 @@ impl Model {
         }
     }
 
-    /// A session may have several leases for a target on its exit.
+    /// Whether the exit has room for another lease for the target. A session may have several on its own exit.
     fn has_target_capacity(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         let own = Some(exit(proxy));
         let key = lease.session_key();
@@ -193,7 +202,7 @@ impl Model {
             || (has_exit && self.with_same_target(proxy, lease).iter().any(is_own))
     }
 
-    /// `maxLeasesPerTarget` counts the leases of all proxies with the same exit.
+    /// Whether the exit has reached `maxLeasesPerTarget`, which counts the leases of all proxies with that exit.
     fn is_exit_full(&self, proxy: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         let pool = proxy.pool.as_ref().and_then(|pool| self.pools.get(pool));
         let limit = pool.unwrap_or(&PoolInfo::DEFAULT).max_leases_per_target;
@@ -286,8 +295,8 @@ impl Model {
         let members = self.candidates(lease);
         let is_free = |member: &ProxyInfo| {
             let has_slot = member.accepting.is_ok() && self.leases_on(member) < member.max_leases;
-            let serves_target =
-                member.allows_target(lease.target.as_deref()) && !self.rests(member, &anyone);
+            let serves_target = member.allows_target(lease.target.as_deref())
+                && !self.is_in_cooldown(member, &anyone);
             has_slot && serves_target && !self.is_exit_full(member, lease)
         };
         let free: BTreeSet<_> = members
@@ -366,19 +375,20 @@ impl Model {
         awaited
     }
 
-    /// With `sessionWaits`, a substitute stays reserved for the other sites of the session for which its own exit rests.
+    /// Whether a session with `sessionWaits` keeps its substitute, because its own exit is in cooldown for another of
+    /// its sites.
     fn keeps_substitute(&self, own: &ProxyInfo, lease: &LeaseConstraints) -> bool {
         let waiting = lease.session.as_ref().filter(|session| session.waits);
         let session = waiting.and_then(|session| self.sessions.get(&session.key));
         let mut targets = session.into_iter().flat_map(|session| &session.targets);
-        let rests_for = |target: &Option<Arc<str>>| {
+        let has_cooldown_for = |target: &Option<Arc<str>>| {
             let other = LeaseConstraints {
                 target: target.clone(),
                 ..lease.clone()
             };
-            self.rests(own, &other)
+            self.is_in_cooldown(own, &other)
         };
-        !self.rests(own, lease) && targets.any(rests_for)
+        !self.is_in_cooldown(own, lease) && targets.any(has_cooldown_for)
     }
 
     pub(super) fn needs_own_exit(&self, lease: &LeaseConstraints) -> bool {
@@ -494,7 +504,7 @@ impl Model {
         }
     }
 
-    /// After a restart, the server does not know when it granted the last leases.
+    /// Forgets when the last leases were granted, as the server does at a restart.
     pub(super) fn forget_pace(&mut self) {
         self.next_paced.clear();
         self.half_open_until.clear();
