@@ -1,4 +1,5 @@
-//! The command lines of the two plugins.
+//! The command lines of the two plugins, `kubectl px` and `kubectl create lease`, with the examples
+//! for their help.
 
 use std::process::ExitCode;
 
@@ -375,7 +376,8 @@ fn arguments() -> impl Iterator<Item = String> {
         .map(|word| word.to_string_lossy().into_owned())
 }
 
-/// The scripts of `kubectl px completion` run a plugin with `__complete` and the words to complete.
+/// Returns the words to complete if a script of `kubectl px completion` has run the plugin, which
+/// it does with `__complete` as the first argument.
 fn words_to_complete() -> Option<Vec<String>> {
     let mut arguments = arguments();
     let first = arguments.next()?;
@@ -394,7 +396,8 @@ fn print_completions(mut command: Command, words: &[String]) -> ExitCode {
     exit_code(print(&completion::complete(&command, words, names)))
 }
 
-/// Returns the exit status if the arguments ask for help or are invalid: 0 or 1, as kubectl does.
+/// Parses the command line. If it asks for help or is invalid, this prints the help or the error,
+/// and returns the exit status: 0 or 1, as kubectl does.
 fn parse<C: Parser>() -> Result<C, ExitCode> {
     let matches = with_kubectl_help(C::command()).try_get_matches();
     matches

@@ -1,4 +1,5 @@
-//! `kubectl px connect`: a proxy on loopback that sends connections through leased proxies.
+//! `kubectl px connect`: runs a forwarder, which is a proxy on loopback that sends connections
+//! through leased proxies.
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
@@ -154,7 +155,9 @@ impl Connect {
     }
 
     async fn check(&self) -> Result<(), Error> {
-        let second = self.listen_without_auth.and_then(|second| second.0);
+        let second = self
+            .listen_without_auth
+            .and_then(|SecondPort(address)| address);
         for address in [self.listen].into_iter().chain(second) {
             forwarder::check(address).await?;
         }
@@ -190,8 +193,8 @@ impl Connect {
                 .map(|port| format!("Listening on {} for Prometheus\n", port.address())),
         );
         let ports: Vec<_> = [first].into_iter().chain(second).chain(metrics).collect();
-        let own: Vec<_> = ports.iter().map(Port::address).collect();
-        let session = self.kube.session_avoiding(&own).await?;
+        let own_addresses: Vec<_> = ports.iter().map(Port::address).collect();
+        let session = self.kube.session_avoiding(&own_addresses).await?;
         if self.names_its_source() {
             session
                 .require_lease_source(config.lease.pool_ref.as_ref())
@@ -220,7 +223,8 @@ impl Connect {
         }
     }
 
-    /// Nobody has asked for this port, so it is no error if it is taken.
+    /// Opens the port after that of `--listen`, for clients without a user name. Nobody has asked
+    /// for this port, so there is only a warning if it is taken.
     fn default_second_port(&self) -> Option<Port> {
         let port = match self.listen.port() {
             0 => 0,
@@ -276,7 +280,8 @@ impl Connect {
     }
 }
 
-/// Catches the signals from now on.
+/// Starts catching the signals that stop the forwarder, and returns a future that waits for the
+/// first of them.
 fn stop_signal() -> Result<impl Future<Output = ()>, Error> {
     let catch = |kind| {
         signal(kind).map_err(|source| Error::System {

@@ -1,4 +1,4 @@
-//! `kubectl px cool` and `kubectl px forgive`: let the exits of proxies rest for a site, and end their rest.
+//! `kubectl px cool` and `kubectl px forgive`: start and end cooldowns for the exits of proxies.
 
 use std::net::Ipv6Addr;
 use std::process::ExitCode;
@@ -126,6 +126,7 @@ fn qualified_name(cooldown: &ProxyCooldown) -> String {
     format!("proxycooldown.{LEASE_GROUP}/{}", cooldown.name_any())
 }
 
+/// Whether a cooldown applies to a proxy: to its exit IP or its /64, or else to its UID.
 fn concerns(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
     let spec = &cooldown.spec;
     let mut covering = proxy.exit_ip().into_iter().flat_map(exits_covering);
@@ -135,15 +136,13 @@ fn concerns(cooldown: &ProxyCooldown, proxy: &Proxy) -> bool {
     }
 }
 
-/// Whether an exit rests for a host. The cooldown holds for a registrable domain.
+/// Whether a cooldown is for the site of `target`, which is a host or a URL. A cooldown covers a
+/// registrable domain with all its subdomains.
 fn is_for(cooldown: &ProxyCooldown, target: &str) -> bool {
     let Some(domain) = &cooldown.spec.domain() else {
         return false;
     };
-    let target = target.trim().split(['?', '#']).next().unwrap_or_default();
-    let mut parts = target.split('/').filter(|part| !part.is_empty());
-    let is_scheme = |part: &str| part.ends_with(':') && !part.ends_with("::");
-    let authority = parts.find(|part| !is_scheme(part)).unwrap_or_default();
+    let authority = authority_of(target);
     let in_brackets = authority.split(['[', ']']).nth(1);
     if let Ok(ip) = in_brackets.unwrap_or(authority).parse::<Ipv6Addr>() {
         return ip.to_string() == *domain;
@@ -156,6 +155,14 @@ fn is_for(cooldown: &ProxyCooldown, target: &str) -> bool {
         .to_ascii_lowercase();
     let subdomain = host.strip_suffix(domain.as_str());
     subdomain.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// The host and port of a URL, whose scheme may be missing.
+fn authority_of(url: &str) -> &str {
+    let without_query = url.trim().split(['?', '#']).next().unwrap_or_default();
+    let mut parts = without_query.split('/').filter(|part| !part.is_empty());
+    let is_scheme = |part: &str| part.ends_with(':') && !part.ends_with("::");
+    parts.find(|part| !is_scheme(part)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -179,7 +186,8 @@ mod tests {
         }
         assert!(!is_for(&cooldown, "notexample.com"));
         cooldown.spec.target = Some("2001:db8::7".into());
-        assert!(is_for(&cooldown, "2001:DB8::7") && is_for(&cooldown, "http://[2001:db8::7]:80/"));
+        assert!(is_for(&cooldown, "2001:DB8::7"));
+        assert!(is_for(&cooldown, "http://[2001:db8::7]:80/"));
         cooldown.spec.target = None;
         assert!(!is_for(&cooldown, "example.com"), "it is for all sites");
     }

@@ -95,17 +95,18 @@ async fn drain(flags: &DrainFlags) -> Result<(), Error> {
     let (session, draining) = apply(Operation::Drain, &flags.common).await?;
     Box::pin(warn_of_empty_pools(&session, &draining)).await;
     Box::pin(warn_of_shared_addresses(&session, &draining)).await;
-    let late = |seconds| {
+    let timeout_message = |seconds| {
         format!(
             "not drained within {seconds}s (--timeout); draining continues. kubectl px doctor PROXY shows \
              what it waits for"
         )
     };
     let drained = Box::pin(wait_until_drained(&session, &draining));
-    flags.wait.run(drained, late).await
+    flags.wait.run(drained, timeout_message).await
 }
 
-/// A pool starts no machine for a drained member, so a drain can leave crawlers without any proxy.
+/// Warns of each pool in which the drain leaves no proxy to lease. A pool starts no machine for a
+/// drained member.
 async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
     let pools = draining
         .iter()
@@ -135,8 +136,9 @@ async fn warn_of_empty_pools(session: &Session, draining: &[Proxy]) {
     }
 }
 
-/// A machine that is in two pools has two Proxies, and stays in use until both are drained. Members of one pool that share
-/// an address are different exits behind a vendor's gateway, so they need no warning.
+/// Warns of other Proxies with the address of a drained one. A machine that is in two pools has two
+/// Proxies, and stays in use until both are drained. Members of one pool that share an address are
+/// different exits behind a vendor's gateway, so they need no warning.
 async fn warn_of_shared_addresses(session: &Session, draining: &[Proxy]) {
     let Ok(proxies) = session.list::<Proxy>(&ListParams::default()).await else {
         return;
@@ -206,7 +208,8 @@ enum DrainProgress {
     Waiting(String),
 }
 
-/// `current` is the object with the name of `draining`, if there is one.
+/// Says how far the drain of a proxy has come. `draining` is the proxy when the drain began, and
+/// `current` is the object that has its name now, if there is one.
 fn drain_progress(draining: &Proxy, current: Option<&Proxy>) -> DrainProgress {
     let same = current.filter(|current| current.metadata.uid == draining.metadata.uid);
     let Some(current) = same else {
@@ -272,6 +275,8 @@ mod tests {
 
     use super::*;
 
+    /// A draining proxy. `drained` has the status and the observed generation of its condition
+    /// Drained.
     fn proxy(generation: i64, drained: Option<(bool, i64)>) -> Proxy {
         let mut proxy = Proxy::new("eu-1", ProxySpec::managed("local"));
         proxy.metadata.uid = Some("u".into());

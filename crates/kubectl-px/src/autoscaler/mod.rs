@@ -197,7 +197,8 @@ fn describe_resume(scaler: &AutoScaler) -> String {
     format!("{} resumed\n{effect}\n", qualified_name(scaler))
 }
 
-/// A changed spec starts the windows again.
+/// The sentences for the end of a pause or a boost. Any change of the spec makes the AutoScaler
+/// observe the metrics for a full stabilization window again.
 const FOLLOWS_METRICS: &str = "The replicas follow the metrics. None are removed before these have been observed for a \
                                full window.";
 

@@ -1,5 +1,8 @@
-//! Leases that wait in the namespace of an AutoScaler. A queue grows while its workers wait for proxies, so their AutoScaler asks for
-//! more workers, and its status cannot tell why these do not help.
+//! Finds the leases that wait for a proxy in the namespace of an AutoScaler, for `kubectl px
+//! autoscaler why`.
+//!
+//! A queue grows while its workers wait for proxies. So their AutoScaler asks for more workers, and
+//! its status cannot tell why these do not help.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -140,7 +143,8 @@ mod tests {
         ];
         assert_eq!(found.len(), expected.len(), "{found:?}");
         for (text, (cause, command)) in found.iter().zip(expected) {
-            assert!(text.contains(cause) && text.ends_with(command), "{text}");
+            assert!(text.contains(cause), "{text}");
+            assert!(text.ends_with(command), "{text}");
         }
         assert!(describe(&scaler("ProxyPool"), &pending).is_empty());
     }

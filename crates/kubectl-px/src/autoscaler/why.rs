@@ -1,4 +1,6 @@
-//! `kubectl px autoscaler why`: tells the last decision in sentences.
+//! `kubectl px autoscaler why`: explains the last decision of an AutoScaler in sentences. Its
+//! status records what each metric asks for, and what each later *stage*, such as the bounds or the
+//! step limits, has made of that number.
 
 use crawl_api::autoscale::auto_scaler::{
     AutoScaler, AutoScalerStatus, LastDecision, MetricResult, StageResult,
@@ -14,7 +16,7 @@ use runtime_kit::plural::{count, count_with};
 use super::{waiting_leases, workload};
 use crate::terminal::escape_control_characters;
 
-/// `pending` are the leases that wait for a proxy.
+/// Returns the whole output of the command. `pending` are the leases that wait for a proxy.
 pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp) -> String {
     let status = scaler
         .status
@@ -67,6 +69,7 @@ pub(crate) fn render(scaler: &AutoScaler, pending: &[ProxyLease], now: Timestamp
     escape_control_characters(&(lines.join("\n") + "\n"))
 }
 
+/// The first line of the output: how many replicas the workload has, and how many it should have.
 fn describe_workload(scaler: &AutoScaler, status: &AutoScalerStatus) -> String {
     let workload = workload(scaler);
     let spec = &scaler.spec;
@@ -132,7 +135,7 @@ fn describe_metric(metric: &MetricResult) -> String {
     }
 }
 
-/// The stages that changed the result, or kept it from being changed.
+/// Returns a line for each stage that changed the result, or kept it from being changed.
 fn describe_stages(decision: &LastDecision) -> Vec<String> {
     let mut before = None;
     let mut lines = Vec::new();
@@ -140,7 +143,8 @@ fn describe_stages(decision: &LastDecision) -> Vec<String> {
         let StageResult {
             replicas, message, ..
         } = stage;
-        let earlier = before.replace(*replicas);
+        let earlier = before;
+        before = Some(*replicas);
         let Some(message) = message else {
             continue;
         };
@@ -172,7 +176,7 @@ pub(crate) fn describe_problem(condition: &Condition) -> Option<(String, Option<
         | c::FLOORS_VALID
         | c::LEASES_SERVED => status == "False",
         c::OUT_OF_BOUNDS => status == "True",
-        // The decision has the other limits.
+        // The stages of the decision already show the other limits.
         c::SCALING_LIMITED => reason == c::REASON_TARGET_CAPACITY,
         _ => false,
     };

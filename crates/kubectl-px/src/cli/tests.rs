@@ -86,7 +86,8 @@ fn a_boost_has_replicas_and_a_duration_or_ends() {
 
 #[test]
 fn commands_flags_values_and_names_are_completed() {
-    // Stands for the names of objects.
+    // An answer ends with ":0" if the shell may add file names, and with ":4" if not. In place of
+    // the names of objects, the test offers the argument's placeholder, such as POOL.
     let placeholder = |argument: &Arg| {
         let placeholder = argument.get_value_names().unwrap_or_default().first();
         placeholder.map(ToString::to_string).into_iter().collect()
@@ -148,10 +149,10 @@ fn a_negative_duration_is_refused_with_the_range() {
 
 /// Both plugins and all their subcommands.
 fn all_commands() -> Vec<Command> {
-    let mut left = Vec::from([Px::command(), CreateLease::command()].map(with_kubectl_help));
+    let mut unvisited = Vec::from([Px::command(), CreateLease::command()].map(with_kubectl_help));
     let mut all = Vec::new();
-    while let Some(command) = left.pop() {
-        left.extend(command.get_subcommands().cloned());
+    while let Some(command) = unvisited.pop() {
+        unvisited.extend(command.get_subcommands().cloned());
         all.push(command);
     }
     all

@@ -32,6 +32,7 @@ pub(crate) fn complete(
     let command = before.iter().fold(root, |command, word| {
         command.find_subcommand(word).unwrap_or(command)
     });
+    // The values of an argument that begin with `typed`, each with `prefix` before it.
     let values = |argument: &Arg, prefix: &str, typed: &str| {
         let names = names(argument)
             .into_iter()
@@ -98,6 +99,8 @@ fn possible_values(argument: &Arg) -> impl Iterator<Item = Candidate> {
     possible.map(|value| (value.get_name().to_owned(), summary(value.get_help())))
 }
 
+/// Returns the answer for the value of a flag. The shell may add file names if the flag takes a
+/// path.
 fn render(candidates: Vec<Candidate>, flag: &Arg) -> String {
     let hint = flag.get_value_hint();
     let files = if matches!(hint, ValueHint::FilePath | ValueHint::AnyPath) {
@@ -108,6 +111,7 @@ fn render(candidates: Vec<Candidate>, flag: &Arg) -> String {
     list(candidates, files)
 }
 
+/// Writes one candidate per line, and then the `directive`, which is `FILES` or `NO_FILES`.
 fn list(candidates: Vec<Candidate>, directive: &str) -> String {
     let mut text = String::new();
     for (name, about) in candidates {
@@ -123,6 +127,7 @@ fn list(candidates: Vec<Candidate>, directive: &str) -> String {
     text
 }
 
+/// The first line of a help text.
 fn summary(text: Option<&StyledStr>) -> String {
     let text = text.map(ToString::to_string).unwrap_or_default();
     text.lines().next().unwrap_or_default().to_owned()

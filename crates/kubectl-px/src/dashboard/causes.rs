@@ -1,11 +1,15 @@
-//! Merges the problems that follow from another one into it, so that the page has one card for each cause.
+//! Merges related problems, so that the dashboard shows one card for each cause.
+//!
+//! For example, a cloud that rejects the operator's credentials also leaves a pool with too few
+//! members. The second problem is then listed as an effect on the card of the first. Each problem's
+//! [`Link`] says what it can follow from.
 
 use std::collections::BTreeSet;
 
 use super::problems::Problem;
 use crate::finding::{Finding, Remedy, Scope, Topic};
 
-/// A problem can follow only from another of its family.
+/// The subject of a problem. A problem can follow only from another of the same family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     /// Proxies are missing or cannot be used.
@@ -18,6 +22,7 @@ pub(super) enum Family {
     Access,
 }
 
+/// Whether a problem can follow from another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     /// It needs a remedy of its own.
@@ -33,8 +38,10 @@ pub(super) enum Role {
 pub(super) struct Link {
     family: Family,
     role: Role,
+    /// The proxies and pools that have the problem.
     affected: BTreeSet<Scope>,
-    /// The groups of the single proxies in `affected`.
+    /// The pools of the single proxies in `affected`. A proxy without a pool has its namespace
+    /// here.
     groups: BTreeSet<Scope>,
 }
 
@@ -90,7 +97,8 @@ impl Link {
     }
 }
 
-/// Of two effects, the earlier one may explain the later one.
+/// Returns one card for each cause, with the other problems merged into these cards. Of two
+/// effects, the earlier one may explain the later one.
 pub(super) fn merge(mut problems: Vec<Problem>) -> Vec<Problem> {
     problems.sort_by_key(|problem| problem.link.as_ref().map_or(Role::Cause, |link| link.role));
     let mut cards: Vec<Problem> = Vec::new();
@@ -108,9 +116,11 @@ pub(super) fn merge(mut problems: Vec<Problem>) -> Vec<Problem> {
     cards
 }
 
-/// The card that explains most of the problem, if the cards together explain all of it.
+/// Returns the index of the card that explains most of the problem's proxies and pools, provided
+/// that each of them is explained by some card.
 fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
     let link = problem.link.as_ref()?;
+    // For each card, the number of proxies and pools that it explains best.
     let mut explained = vec![0; cards.len()];
     for scope in &link.affected {
         let causes = cards.iter().enumerate().filter_map(|(index, card)| {
@@ -122,11 +132,13 @@ fn find_cause(cards: &[Problem], problem: &Problem) -> Option<usize> {
         let (_, likeliest) = causes.min()?;
         explained[likeliest] += 1;
     }
+    // The order is reversed so that the first card wins a tie.
     let best = (0..cards.len()).rev().max_by_key(|index| explained[*index]);
     best.filter(|index| explained[*index] > 0)
 }
 
-/// One command mends both, or they are the same problem in two places. A site always keeps its own card.
+/// Whether one command mends both problems, or they are the same problem in two places. The problem
+/// of a site always keeps its own card.
 fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
     let has_command = |remedy: &Remedy| remedy.command.is_some();
     let are_linked = card.link.is_some() && problem.link.is_some();
@@ -136,6 +148,7 @@ fn has_same_remedy(card: &Problem, problem: &Problem) -> bool {
     are_linked && !is_of_site && is_mended_together
 }
 
+/// Adds a problem to a card: to its text if both have the same title, and otherwise to its effects.
 fn absorb(card: &mut Problem, problem: Problem) {
     card.level = card.level.max(problem.level);
     card.why = card.why.take().or(problem.why);

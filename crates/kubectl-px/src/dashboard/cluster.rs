@@ -1,4 +1,5 @@
-//! Everything that the dashboard asks the API server.
+//! Reads from the API server everything that the dashboard shows. [`Cluster`] has a method for each
+//! route of the page's API.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -50,15 +51,20 @@ pub(super) struct Snapshot {
     pub(super) pools: Rc<Part<ProxyPool>>,
     pub(super) proxies: Rc<Part<Proxy>>,
     pub(super) scalers: Rc<Part<AutoScaler>>,
+    /// The events in which AutoScalers report a change of replicas.
     pub(super) rescales: Rc<Part<Event>>,
     pub(super) demands: Rc<Part<LeaseDemand>>,
     pub(super) endpoints: Rc<Part<ProxyEndpoint>>,
     pub(super) metrics: Rc<Part<ProxyMetrics>>,
     pub(super) cooldowns: Rc<Part<ProxyCooldown>>,
     pub(super) sites: Rc<Part<ProxySite>>,
+    /// Today's sums of requests, bytes and cost.
     pub(super) today: Days,
+    /// The leases that wait for a proxy.
     pub(super) pending: Rc<Part<ProxyLease>>,
+    /// Whether the APIService of the lease API is available.
     pub(super) api_service: Rc<Finding>,
+    /// Whether the operator has a working leader.
     pub(super) leader: Rc<Finding>,
     pub(super) dry_runs: DryRunResults,
 }
@@ -68,8 +74,8 @@ impl Snapshot {
         summarize_parts(&self.today, &self.sites, self.now)
     }
 
-    /// What kube-apiserver serves itself, by resource.
-    pub(super) fn own_parts(&self) -> [(&'static str, &Access); 4] {
+    /// Whether the user could read each resource that kube-apiserver serves itself.
+    pub(super) fn kubernetes_parts(&self) -> [(&'static str, &Access); 4] {
         [
             ("proxypools", &self.pools.access),
             ("proxies", &self.proxies.access),
@@ -78,7 +84,7 @@ impl Snapshot {
         ]
     }
 
-    /// What lease-apiserver serves, by resource.
+    /// Whether the user could read each resource that lease-apiserver serves.
     pub(super) fn lease_parts(&self) -> Vec<(&'static str, &Access)> {
         let mut parts = vec![
             ("leasedemands", &self.demands.access),
@@ -183,21 +189,22 @@ impl Cluster {
     pub(super) async fn rates(&self, query: &str) -> Value {
         let sites = self.sites.get(&self.reader).await;
         let trend = self.trend.borrow();
-        let samples = form_urlencoded::parse(query.as_bytes()).map(|(asked, _)| {
+        let samples = form_urlencoded::parse(query.as_bytes()).map(|(site_key, _)| {
             let object = sites
                 .objects
                 .iter()
-                .find(|site| site.metadata.uid.as_deref() == Some(&*asked));
+                .find(|site| site.metadata.uid.as_deref() == Some(&*site_key));
             let name = object.map(key).map_or_else(
-                || asked.to_string(),
+                || site_key.to_string(),
                 |(namespace, name)| format!("{namespace}/{}", site::domain_of(&name)),
             );
             let samples: Vec<_> = trend.sites.get(&name).into_iter().flatten().collect();
-            (asked, samples)
+            (site_key, samples)
         });
         json!(samples.collect::<BTreeMap<_, _>>())
     }
 
+    /// Answers "Why no proxy?" with a `LeaseReview`, the limits of the site, and remedies.
     pub(super) async fn why(&self, question: Question) -> Value {
         let mut session = self.reader.session.clone();
         session.namespace.clone_from(&question.namespace);
@@ -212,6 +219,7 @@ impl Cluster {
         }
     }
 
+    /// Keeps sampling the AutoScalers and the crawls for the charts, even while no page is open.
     pub(super) async fn record_history(self: Rc<Self>) {
         loop {
             tokio::join!(self.read_scalers(), self.read_crawls());
@@ -219,6 +227,7 @@ impl Cluster {
         }
     }
 
+    /// Reads the AutoScalers, and records their replicas in the history.
     async fn read_scalers(&self) -> Rc<Part<AutoScaler>> {
         let scalers = self.scalers.get(&self.reader).await;
         if let Access::Read { time, .. } = scalers.access {
@@ -227,6 +236,7 @@ impl Cluster {
         scalers
     }
 
+    /// Reads today's usage and the sites, and records the speed of the crawls in the trend.
     async fn read_crawls(&self) -> (Days, Rc<Part<ProxySite>>) {
         let reader = &self.reader;
         let (today, sites) = tokio::join!(self.today.get(reader), self.sites.get(reader));
@@ -303,7 +313,8 @@ fn summarize_parts(today: &Days, sites: &Part<ProxySite>, now: Timestamp) -> Sum
     summarize(&today.leased.objects, today.owned(), &sites.objects, now)
 }
 
-/// The remedies that have the names of the review's pool, site or proxies. The page knows the general ones.
+/// For each reason in the review, returns a remedy that names the pool, the site or a proxy. A
+/// remedy without such a name is left out, because the page has the general ones.
 fn remedies(
     question: &Question,
     review: &LeaseReviewStatus,
@@ -335,7 +346,8 @@ fn remedies(
     remedies.collect()
 }
 
-/// The server works, and refuses a field of the review or does not know its pool.
+/// Whether the user's question is at fault: the server refuses a field of the review, or does not
+/// know its pool.
 fn is_about_question(error: &Error) -> bool {
     error.is_object_missing()
         || matches!(error, Error::Request(kube::Error::Api(status)) if matches!(status.code, 400 | 422))

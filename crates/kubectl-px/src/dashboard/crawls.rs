@@ -1,4 +1,5 @@
-//! The cards of the sites whose summary is a failure or a warning.
+//! Makes the dashboard's problem cards for sites whose crawl has a failure or a warning, according
+//! to [`crate::summary`].
 
 use super::causes::{Family, Link, Role};
 use super::cluster::Snapshot;
@@ -7,7 +8,8 @@ use super::problems::{MAX_OF_ONE_KIND, Problem};
 use crate::finding::{Level, Remedy, Scope};
 use crate::summary::{Severity, SiteSummary, State};
 
-/// `summaries` are sorted by level and state. If many sites have the same ones, they share a card.
+/// Returns a card for each site in trouble. If many sites have the same level and state, they share
+/// a card. `summaries` must be sorted by level and state.
 pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Problem> {
     let mut problems = Vec::new();
     for same in summaries.chunk_by(|a, b| (a.state, a.level) == (b.state, b.level)) {
@@ -26,8 +28,8 @@ pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Pr
         };
         for sites in same.chunks(sites_per_card) {
             let mut problem = match sites {
-                [site] => of_one(site, level),
-                _ => of_many(sites, level),
+                [site] => card_for_site(site, level),
+                _ => card_for_many_sites(sites, level),
             };
             problem.state = Some(same[0].state);
             problem.link = link(sites, snapshot);
@@ -37,7 +39,7 @@ pub(super) fn problems(summaries: &[SiteSummary], snapshot: &Snapshot) -> Vec<Pr
     problems
 }
 
-fn of_one(site: &SiteSummary, level: Level) -> Problem {
+fn card_for_site(site: &SiteSummary, level: Level) -> Problem {
     let mut question = Question::about(&site.namespace, site.pool.as_deref(), Some(&site.site));
     if let Some(pool) = &mut question.spec.pool_ref {
         pool.namespace.clone_from(&site.pool_namespace);
@@ -52,7 +54,7 @@ fn of_one(site: &SiteSummary, level: Level) -> Problem {
     problem.view("sites", filter).why(question)
 }
 
-fn of_many(sites: &[SiteSummary], level: Level) -> Problem {
+fn card_for_many_sites(sites: &[SiteSummary], level: Level) -> Problem {
     let first = &sites[0];
     let title = format!("{} sites: {}", sites.len(), first.title);
     let problem = Problem::new(
@@ -63,7 +65,8 @@ fn of_many(sites: &[SiteSummary], level: Level) -> Problem {
     problem.view("sites", format!("{:?}", first.state))
 }
 
-/// Lets the card take in what follows from it: the failed health checks of a pool, or the leases that wait for cooldowns.
+/// Says which other problems follow from the state of these sites, so that they are merged into its
+/// card: the failed health checks of a pool, or the leases that wait for cooldowns.
 fn link(sites: &[SiteSummary], snapshot: &Snapshot) -> Option<Link> {
     let mut pools: Vec<_> = sites
         .iter()

@@ -1,4 +1,8 @@
-//! Decides when a dry run is tried again in each pool, and keeps its outcome for all open pages.
+//! Schedules the dashboard's dry runs, and keeps their outcomes for all open pages.
+//!
+//! A dry run asks the server for a lease without creating it, and so shows whether crawlers would
+//! get one. There is one for each *group*, which is a pool, or the proxies of a namespace that
+//! belong to no pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,9 +32,11 @@ pub(super) struct DryRunResults {
 /// Why the proxies of a group accept no leases. It is `None` if any of them does.
 type RefusalReasons = Option<BTreeSet<String>>;
 
+/// The last dry run in a group.
 struct Attempt {
-    /// Monotonic.
+    /// When it ended, on the monotonic clock.
     time: Duration,
+    /// The state of the proxies then. If it changes, the outcome no longer holds.
     refusals: RefusalReasons,
     outcome: DryRunOutcome,
 }
@@ -46,6 +52,7 @@ struct Attempts {
 pub(super) struct DryRuns(Mutex<Attempts>);
 
 impl DryRuns {
+    /// Makes the dry runs that are due, and returns the outcomes of all groups.
     pub(super) async fn get(
         &self,
         reader: &Reader,
@@ -84,7 +91,7 @@ impl DryRuns {
 }
 
 impl Attempts {
-    /// The groups that have waited longest come first.
+    /// The groups that need a new dry run. Those that have waited longest come first.
     fn due(&self, groups: &BTreeMap<Scope, RefusalReasons>, now: Duration) -> Vec<Scope> {
         let times = groups.iter().map(|(group, refusals)| {
             let time = match self.by_scope.get(group) {
@@ -101,6 +108,8 @@ impl Attempts {
             .collect()
     }
 
+    /// The last outcome of each group, if it still holds. Failures are left out while a failure of
+    /// admission explains them.
     fn results(&self, groups: &BTreeMap<Scope, RefusalReasons>) -> DryRunResults {
         let mut outcomes: Vec<_> = groups
             .iter()
@@ -161,22 +170,23 @@ mod tests {
     fn attempts(refusals_at: impl Fn(u64) -> RefusalReasons) -> usize {
         let pool = Scope::group_of("fleet", Some("eu"));
         let mut state = Attempts::default();
-        let seconds = (0..600).filter(|second| {
-            let time = Duration::from_secs(*second);
-            let refusals = refusals_at(*second);
+        let mut dry_runs = 0;
+        for second in 0..600 {
+            let time = Duration::from_secs(second);
+            let refusals = refusals_at(second);
             let groups = BTreeMap::from([(pool.clone(), refusals.clone())]);
-            let is_due = !state.due(&groups, time).is_empty();
-            if is_due {
-                let attempt = Attempt {
-                    time,
-                    refusals,
-                    outcome: DryRunOutcome::Granted,
-                };
-                state.by_scope.insert(pool.clone(), attempt);
+            if state.due(&groups, time).is_empty() {
+                continue;
             }
-            is_due
-        });
-        seconds.count()
+            let attempt = Attempt {
+                time,
+                refusals,
+                outcome: DryRunOutcome::Granted,
+            };
+            state.by_scope.insert(pool.clone(), attempt);
+            dry_runs += 1;
+        }
+        dry_runs
     }
 
     #[test]
@@ -197,6 +207,7 @@ mod tests {
         state.by_scope.insert(pool.clone(), attempt);
         let groups = BTreeMap::from([(pool, Some(["Cordoned".to_owned()].into()))]);
         let outcomes = state.results(&groups).outcomes;
-        assert!(matches!(outcomes[0].1, DryRunOutcome::Inconclusive(_)));
+        let (_, outcome) = &outcomes[0];
+        assert!(matches!(outcome, DryRunOutcome::Inconclusive(_)));
     }
 }

@@ -1,4 +1,5 @@
-//! The replicas of AutoScalers over time: what the dashboard has seen, and before that what events tell.
+//! Records the replicas of each AutoScaler over time, for the dashboard's charts. For the time
+//! before the dashboard started, they are taken from the AutoScaler's events.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -26,7 +27,8 @@ pub(super) struct Sample {
 pub(super) struct History(HashMap<String, VecDeque<Sample>>);
 
 impl History {
-    /// Forgets the AutoScalers that are not among these.
+    /// Adds a sample for each AutoScaler whose numbers have changed, and forgets those that are not
+    /// in `scalers`.
     pub(super) fn record(&mut self, scalers: &[AutoScaler], time: Timestamp) {
         let mut before = std::mem::take(&mut self.0);
         for scaler in scalers {
@@ -53,7 +55,8 @@ impl History {
         }
     }
 
-    /// The oldest comes first, in `changes` too.
+    /// Returns the samples of an AutoScaler, the oldest first. The `changes`, in the same order,
+    /// fill the time before the first recorded sample.
     pub(super) fn samples(&self, scaler: &AutoScaler, changes: &[Change]) -> Vec<Sample> {
         let seen = self.0.get(&scaler.uid().unwrap_or_default());
         let first_seen = seen.and_then(VecDeque::front).map(|sample| sample.time);
@@ -80,7 +83,8 @@ pub(super) struct Change {
     cause: String,
 }
 
-/// The oldest comes first. Of an event that was repeated, only the first and the last time are known.
+/// Reads the changes of an AutoScaler from its events, the oldest first. If an event was repeated,
+/// only its first and its last time are known.
 pub(super) fn changes(scaler: &AutoScaler, events: &[Event]) -> Vec<Change> {
     let mut changes = Vec::new();
     for event in events {

@@ -1,4 +1,5 @@
-//! Leases as rows, and what to ask a `LeaseReview` about those that wait.
+//! Turns leases into rows of the dashboard, and groups those that wait by the kind of proxy that
+//! they want.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +13,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use url::{Url, form_urlencoded};
 
-/// "Why does a crawler in this namespace get no such lease?"
+/// What the view "Why no proxy?" asks the server in a `LeaseReview`: why a crawler in `namespace`
+/// gets no lease like `spec`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Question {
     pub(super) namespace: String,
@@ -20,7 +22,7 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// For a crawler in the namespace of the pool.
+    /// The question of a crawler that runs in the namespace of the pool.
     pub(super) fn about(namespace: &str, pool: Option<&str>, site: Option<&str>) -> Self {
         let pool_ref = pool.map(|name| PoolRef {
             name: name.to_owned(),
@@ -89,7 +91,8 @@ impl Question {
     }
 }
 
-/// A target may be a URL with a key in its path or query.
+/// Reduces a lease's target to its host, because it may be a URL with a secret in its path or
+/// query.
 fn host_of(target: &str) -> Option<String> {
     let address = target.split_once("://").map_or(target, |(_, rest)| rest);
     let url = Url::parse(&format!("http://{address}")).ok()?;
@@ -103,7 +106,7 @@ pub(super) struct Waiters {
     pub(super) leases: i32,
 }
 
-/// The largest group comes first.
+/// Groups the waiting leases by their question. The largest group comes first.
 pub(super) fn waiters(pending: &[ProxyLease]) -> Vec<Waiters> {
     let mut groups = BTreeMap::new();
     for why in pending.iter().map(Question::of_lease) {

@@ -108,7 +108,7 @@ impl Dashboard {
     }
 }
 
-/// The namespace and the name.
+/// The namespace and the name of an object.
 fn key(object: &impl kube::ResourceExt) -> (String, String) {
     (object.namespace().unwrap_or_default(), object.name_any())
 }

@@ -1,4 +1,5 @@
-//! The data of the page. It has chosen fields and never whole objects, whose specs and annotations may hold secrets.
+//! Builds the JSON for the dashboard's main request, `api/overview`. It has only chosen fields and
+//! never whole objects, whose specs and annotations may hold secrets.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,7 @@ pub(super) fn render(snapshot: &Snapshot, history: &History) -> Value {
     let rates = rates::rows(&snapshot.sites.objects, &summary.sites);
     let pools = pools::rows(snapshot, &proxies, &waiters, &sites);
     let access = snapshot
-        .own_parts()
+        .kubernetes_parts()
         .into_iter()
         .chain(snapshot.lease_parts());
     let scalers = snapshot

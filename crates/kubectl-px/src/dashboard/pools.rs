@@ -1,4 +1,5 @@
-//! A row for each pool: its members, its demand, its cost, and its AutoScaler.
+//! Builds the dashboard's row for each pool: its members, its demand for leases, its cost, and its
+//! AutoScaler.
 
 use std::collections::BTreeMap;
 
@@ -29,17 +30,17 @@ use crate::usage_rows::rows_since;
 pub(super) struct PoolRow {
     pub(super) namespace: String,
     pub(super) name: String,
-    /// From the ProxyPool.
+    /// What the ProxyPool says, if the user may read it.
     pub(super) members: Option<Members>,
     pub(super) demand: Option<LeaseDemandStatus>,
     /// The free slots that waiting leases do not get, because they are kept for other namespaces.
     pub(super) reserved: i32,
-    /// What the last dry run has shown, if anything.
+    /// Whether the last dry run of a lease was granted, if that is known.
     grants: Option<bool>,
     pub(super) scaler: Option<Scaler>,
-    /// Of the usage that the viewer may read.
+    /// The cost of today's traffic, as far as the user may read the usage.
     traffic_cost_today: f64,
-    /// What its crawlers most likely want.
+    /// What the row's button "Why no proxy?" asks.
     pub(super) why: Question,
     /// Why the provider of a member creates no instances.
     #[serde(skip)]
@@ -57,15 +58,16 @@ impl PoolRow {
 pub(super) struct Members {
     ready: i32,
     pub(super) desired: i32,
-    /// They are the lines of a list, so the pool cannot be scaled.
+    /// Whether the members come from a list of proxies, so that the pool cannot be scaled.
     pub(super) listed: bool,
     machine_cost: Option<MachineCost>,
     /// How many members each zone has, without those that are surplus or being deleted.
     zones: BTreeMap<String, usize>,
     update: Option<Update>,
-    /// Other namespaces may lease them.
+    /// Whether other namespaces may lease the members.
     #[serde(skip)]
     pub(super) is_shared: bool,
+    /// The `maxLeases` of each member.
     #[serde(skip)]
     pub(super) slots_each: i32,
 }
@@ -115,7 +117,8 @@ pub(super) fn rows(
         .iter()
         .filter_map(|proxy| {
             let reason = account_failure(proxy)?;
-            Some(((key(proxy).0, proxy.pool()?.name.clone()), reason))
+            let (namespace, _) = key(proxy);
+            Some(((namespace, proxy.pool()?.name.clone()), reason))
         })
         .collect();
     let traffic_costs = traffic_costs_today(snapshot);
@@ -158,8 +161,9 @@ fn traffic_costs_today(snapshot: &Snapshot) -> BTreeMap<Scope, Money> {
     costs
 }
 
-/// The demand calls a proxy Starting until a probe succeeds, even if it is dead. This gives it the state that the view Proxies
-/// shows, unless the two lists were read at different times and disagree.
+/// Replaces the demand's counts of unusable proxies with the states that the view Proxies shows,
+/// because the demand calls even a dead proxy Starting until a probe succeeds. Nothing changes if
+/// the two lists were read at different times and their totals disagree.
 fn use_states_of_proxies(demand: &mut LeaseDemandStatus, pool: &Scope, proxies: &[ProxyRow]) {
     let mut states = BTreeMap::new();
     for proxy in proxies {
@@ -173,6 +177,7 @@ fn use_states_of_proxies(demand: &mut LeaseDemandStatus, pool: &Scope, proxies: 
     }
 }
 
+/// Whether the last dry run of a lease from this pool was granted, if that is known.
 fn grants(snapshot: &Snapshot, pool: &Scope) -> Option<bool> {
     let outcome = snapshot
         .dry_runs
@@ -192,7 +197,8 @@ fn members_by_zone(snapshot: &Snapshot) -> BTreeMap<(String, String), BTreeMap<S
         if let (Some(pool), Some(provider), Some(zone)) =
             (proxy.pool(), &proxy.spec.provider, proxy.zone())
         {
-            let zones = pools.entry((key(proxy).0, pool.name.clone())).or_default();
+            let (namespace, _) = key(proxy);
+            let zones = pools.entry((namespace, pool.name.clone())).or_default();
             let place = match proxy.annotations().get(ANNOTATION_PLACEMENT_MACHINE_TYPE) {
                 Some(machine_type) => format!("{provider}/{zone} ({machine_type})"),
                 None => format!("{provider}/{zone}"),
@@ -240,13 +246,15 @@ fn scaler(snapshot: &Snapshot, namespace: &str, pool: &str) -> Option<Scaler> {
     let status = scaler.status.as_ref();
     let served = status.and_then(|status| find(&status.conditions, LEASES_SERVED));
     Some(Scaler {
-        name: key(scaler).1,
+        name: scaler.name_any(),
         min: scaler.spec.min_replicas,
         max: scaler.spec.max_replicas,
         unserved: served.filter(|served| served.status == "False").cloned(),
     })
 }
 
+/// Guesses what the pool's crawlers want: what its waiting leases ask for, or else a lease for its
+/// first site, or else any lease.
 fn question(namespace: &str, pool: &str, waiters: &[Waiters], sites: &[SiteRow]) -> Question {
     let wanted = waiters
         .iter()

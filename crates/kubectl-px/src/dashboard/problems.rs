@@ -1,4 +1,5 @@
-//! What is wrong, in words: the findings of `kubectl px doctor` and `kubectl px autoscaler why`, bans, and shortages.
+//! Collects the problems that the dashboard shows as cards: APIs that cannot be read, the findings
+//! of `kubectl px doctor` and `kubectl px autoscaler why`, bans, and pools with too few proxies.
 
 use std::cmp::Reverse;
 
@@ -30,10 +31,12 @@ pub(super) struct Problem {
     /// The other problems that follow from this one.
     pub(super) effects: Vec<String>,
     pub(super) remedy: Option<Remedy>,
+    /// How the problem relates to others, so that `causes` can merge them.
     #[serde(skip)]
     pub(super) link: Option<Link>,
     /// The view with the details, and the text for its filter.
     view: Option<(&'static str, String)>,
+    /// What the card's button "Why no proxy?" asks.
     pub(super) why: Option<Question>,
     /// The state of the sites, if the problem comes from their summary. Then `cause` is a verdict, and includes the advice.
     pub(super) state: Option<State>,
@@ -99,7 +102,7 @@ impl Problem {
     }
 }
 
-/// Each cause is one problem. Failures come before warnings.
+/// Returns one card for each cause of a problem. Failures come before warnings.
 pub(super) fn find(
     snapshot: &Snapshot,
     summaries: &[SiteSummary],
@@ -115,7 +118,9 @@ pub(super) fn find(
         problems.extend(shortage::problems(pool, sites, &snapshot.scalers.access));
     }
     problems.extend(rates::problems(&snapshot.sites.objects));
-    let groups = waiters.iter().filter_map(|group| uncounted(group, pools));
+    let groups = waiters
+        .iter()
+        .filter_map(|group| waiting_without_demand(group, pools));
     problems.extend(groups.take(MAX_WAITING_GROUPS));
     for scaler in &snapshot.scalers.objects {
         problems.extend(of_scaler(scaler, pools));
@@ -126,8 +131,10 @@ pub(super) fn find(
     problems
 }
 
+/// Returns the problems for resources that cannot be read. If a whole server is down, it gets one
+/// card for all its resources.
 fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
-    let own = snapshot.own_parts();
+    let kubernetes = snapshot.kubernetes_parts();
     let leases = snapshot.lease_parts();
     let message = |access: &Access| match access {
         Access::Unavailable { message } => Some(message.clone()),
@@ -143,7 +150,7 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
             .find_map(|(_, access)| message(access))
             .filter(|_| !is_read)
     };
-    if let Some(cause) = outage(&own) {
+    if let Some(cause) = outage(&kubernetes) {
         let problem = Problem::new(Level::Fail, "The cluster cannot be read", cause);
         return vec![problem.remedy(Remedy::run(
             "Check your connection and your login",
@@ -151,7 +158,7 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
         ))];
     }
     let mut problems = Vec::new();
-    let mut single = own.to_vec();
+    let mut of_working_servers = kubernetes.to_vec();
     let title = "The lease API is unavailable, so crawlers get no new leases";
     match outage(&leases) {
         Some(_) if snapshot.api_service.level == Level::Fail => {
@@ -164,19 +171,24 @@ fn unavailable(snapshot: &Snapshot) -> Vec<Problem> {
             let problem = Problem::new(Level::Fail, title, cause);
             problems.push(problem.remedy("Check that lease-apiserver runs, and look at its logs"));
         },
-        None => single.extend(leases),
+        None => of_working_servers.extend(leases),
     }
-    problems.extend(single.into_iter().filter_map(|(resource, access)| {
-        let title = format!("The {resource} cannot be read");
-        let problem = Problem::new(Level::Warn, title, message(access)?);
-        Some(problem.remedy(Remedy::run(
-            "If this lasts, try it yourself",
-            format!("kubectl get {resource} -A"),
-        )))
-    }));
+    problems.extend(
+        of_working_servers
+            .into_iter()
+            .filter_map(|(resource, access)| {
+                let title = format!("The {resource} cannot be read");
+                let problem = Problem::new(Level::Warn, title, message(access)?);
+                Some(problem.remedy(Remedy::run(
+                    "If this lasts, try it yourself",
+                    format!("kubectl get {resource} -A"),
+                )))
+            }),
+    );
     problems
 }
 
+/// Returns the problems that the checks of `kubectl px doctor` find.
 fn of_doctor(snapshot: &Snapshot) -> Vec<Problem> {
     let Snapshot {
         pools,
@@ -228,6 +240,7 @@ pub(super) fn unchecked(snapshot: &Snapshot) -> Vec<String> {
         .collect()
 }
 
+/// The title of the card for a finding.
 fn headline(finding: &Finding) -> String {
     let subject = &finding.subject;
     let first = finding.affected.first();
@@ -267,8 +280,9 @@ fn headline(finding: &Finding) -> String {
     title.to_owned()
 }
 
-/// Leases that wait and are in no demand: they name no pool, or one that the user cannot see.
-fn uncounted(group: &Waiters, pools: &[PoolRow]) -> Option<Problem> {
+/// Returns a problem for waiting leases that no `LeaseDemand` counts, because they name no pool, or
+/// one that the user cannot see.
+fn waiting_without_demand(group: &Waiters, pools: &[PoolRow]) -> Option<Problem> {
     let Waiters { why, leases } = group;
     let mut counted = pools.iter().filter(|pool| pool.demand.is_some());
     if counted.any(|pool| why.pool() == Some((pool.namespace.as_str(), pool.name.as_str()))) {

@@ -1,6 +1,8 @@
-//! A row for each proxy: its health, its machine, its slots, and how each site treats its exit.
+//! Builds the dashboard's row for each proxy: its health, its machine, its slots, and how each site
+//! treats its exit.
 //!
-//! Crawlers may read ProxyEndpoints and not Proxies, and some users the other way round. Either makes a row.
+//! Crawlers may read ProxyEndpoints and not Proxies, and some users the other way round. Either
+//! object is enough for a row.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -87,6 +89,7 @@ struct Slots {
 pub(super) struct Requests {
     #[serde(flatten)]
     pub(super) totals: RequestTotals,
+    /// The percentage of requests that succeeded.
     success: Option<i64>,
 }
 
@@ -98,7 +101,7 @@ impl Requests {
     }
 }
 
-/// One exit and one site.
+/// How one site treats one exit. It is a cell in the page's grid of exits.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Cell {
@@ -108,7 +111,8 @@ pub(super) struct Cell {
     pub(super) block: Option<String>,
     /// The status of the last refusal.
     refusal_status: Option<i32>,
-    /// The one that ends last.
+    /// The cooldown that ends last. One for all namespaces takes precedence over one for a single
+    /// namespace.
     pub(super) cooldown: Option<Cooldown>,
 }
 
@@ -176,7 +180,8 @@ pub(super) fn rows(snapshot: &Snapshot) -> Vec<ProxyRow> {
     rows.collect()
 }
 
-/// By exit IP or /64, or by the UID of the proxy.
+/// Indexes the cooldowns that have not ended by their exit IP or /64, or else by the UID of their
+/// proxy.
 fn cooldowns_by_exit(snapshot: &Snapshot) -> HashMap<String, Vec<&ProxyCooldown>> {
     let mut by_exit: HashMap<_, Vec<_>> = HashMap::new();
     for cooldown in &snapshot.cooldowns.objects {
@@ -206,6 +211,7 @@ impl ProxyRow {
         state.to_owned()
     }
 
+    /// Puts a cooldown into the cell of its site, unless the cell has one that takes precedence.
     fn add_cooldown(&mut self, cooldown: &ProxyCooldown, now: Timestamp) {
         let status = cooldown.status.clone().unwrap_or_default();
         let only_for = cooldown.namespace().filter(|own| *own != self.namespace);
@@ -215,24 +221,26 @@ impl ProxyRow {
         let domain = cooldown.spec.domain();
         let site = domain.as_deref().unwrap_or(ALL_SITES);
         let cell = self.sites.entry(site.to_owned()).or_default();
-        let new = Cooldown {
+        let candidate = Cooldown {
             reason: status.reason,
             until: cooldown.spec.until.0,
             left: time_left(cooldown.spec.until.0, now),
             only_for,
         };
-        let weight = |cooldown: &Cooldown| (cooldown.only_for.is_none(), cooldown.until);
+        // A cooldown for all namespaces wins, and otherwise the one that ends later.
+        let precedence = |cooldown: &Cooldown| (cooldown.only_for.is_none(), cooldown.until);
         if cell
             .cooldown
             .as_ref()
-            .is_none_or(|old| weight(old) < weight(&new))
+            .is_none_or(|shown| precedence(shown) < precedence(&candidate))
         {
-            cell.cooldown = Some(new);
+            cell.cooldown = Some(candidate);
         }
     }
 }
 
-/// Such as `40 s` or `3 min`. The grid of exits and the problem above it both use this, so they agree.
+/// Writes the time until `until`, such as `40 s` or `3 min`. The grid of exits and the problem
+/// above it both use this, so they agree.
 pub(super) fn time_left(until: Timestamp, now: Timestamp) -> String {
     let seconds = until.duration_since(now).as_secs().max(1);
     let in_units = |unit: i64| (seconds + unit / 2) / unit;

@@ -1,4 +1,5 @@
-//! A row for each `ProxySite`, and the problem that leases escape its ceiling.
+//! Builds the dashboard's row for each `ProxySite`, and warns if leases *escape* a site's ceiling,
+//! which means that their holders do not throttle their requests.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -13,7 +14,8 @@ use super::{count, key};
 use crate::finding::Level;
 use crate::summary::{SiteSummary, escaped_ceiling};
 
-/// The page needs only some of the fields. The others are released.
+/// The row of a site. The page needs only some of the fields, but the others were released and have
+/// to stay.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct RateRow {
@@ -29,14 +31,16 @@ pub(super) struct RateRow {
     facts: Vec<String>,
 }
 
-/// The sites that are crawled now come first. The order does not depend on numbers, so rows keep their place.
+/// Returns a row for each site. Those that are crawled now come first, and then those that are
+/// blocked. The order does not depend on numbers, so rows keep their place.
 pub(super) fn rows(sites: &[ProxySite], summaries: &[SiteSummary]) -> Vec<RateRow> {
-    // The object of a pool's owner has no summary of its own while only tenants crawl the site.
-    let of_owner = summaries
+    // If only other namespaces crawl a site through a pool, the ProxySite of the pool's namespace
+    // has no summary of its own, and takes one of theirs.
+    let by_pool_namespace = summaries
         .iter()
         .filter_map(|it| Some(((it.pool_namespace.as_ref()?, &it.site), it)));
-    let own = summaries.iter().map(|it| ((&it.namespace, &it.site), it));
-    let summaries: HashMap<_, _> = of_owner.chain(own).collect();
+    let by_crawler_namespace = summaries.iter().map(|it| ((&it.namespace, &it.site), it));
+    let summaries: HashMap<_, _> = by_pool_namespace.chain(by_crawler_namespace).collect();
     let mut rows: Vec<_> = sites
         .iter()
         .map(|site| {
@@ -61,7 +65,7 @@ pub(super) fn rows(sites: &[ProxySite], summaries: &[SiteSummary]) -> Vec<RateRo
     rows
 }
 
-/// The ceilings that some leases escape.
+/// Returns the problems for sites whose ceiling some leases escape.
 pub(super) fn problems(sites: &[ProxySite]) -> Vec<Problem> {
     let escaped = sites.iter().filter_map(|site| {
         let finding = escaped_ceiling(site)?;

@@ -136,14 +136,15 @@ impl Server {
     }
 }
 
-/// A web site can make its own name resolve to 127.0.0.1, but the browser still sends that name. Any port is fine: ssh may
-/// forward another one.
+/// Whether the header `Host` names this machine. A web site can make its own name resolve to
+/// 127.0.0.1, but the browser still sends that name. Any port is fine: ssh may forward another one.
 fn is_loopback(host: &HeaderValue) -> bool {
     Authority::try_from(host.as_bytes())
         .is_ok_and(|host| matches!(host.host(), "127.0.0.1" | "localhost" | "[::1]"))
 }
 
-/// Takes the same time wherever the texts differ.
+/// Compares two texts in a time that does not depend on where they differ, so that the token cannot
+/// be guessed from it.
 fn is_same(a: &str, b: &str) -> bool {
     let differences = a.bytes().zip(b.bytes()).map(|(a, b)| a ^ b);
     a.len() == b.len() && differences.fold(0, |all, one| all | one) == 0

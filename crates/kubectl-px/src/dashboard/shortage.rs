@@ -1,4 +1,8 @@
-//! Says why the crawlers of a pool get no proxy, from its `LeaseDemand`.
+//! Makes the dashboard's cards that say why the crawlers of a pool get no proxy.
+//!
+//! The source is the pool's `LeaseDemand`, in which the server counts the pool's slots, and the
+//! leases that are active, waiting or recently denied. A pool that several namespaces share keeps
+//! the last tenth of its slots for those that have less than their fair share.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +19,8 @@ use super::source::Access;
 use crate::finding::remedies::denial_remedy;
 use crate::finding::{Level, Remedy};
 
-/// `scalers` tells whether a pool without an AutoScaler really has none.
+/// Returns a problem for each reason why leases of this pool have no proxy. `scalers` says whether
+/// the user may read AutoScalers, and so whether a pool that shows none really has none.
 pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> Vec<Problem> {
     let Some(demand) = &pool.demand else {
         return Vec::new();
@@ -24,16 +29,15 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
     let unusable: i32 = demand.not_leasable.values().sum();
     let mut held_by_cooldowns = demand.scaling().denied_in_cooldown;
     let shortage = match reached_limit(demand, 0) {
-        // A crawler that has exits keeps a lease waiting for as long as it could be faster.
+        // A crawler that has exits keeps a spare lease waiting for as long as it could be faster.
+        // That is no shortage.
         _ if unserved <= demand.spare.unwrap_or(0) => None,
-        Some(limit)
-            if unusable > 0
-                && (demand.leasable == 0 || reached_limit(demand, unusable).is_none()) =>
-        {
+        Some(limit) if unusable_proxies_would_help(demand, unusable) => {
             Some(too_few_usable(pool, demand, &limit))
         },
         Some(limit) => Some(too_small(pool, demand, limit, scalers)),
-        // They count as waiting while the exits that are left are in use, but would fit without the cooldowns.
+        // These leases count as waiting while the remaining exits are in use, but they would fit
+        // without the cooldowns.
         None if demand.proxies_wanted_with_cooldown.is_some() => {
             held_by_cooldowns += unserved;
             None
@@ -48,7 +52,7 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
         shortage,
         waiting_for_cooldowns(pool, held_by_cooldowns, sites),
         fit_no_proxy(pool, demand),
-        unfit(
+        no_suitable_proxy(
             pool,
             demand.need_own_exit,
             "A session with sessionPolicy Required or sessionWaits accepts only its own exit, which is full, unusable or gone.",
@@ -62,7 +66,13 @@ pub(super) fn problems(pool: &PoolRow, sites: &[SiteRow], scalers: &Access) -> V
         .collect()
 }
 
-/// The leases without a proxy that a larger pool would help.
+/// Whether the shortage is due to the `unusable` proxies: the pool has no others, or it would be
+/// large enough with them.
+fn unusable_proxies_would_help(demand: &LeaseDemandStatus, unusable: i32) -> bool {
+    unusable > 0 && (demand.leasable == 0 || reached_limit(demand, unusable).is_none())
+}
+
+/// The number of leases without a proxy that a larger pool would help.
 fn unserved(demand: &LeaseDemandStatus) -> i32 {
     let scaling = demand.scaling();
     scaling.waiting + scaling.denied
@@ -72,7 +82,7 @@ fn name(pool: &PoolRow) -> String {
     format!("{}/{}", pool.namespace, pool.name)
 }
 
-/// `2 Starting, 1 Unhealthy`.
+/// Writes counts as a list, such as `2 Starting, 1 Unhealthy`.
 fn list(numbers: &BTreeMap<String, i32>) -> String {
     let items = numbers
         .iter()
@@ -85,6 +95,7 @@ fn title(pool: &PoolRow, demand: &LeaseDemandStatus, state: &str) -> String {
     format!("Pool {} {state}: no proxy for {leases}", name(pool))
 }
 
+/// The problem of a pool whose proxies would suffice if they all accepted leases.
 fn too_few_usable(pool: &PoolRow, demand: &LeaseDemandStatus, limit: &str) -> Problem {
     let title = title(pool, demand, "has too few usable proxies");
     let cause = format!("Not usable: {}. {limit}", list(&demand.not_leasable));
@@ -114,6 +125,7 @@ fn blocked_growth(pool: &PoolRow) -> Option<Remedy> {
     ).into())
 }
 
+/// The problem of a pool in which leases have no proxy although slots are free.
 fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
     let cause = if demand.denial_reasons.is_empty() {
         "The free slots are on exits that their site already uses, or are kept for other namespaces.".to_owned()
@@ -134,6 +146,8 @@ fn despite_free_slots(pool: &PoolRow, demand: &LeaseDemandStatus) -> Problem {
     }
 }
 
+/// The problem of a pool that needs more proxies. The remedy depends on what sets its size: an
+/// AutoScaler, a list, or `replicas`.
 fn too_small(
     pool: &PoolRow,
     demand: &LeaseDemandStatus,
@@ -142,9 +156,10 @@ fn too_small(
 ) -> Problem {
     if pool.reserved > 0 {
         let slots = count_with(pool.reserved, "free slot is", "free slots are");
-        cause.extend([format!(
+        let sentence = format!(
             " {slots} kept for other namespaces: in a shared pool, no namespace gets the last tenth once it has its fair share."
-        )]);
+        );
+        cause.push_str(&sentence);
     }
     if !demand.not_leasable.is_empty() {
         cause.extend([format!(" Not usable: {}.", list(&demand.not_leasable))]);
@@ -246,7 +261,8 @@ fn describe_slots(demand: &LeaseDemandStatus) -> String {
     format!("Crawlers want {wanted}, and the pool has {slots} on {proxies}.")
 }
 
-/// The limit that the wanted leases exceed, even if the pool had `more` leasable proxies.
+/// Describes the limit that the wanted leases would exceed if the pool had `more` additional
+/// leasable proxies. Returns `None` if they would all fit.
 fn reached_limit(demand: &LeaseDemandStatus, more: i32) -> Option<String> {
     let wanted = demand.active + unserved(demand);
     let largest_target = demand.scaling().largest_target_wanted;
@@ -266,6 +282,8 @@ fn reached_limit(demand: &LeaseDemandStatus, more: i32) -> Option<String> {
     }
 }
 
+/// The problem that cooldowns hold back this number of `leases`. It names the site with most exits
+/// in cooldown.
 fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Option<Problem> {
     if leases == 0 {
         return None;
@@ -303,7 +321,8 @@ fn waiting_for_cooldowns(pool: &PoolRow, leases: i32, sites: &[SiteRow]) -> Opti
     Some(problem)
 }
 
-/// The demand counts the leases that wait for a budget here too, but it has the reasons only of those that were denied.
+/// The problem of leases that no proxy of the pool suits. The demand also counts a spent budget
+/// here, but it has the reasons only of leases that were denied, not of those that wait.
 fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
     let problem = match demand.denial_reasons.get(BUDGET_SPENT) {
         Some(leases) => {
@@ -319,7 +338,7 @@ fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
                 None,
             ))
         },
-        None => unfit(
+        None => no_suitable_proxy(
             pool,
             demand.fit_no_proxy,
             "No proxy allows the site, has one of the schemes, or can keep the exit of a session. A forbidden site and a spent budget have this effect, too.",
@@ -329,7 +348,12 @@ fn fit_no_proxy(pool: &PoolRow, demand: &LeaseDemandStatus) -> Option<Problem> {
     Some(problem.link(Link::new(Family::Budget, Role::Summary, vec![pool.scope()])))
 }
 
-fn unfit(pool: &PoolRow, leases: Option<i32>, cause: &str, remedy: &str) -> Option<Problem> {
+fn no_suitable_proxy(
+    pool: &PoolRow,
+    leases: Option<i32>,
+    cause: &str,
+    remedy: &str,
+) -> Option<Problem> {
     let leases = count(leases.filter(|leases| *leases > 0)?, "lease");
     let title = format!("Pool {} has no suitable proxy for {leases}", name(pool));
     let problem = Problem::new(Level::Warn, title, cause).remedy(remedy);

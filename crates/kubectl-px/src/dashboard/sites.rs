@@ -30,16 +30,19 @@ pub(super) struct SiteRow {
     /// All exits of the pool.
     pub(super) exits: i32,
     pub(super) in_cooldown: i32,
-    /// Of these, the ones whose cooldown follows a ban, and a rate limit.
+    /// The number of exits whose cooldown follows a ban.
     banned_exits: i32,
+    /// The number of exits whose cooldown follows a rate limit.
     rate_limited_exits: i32,
+    /// When the first of the cooldowns ends.
     first_return: Option<Timestamp>,
-    /// Namespaces whose own cooldowns are among them.
+    /// The other namespaces to which some of the cooldowns are limited.
     only_for: BTreeSet<String>,
     why: Option<Question>,
 }
 
-/// The sites with most exits in cooldown come first, then the busiest.
+/// Returns a row for each pair of pool and site. Those with most exits in cooldown come first, then
+/// the busiest.
 pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
     let mut exits: BTreeMap<_, i32> = BTreeMap::new();
     let mut rows: BTreeMap<_, SiteRow> = BTreeMap::new();
@@ -67,8 +70,9 @@ pub(super) fn rows(proxies: &[ProxyRow]) -> Vec<SiteRow> {
         .map(|((pool, site), mut row)| {
             row.exits = exits.get(&pool).copied().unwrap_or_default();
             row.site.clone_from(site);
-            row.namespace.clone_from(pool.0);
-            row.pool.clone_from(pool.1);
+            let (namespace, pool_name) = pool;
+            row.namespace.clone_from(namespace);
+            row.pool.clone_from(pool_name);
             row.why = Some(row.question());
             row
         })
@@ -90,14 +94,14 @@ pub(super) fn problems(
             State::MostlyBanned | State::RefusesAll | State::BlockPages
         )
     };
-    let judged: BTreeSet<_> = summaries
+    let already_reported: BTreeSet<_> = summaries
         .iter()
         .filter(is_about_bans)
         .map(|it| (it.pool_namespace.as_ref(), &it.pool, &it.site))
         .collect();
     let blocked = rows.iter().filter(|row| {
         row.in_cooldown > row.exits / 2
-            && !judged.contains(&(Some(&row.namespace), &row.pool, &row.site))
+            && !already_reported.contains(&(Some(&row.namespace), &row.pool, &row.site))
     });
     first_few(
         blocked,
@@ -115,7 +119,7 @@ pub(super) fn problems(
 }
 
 impl SiteRow {
-    /// `None` if the row stands for many sites.
+    /// The site's name, or `None` if the row stands for many sites.
     fn host(&self) -> Option<&str> {
         Some(self.site.as_str()).filter(|site| ![ALL_SITES, OTHER_SITES].contains(site))
     }

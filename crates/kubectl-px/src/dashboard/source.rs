@@ -1,4 +1,5 @@
-//! Lists one resource when the page needs it, and tells "none" from "forbidden" and "unavailable".
+//! Lists the objects of one resource for the dashboard, and caches the list. The result says
+//! whether there are no objects, or whether they are forbidden or unavailable.
 
 use std::cell::Cell;
 use std::fmt::Debug;
@@ -21,7 +22,8 @@ use crate::session::Session;
 
 const PAGE_SIZE: u32 = 500;
 
-/// A result is reused for `REUSE_FACTOR` times the duration of its request, so a large fleet or a slow server is asked less often.
+/// A result is reused for the duration of its request times this factor, so a large fleet or a slow
+/// server is asked less often.
 const REUSE_FACTOR: u32 = 4;
 const MIN_REUSE: Duration = Duration::from_secs(1);
 const MAX_REUSE: Duration = Duration::from_secs(20);
@@ -29,6 +31,7 @@ const MAX_REUSE: Duration = Duration::from_secs(20);
 /// The pause before a forbidden list of all namespaces is tried again, so that it does not fill the audit log.
 const FORBIDDEN_FOR: Duration = Duration::from_mins(1);
 
+/// What every list needs: the connection, the namespaces to read, and the time.
 pub(super) struct Reader {
     pub(super) session: Session,
     pub(super) all_namespaces: bool,
@@ -80,6 +83,7 @@ pub(super) struct Part<K> {
 
 /// A result that all open pages share.
 pub(super) struct Cached<T> {
+    /// The time until which the last result is reused, and that result.
     last: Mutex<Option<(Duration, Rc<T>)>>,
     min_reuse: Duration,
 }
@@ -113,6 +117,8 @@ pub(super) struct Source<K> {
     fields: Option<fn(Timestamp) -> String>,
     is_optional: bool,
     last: Cached<Part<K>>,
+    /// Until this time, only the user's namespace is listed, because a list of all namespaces was
+    /// forbidden.
     all_forbidden_until: Cell<Duration>,
 }
 
@@ -132,7 +138,7 @@ where
         }
     }
 
-    /// For a resource that older servers do not have.
+    /// Creates the source of a resource that older servers do not have.
     pub(super) fn optional() -> Self {
         Self {
             is_optional: true,
@@ -140,7 +146,7 @@ where
         }
     }
 
-    /// For a resource that is large and changes slowly.
+    /// Reuses each list for `MAX_REUSE`, which suits a resource that is large and changes slowly.
     pub(super) fn read_seldom(mut self) -> Self {
         self.last.min_reuse = MAX_REUSE;
         self

@@ -1,4 +1,5 @@
-//! Converts the `behavior` of an HPA. What has no equivalent gets a note.
+//! Converts the `behavior` of a HorizontalPodAutoscaler (HPA) into that of an AutoScaler. For each
+//! setting that has no equivalent, the user gets a note.
 
 use crawl_api::autoscale::behavior::{ScalingBehavior, Tolerance};
 use crawl_api::autoscale::quantity;
@@ -10,6 +11,13 @@ use serde_json::{Value, json};
 
 /// How often an HPA decides, and an AutoScaler by default.
 const POLL_SECONDS: i32 = 15;
+/// The default of an HPA for `scaleDown.stabilizationWindowSeconds`.
+const HPA_DOWN_WINDOW_SECONDS: u32 = 300;
+/// The largest step that an AutoScaler accepts, in replicas.
+const MAX_STEP_REPLICAS: i32 = 1000;
+/// The largest steps that an AutoScaler accepts, in percent.
+const MAX_UP_PERCENT: i32 = 1000;
+const MAX_DOWN_PERCENT: i32 = 100;
 
 /// Adds the settings that differ from the defaults of an HPA. For others, the AutoScaler has its own defaults.
 /// `least_window` is the shortest scale-down window that is safe with the queries, in seconds.
@@ -46,7 +54,7 @@ pub(super) fn add_behavior(
         up: tolerance("scaleUp", &up),
         down: tolerance("scaleDown", &down),
     };
-    let down_window = window(&down, 300);
+    let down_window = window(&down, HPA_DOWN_WINDOW_SECONDS);
     if let Some(seconds) = down_window.filter(|seconds| *seconds < least_window) {
         notes.push(format!(
             "scaleDown: the stabilization window is {least_window} s instead of {seconds} s. When samples stop arriving, \
@@ -61,28 +69,45 @@ pub(super) fn add_behavior(
     };
     let default_up = [("Pods", 4, POLL_SECONDS), ("Percent", 100, POLL_SECONDS)];
     if let Some(policy) = single_policy(&up, "scaleUp", &default_up, notes) {
-        let is_longer = policy.period_seconds > POLL_SECONDS;
-        if is_longer && policy.type_ == "Percent" {
+        let spans_several_polls = policy.period_seconds > POLL_SECONDS;
+        if spans_several_polls && policy.type_ == "Percent" {
             notes.push(format!(
                 "scaleUp: an AutoScaler cannot limit the replicas to {} % within {} s. It has scaleUpMaxStep for each \
                  poll, and scaleUpMaxPerWindow for a number of replicas",
                 policy.value, policy.period_seconds
             ));
         } else {
-            behavior.scale_up_max_step = Some(step(policy, "scaleUp", 1000, notes));
+            behavior.scale_up_max_step = Some(step(policy, "scaleUp", MAX_UP_PERCENT, notes));
         }
-        if is_longer && policy.type_ == "Pods" {
-            behavior.scale_up_max_per_window = u32::try_from(policy.value.min(1000)).ok();
+        if spans_several_polls && policy.type_ == "Pods" {
+            behavior.scale_up_max_per_window =
+                u32::try_from(policy.value.min(MAX_STEP_REPLICAS)).ok();
             behavior.scale_up_window_seconds = u32::try_from(policy.period_seconds).ok();
         }
     }
     let default_down = [("Percent", 100, POLL_SECONDS)];
     if let Some(policy) = single_policy(&down, "scaleDown", &default_down, notes) {
-        behavior.scale_down_max_step = Some(step(policy, "scaleDown", 100, notes));
-        let is_longer = policy.period_seconds > POLL_SECONDS;
-        let interval = if is_longer { policy.period_seconds } else { 0 };
+        behavior.scale_down_max_step = Some(step(policy, "scaleDown", MAX_DOWN_PERCENT, notes));
+        let spans_several_polls = policy.period_seconds > POLL_SECONDS;
+        let interval = if spans_several_polls {
+            policy.period_seconds
+        } else {
+            0
+        };
         behavior.scale_down_min_interval_seconds = u32::try_from(interval).ok();
     }
+    note_different_defaults(&behavior, tolerance, notes);
+    if behavior != ScalingBehavior::default() {
+        spec["behavior"] = json!(behavior);
+    }
+}
+
+/// Adds a note that names the fields which are not set, and whose defaults are not those of an HPA.
+fn note_different_defaults(
+    behavior: &ScalingBehavior,
+    tolerance: Tolerance,
+    notes: &mut Vec<String>,
+) {
     let fields = [
         (
             behavior.scale_down_max_step.is_none(),
@@ -105,12 +130,11 @@ pub(super) fn add_behavior(
             differences.join(", ")
         ));
     }
-    if behavior != ScalingBehavior::default() {
-        spec["behavior"] = json!(behavior);
-    }
 }
 
-/// The policy of a direction. None if it has the defaults, or several, which an AutoScaler cannot have.
+/// Returns the HPA's one policy for a direction. Returns `None` if the HPA has the default
+/// policies, or several of its own, which an AutoScaler cannot express. Each of the `defaults` is a
+/// type, a value and a period in seconds.
 fn single_policy<'a>(
     rules: &'a HPAScalingRules,
     direction: &str,
@@ -123,10 +147,10 @@ fn single_policy<'a>(
     };
     let select = rules.select_policy.as_deref().unwrap_or("Max");
     let takes_least = select == "Min" && policies.len() > 1;
-    let has_all = defaults
+    let has_each_default_type = defaults
         .iter()
         .all(|(kind, ..)| policies.iter().any(|policy| policy.type_ == *kind));
-    if has_all && policies.iter().all(is_default) && !takes_least {
+    if has_each_default_type && policies.iter().all(is_default) && !takes_least {
         return None;
     }
     match policies {
@@ -158,9 +182,12 @@ fn step(
     notes: &mut Vec<String>,
 ) -> IntOrString {
     let is_percent = policy.type_ == "Percent";
-    let value = policy
-        .value
-        .min(if is_percent { max_percent } else { 1000 });
+    let limit = if is_percent {
+        max_percent
+    } else {
+        MAX_STEP_REPLICAS
+    };
+    let value = policy.value.min(limit);
     if value < policy.value {
         notes.push(format!(
             "{direction}: the limit is {value} {} instead of {}, the most that an AutoScaler allows",

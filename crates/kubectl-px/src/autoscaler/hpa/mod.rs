@@ -1,4 +1,5 @@
-//! Converts a HorizontalPodAutoscaler (HPA) into an AutoScaler and its MetricProfiles. Pure.
+//! Converts a HorizontalPodAutoscaler (HPA) into an AutoScaler, and into a MetricProfile with the
+//! Prometheus queries for each metric. This module sends no requests.
 
 mod behavior;
 mod preset;
@@ -24,8 +25,9 @@ use self::queries::{
     CoverageQuery, MAX_AGE_SECONDS, MetricScope, Queries, RATE_SECONDS, is_counter,
 };
 
-/// The least coverage of a metric of a Service. Its exporters share the load evenly and are often the workload's pods, so one that
-/// fails must not keep all replicas.
+/// The share of a Service's exporters that must be up for its metric to count as complete. They
+/// share the load evenly and are often the workload's own pods, so the failure of one must not
+/// prevent scaling down.
 const SERVICE_COVERAGE: f64 = 0.6;
 
 /// The most characters of `targetPerReplica`.
@@ -34,6 +36,7 @@ const MAX_TARGET_LENGTH: usize = 8;
 /// The label that KEDA gives to its HPAs.
 const KEDA_LABEL: &str = "scaledobject.keda.sh/name";
 
+/// The objects that replace an HPA.
 #[derive(Debug)]
 pub(super) struct Imported {
     pub(super) auto_scaler: Value,
@@ -51,7 +54,8 @@ pub(super) struct ImportedMetric {
     pub(super) profile: Value,
 }
 
-/// Fails if the user should keep the HPA. `ready_after` is the time that a new replica needs until it is ready.
+/// Converts an HPA, or fails if the user should keep it. `ready_after` is the time that a new
+/// replica needs until it is ready.
 pub(super) fn convert(
     hpa: &HorizontalPodAutoscaler,
     ready_after: Duration,
@@ -59,7 +63,9 @@ pub(super) fn convert(
     let mut notes = Vec::new();
     let mut metrics = Vec::new();
     let mut entries = Vec::new();
+    // The metrics that the HPA reads from the kubelets, such as cpu.
     let mut resources = Vec::new();
+    // A query with `rate()` needs a scale-down window of at least its range, in seconds.
     let mut least_window = 0;
     for metric in hpa.spec.metrics.iter().flatten() {
         let Some(source) = Source::of(metric, hpa) else {
@@ -194,7 +200,7 @@ impl<'a> Source<'a> {
             name = format!("{name}-{}", others.len() + 1);
         }
         let profile = format!("{namespace}-{hpa_name}-{name}");
-        let mut own_notes = vec![match hpa.labels().get(KEDA_LABEL) {
+        let mut profile_notes = vec![match hpa.labels().get(KEDA_LABEL) {
             Some(object) => format!(
                 "copy the query of the trigger {metric} from the ScaledObject {object}. To replace KEDA later, delete the \
                  ScaledObject, not its HPA"
@@ -203,16 +209,15 @@ impl<'a> Source<'a> {
                 "check the query. The HPA reads {metric} from a metrics adapter, whose configuration has the real one"
             ),
         }];
-        let queries = Queries::build(self.metric, self.scope, &mut own_notes)?;
+        let queries = Queries::build(self.metric, self.scope, &mut profile_notes)?;
+        // If the target has both numbers, this decides which of them counts.
+        let prefers_average =
+            self.target.type_ != "Value" || matches!(self.scope, MetricScope::Pods(_));
         let (kind, target) = match (&self.target.average_value, &self.target.value) {
             (Some(average), None) => ("Total", average),
-            (Some(average), Some(_))
-                if self.target.type_ != "Value" || matches!(self.scope, MetricScope::Pods(_)) =>
-            {
-                ("Total", average)
-            },
+            (Some(average), Some(_)) if prefers_average => ("Total", average),
             (_, Some(value)) => {
-                own_notes.push(format!(
+                profile_notes.push(format!(
                     "the HPA compares {metric} with a fixed value, whatever the number of replicas. With a query of the \
                      whole load and the kind Total, you could replay it"
                 ));
@@ -227,7 +232,7 @@ impl<'a> Source<'a> {
         let (coverage_field, coverage) = match (&queries.coverage, self.scope) {
             (CoverageQuery::Pods(query), _) => ("replicaCoverage", json!({"query": query})),
             (CoverageQuery::Targets(query), scope) => {
-                own_notes.push(
+                profile_notes.push(
                     "a metric that is pushed or comes from a recording rule has no series up, and needs a coverage query of \
                      your own"
                         .to_owned(),
@@ -246,10 +251,14 @@ impl<'a> Source<'a> {
             "name": name,
             "type": "Prometheus",
             "metricProfileRef": profile,
-            "targetPerReplica": shorten(&target.0, &mut own_notes),
+            "targetPerReplica": shorten(&target.0, &mut profile_notes),
             "maxAgeSeconds": MAX_AGE_SECONDS,
         });
-        notes.extend(own_notes.iter().map(|note| format!("{profile}: {note}")));
+        notes.extend(
+            profile_notes
+                .iter()
+                .map(|note| format!("{profile}: {note}")),
+        );
         let profile = json!({
             "apiVersion": "autoscale.example.com/v1alpha1",
             "kind": "MetricProfile",

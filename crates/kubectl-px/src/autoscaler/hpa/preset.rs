@@ -1,4 +1,5 @@
-//! Decides whether an imported AutoScaler gets the preset.
+//! Decides whether an AutoScaler that is imported from an HPA gets `spec.preset`, which derives the
+//! settings for scaling from the time that a new replica needs until it is ready.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use serde_json::json;
 
 use super::ImportedMetric;
 
-/// Returns the preset, unless the HPA has settings of its own or an average. A note says which applies.
+/// Returns the preset, unless the HPA has a `behavior` of its own or a metric that is not a total.
+/// In each case, a note tells the user what was decided.
 pub(super) fn choose_preset(
     hpa: &HorizontalPodAutoscaler,
     metrics: &[ImportedMetric],

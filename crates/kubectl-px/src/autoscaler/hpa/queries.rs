@@ -27,8 +27,10 @@ pub(super) enum MetricScope<'a> {
 
 /// The queries of a MetricProfile.
 pub(super) struct Queries {
+    /// The query for the load.
     pub(super) value: String,
-    /// The time of a sample in the value. That of `up` is new even if all scrapes fail.
+    /// The query for the time of a sample in `value`. The series `up` would not do, because it is
+    /// new even if all scrapes fail.
     pub(super) freshness: String,
     pub(super) coverage: CoverageQuery,
 }
@@ -46,7 +48,7 @@ pub(super) fn is_counter(metric: &str) -> bool {
 }
 
 impl Queries {
-    /// Fails if the selector has no equivalent.
+    /// Builds the three queries for a metric. Fails if its selector has no equivalent in PromQL.
     pub(super) fn build(
         metric: &MetricIdentifier,
         scope: MetricScope<'_>,
@@ -133,6 +135,7 @@ impl Queries {
     }
 }
 
+/// Writes the selector of a series, such as `qps{namespace="prod"}`.
 fn select(metric: &str, mut matchers: Vec<String>) -> String {
     let is_accepted = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | ':');
     let mut name = metric;
@@ -153,15 +156,17 @@ fn pod_pattern(workload: &CrossVersionObjectReference, notes: &mut Vec<String>) 
         "{{name}}".to_owned()
     };
     let prefix = format!("{}-", workload.name);
+    // The characters that are left for the hash before the API server cuts the name.
     let room = MAX_POD_PREFIX.saturating_sub(prefix.len());
-    let cut = || {
+    let without_hash = || {
         format!(
             "{}{RANDOM}",
             literal(prefix.get(..MAX_POD_PREFIX).unwrap_or(&prefix))
         )
     };
     let with_hash = match room {
-        0 => cut(),
+        0 => without_hash(),
+        // A hash has 5 to 10 characters, so it may or may not be cut.
         1..=10 => format!("{name}-({HASH}{{5,10}}-|{HASH}{{{room}}}){RANDOM}"),
         _ => format!("{name}-{HASH}{{5,10}}-{RANDOM}"),
     };
@@ -169,17 +174,18 @@ fn pod_pattern(workload: &CrossVersionObjectReference, notes: &mut Vec<String>) 
     match workload.kind.as_str() {
         "Deployment" | "Rollout" => with_hash,
         "StatefulSet" => numbered,
-        "ReplicaSet" | "ReplicationController" => cut(),
+        "ReplicaSet" | "ReplicationController" => without_hash(),
         kind => {
             notes.push(format!(
                 "check that the pattern of the label pod fits the names of the pods of a {kind}"
             ));
-            format!("{with_hash}|{numbered}|{}", cut())
+            format!("{with_hash}|{numbered}|{}", without_hash())
         },
     }
 }
 
-/// In both languages, a series without the label matches `NotIn`.
+/// Translates a label selector of Kubernetes into matchers of PromQL. In both languages, `NotIn`
+/// also matches what lacks the label.
 fn translate(selector: &LabelSelector, notes: &mut Vec<String>) -> Result<Vec<String>, String> {
     let mut label = |key: &str| {
         let label = to_label(key);
@@ -220,6 +226,7 @@ fn translate(selector: &LabelSelector, notes: &mut Vec<String>) -> Result<Vec<St
     Ok(matchers)
 }
 
+/// Turns the key of a Kubernetes label into a name that Prometheus accepts.
 fn to_label(key: &str) -> String {
     let label = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     if label.starts_with(|c: char| c.is_ascii_digit()) {
@@ -240,7 +247,8 @@ fn escape_pattern(text: &str) -> String {
     pattern
 }
 
-/// A string of PromQL, which has the escapes of JSON. Braces in it must not become a placeholder.
+/// Quotes a text for PromQL, which has the escapes of JSON. An opening brace is escaped too, so
+/// that the text cannot become a placeholder such as `{{name}}`.
 fn quote(text: &str) -> String {
     serde_json::Value::from(text)
         .to_string()

@@ -1,4 +1,9 @@
-//! Evaluates the imported queries with the engine of Prometheus, by `promtool test rules`.
+//! Evaluates the queries that are imported from an HPA with the engine of Prometheus, by `promtool
+//! test rules`.
+//!
+//! The samples are in promtool's notation, one for each minute: `450x9` is 450 and nine
+//! repetitions, `0+60x9` rises from 0 in nine steps of 60, and `stale` ends a series. Where the
+//! series have powers of two as values, a sum shows which of them a query has selected.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,7 +18,8 @@ const POD_B: &str = r#"namespace="prod", job="pods", instance="b", pod="shop-5b8
 const WORKER: &str =
     r#"namespace="prod", job="pods", instance="c", pod="shop-worker-7d9c6b5f48-x2k9z""#;
 
-/// The queries for the value, the coverage and the age in seconds.
+/// Imports an HPA for the workload with this `kind` and `name`, whose one metric has the type
+/// `source`. Returns the queries for the value, the coverage and the age in seconds.
 fn import(kind: &str, name: &str, source: &str, metric: &Value) -> [String; 3] {
     let target = json!({"type": "AverageValue", "averageValue": "100"});
     let fields = json!({
@@ -36,7 +42,17 @@ fn import(kind: &str, name: &str, source: &str, metric: &Value) -> [String; 3] {
     [fill(&spec["query"]), fill(&coverage["query"]), age]
 }
 
-/// `series` have a value for each minute. `results` are a query, a minute, and the value if there is one.
+/// Asserts that the value query of each import has the expected sum in the first minute.
+fn check_sums(series: &[(String, &str)], imports: &[([String; 3], f64)]) {
+    let results: Vec<_> = imports
+        .iter()
+        .map(|([query, ..], sum)| (query.as_str(), 0, Some(*sum)))
+        .collect();
+    check(series, &results);
+}
+
+/// Asserts that promtool gets the expected `results` from the `series`. Each series is a name and
+/// its samples. Each result is a query, the minute at which it runs, and its value if it has one.
 fn check(series: &[(String, &str)], results: &[(&str, u32, Option<f64>)]) {
     let series = series
         .iter()
@@ -93,12 +109,7 @@ fn only_the_pods_of_the_workload_count() {
         ("Deployment", &longer, 512.0),
     ]
     .map(|(kind, name, value)| (import(kind, name, "Pods", &json!({"name": "qps"})), value));
-    check(
-        &series,
-        &queries
-            .each_ref()
-            .map(|([query, ..], value)| (query.as_str(), 0, Some(*value))),
-    );
+    check_sums(&series, &queries);
 }
 
 #[test]
@@ -130,12 +141,7 @@ fn selectors_select_what_they_select_in_kubernetes() {
         let metric = json!({"name": "depth", "selector": selector});
         (import("Deployment", "shop", "External", &metric), value)
     });
-    check(
-        &series,
-        &queries
-            .each_ref()
-            .map(|([query, ..], value)| (query.as_str(), 0, Some(*value))),
-    );
+    check_sums(&series, &queries);
 }
 
 #[test]
@@ -149,7 +155,8 @@ fn coverage_falls_as_long_as_a_scrape_fails() {
         (format!("up{{{POD_B}}}"), "1x9 0x200"),
         (r#"up{job="other", instance="d"}"#.to_owned(), "0x210"),
     ];
-    // The first counts pods, and the second is a fraction of the targets.
+    // The coverage while both pods, one or none are scraped. For `Pods` it counts pods, and for
+    // `External` it is a fraction of the scrape targets.
     for (source, both, one, none) in [("Pods", 2.0, 1.0, None), ("External", 1.0, 0.5, Some(0.0))] {
         let [value, coverage, age] = import("Deployment", "shop", source, &json!({"name": "qps"}));
         let results = [

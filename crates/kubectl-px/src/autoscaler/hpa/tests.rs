@@ -1,7 +1,10 @@
+//! Tests of the conversion of a HorizontalPodAutoscaler (HPA) into an AutoScaler.
+
 use crawl_api::autoscale::metric_profile::MetricProfile;
 
 use super::*;
 
+/// An HPA for the Deployment `shop`, with one external metric. `fields` replace those of its spec.
 pub(super) fn hpa(fields: &Value) -> HorizontalPodAutoscaler {
     let mut spec = json!({
         "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "shop"},
@@ -105,15 +108,13 @@ fn queries_select_what_the_hpa_selects() {
     ] {
         let imported = import(&hpa(&json!({"metrics": [metric]}))).expect("converted");
         let ImportedMetric {
-            query: own,
+            query: workload_query,
             profile,
             ..
         } = &imported.metrics[0];
-        assert_eq!(
-            (&profile["spec"]["kind"], &profile["spec"]["query"]),
-            (&json!(kind), &json!(query))
-        );
-        assert_eq!(own, filled);
+        assert_eq!(profile["spec"]["kind"], json!(kind));
+        assert_eq!(profile["spec"]["query"], json!(query));
+        assert_eq!(workload_query, filled);
     }
 }
 
@@ -324,9 +325,7 @@ fn a_selector_that_cannot_be_translated_is_refused() {
         let expression = json!({"key": "queue", "operator": operator, "values": values});
         metric["external"]["metric"]["selector"] = json!({"matchExpressions": [expression]});
         let error = import(&hpa(&json!({"metrics": [metric]}))).expect_err("refused");
-        assert!(
-            error.contains("queue") && error.contains(operator),
-            "{error}"
-        );
+        assert!(error.contains("queue"), "{error}");
+        assert!(error.contains(operator), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-// Polls the plugin, and shows the view that the URL names.
+// The entry point of the dashboard's page. It polls the plugin for data, and shows the view that the URL names.
 
 import { h, show } from "./dom.js";
 import { leases } from "./leases.js";
@@ -31,16 +31,22 @@ function currentView() {
 
 const byId = (id) => document.getElementById(id);
 
+const isRatesUrl = (url) => url?.startsWith("api/rates");
+
 /** Keeps the last response of one URL. */
 class Feed {
+  /** Fetches the URL, unless a request for it is under way, and then draws the page again. */
   async load(url) {
-    // The charts of the sites that stay on the page must not flicker when another site comes or goes.
-    const data = [url, this.url].every((one) => one?.startsWith("api/rates")) ? this.data : null;
-    if (url !== this.url) Object.assign(this, { url, data, failure: null, loading: null, time: Date.now() });
+    if (url !== this.url) {
+      // The charts of the sites that stay on the page must not flicker when another site comes or goes.
+      const keepsData = isRatesUrl(url) && isRatesUrl(this.url);
+      Object.assign(this, { url, data: keepsData ? this.data : null, failure: null, loading: null, time: Date.now() });
+    }
     if (!url || this.loading) return;
     const request = fetchJson(url);
     this.loading = request;
     const result = await request;
+    // The feed has changed to another URL in the meantime.
     if (this.loading !== request) return;
     Object.assign(this, { loading: null, failure: null }, result);
     render();
@@ -69,7 +75,7 @@ function poll() {
   render();
 }
 
-/** Why the page cannot be trusted, if so. */
+/** Returns a paragraph that says why the data is out of date, or null if it is fresh. */
 function staleness() {
   const feeds = [main, extra].filter((feed) => feed.url);
   const age = Date.now() - Math.min(...feeds.map((feed) => feed.time));
@@ -79,6 +85,7 @@ function staleness() {
   return h("p", h("strong", since), " ", failure ?? "It waits for the cluster.");
 }
 
+/** The part of the page's head that names the cluster and the namespaces, and says how fresh the data is. */
 function scope({ cluster, access, now }, isStale) {
   const read = Object.values(access).filter(isRead);
   const isNarrow = !cluster.allNamespaces || (read.length > 0 && read.every((part) => part.only));

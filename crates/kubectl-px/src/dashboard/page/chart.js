@@ -1,9 +1,11 @@
-// Numbers over time, drawn as lines, steps or columns.
+// Draws the dashboard's charts as SVG: numbers over time as steps, small lines or columns.
 
 import { h } from "./dom.js";
 
 const MIN_SPAN_MILLISECONDS = 5 * 60_000;
 const MAX_COLUMN_WIDTH = 48;
+/** The least vertical distance between two labels of an axis. */
+const LABEL_DISTANCE = 12;
 // The size of a chart, and the edges of the area within its axes.
 const WIDTH = 640;
 const HEIGHT = 190;
@@ -25,6 +27,7 @@ export function chart({ samples, fields, levels, now, description }) {
   const y = (value) => BOTTOM - ((BOTTOM - TOP) * value) / top;
   // There is a gap where the number is unknown.
   const steps = (field) => {
+    // In an SVG path, M moves to a point, L draws a line to it, and H draws a horizontal line.
     const parts = samples.map((sample, index) => {
       if (sample[field] === null) return "";
       const end = samples[index + 1] ? Date.parse(samples[index + 1].time) : now;
@@ -34,7 +37,7 @@ export function chart({ samples, fields, levels, now, description }) {
     return h(`svg:path.${field}`, { d: parts.join("") });
   };
   const label = (attributes, text) => h("svg:text", attributes, text);
-  const isClear = (value, others) => others.every((other) => Math.abs(y(value) - y(other)) > 12);
+  const isClear = (value, others) => others.every((other) => Math.abs(y(value) - y(other)) > LABEL_DISTANCE);
   const marked = levels.filter((value, index) => isClear(value, levels.slice(0, index)));
   const level = (value) => [
     h("svg:line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
@@ -51,14 +54,16 @@ export function chart({ samples, fields, levels, now, description }) {
 /** The chart of an opened site. */
 export function trafficChart(samples, now) {
   const fields = ["refusals", "successes"];
-  const top = roundedUp(Math.max(0, ...samples.flatMap((sample) => fields.map((field) => sample[field]))) || 1);
+  const values = samples.flatMap((sample) => fields.map((field) => sample[field]));
+  const top = roundedUp(Math.max(0, ...values) || 1);
   const last = samples.at(-1);
-  const description = `Requests a second over time: ${last ? `now ${last.successes} pages and ${last.refusals} refusals` : "not measured yet"}`;
+  const latest = last ? `now ${last.successes} pages and ${last.refusals} refusals` : "not measured yet";
+  const description = `Requests a second over time: ${latest}`;
   const legend = h("figcaption", h("span.successes", "pages a second"), h("span.refusals", "refusals a second"));
   return h("figure", chart({ samples, fields, levels: [top, top / 2, 0], now, description }), legend);
 }
 
-/** The next number with one significant digit. */
+/** Rounds up to one significant digit. */
 function roundedUp(value) {
   const unit = 10 ** Math.floor(Math.log10(value));
   return Number((Math.ceil(value / unit) * unit).toPrecision(1));
@@ -83,6 +88,8 @@ export function sparkline(samples, valueOf, description, minTop = 0) {
 export function columnChart({ names, values, format, description }) {
   const top = Math.max(...values);
   const step = WIDTH / values.length;
+  // The first and the last name line up with the outer edges of their columns.
+  const margin = Math.max(0, (step - MAX_COLUMN_WIDTH) / 2);
   const column = (value, index) => {
     const height = value && Math.max(1, ((BOTTOM - TOP) * value) / top);
     const width = Math.min(step - 2, MAX_COLUMN_WIDTH);
@@ -94,8 +101,8 @@ export function columnChart({ names, values, format, description }) {
     { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": description },
     [TOP, BOTTOM].map((y) => h("svg:line", { x1: 0, x2: WIDTH, y1: y, y2: y })),
     h("svg:text", { x: 0, y: TOP - 4 }, top > 0 && format(top)),
-    h("svg:text", { x: Math.max(0, (step - MAX_COLUMN_WIDTH) / 2), y: HEIGHT - 6 }, names[0]),
-    h("svg:text", { x: WIDTH - Math.max(0, (step - MAX_COLUMN_WIDTH) / 2), y: HEIGHT - 6, "text-anchor": "end" }, names.at(-1)),
+    h("svg:text", { x: margin, y: HEIGHT - 6 }, names[0]),
+    h("svg:text", { x: WIDTH - margin, y: HEIGHT - 6, "text-anchor": "end" }, names.at(-1)),
     values.map(column),
   );
 }

@@ -1,6 +1,10 @@
-// Builds and updates elements. Strings only ever become text nodes and attribute values.
+// Builds and updates the elements of the page. Strings only ever become text nodes and attribute values, never HTML.
 
-/** `h("td.number", {title}, child, …)`. Children may be nested lists; null and false are left out. */
+/**
+ * Creates an element, as in `h("td.number", {title}, child, …)`. The selector has the tag and the classes, and begins
+ * with `svg:` for an element of SVG. The attributes are optional. Children may be nested lists, and null and false are
+ * left out.
+ */
 export function h(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
   const element = tag.startsWith("svg:")
@@ -25,6 +29,7 @@ export function show(parent, ...content) {
   patchChildren(parent, h("div", content));
 }
 
+/** Makes the children of `old` equal to those of `wanted`, and reuses every node that it can. */
 function patchChildren(old, wanted) {
   const nodes = [...wanted.childNodes];
   const key = (node) => node.dataset?.key;
@@ -34,16 +39,17 @@ function patchChildren(old, wanted) {
     if (key(node) && !keys.has(key(node))) node.remove();
   }
   nodes.forEach((node, index) => {
-    const there = old.childNodes[index] ?? null;
-    if (there?.nodeName === node.nodeName && key(there) === key(node)) return patch(there, node);
+    const current = old.childNodes[index] ?? null;
+    if (current?.nodeName === node.nodeName && key(current) === key(node)) return patch(current, node);
     const moved = key(node) && [...old.childNodes].slice(index).find((other) => key(other) === key(node));
     if (moved) patch(moved, node);
-    if (there && !key(there) && !key(node)) there.replaceWith(node);
-    else old.insertBefore(moved || node, there);
+    if (current && !key(current) && !key(node)) current.replaceWith(node);
+    else old.insertBefore(moved || node, current);
   });
   while (old.childNodes.length > nodes.length) old.lastChild.remove();
 }
 
+/** Gives the node `old` the text, attributes and children of `wanted`. */
 function patch(old, wanted) {
   if (old.nodeType === Node.TEXT_NODE) {
     if (old.data !== wanted.data) old.data = wanted.data;

@@ -7,19 +7,29 @@ const PAGE_SIZE = 40;
 const ALL_SITES = "(all sites)";
 const COOLDOWNS = { Banned: "banned", RateLimited: "paused", Requested: "cooldown" };
 
-// A site may be called "constructor".
+// Returns what is known about a proxy on a site. It needs `hasOwn`, because a site may be called "constructor".
 const cellOf = (proxy, site) => (Object.hasOwn(proxy.sites, site) ? proxy.sites[site] : null);
 
-/** Orders exits: a cooldown weighs most, then a block page, and then the share of requests that did not succeed. */
+/** What a cooldown and a block page add to the trouble of an exit. */
+const COOLDOWN_WEIGHT = 1000;
+const BLOCK_PAGE_WEIGHT = 100;
+/** The least percentages of successes at which an exit is shown as good, and as no worse than a warning. */
+const GOOD_PERCENT = 90;
+const WARNING_PERCENT = 50;
+
+/** A number to sort exits by. A cooldown weighs most, then a block page, and then the share of requests that failed. */
 function trouble({ cooldown, block, success }) {
+  // Any exit with reports gets at least 1, so that it comes before those without.
   const failures = success === null ? 0 : 101 - success;
-  if (cooldown) return 1000 + failures;
-  return block ? 100 + failures : failures;
+  if (cooldown) return COOLDOWN_WEIGHT + failures;
+  return block ? BLOCK_PAGE_WEIGHT + failures : failures;
 }
 
 /** Shows the members of the pool, and all other exits that were used for the site. Those with most trouble come first. */
 export function exitGrid(data, { site, state }, pool) {
-  const failed = notices(data, "proxymetrics", "proxycooldowns", ...(isRead(data.access.proxies) ? [] : ["proxyendpoints"]));
+  // The endpoints matter only to a user who cannot read the proxies.
+  const fallback = isRead(data.access.proxies) ? [] : ["proxyendpoints"];
+  const failed = notices(data, "proxymetrics", "proxycooldowns", ...fallback);
   const proxies = data.proxies.filter((proxy) => cellOf(proxy, site) || poolName(proxy) === pool);
   const exits = proxies.map((proxy) => {
     const cell = cellOf(proxy, site);
@@ -34,7 +44,10 @@ export function exitGrid(data, { site, state }, pool) {
   ];
 }
 
-/** The server counts an HTTPS tunnel as a success, although the site may have refused every request in it. */
+/**
+ * Draws one exit. `areTunnels` says that its successes are only HTTPS tunnels, in which the site may have refused every
+ * request.
+ */
 function tile(exit, areTunnels) {
   const { proxy, ok, refusals, refusalStatus, errors, block, success, cooldown } = exit;
   const cause = block ?? refusalStatus;
@@ -54,12 +67,16 @@ function tile(exit, areTunnels) {
   );
 }
 
+/** Returns the CSS classes and the words for the state of an exit. */
 function stateOf({ proxy, cooldown, block, success }, areTunnels) {
-  if (cooldown) return [`cooldown.${cooldown.reason === "Banned" ? "bad" : "warn"}`, `${COOLDOWNS[cooldown.reason]}, ${cooldown.left} left`];
+  if (cooldown) {
+    const tone = cooldown.reason === "Banned" ? "bad" : "warn";
+    return [`cooldown.${tone}`, `${COOLDOWNS[cooldown.reason]}, ${cooldown.left} left`];
+  }
   if (proxy.state === "Unhealthy") return ["bad", "unhealthy"];
   if (success === null) return block ? ["bad", "block page"] : ["plain", "no reports"];
   if (areTunnels) return ["plain", "responses not seen"];
   const text = `${success}% succeed`;
-  if (success >= 90) return ["good", text];
-  return [success >= 50 ? "warn" : "bad", text];
+  if (success >= GOOD_PERCENT) return ["good", text];
+  return [success >= WARNING_PERCENT ? "warn" : "bad", text];
 }

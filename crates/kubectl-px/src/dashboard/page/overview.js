@@ -1,14 +1,16 @@
-// The first view: the main figures, what is wrong, the sites, and the pools.
+// The view Overview: the main figures, the problems, the sites, and the pools. `data` is the response of
+// `api/overview`.
 
 import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
 import { sites } from "./sites.js";
 import { badge, bar, card, copyable, count, covers, empty, figure, fullName, href, isRead, link, machineCost, missing, money, none, note, notices, number, percent, rate, remedy, table, toneOf, whyLink } from "./widgets.js";
 
-const FIRST_PROBLEMS = 6;
-const FIRST_UNCHECKED = 3;
+const MAX_UNFOLDED_PROBLEMS = 6;
+const MAX_UNCHECKED_NOTICES = 3;
 /** The least top of the chart of the share refused, so that a few refusals look small. */
 const FEW_REFUSALS = 0.2;
+// The text of a problem's button for each view that it can lead to.
 const DETAILS = { proxies: "Proxies", sites: "Details", rates: "Details", leases: "Leases", scalers: "AutoScaler" };
 
 export function overview(data, histories) {
@@ -21,12 +23,13 @@ export function overview(data, histories) {
 }
 
 /** The note below the number of crawls while none needs attention. */
-function calmNote(unknown, running, isBlind) {
+function calmNote(unknown, running, hasOnlyLeasesWithoutSite) {
   if (unknown) return `${number(unknown)} in an unknown state`;
   if (running) return "none needs attention";
-  return isBlind ? "leases without a site are not counted" : "none is running";
+  return hasOnlyLeasesWithoutSite ? "leases without a site are not counted" : "none is running";
 }
 
+/** Draws the row of large numbers at the top. */
 function figures({ summary: { total, sites: rows }, trend, access, proxies, pools }) {
   const isKnown = rows.length > 0 || (access.proxyusages && isRead(access.proxyusages));
   const known = (value) => (isKnown ? value : null);
@@ -36,14 +39,17 @@ function figures({ summary: { total, sites: rows }, trend, access, proxies, pool
   const crawls = running.length ? `${number(running.length - troubled.length)} of ${number(running.length)}` : "–";
   const unknown = rows.filter((row) => row.state === "Unknown").length;
   // Leases without a site are in no summary.
-  const isBlind = !running.length && proxies.some((proxy) => proxy.slots?.active > 0) && !rows.some((row) => row.leases > 0);
-  const calm = calmNote(unknown, running.length, isBlind);
-  const attention = troubled.length ? badge(toneOf(troubled[0]), `${count(troubled.length, "needs", "need")} attention`) : isKnown && calm;
+  const hasActiveLeases = proxies.some((proxy) => proxy.slots?.active > 0);
+  const hasLeasesForSites = rows.some((row) => row.leases > 0);
+  const hasOnlyLeasesWithoutSite = !running.length && hasActiveLeases && !hasLeasesForSites;
+  const calm = isKnown && calmNote(unknown, running.length, hasOnlyLeasesWithoutSite);
+  const warning = `${count(troubled.length, "needs", "need")} attention`;
+  const attention = troubled.length ? badge(toneOf(troubled[0]), warning) : calm;
   const pages = rows.length ? total.pagesPerSecond : known(0);
   const machines = machineCost(pools);
   return h(
     "div.figures",
-    figure("pages", "Pages a second", rate(isBlind ? null : pages), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
+    figure("pages", "Pages a second", rate(hasOnlyLeasesWithoutSite ? null : pages), sparkline(trend, (sample) => sample.successes, "Pages a second"), note("in the last minute")),
     figure("refusals", "Requests refused", percent(total.refusedPercent), sparkline(trend, share, "The share refused", FEW_REFUSALS), note("in the last minute")),
     figure("cost", "Traffic cost today", money(known(total.costToday)), note(link("usage", "", "By day, site and pool"))),
     machines && figure("machines", "Machine cost a day", machines.amount, note(machines.isPartial ? "some machines have no price" : "at the present size of the pools")),
@@ -51,7 +57,7 @@ function figures({ summary: { total, sites: rows }, trend, access, proxies, pool
   );
 }
 
-/** One line above the other views. */
+/** Draws the line above the other views that names the worst problem. */
 export function problemSummary({ problems: [first, ...others] }) {
   const more = others.length > 0 && h("span.muted", ` and ${count(others.length, "more problem")}`);
   return first && h(`a.summary.${toneOf(first)}`, { href: href("overview") }, h("strong", first.title), more);
@@ -59,16 +65,18 @@ export function problemSummary({ problems: [first, ...others] }) {
 
 function problems(data) {
   if (!data.problems.length) {
-    const isAll = Object.values(data.access).every(isRead) && !data.unchecked.length;
-    const text = isAll ? "No problems found" : "No problems in the parts that were checked";
-    return h(`article.problem.${isAll ? "good" : "plain"}`, h("h2", text));
+    const isAllChecked = Object.values(data.access).every(isRead) && !data.unchecked.length;
+    const text = isAllChecked ? "No problems found" : "No problems in the parts that were checked";
+    return h(`article.problem.${isAllChecked ? "good" : "plain"}`, h("h2", text));
   }
   const cards = data.problems.map(problem);
-  const rest = cards.splice(FIRST_PROBLEMS);
+  const first = cards.slice(0, MAX_UNFOLDED_PROBLEMS);
+  const rest = cards.slice(MAX_UNFOLDED_PROBLEMS);
   const title = count(rest.length, "more problem");
-  return [h("div.cards", cards), rest.length > 0 && h("details", { "data-key": "more" }, h("summary", title), h("div.cards", rest))];
+  return [h("div.cards", first), rest.length > 0 && h("details", { "data-key": "more" }, h("summary", title), h("div.cards", rest))];
 }
 
+/** Draws the card of a problem. Only the problem of a site has a `state`. */
 function problem(found) {
   const [view, q] = found.view ?? [];
   // The verdict of a site has its remedy already.
@@ -83,7 +91,9 @@ function problem(found) {
   );
 }
 
-/** What RBAC hides and what no dry run has shown, so that silence is not taken for health. */
+/**
+ * Lists what RBAC hides, and the pools in which no trial lease was possible, so that silence is not taken for health.
+ */
 function blindSpots({ access, cluster, unchecked }) {
   const those = (test) => Object.keys(access).filter((resource) => test(access[resource]));
   const forbidden = those((part) => part.state === "forbidden");
@@ -92,8 +102,8 @@ function blindSpots({ access, cluster, unchecked }) {
     forbidden.length > 0 && h("p.notice.forbidden", h("strong", "Forbidden, so not checked: "), forbidden.join(", ")),
     narrowed.length > 0 &&
       h("p.notice.forbidden", h("strong", `Forbidden outside namespace ${cluster.namespace}: `), narrowed.join(", ")),
-    unchecked.slice(0, FIRST_UNCHECKED).map((text) => h("p.notice.forbidden", h("strong", "Leasing: "), text)),
-    unchecked.length > FIRST_UNCHECKED && h("p.notice.forbidden", "The table of pools shows which others were not checked."),
+    unchecked.slice(0, MAX_UNCHECKED_NOTICES).map((text) => h("p.notice.forbidden", h("strong", "Leasing: "), text)),
+    unchecked.length > MAX_UNCHECKED_NOTICES && h("p.notice.forbidden", "The table of pools shows which others were not checked."),
   ];
 }
 
@@ -102,23 +112,28 @@ function updateProgress({ update: { updated, isHalted, message }, desired }) {
   return h("div", { title: message }, bar(updated, Math.max(updated, desired), isHalted ? "bad" : "info"), text);
 }
 
+/** Draws a badge for each reason why leases of a pool have no proxy. The argument is the pool's LeaseDemand. */
+function unserved({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...older }) {
+  // Servers before version 0.3.0 have these numbers at the top level.
+  const { waiting, denied, deniedInCooldown } = forScaling ?? older;
+  const groups = [
+    { leases: waiting - spare, text: "waiting" },
+    { leases: spare, text: "extra", tone: "plain" },
+    { leases: denied, text: "denied" },
+    { leases: deniedInCooldown, text: "waiting for cooldowns" },
+    { leases: atSiteLimit, text: "at the limit of their site" },
+    { leases: needOwnExit + fitNoProxy, text: "without a suitable proxy" },
+  ].filter(({ leases }) => leases > 0);
+  if (!groups.length) return h("span.muted", "0");
+  return h("div.chips", groups.map(({ leases, text, tone = "bad" }) => badge(tone, `${number(leases)} ${text}`)));
+}
+
+/** Draws the table of pools. Most of the local functions draw one cell. */
 function pools(data) {
   const { proxypools, leasedemands, autoscalers, proxyusages } = data.access;
   if (!data.pools.length) return empty("There are no pools", proxypools, leasedemands);
   const ofDemand = (cell) => (pool) => (pool.demand ? cell(pool.demand, pool) : missing(leasedemands, pool.namespace));
-  const unserved = ({ forScaling, needOwnExit = 0, fitNoProxy = 0, atSiteLimit = 0, spare = 0, ...older }) => {
-    // Servers before version 0.3.0 have these numbers at the top level.
-    const { waiting, denied, deniedInCooldown } = forScaling ?? older;
-    const groups = [
-      [waiting - spare, "waiting"],
-      [spare, "extra", "plain"],
-      [denied, "denied"],
-      [deniedInCooldown, "waiting for cooldowns"],
-      [atSiteLimit, "at the limit of their site"],
-      [needOwnExit + fitNoProxy, "without a suitable proxy"],
-    ].filter(([leases]) => leases > 0);
-    return groups.length ? h("div.chips", groups.map(([leases, text, tone = "bad"]) => badge(tone, `${number(leases)} ${text}`))) : h("span.muted", "0");
-  };
+  
   const members = ({ members, demand, namespace }) => [
     members ? `${number(members.ready)} of ${number(members.desired)}` : missing(proxypools, namespace),
     note(Object.entries(demand?.notLeasable ?? {}).map(([reason, proxies]) => `${proxies} ${reason}`).join(", ")),

@@ -1,8 +1,9 @@
-// Each proxy with its health, the reason for it, and its machine.
+// The view Proxies: a table of all proxies, each with its state, the reason for it, and its machine.
 
 import { h } from "./dom.js";
 import { badge, bar, card, count, duration, empty, filterBox, filtered, fullName, link, longTable, missing, none, note, notices, poolName, relative, remedy } from "./widgets.js";
 
+// The colour of each state. Any other state is shown as a warning.
 const TONES = {
   Ready: "good", Unhealthy: "bad", Failed: "bad", CredentialsUnavailable: "bad", Cordoned: "plain", Drained: "plain", Surplus: "plain",
 };
@@ -11,8 +12,12 @@ const RANKS = { bad: 0, warn: 1, plain: 2, good: 3 };
 
 const state = (proxy) => proxy.state;
 const tone = (proxy) => TONES[state(proxy)] ?? "warn";
-const hasTrouble = ({ health }) => health?.condition?.type === "Provisioned";
-const rank = (proxy) => Math.min(RANKS[tone(proxy)], hasTrouble(proxy) || proxy.slots?.refusal ? RANKS.plain : RANKS.good);
+const hasProvisioningTrouble = ({ health }) => health?.condition?.type === "Provisioned";
+/** A proxy in a good state still ranks as plain if its machine has trouble or it accepts no leases. */
+function rank(proxy) {
+  const needsAttention = hasProvisioningTrouble(proxy) || proxy.slots?.refusal;
+  return Math.min(RANKS[tone(proxy)], needsAttention ? RANKS.plain : RANKS.good);
+}
 // Compute Engine also takes a type as a path, which ends with its name.
 const machineType = ({ type }) => type?.split("/").at(-1) ?? h("span.muted", { title: "The type in the operator's providers file" }, "default");
 const machineWords = ({ provider, zone, type, spot }) => [provider, zone, type, spot && "spot"];
@@ -23,7 +28,7 @@ export function proxies(data) {
     if (!health) return missing(objects, namespace);
     const { condition, next, nextTime } = health;
     return [
-      condition && [hasTrouble({ health }) ? badge("warn", condition.reason) : condition.reason, note(condition.message)],
+      condition && [hasProvisioningTrouble({ health }) ? badge("warn", condition.reason) : condition.reason, note(condition.message)],
       next && note(h("strong", "Next: "), remedy(next), nextTime && [", ", relative(nextTime, data)]),
     ];
   };
@@ -34,8 +39,11 @@ export function proxies(data) {
     return [bar(slots.active, slots.max, "info"), used, slots.refusal && note(`no new ones: ${slots.refusal}`)];
   };
   const latency = (proxy) => proxy.health?.latencyMilliseconds;
-  const age = ({ created, namespace }) =>
-    created ? h("time", { datetime: created, title: created }, duration(Date.parse(data.now) - Date.parse(created))) : missing(objects, namespace);
+  const millisecondsSince = (time) => Date.parse(data.now) - Date.parse(time);
+  const age = ({ created, namespace }) => {
+    if (!created) return missing(objects, namespace);
+    return h("time", { datetime: created, title: created }, duration(millisecondsSince(created)));
+  };
   const ofMachine = (cell) => (proxy) => (proxy.machine ? cell(proxy.machine) : missing(objects, proxy.namespace));
   const machineColumns = [
     { title: "Provider", kind: "nowrap", cell: ofMachine(({ provider, zone }) => [provider, note(zone)]), sort: ({ machine }) => machine && `${machine.provider} ${machine.zone ?? ""}` },
@@ -50,12 +58,21 @@ export function proxies(data) {
     { title: "Exit IP", kind: "nowrap", cell: (proxy) => [proxy.exitIP ?? none(), note(proxy.health?.country)], sort: (proxy) => proxy.exitIP },
     { title: "Latency", kind: "number", cell: (proxy) => (Number.isFinite(latency(proxy)) ? `${latency(proxy)} ms` : none()), sort: latency },
     { title: "Leases", kind: "nowrap", cell: leases, sort: (proxy) => proxy.slots?.active },
-    { title: "Age", kind: "number", cell: age, sort: ({ created }) => created && Date.parse(data.now) - Date.parse(created) },
+    { title: "Age", kind: "number", cell: age, sort: ({ created }) => created && millisecondsSince(created) },
   ];
-  const texts = (proxy) => [fullName(proxy), poolName(proxy), proxy.exitIP, proxy.address?.replace(/^\w+:\/\//, ""), state(proxy), proxy.health?.condition?.reason, proxy.health?.country, ...machineWords(proxy.machine ?? {})];
-  const rows = filtered(data.proxies, texts).toSorted((a, b) => rank(a) - rank(b));
-  const states = [...Map.groupBy(data.proxies, state)].map(([name, those]) =>
-    link("proxies", name, badge(tone(those[0]), count(those.length, name, name))),
+  const searchedTexts = (proxy) => [
+    fullName(proxy),
+    poolName(proxy),
+    proxy.exitIP,
+    proxy.address?.replace(/^\w+:\/\//, ""),
+    state(proxy),
+    proxy.health?.condition?.reason,
+    proxy.health?.country,
+    ...machineWords(proxy.machine ?? {}),
+  ];
+  const rows = filtered(data.proxies, searchedTexts).toSorted((a, b) => rank(a) - rank(b));
+  const states = [...Map.groupBy(data.proxies, state)].map(([name, inState]) =>
+    link("proxies", name, badge(tone(inState[0]), count(inState.length, name, name))),
   );
   return card(
     "Proxies",

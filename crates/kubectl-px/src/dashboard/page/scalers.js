@@ -1,4 +1,4 @@
-// Each AutoScaler: its replicas over time, and the words of `kubectl px autoscaler why`.
+// The view AutoScalers: for each one, a chart of its replicas, and the text of `kubectl px autoscaler why`.
 
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
@@ -6,7 +6,10 @@ import { badge, card, empty, filterBox, filtered, fullName, notices, paged, rela
 
 const PAGE_SIZE = 10;
 const MAX_CHANGES = 5;
-/** An AutoScaler that works as intended has these reasons for a while, or for good. */
+/**
+ * A hold is the reason why the replicas differ from what the metrics ask for. These reasons are normal, and get no
+ * warning.
+ */
 const ROUTINE_HOLDS = new Set([
   "WindowIncomplete", "Stabilizing", "ScaleUpStabilizing", "TooFewReplicas", "Floor", "Forecast",
   "ScaleDownIntervalLimited", "ScaleDownStepLimited", "ScaleDownRateLimited",
@@ -41,7 +44,7 @@ function section(scaler, data) {
   );
 }
 
-/** The command writes its headings in capitals, and an arrow before a remedy. */
+/** Draws a line of the command's output, which has its headings in capitals, and an arrow before a remedy. */
 function line(text) {
   if (/^(DECISION|ATTENTION)\b/.test(text)) return h("h4", text.replace(/^\w+/, (word) => word[0] + word.slice(1).toLowerCase()));
   return text.startsWith("-> ") ? h("p", h("strong", "What to do: "), remedy({ advice: text.slice(3) })) : h("p", text);
@@ -49,7 +52,9 @@ function line(text) {
 
 function replicas({ samples, min, max }, now) {
   const top = Math.max(max, ...samples.flatMap((sample) => [sample.replicas, sample.recommended]));
-  const values = samples.map((sample) => sample.replicas).filter((value, index, all) => value !== null && value !== all[index - 1]);
+  // The description for screen readers has each change once.
+  const isChange = (value, index, all) => value !== null && value !== all[index - 1];
+  const values = samples.map((sample) => sample.replicas).filter(isChange);
   return h(
     "figure",
     chart({ samples, fields: ["recommended", "replicas"], levels: [max, min, top, 0], now, description: `Replicas over time: ${values.join(", ")}` }),

@@ -1,4 +1,5 @@
-// One row for each site, with the summary that `kubectl px why` and `kubectl px top` also show.
+// The table of sites, with the summary that `kubectl px why` and `kubectl px top` also show. The URL has its state: the
+// filter `q`, the site that is `open`, and whether the `idle` sites are shown.
 
 import { sparkline, trafficChart } from "./chart.js";
 import { h } from "./dom.js";
@@ -15,43 +16,55 @@ const siteKey = (row) => `${row.namespace}/${row.site}`;
 const tone = (row) => TONES[row.state] ?? toneOf(row);
 const poolOf = (row) => row.pool && `${row.poolNamespace}/${row.pool}`;
 
-/** A site that has only cooldowns, or whose summary the user may not read, still needs a row that leads to its exits. */
+/**
+ * Returns a row for each site. One that has only cooldowns, or whose summary the user may not read, gets a row without
+ * figures, which still leads to its exits.
+ */
 function allRows({ summary, sites }) {
   const known = new Set(summary.sites.map((row) => row.site));
   const unknown = { state: "Unknown", title: "No summary", level: "idle", refusedWith: [], facts: [] };
   const others = sites.filter((row) => !known.has(row.site));
   const rows = others.map(({ namespace, site, pool }) => ({ ...unknown, namespace, site, pool, poolNamespace: namespace }));
-  return [...summary.sites, ...new Map(rows.map((row) => [siteKey(row), row])).values()];
+  const withoutDuplicates = new Map(rows.map((row) => [siteKey(row), row]));
+  return [...summary.sites, ...withoutDuplicates.values()];
 }
 
-/** The filter also finds a site by the pools and the exits that were used for it, and by the settings of its ProxySite. */
+/**
+ * Returns the rows that match the filter. It also finds a site by the pools and exits that were used for it, and by its
+ * ProxySite.
+ */
 function matching(data) {
   if (!route().params.q) return allRows(data);
-  const words = Map.groupBy(
-    [
-      ...data.proxies.flatMap((proxy) => Object.keys(proxy.sites).map((site) => [site, fullName(proxy), poolName(proxy), exitName(proxy)])),
-      ...data.rates.map((row) => [row.site, fullName(row), row.escapesCeiling && "unpaced"]),
-    ],
-    ([site]) => site,
+  // Each of these lists begins with a site, and goes on with words that find it.
+  const ofProxies = data.proxies.flatMap((proxy) =>
+    Object.keys(proxy.sites).map((site) => [site, fullName(proxy), poolName(proxy), exitName(proxy)]),
   );
-  return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...(words.get(row.site) ?? []).flat()]);
+  const ofProxySites = data.rates.map((row) => [row.site, fullName(row), row.escapesCeiling && "unpaced"]);
+  const wordsBySite = Map.groupBy([...ofProxies, ...ofProxySites], ([site]) => site);
+  const relatedWords = (row) => (wordsBySite.get(row.site) ?? []).flat();
+  return filtered(allRows(data), (row) => [siteKey(row), poolOf(row), row.state, row.title, row.limitedBy, ...relatedWords(row)]);
 }
 
-/** Idle sites are folded away, unless the user filters or has opened one. A site in an unknown state may be running. */
+/**
+ * Returns the rows to show, and the link that shows or hides the idle sites. Those are hidden unless the user filters
+ * or has opened one. A site in an unknown state may be running, so it stays.
+ */
 function fold(rows) {
   const { q, idle, open } = route().params;
-  const foldable = new Set(q ? [] : rows.filter((row) => row.level === "idle" && row.state !== "Unknown" && siteKey(row) !== open));
+  const isFoldable = (row) => row.level === "idle" && row.state !== "Unknown" && siteKey(row) !== open;
+  const foldable = new Set(q ? [] : rows.filter(isFoldable));
   const text = `${idle ? "Hide" : "Show"} ${count(foldable.size, "idle site")}`;
   const toggle = h("p.more", { "data-key": "idle" }, h("a", { href: hrefWith({ idle: idle ? null : "shown" }), "aria-expanded": String(Boolean(idle)) }, text));
   return [idle ? rows : rows.filter((row) => !foldable.has(row)), foldable.size > 0 && toggle];
 }
 
-/** There can be thousands of sites, so only the histories of those on the page are loaded. */
+/** Returns the URL for the charts of the sites. There can be thousands of sites, so it names only those on the page. */
 export function sitesRequest(data) {
   if (!data) return null;
   const [unfolded] = fold(matching(data));
   const [shown] = paged(sorted(columns(data), unfolded), PAGE_SIZE);
-  return shown.length ? `api/rates?${shown.map((row) => encodeURIComponent(siteKey(row))).sort().join("&")}` : null;
+  const keys = shown.map((row) => encodeURIComponent(siteKey(row))).sort();
+  return keys.length ? `api/rates?${keys.join("&")}` : null;
 }
 
 export function sites(data, histories) {
@@ -63,7 +76,10 @@ export function sites(data, histories) {
   const shownColumns = columns(data, histories, open);
   const [unfolded, toggle] = fold(rows);
   const [shown, pager] = paged(sorted(shownColumns, unfolded), PAGE_SIZE);
-  const chip = ([state, those]) => h("a", { href: href(route().view, { q: state }) }, badge(tone(those[0]), `${those[0].title}: ${number(those.length)}`));
+  const chip = ([state, inState]) => {
+    const [first] = inState;
+    return h("a", { href: href(route().view, { q: state }) }, badge(tone(first), `${first.title}: ${number(inState.length)}`));
+  };
   const states = all.length > FEW_SITES && h("div.chips", [...Map.groupBy(all, (row) => row.state)].map(chip));
   const nothing = rows.length ? "No crawl is running." : "Nothing matches the filter.";
   return h(
@@ -105,6 +121,7 @@ function columns(data, histories, open) {
   ];
 }
 
+/** Draws what an opened row adds: the chart of its traffic, its facts, and the grid of exits. */
 function details(row, samples, data) {
   const spec = { poolRef: row.pool && { name: row.pool, namespace: row.poolNamespace }, target: row.site, schemes: ["http", "https"] };
   // Without activity, only the reports of the exits tell which pool the crawl uses.

@@ -1,4 +1,4 @@
-// Pages, refusals, traffic and cost: a chart of the days for each, and a table by site, pool and namespace.
+// The view Usage: a daily chart each for pages, refusals, traffic and cost, and a table by site, pool and namespace.
 
 import { columnChart } from "./chart.js";
 import { h } from "./dom.js";
@@ -13,9 +13,10 @@ function bytes(value) {
   return `${number(Number((value / size).toPrecision(3)))} ${unit}`;
 }
 
+// The title and the format of each field.
 const MEASURES = { pages: ["Pages", number], refusals: ["Refusals", number], bytes: ["Traffic", bytes], cost: ["Cost", money] };
 
-/** The charts begin with the first day that has requests. A single day needs no chart. */
+/** Draws a chart for each measure, from the first day that has requests. A single day gets large numbers instead. */
 function daily({ dates: kept, days }) {
   const dates = kept.filter((date) => date >= days[0].day);
   const measure = ([field, [title, format]]) => {
@@ -28,6 +29,7 @@ function daily({ dates: kept, days }) {
   return h(dates.length < 2 ? "div.figures" : "div.charted", Object.entries(MEASURES).map(measure));
 }
 
+/** Draws the view. `data` is the overview, and `sums` is the response of `api/usage`, or null while it loads. */
 export function usage(data, sums) {
   if (!sums) return card("Usage", h("p.empty", "Reading the daily sums …"));
   const { access, days, rows, maxRows } = sums;

@@ -1,18 +1,22 @@
-// "Why does my crawler get no proxy?" A LeaseReview answers, as for `kubectl px why`.
+// The view "Why no proxy?". The user describes a lease in a form, and the server answers in a LeaseReview which proxies
+// it could get, as for `kubectl px why`.
 
 import { h } from "./dom.js";
 import { REMEDIES } from "./reasons.js";
 import { badge, bar, card, count, empty, fullName, href, link, longTable, none, notices, number, refusal, relative, remedy, route, sum, table, whyLink } from "./widgets.js";
 
 const SCHEMES = ["http", "https", "socks5"];
+const DEFAULT_SCHEMES = ["http", "https"];
 const MAX_WAITERS = 10;
 const MAX_SUGGESTIONS = 100;
 
-const schemes = () => route().params.schemes?.split(",") ?? SCHEMES.slice(0, 2);
+const schemes = () => route().params.schemes?.split(",") ?? DEFAULT_SCHEMES;
 
+/** Returns the URL that answers the question in the page's address, or null if there is no question yet. */
 export function whyRequest() {
   const { namespace, pool, site, selector } = route().params;
   if (!namespace) return null;
+  // A pool is written as NAME or NAMESPACE/NAME.
   const [, poolNamespace, name] = pool?.match(/^(?:([^/]*)\/)?(.*)$/) ?? [];
   const spec = { poolRef: pool && { name, namespace: poolNamespace }, target: site, schemes: schemes() };
   try {
@@ -24,6 +28,7 @@ export function whyRequest() {
   return `api/why?${new URLSearchParams({ namespace, spec: JSON.stringify(spec) })}`;
 }
 
+/** Returns the page's address for the question in a submitted form. */
 export function whySubmitted(form) {
   const fields = ["namespace", "pool", "site", "selector"].map((name) => [name, form.get(name)?.trim()]);
   return href("why", { ...Object.fromEntries(fields), schemes: form.getAll("scheme").join() });
@@ -48,7 +53,10 @@ function form(data) {
     );
   const scheme = (value) => h("label", h("input", { type: "checkbox", name: "scheme", value, checked: schemes().includes(value) }), value);
   const namespaces = data.pools.map((pool) => pool.namespace);
-  const namespace = params.namespace ?? (namespaces.includes(data.cluster.namespace) ? null : namespaces[0]) ?? data.cluster.namespace;
+  // The form proposes the user's own namespace, unless only others have pools.
+  const ownNamespace = data.cluster.namespace;
+  const proposed = namespaces.includes(ownNamespace) ? ownNamespace : (namespaces[0] ?? ownNamespace);
+  const namespace = params.namespace ?? proposed;
   return h(
     "form",
     field("Namespace of the crawler", "namespace", namespaces, { value: namespace, required: true }),
@@ -68,6 +76,7 @@ function headline({ free, fallbackPool }, total, site) {
   return `A lease${forSite} can get ${free ? number(free) : "none"} of ${count(total, "proxy", "proxies")}${ofPool}`;
 }
 
+/** Draws the answer: the limits of the site, how many proxies are free, and why the others are not. */
 function verdict(data, answer) {
   if (!answer) return h("p.empty", "Asking the lease API …");
   if (answer.invalid) return h("p.notice.unavailable", answer.invalid);
@@ -81,7 +90,11 @@ function verdict(data, answer) {
   // A running crawl usually has all proxies for its site, which is no fault.
   const isInUse = reasons.some(({ reason }) => reason === "AtTargetCapacity");
   const toneWithoutProxy = isInUse ? "plain" : "bad";
-  const advice = (reason) => (Object.hasOwn(answer.remedies, reason) ? answer.remedies[reason] : REMEDIES.has(reason) && { advice: REMEDIES.get(reason) });
+  // A remedy of the answer names the pool or the site, so it is better than the general one.
+  const advice = (reason) => {
+    if (Object.hasOwn(answer.remedies, reason)) return answer.remedies[reason];
+    return REMEDIES.has(reason) && { advice: REMEDIES.get(reason) };
+  };
   const reasonColumns = [
     { title: "Proxies", kind: "nowrap", cell: (row) => [bar(row.proxies, total, "warn"), number(row.proxies)] },
     { title: "Reason", kind: "name", cell: (row) => row.reason },

@@ -1,10 +1,17 @@
 // What several views share: links, formats, tables, and the words for data that is missing.
+//
+// A "tone" is the CSS class for a colour, such as good, warn or bad. An "access" says whether the user could read a
+// resource: its `state` is read, forbidden, unavailable or notServed, and `only` names the one namespace that was
+// allowed.
 
 import { h } from "./dom.js";
 
 const PAGE_SIZE = 50;
 
-/** The fragment of the URL has the whole state of the page: `#proxies?q=eu&page=2`. */
+/**
+ * Reads the view and its parameters from the fragment of the URL, which has the whole state of the page:
+ * `#proxies?q=eu&page=2`.
+ */
 export function route() {
   const [, view, query] = location.hash.match(/^#?([^?]*)\??(.*)$/);
   return { view: view || "overview", params: Object.fromEntries(new URLSearchParams(query)) };
@@ -62,7 +69,10 @@ export function machineCost(pools) {
 /** Without an echo target the exit IP is unknown, and the proxy's own address stands for it. */
 export const exitName = ({ exitIP, address }) => exitIP ?? (address && `via ${address.replace(/^\w+:\/\//, "")}`);
 
-/** A command can have names that strangers chose, so nothing that a shell would interpret is offered for copying. */
+/**
+ * Draws a command with a button that copies it. A command can have names that strangers chose, so there is no button if
+ * a shell would interpret any of its characters.
+ */
 export function copyable(command) {
   const copy = /^kubectl [\w ./:=,-]+$/.test(command) && h("button.button.copy", { type: "button", "aria-label": `Copy ${command}` }, "Copy");
   return h("span.command", h("code", command), " ", copy);
@@ -104,6 +114,7 @@ export function missing(access, namespace) {
   return h(`span.badge.${state}`, { title: access.message }, state);
 }
 
+/** Draws the notice that a resource could not be read. */
 export function refusal(what, access) {
   return h(`p.notice.${access.state}`, h("strong", `${what}: ${access.state}.`), " ", access.message);
 }
@@ -114,7 +125,7 @@ export function notices(data, ...resources) {
   return h("div", failed.map((resource) => refusal(resource, data.access[resource])));
 }
 
-/** Says that there is nothing only if one of the resources was read. */
+/** Draws the `text` that there is nothing, but only if one of the resources could be read. */
 export function empty(text, ...accesses) {
   const read = accesses.filter(isRead);
   const only = read.every((access) => access.only) && read[0]?.only;
