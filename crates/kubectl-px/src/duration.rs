@@ -1,4 +1,4 @@
-//! Durations on the command line: `300` (seconds), `5m`, `1h30m`.
+//! Parses the durations of the command line, such as `300` (seconds), `5m` or `1h30m`.
 
 use jiff::SignedDuration;
 

@@ -1,4 +1,4 @@
-//! Why a command fails, in the words that kubectl uses.
+//! The errors of the plugins' commands, in the words that kubectl uses.
 
 use crawl_api::text::single_line;
 use kube::core::Status;
@@ -8,7 +8,7 @@ use runtime_kit::chain;
 
 use crate::session::ConfigError;
 
-/// Every error makes a command exit with status 1.
+/// Why a command has failed. Every error makes it exit with status 1.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("error: {0}")]
@@ -23,10 +23,11 @@ pub(crate) enum Error {
     ConnectionRefused(String),
     #[error("error: the request to Prometheus failed: {}", chain(.0))]
     Prometheus(#[source] kube::Error),
-    /// `--request-timeout`, in seconds.
+    /// A request has exceeded `--request-timeout`, which is this number of seconds.
     #[error("error: the server did not answer within {0}s (--request-timeout)")]
     RequestTimeout(u64),
-    /// Not a failed request: see [`Session::lease_error`](crate::session::Session::lease_error).
+    /// An error of the lease client that is not a failed request. See
+    /// [`Session::lease_error`](crate::session::Session::lease_error).
     #[error("error: {}", single_line(&.0.to_string()))]
     Lease(#[source] lease_client::Error),
     #[error("error: {0}")]
@@ -139,7 +140,7 @@ fn describe_request_error(error: &kube::Error) -> String {
 /// The reason that kube sets if the answer is not a `Status`, for example one of the aggregator.
 const NOT_A_STATUS: &str = "Failed to parse error data";
 
-/// kube-apiserver answers 503 in plain text when it cannot reach an aggregated API server.
+/// Whether kube-apiserver cannot reach an aggregated API server. It then answers 503 in plain text.
 fn is_apiservice_down(status: &Status) -> bool {
     status.code == 503 && status.reason == NOT_A_STATUS
 }

@@ -1,4 +1,5 @@
-//! Makes a name that does not exist an error, and adds the names that do exist if the user may list them.
+//! Checks that the objects, pools and namespaces that the user names exist. If one does not, the
+//! error lists those that do, provided that the user may list them.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -78,7 +78,8 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     address.map_err(|_| "write an address and a port, like 127.0.0.1:3128 or [::1]:3128".to_owned())
 }
 
-/// An empty value counts as none, because that is what a pod gets for a label that it does not have.
+/// Parses an optional value, and names the `flag` in an error. An empty value counts as none,
+/// because that is what a pod gets for a label that it does not have.
 pub(crate) fn parse_flag<T>(
     flag: &str,
     value: Option<&str>,

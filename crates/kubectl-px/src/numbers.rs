@@ -2,7 +2,8 @@
 
 use crawl_api::usage::Money;
 
-/// In powers of 1,000, as `pricePerGB` counts.
+/// Formats bytes with two decimal places and a unit. The units are powers of 1,000, as for
+/// `pricePerGB`.
 pub(crate) fn decimal_bytes(bytes: u64) -> String {
     let units = [("GB", 1_000_000_000), ("MB", 1_000_000), ("kB", 1_000)];
     match units.into_iter().find(|(_, size)| bytes >= *size) {
@@ -15,12 +16,14 @@ pub(crate) fn decimal_money(amount: Money) -> String {
     decimal_number(amount.to_f64())
 }
 
-/// A small amount gets more than two decimal places, so that it does not look like nothing.
+/// Formats a number with two decimal places. Each zero after the point adds a place, so that a
+/// small amount does not look like nothing.
 pub(crate) fn decimal_number(number: f64) -> String {
     let limits = (1..15).map(|places| 0.1_f64.powi(places));
-    let places = 2 + limits
+    let zeros = limits
         .filter(|limit| number > 0.0 && number < *limit)
         .count();
+    let places = 2 + zeros;
     format!("{number:.places$}")
 }
 
@@ -29,7 +32,7 @@ pub(crate) fn rounded(number: f64) -> f64 {
     with_digits(number, 3.0)
 }
 
-/// Like [`rounded`], but with two digits, for sentences.
+/// Keeps two significant digits and all digits before the point, which reads better in a sentence.
 pub(crate) fn short(number: f64) -> f64 {
     with_digits(number, 2.0)
 }

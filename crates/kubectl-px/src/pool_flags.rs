@@ -28,7 +28,8 @@ impl PoolFlags {
         self.resolve_with(None)
     }
 
-    /// For a command that also takes the pool as its argument. Fails if the spellings contradict each other.
+    /// Returns the pool that the flags and the command's `argument` name. Fails if they contradict
+    /// each other.
     pub(crate) fn resolve_with(&self, argument: Option<&str>) -> Result<Option<PoolRef>, Error> {
         let mut spellings = Vec::new();
         let mut pools = Vec::new();
@@ -48,6 +49,7 @@ impl PoolFlags {
             spellings.push(format!("--pool-namespace {namespace}"));
             pools.push(parse_pool(&format!("{namespace}/{name}"))?);
         }
+        // A spelling with a namespace says most, and all others must agree with it.
         let Some(pool) = pools.iter().max_by_key(|pool| pool.namespace.is_some()) else {
             return Ok(None);
         };
@@ -64,7 +66,8 @@ impl PoolFlags {
     }
 }
 
-/// Accepts only names that an object can have, because they become parts of URLs and label selectors.
+/// Parses `NAME` or `NAMESPACE/NAME`. It accepts only names that an object can have, because they
+/// become parts of URLs and label selectors.
 fn parse_pool(text: &str) -> Result<PoolRef, Error> {
     let is_valid = |pool: &PoolRef| {
         let mut namespaces = pool.namespace.iter();

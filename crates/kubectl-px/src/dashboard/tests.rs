@@ -1,4 +1,6 @@
-//! What the page is told about a fleet. tests/e2e/test_dashboard.py tests the page in a browser.
+//! Tests of the JSON that the dashboard builds for its page. Each test changes the healthy snapshot
+//! of [`fleet`], and looks at the result, mostly at the cards of the problems.
+//! tests/e2e/test_dashboard.py tests the page in a browser.
 
 use std::rc::Rc;
 
@@ -18,10 +20,14 @@ use super::usage::Days;
 use crate::doctor::DryRunOutcome;
 use crate::finding::{Finding, Level, Scope};
 
+const NO_PROBLEMS: [&str; 0] = [];
+
+/// The time at this minute of the test's one hour. A snapshot is taken at minute 10.
 fn at(minute: u32) -> Timestamp {
     format!("2030-01-01T00:{minute:02}:00Z").parse().unwrap()
 }
 
+/// A resource that was read, and has these objects.
 fn part<K: DeserializeOwned>(objects: impl IntoIterator<Item = Value>) -> Rc<Part<K>> {
     Rc::new(Part {
         access: Access::Read {
@@ -33,7 +39,8 @@ fn part<K: DeserializeOwned>(objects: impl IntoIterator<Item = Value>) -> Rc<Par
     })
 }
 
-fn without<K>(access: &Access) -> Rc<Part<K>> {
+/// A resource that could not be read, for this reason.
+fn unread<K>(access: &Access) -> Rc<Part<K>> {
     Rc::new(Part {
         access: access.clone(),
         objects: Vec::new(),
@@ -41,6 +48,7 @@ fn without<K>(access: &Access) -> Rc<Part<K>> {
     })
 }
 
+/// An object in the namespace `fleet`, with the label of the pool `eu`.
 fn object(name: &str, spec: &Value, status: &Value) -> Value {
     let labels = json!({"crawl.example.com/pool": "eu"});
     let metadata = json!({"namespace": "fleet", "name": name, "uid": name, "labels": labels});
@@ -95,6 +103,8 @@ fn crawls(changes: impl IntoIterator<Item = Value>) -> Days {
     }
 }
 
+/// The LeaseDemand of pool `eu`, which has 8 free slots on 4 proxies. `changes` replace fields of
+/// its status.
 fn demand(changes: &Value) -> Value {
     let mut status = json!({"active": 0, "waiting": 0, "denied": 0, "deniedInCooldown": 0, "largestTargetWanted": 0,
         "largestTargetWantedWithCooldown": 0, "maxLeasesPerTarget": 1, "leasable": 4, "capacity": 8});
@@ -103,14 +113,21 @@ fn demand(changes: &Value) -> Value {
     object("eu", &json!({"poolUID": "eu"}), &status)
 }
 
-fn ban(exit: u32, namespace: &str, shared: bool) -> Value {
+/// A cooldown of the exit `192.0.2.{exit}` for shop.example, which ends at minute `20 + exit`.
+/// `shared` is the field of its status.
+fn ban_in(exit: u32, namespace: &str, shared: bool) -> Value {
     let spec = json!({"exitIP": format!("192.0.2.{exit}"), "target": "shop.example", "until": at(20 + exit)});
     let mut cooldown = object("ban", &spec, &json!({"reason": "Banned", "shared": shared}));
     cooldown["metadata"]["namespace"] = json!(namespace);
     cooldown
 }
 
-/// Each as `TITLE | CAUSE`.
+/// A cooldown in the pool's own namespace, which applies to all crawlers.
+fn ban(exit: u32) -> Value {
+    ban_in(exit, "fleet", true)
+}
+
+/// The cards of the page, each as `TITLE | CAUSE`.
 fn problems(snapshot: &Snapshot) -> Vec<String> {
     let page = overview::render(snapshot, &History::default());
     let problems = page["problems"].as_array().unwrap().iter();
@@ -137,7 +154,7 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
         page["proxies"][0]["sites"]["shop.example"]["block"],
         "aws-waf"
     );
-    assert_eq!(problems(&snapshot), [""; 0]);
+    assert_eq!(problems(&snapshot), NO_PROBLEMS);
 
     let failure = json!({"host": "www.shop.example", "answer": "202", "block": "aws-waf"});
     snapshot.sites = part([object(
@@ -156,9 +173,9 @@ fn a_block_is_named_for_its_exits_and_is_a_problem_if_every_exit_gets_it() {
 #[test]
 fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
     let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=2).map(|exit| ban(exit, "fleet", true)));
-    assert_eq!(problems(&snapshot), [""; 0]);
-    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));
+    snapshot.cooldowns = part((1..=2).map(ban));
+    assert_eq!(problems(&snapshot), NO_PROBLEMS);
+    snapshot.cooldowns = part((1..=3).map(ban));
     assert_eq!(
         problems(&snapshot),
         [
@@ -174,14 +191,14 @@ fn a_site_is_a_problem_when_it_bans_more_than_half_of_a_pool() {
     }
     snapshot.now = at(21);
     snapshot.today = crawls([]);
-    assert_eq!(problems(&snapshot), [""; 0], "one has ended");
+    assert_eq!(problems(&snapshot), NO_PROBLEMS, "one has ended");
 }
 
 #[test]
 fn many_banning_sites_are_summed_up() {
     let bans = (0..10).flat_map(|site| {
         (1..=3).map(move |exit| {
-            let mut ban = ban(exit, "fleet", true);
+            let mut ban = ban(exit);
             ban["spec"]["target"] = json!(format!("{site}.example"));
             ban
         })
@@ -189,22 +206,16 @@ fn many_banning_sites_are_summed_up() {
     let mut snapshot = fleet();
     snapshot.cooldowns = part(bans);
     let found = problems(&snapshot);
-    assert!(
-        found.len() == 4 && found[3].contains("7 more sites"),
-        "{found:?}"
-    );
+    assert_eq!(found.len(), 4, "{found:?}");
+    assert!(found[3].contains("7 more sites"), "{found:?}");
 }
 
 #[test]
 fn cooldowns_of_another_namespace_count_only_if_they_are_for_its_leases() {
     let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "team", true)));
-    assert_eq!(problems(&snapshot), [""; 0]);
-    snapshot.cooldowns = part([
-        ban(1, "fleet", true),
-        ban(2, "team", false),
-        ban(3, "team", false),
-    ]);
+    snapshot.cooldowns = part((1..=3).map(|exit| ban_in(exit, "team", true)));
+    assert_eq!(problems(&snapshot), NO_PROBLEMS);
+    snapshot.cooldowns = part([ban(1), ban_in(2, "team", false), ban_in(3, "team", false)]);
     assert!(problems(&snapshot)[0].ends_with("only to crawlers in team."));
     let why = &overview::render(&snapshot, &History::default())["problems"][0]["why"];
     assert_eq!(why["namespace"], "team");
@@ -267,7 +278,8 @@ fn a_shortage_names_the_limit_that_is_reached() {
         let mut snapshot = fleet();
         snapshot.demands = part([demand(&status)]);
         let found = problems(&snapshot);
-        assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].contains(words), "{found:?}");
     }
 }
 
@@ -300,7 +312,7 @@ fn a_limit_is_no_problem_unless_leases_escape_a_ceiling() {
 #[test]
 fn a_server_without_proxysites_is_no_problem() {
     let mut snapshot = fleet();
-    snapshot.sites = without(&Access::NotServed);
+    snapshot.sites = unread(&Access::NotServed);
     let page = overview::render(&snapshot, &History::default());
     assert_eq!(page["problems"], json!([]));
     assert_eq!(page["access"].get("proxysites"), None);
@@ -337,7 +349,7 @@ fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
         json!({"site": format!("{number}.example"), "secondsSincePage": 60, "hostFailure": failure})
     };
     let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));
+    snapshot.cooldowns = part((1..=3).map(ban));
     snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
     let others = [
         json!({"bannedProxies": 3}),
@@ -346,7 +358,8 @@ fn a_failing_site_has_one_card_and_many_with_the_same_state_share_one() {
     for (sites, title) in [(1, "0.example: Host fails"), (500, "500 sites: Host fails")] {
         snapshot.today = crawls((0..sites).map(dead).chain(others.clone()));
         let found = problems(&snapshot);
-        assert!(found.len() == 2 && found[0].starts_with(title), "{found:?}");
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].starts_with(title), "{found:?}");
         assert!(found[1].starts_with("shop.example: Mostly banned"));
         let effects = &page(&snapshot)["problems"][1]["effects"];
         assert_eq!(
@@ -364,10 +377,8 @@ fn each_site_of_a_failing_vendor_has_a_card_and_the_pool_has_none() {
     snapshot.dry_runs.outcomes = vec![denied("eu", Reason::Unhealthy, None)];
     let found = problems(&snapshot);
     let is_of_site = |card: &String| card.contains(".example: Proxies fail");
-    assert!(
-        found.len() == 2 && found.iter().all(is_of_site),
-        "{found:?}"
-    );
+    assert_eq!(found.len(), 2, "{found:?}");
+    assert!(found.iter().all(is_of_site), "{found:?}");
 }
 
 #[test]
@@ -375,7 +386,7 @@ fn forbidden_autoscalers_are_not_taken_for_none() {
     let mut snapshot = fleet();
     snapshot.demands = part([demand(&json!({"active": 8, "waiting": 1}))]);
     assert!(problems(&snapshot)[0].ends_with("No AutoScaler scales this pool."));
-    snapshot.scalers = without(&Access::Forbidden {
+    snapshot.scalers = unread(&Access::Forbidden {
         message: String::new(),
     });
     assert!(!problems(&snapshot)[0].contains("AutoScaler"));
@@ -387,27 +398,27 @@ fn an_outage_is_told_once_and_names_what_is_down() {
         message: "503".to_owned(),
     };
     let mut snapshot = fleet();
-    snapshot.metrics = without(&down);
+    snapshot.metrics = unread(&down);
     assert_eq!(
         problems(&snapshot),
         ["The proxymetrics cannot be read | 503"]
     );
-    snapshot.demands = without(&down);
-    snapshot.endpoints = without(&down);
-    snapshot.cooldowns = without(&down);
-    snapshot.sites = without(&Access::NotServed);
-    snapshot.today.leased = without(&down);
-    snapshot.pending = without(&Access::Forbidden {
+    snapshot.demands = unread(&down);
+    snapshot.endpoints = unread(&down);
+    snapshot.cooldowns = unread(&down);
+    snapshot.sites = unread(&Access::NotServed);
+    snapshot.today.leased = unread(&down);
+    snapshot.pending = unread(&Access::Forbidden {
         message: String::new(),
     });
     assert_eq!(
         problems(&snapshot),
         ["The lease API is unavailable, so crawlers get no new leases | 503"]
     );
-    snapshot.pools = without(&down);
-    snapshot.proxies = without(&down);
-    snapshot.scalers = without(&down);
-    snapshot.rescales = without(&down);
+    snapshot.pools = unread(&down);
+    snapshot.proxies = unread(&down);
+    snapshot.scalers = unread(&down);
+    snapshot.rescales = unread(&down);
     assert_eq!(problems(&snapshot), ["The cluster cannot be read | 503"]);
 }
 
@@ -421,10 +432,8 @@ fn leases_that_no_demand_counts_are_shown_without_the_secrets_of_their_target() 
     let page = overview::render(&snapshot, &History::default());
     for data in [page, leases::row(&snapshot.pending.objects[0])] {
         let text = data.to_string();
-        assert!(
-            text.contains("\"www.shop.example\"") && !text.contains("secret"),
-            "{text}"
-        );
+        assert!(text.contains("\"www.shop.example\""), "{text}");
+        assert!(!text.contains("secret"), "{text}");
     }
 }
 
@@ -490,6 +499,8 @@ fn member(name: &str, spec: &Value, status: &Value) -> Value {
     proxy
 }
 
+/// The outcome of a dry run of a lease that this pool has denied. `bind_command` would create a
+/// missing RoleBinding.
 fn denied(pool: &str, reason: Reason, bind_command: Option<&str>) -> (Scope, DryRunOutcome) {
     let outcome = DryRunOutcome::Denied {
         denial: LeaseDenial::new([reason], None),
@@ -562,11 +573,9 @@ fn a_dead_proxy_of_a_vendor_has_one_state_and_its_address_and_hides_behind_no_ot
     let problems = page["problems"].as_array().unwrap();
     assert_eq!(problems.len(), 2, "{problems:?}");
     let remedy = &problems[0]["remedy"];
-    assert!(
-        remedy["advice"].to_string().contains("gate.example:8000")
-            && remedy["command"] == "kubectl px doctor eu-1 -n fleet",
-        "{problems:?}"
-    );
+    let advice = remedy["advice"].to_string();
+    assert!(advice.contains("gate.example:8000"), "{advice}");
+    assert_eq!(remedy["command"], "kubectl px doctor eu-1 -n fleet");
 }
 
 #[test]
@@ -587,6 +596,7 @@ fn pools_that_one_command_mends_are_one_problem() {
 
 #[test]
 fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
+    // A pool is closed for a site that refuses it, so that leases go to its fallback pool.
     let closed =
         json!({"namespace": "shared", "name": "eu", "cause": "Banned", "nextTrialTime": at(15)});
     let site = |leases: i32| {
@@ -602,7 +612,7 @@ fn a_closed_pool_has_a_card_until_its_crawl_has_ended() {
     let start = "a.example: On a fallback pool | a.example refuses pool shared/eu";
     assert!(found.starts_with(start), "{found}");
     snapshot.now = at(16);
-    assert_eq!(problems(&snapshot), [""; 0]);
+    assert_eq!(problems(&snapshot), NO_PROBLEMS);
     snapshot.sites = part([site(1)]);
     assert_eq!(problems(&snapshot).len(), 1);
 }
@@ -620,15 +630,14 @@ fn a_spent_budget_is_one_problem_that_asks_for_no_proxies() {
         snapshot.dry_runs.outcomes = outcomes;
         snapshot.demands = part([demand(&json!({"fitNoProxy": 2, "denialReasons": reasons}))]);
         let found = problems(&snapshot);
+        assert_eq!(found.len(), 1, "{found:?}");
         assert!(
-            found.len() == 1 && found[0].starts_with("The daily budget of pool fleet/eu"),
+            found[0].starts_with("The daily budget of pool fleet/eu"),
             "{found:?}"
         );
         let remedy = page(&snapshot)["problems"][0]["remedy"].to_string();
-        assert!(
-            remedy.contains("raise budgetPerDay") && !remedy.contains("proxies"),
-            "{remedy}"
-        );
+        assert!(remedy.contains("raise budgetPerDay"), "{remedy}");
+        assert!(!remedy.contains("proxies"), "{remedy}");
     }
 }
 
@@ -713,14 +722,12 @@ fn a_machine_has_the_zone_of_its_instance_or_else_the_requested_one() {
 #[test]
 fn a_ban_and_the_leases_that_wait_for_its_end_are_one_problem_with_one_time() {
     let mut snapshot = fleet();
-    snapshot.cooldowns = part((1..=3).map(|exit| ban(exit, "fleet", true)));
+    snapshot.cooldowns = part((1..=3).map(ban));
     snapshot.demands = part([demand(&json!({"deniedInCooldown": 2}))]);
     snapshot.now = at(21) - SignedDuration::from_secs(130);
     let found = problems(&snapshot);
-    assert!(
-        found.len() == 1 && found[0].ends_with("returns in 2 min."),
-        "{found:?}"
-    );
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].ends_with("returns in 2 min."), "{found:?}");
     let cell = &page(&snapshot)["proxies"][0]["sites"]["shop.example"];
     assert_eq!(cell["cooldown"]["left"], "2 min");
 }

@@ -1,4 +1,5 @@
-//! The pages and refusals a second over time, for each site and for all together. The server keeps no such history.
+//! Records the pages and refusals a second over time, for each site and for all together. The
+//! dashboard's charts need this, because the server keeps no such history.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -52,6 +53,7 @@ impl Trend {
     }
 }
 
+/// Adds a sample, unless the speed is unknown or the last sample is too recent.
 fn add(samples: &mut Samples, time: Timestamp, pages: Option<f64>, refusals: f64) {
     let Some(pages) = pages else {
         return;

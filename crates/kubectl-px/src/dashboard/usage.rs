@@ -14,6 +14,8 @@ use crate::usage_rows::rows_since;
 /// The most rows of the table. It keeps the most expensive ones.
 const MAX_ROWS: usize = 1000;
 
+/// The sources of the daily sums. A `ProxyUsage` counts what a namespace has leased, and a
+/// `PoolUsage` what was leased from the pools that it owns.
 pub(super) struct Usage {
     leased: Source<ProxyUsage>,
     owned: Source<PoolUsage>,

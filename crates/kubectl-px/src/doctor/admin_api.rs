@@ -1,4 +1,5 @@
-//! Reads the operator's admin endpoint: the state of cloud accounts, and of one proxy right now.
+//! Reads the operator's admin endpoint for the doctor: the state of the cloud accounts, the
+//! *orphans* (instances that no Proxy owns), and the present state of one proxy.
 
 use std::collections::BTreeSet;
 
@@ -65,6 +66,8 @@ fn check_providers(providers: &[ProviderView]) -> Vec<Finding> {
         .collect()
 }
 
+/// Says whether the cloud accepts the credentials of one provider, and how much of its rate limit
+/// and quota is used.
 fn check_account(view: &ProviderView) -> Finding {
     let ProviderView {
         name,
@@ -155,6 +158,7 @@ pub(super) async fn read_proxy(
     admin_api.get(&format!("/proxies/{namespace}/{name}")).await
 }
 
+/// Writes what the cloud and the probes say about a proxy right now, in one line each.
 pub(super) fn render(view: &ProxyView) -> String {
     let ProxyView {
         uid: _,

@@ -1,3 +1,5 @@
+//! Tests of how the doctor shows what the operator's admin endpoint reports.
+
 use crawl_api::admin_api::{ProviderError, QuotaError};
 use k8s_openapi::jiff::Timestamp;
 
@@ -27,12 +29,10 @@ fn rejected() -> ProviderError {
 #[test]
 fn a_working_account_shows_its_limits_and_quota_errors() {
     let working = check_account(&account());
+    assert_eq!(working.level, Level::Ok);
     assert_eq!(
-        (working.level, working.message.as_str()),
-        (
-            Level::Ok,
-            "gcp p-1 accepts the credentials; 280 requests are left for now"
-        )
+        working.message,
+        "gcp p-1 accepts the credentials; 280 requests are left for now"
     );
     let busy = check_account(&ProviderView {
         retry_after_seconds: 7,

@@ -28,6 +28,7 @@ pub(crate) async fn read(session: &Session) -> Vec<Finding> {
     )]
 }
 
+/// Returns a summary, and then a finding for each policy or webhook that fails.
 fn check(admission: LeaseAdmission) -> Vec<Finding> {
     let spec = admission.spec;
     let status = admission.status.unwrap_or_default();
@@ -43,14 +44,12 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
         };
         return vec![finding.remedy("upgrade the roles of lease-apiserver, see docs/operate/upgrade.md. If the message names an object, correct that object")];
     }
-    let name = |check: &AdmissionCheck| format!("{} {}", check.kind, check.name);
     let names = status
         .checks
         .iter()
-        .map(name)
+        .map(full_name)
         .collect::<Vec<_>>()
         .join(", ");
-    let refuses = |check: &AdmissionCheck| check.impact == Some(AdmissionImpact::Refuses);
     let is_refusing = status.checks.iter().any(refuses);
     let summary = if names.is_empty() {
         Finding::new(
@@ -70,28 +69,54 @@ fn check(admission: LeaseAdmission) -> Vec<Finding> {
         };
         Finding::new(Level::Warn, SUBJECT, message).remedy(remedy)
     };
-    let problems = status.checks.iter().filter_map(|check| {
-        let why = check.problem.as_ref()?;
-        let policy = if check.ignores_failures { "Ignore" } else { "Fail" };
-        let (level, effect) = match (refuses(check), may_refuse(check), spec.enforced) {
-            (true, _, true) => (Level::Fail, ", so it refuses leases"),
-            (true, _, false) => (Level::Warn, ", so it would refuse leases"),
-            (false, true, true) => (Level::Warn, ", so it may refuse some leases"),
-            (false, true, false) => (Level::Warn, ", so it would refuse leases for which it fails"),
-            (false, false, _) => (Level::Warn, ""),
-        };
-        let name = name(check);
-        let message = format!("{name} fails, and has the failurePolicy {policy}{effect}: {why}");
-        let remedy = if check.kind == "webhook" {
-            "make sure that lease-apiserver can call it, or exclude the lease API from its rules. A past failure is shown for an \
-             hour, see docs/leases/admission.md"
-        } else {
-            "correct it, or exclude the lease API from its rules. If its parameters are forbidden, list them in \
-             leaseApiserver.admission.params and set grantParams. A past failure is shown for an hour, see docs/leases/admission.md"
-        };
-        Some(Finding::new(level, SUBJECT, message).remedy(remedy))
-    });
+    let problems = status
+        .checks
+        .iter()
+        .filter_map(|check| describe_failure(check, spec.enforced));
     std::iter::once(summary).chain(problems).collect()
+}
+
+/// The finding for a policy or webhook, if it fails.
+fn describe_failure(check: &AdmissionCheck, is_enforced: bool) -> Option<Finding> {
+    let why = check.problem.as_ref()?;
+    let policy = if check.ignores_failures {
+        "Ignore"
+    } else {
+        "Fail"
+    };
+    let (level, effect) = if refuses(check) && is_enforced {
+        (Level::Fail, ", so it refuses leases")
+    } else if refuses(check) {
+        (Level::Warn, ", so it would refuse leases")
+    } else if !may_refuse(check) {
+        (Level::Warn, "")
+    } else if is_enforced {
+        (Level::Warn, ", so it may refuse some leases")
+    } else {
+        (
+            Level::Warn,
+            ", so it would refuse leases for which it fails",
+        )
+    };
+    let name = full_name(check);
+    let message = format!("{name} fails, and has the failurePolicy {policy}{effect}: {why}");
+    let remedy = if check.kind == "webhook" {
+        "make sure that lease-apiserver can call it, or exclude the lease API from its rules. A past failure is shown for an \
+         hour, see docs/leases/admission.md"
+    } else {
+        "correct it, or exclude the lease API from its rules. If its parameters are forbidden, list them in \
+         leaseApiserver.admission.params and set grantParams. A past failure is shown for an hour, see docs/leases/admission.md"
+    };
+    Some(Finding::new(level, SUBJECT, message).remedy(remedy))
+}
+
+fn full_name(check: &AdmissionCheck) -> String {
+    format!("{} {}", check.kind, check.name)
+}
+
+/// Whether the server knows that a problem of the check refuses leases.
+fn refuses(check: &AdmissionCheck) -> bool {
+    check.impact == Some(AdmissionImpact::Refuses)
 }
 
 /// Whether a problem of the check can refuse any lease. An older lease-apiserver does not report the impact.
@@ -116,8 +141,10 @@ mod tests {
     #[test]
     fn unlisted_policies_are_a_failure_only_if_they_are_enforced() {
         let status = json!({"problem": "forbidden", "checks": []});
-        assert_eq!(findings(true, &status)[0].0, Level::Fail);
-        assert_eq!(findings(false, &status)[0].0, Level::Note);
+        for (enforced, expected) in [(true, Level::Fail), (false, Level::Note)] {
+            let (level, _) = findings(enforced, &status).remove(0);
+            assert_eq!(level, expected);
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Says what the deletion of a proxy or a pool waits for. Pure.
+//! Tells the doctor what the deletion of a proxy or a pool waits for. This module sends no
+//! requests.
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
@@ -19,7 +20,8 @@ pub(super) fn is_deleting(object: &impl Resource) -> bool {
     object.meta().deletion_timestamp.is_some()
 }
 
-/// The status of a deleted proxy keeps its old phase while the cloud does not answer, or while the proxy is paused.
+/// The phase to show for a proxy. The status of a deleted proxy keeps its old phase while the cloud
+/// does not answer or the proxy is paused, so this says Deleting instead.
 pub(super) fn present_phase(proxy: &Proxy) -> Phase {
     let phase = proxy.phase();
     if is_deleting(proxy) && phase != Phase::Draining {
@@ -70,7 +72,8 @@ pub(super) fn check_pool_deletion(pool: &ProxyPool, proxies: &[Proxy]) -> Findin
         .about(Topic::Other, [scope])
 }
 
-/// What needs the user comes before what ends by itself.
+/// Says what the deletion of a pool waits for. An obstacle that needs the user comes before one
+/// that ends by itself.
 fn pool_deletion_remedy(members: &[&Proxy]) -> (Level, Remedy) {
     if let Some(paused) = members.iter().find(|it| it.spec.paused && it.is_managed()) {
         let paused = Scope::of_proxy(paused);

@@ -21,7 +21,8 @@ use crate::session::Session;
 
 const PLURAL: &str = "proxyleases";
 const LEASE_NAME: &str = "px-doctor-dry-run";
-/// A reserved name, so it has no bans or limits. The server would warn about a lease without a site.
+/// The site of the dry run. Its name is reserved, so it has no bans or limits. Without a site, the
+/// server would send a warning.
 const SITE: &str = "dry-run.example";
 /// The shortest time that the server accepts, so that no limit on it refuses the lease.
 const TTL_SECONDS: i32 = 10;
@@ -49,7 +50,8 @@ pub(crate) enum DryRunOutcome {
     Failed(String),
 }
 
-/// Tries each group from its own namespace.
+/// Tries a lease in each group, from the group's own namespace. A group is a pool, or the proxies
+/// of a namespace that belong to no pool.
 pub(crate) async fn try_all(
     session: &Session,
     groups: impl IntoIterator<Item = Scope>,
@@ -111,7 +113,8 @@ pub(super) async fn try_lease(session: &Session, group: &Scope) -> DryRunOutcome
                 namespace: session.namespace.clone(),
             }
         },
-        // A review has the same checks, except for admission. A policy may well accept the leases of real crawlers.
+        // A `LeaseReview` has the same checks except for admission, so if it succeeds, admission
+        // has refused the lease. A policy may well accept the leases of real crawlers.
         None if status.code < 500 && Box::pin(session.review(wanted)).await.is_ok() => {
             DryRunOutcome::Inconclusive(format!(
                 "an admission policy or webhook refuses the dry run: {message}"
@@ -143,7 +146,8 @@ fn wanted_from(group: &Scope) -> LeaseReviewSpec {
     }
 }
 
-/// Tells a refusal by RBAC from the other responses with status 403.
+/// Whether RBAC lets the user create leases. This tells its refusal from other responses with
+/// status 403.
 async fn may_create_leases(session: &Session) -> bool {
     let review = SelfSubjectAccessReview {
         spec: SelfSubjectAccessReviewSpec {

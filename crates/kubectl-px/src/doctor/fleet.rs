@@ -1,4 +1,5 @@
-//! Finds the problems that the conditions of proxies and pools show. Pure.
+//! Turns the conditions of proxies and pools into the doctor's findings, each with a remedy.
+//! Objects that have the same problem share one finding. This module sends no requests.
 
 use std::collections::BTreeMap;
 
@@ -40,17 +41,18 @@ pub(crate) fn check_fleet(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding
 }
 
 /// Objects that have the same problem. The first one is the example.
-struct Cases<'a> {
+struct SharedProblem<'a> {
     first: Scope,
     reason: &'a str,
-    /// Selects the remedy for the condition Provisioned.
+    /// The reason, or a more exact cause from the message. It selects the remedy for the condition
+    /// Provisioned.
     cause: &'a str,
     message: &'a str,
     all: Vec<Scope>,
 }
 
-impl Cases<'_> {
-    /// `3 objects, crawlers/eu-1 among them: MESSAGE`.
+impl SharedProblem<'_> {
+    /// Names the objects before the message, as in `3 objects, crawlers/eu-1 among them: MESSAGE`.
     fn summary(&self) -> String {
         let Self { first, message, .. } = self;
         match self.all.len() {
@@ -59,27 +61,30 @@ impl Cases<'_> {
         }
     }
 
-    /// The message begins with `prefix` and the reason.
+    /// The finding for these objects. Its message begins with `prefix` and the reason.
     fn finding(&self, level: Level, subject: &str, prefix: &str, topic: Topic) -> Finding {
         let message = format!("{prefix}{}: {}", self.reason, self.summary());
         Finding::new(level, subject, message).about(topic, self.all.clone())
     }
 }
 
-/// Groups objects by the reason of their condition, and by a further key.
-fn group<'a, K: Ord>(items: impl Iterator<Item = (K, Scope, &'a Condition)>) -> Vec<Cases<'a>> {
+/// Groups objects by the reason of their condition, and by a further key. Each item has that key,
+/// the object and its condition.
+fn group<'a, K: Ord>(
+    items: impl Iterator<Item = (K, Scope, &'a Condition)>,
+) -> Vec<SharedProblem<'a>> {
     let mut groups = BTreeMap::new();
     for (key, scope, condition) in items {
-        let cases = groups
+        let problem = groups
             .entry((condition.reason.as_str(), key))
-            .or_insert_with(|| Cases {
+            .or_insert_with(|| SharedProblem {
                 first: scope.clone(),
                 reason: &condition.reason,
                 cause: provisioning_cause(condition),
                 message: &condition.message,
                 all: Vec::new(),
             });
-        cases.all.push(scope);
+        problem.all.push(scope);
     }
     groups.into_values().collect()
 }
@@ -109,6 +114,7 @@ pub(crate) fn account_failure(proxy: &Proxy) -> Option<&str> {
     (account_level(reason) == Some(Level::Fail)).then_some(reason)
 }
 
+/// Returns a finding for each problem of a provider's account, or one that says that it has none.
 fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
     let mut by_provider: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for proxy in proxies {
@@ -136,23 +142,25 @@ fn check_providers(proxies: &[Proxy]) -> Vec<Finding> {
             );
             findings.push(Finding::new(Level::Ok, subject.clone(), message));
         }
-        for cases in problems {
-            let level = account_level(cases.reason).unwrap_or(Level::Warn);
-            let topic = match cases.reason {
+        for problem in problems {
+            let level = account_level(problem.reason).unwrap_or(Level::Warn);
+            let topic = match problem.reason {
                 c::REASON_CREDENTIALS_REJECTED => Topic::RejectedCredentials,
                 _ => Topic::Provider,
             };
-            let mut finding = cases.finding(level, &subject, "", topic);
+            let mut finding = problem.finding(level, &subject, "", topic);
             // The operator notices a cloud that is down proxy by proxy, but it concerns all of them.
-            if cases.cause == c::REASON_PROVIDER_ERROR {
+            if problem.cause == c::REASON_PROVIDER_ERROR {
                 finding.affected = members.iter().copied().map(Scope::of_proxy).collect();
             }
-            findings.push(finding.remedy(instance_remedy(cases.cause, &cases.first)));
+            findings.push(finding.remedy(instance_remedy(problem.cause, &problem.first)));
         }
     }
     findings
 }
 
+/// Counts the ready proxies. Those that somebody has cordoned or drained are worth only a note, as
+/// long as another one is ready.
 fn check_readiness(proxies: &[Proxy]) -> Finding {
     // Nobody expects a surplus member to be ready.
     let proxies: Vec<_> = proxies.iter().filter(|proxy| !proxy.is_surplus()).collect();
@@ -161,23 +169,26 @@ fn check_readiness(proxies: &[Proxy]) -> Finding {
         all.filter(|proxy| present_phase(proxy) != Phase::Ready)
     };
     let ready = proxies.len() - not_ready().count();
-    let is_unwanted = |proxy: &&Proxy| !proxy.spec.cordoned && !proxy.is_marked_for_drain();
-    let unwanted: Vec<_> = not_ready()
-        .filter(is_unwanted)
+    let should_be_ready = |proxy: &&Proxy| !proxy.spec.cordoned && !proxy.is_marked_for_drain();
+    let failing: Vec<_> = not_ready()
+        .filter(should_be_ready)
         .map(Scope::of_proxy)
         .collect();
-    let level = match (ready, unwanted.is_empty()) {
-        _ if ready == proxies.len() => Level::Ok,
-        (0, _) => Level::Fail,
-        (_, true) => Level::Note,
-        (_, false) => Level::Warn,
+    let level = if ready == proxies.len() {
+        Level::Ok
+    } else if ready == 0 {
+        Level::Fail
+    } else if failing.is_empty() {
+        Level::Note
+    } else {
+        Level::Warn
     };
     let message = format!("{ready} of {} are ready", proxies.len());
     let finding = Finding::new(level, "proxies", message);
-    let affected = if unwanted.is_empty() {
+    let affected = if failing.is_empty() {
         not_ready().map(Scope::of_proxy).collect()
     } else {
-        unwanted
+        failing
     };
     let Some(first) = affected.first() else {
         return finding;
@@ -186,16 +197,18 @@ fn check_readiness(proxies: &[Proxy]) -> Finding {
     finding.remedy(remedy).about(Topic::Readiness, affected)
 }
 
-/// Leaves out what [`check_providers`] reports.
+/// Finds the proxies that are not ready, not provisioned or unhealthy. It leaves out what
+/// [`check_providers`] reports.
 fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     let mut findings = vec![check_readiness(proxies)];
+    // Groups the proxies whose condition is false for a reason that is not a `usual` one.
     let failing = |type_, usual: &[&str]| {
         group(proxies.iter().filter_map(|proxy| {
             let condition = proxy.condition(type_)?;
             let reason = condition.reason.as_str();
-            let is_new = account_level(reason).is_none() && !usual.contains(&reason);
+            let needs_finding = account_level(reason).is_none() && !usual.contains(&reason);
             let key = (&proxy.spec.provider, refuses_proven_login(proxy));
-            (condition.status == "False" && is_new)
+            (condition.status == "False" && needs_finding)
                 .then(|| (key, Scope::of_proxy(proxy), condition))
         }))
     };
@@ -204,18 +217,18 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         c::REASON_PENDING,
         c::REASON_DELETING,
     ];
-    for cases in failing(c::PROVISIONED, &temporary) {
-        let level = match cases.reason {
+    for problem in failing(c::PROVISIONED, &temporary) {
+        let level = match problem.reason {
             c::REASON_SECRET_FORBIDDEN => Level::Fail,
             _ => Level::Warn,
         };
-        let finding = cases.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
-        findings.push(finding.remedy(instance_remedy(cases.cause, &cases.first)));
+        let finding = problem.finding(level, "proxies", "not provisioned, ", Topic::NotProvisioned);
+        findings.push(finding.remedy(instance_remedy(problem.cause, &problem.first)));
     }
-    for cases in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
+    for problem in failing(c::HEALTHY, &[c::REASON_NO_ENDPOINT]) {
         let first = proxies
             .iter()
-            .find(|proxy| Scope::of_proxy(proxy) == cases.first);
+            .find(|proxy| Scope::of_proxy(proxy) == problem.first);
         let next = first
             .map(|proxy| next_proxy_step(proxy).action)
             .unwrap_or_default();
@@ -224,22 +237,23 @@ fn check_proxies(proxies: &[Proxy]) -> Vec<Finding> {
         } else {
             Remedy::run(
                 format!("{next}. See the details"),
-                cases.first.doctor_command(),
+                problem.first.doctor_command(),
             )
         };
-        let finding = cases.finding(Level::Warn, "proxies", "unhealthy, ", Topic::Unhealthy);
+        let finding = problem.finding(Level::Warn, "proxies", "unhealthy, ", Topic::Unhealthy);
         findings.push(finding.remedy(remedy));
     }
     findings
 }
 
+/// Finds the gateways whose template for sessions has an invalid placeholder.
 fn check_placeholders(proxies: &[Proxy]) -> Vec<Finding> {
     let invalid = group(proxies.iter().filter_map(|proxy| {
         let condition = proxy.condition(c::PLACEHOLDERS_VALID)?;
         Some((&condition.message, Scope::of_proxy(proxy), condition))
     }));
-    let finding = |cases: Cases<'_>| {
-        let finding = cases.finding(Level::Warn, "gateways", "", Topic::Other);
+    let finding = |problem: SharedProblem<'_>| {
+        let finding = problem.finding(Level::Warn, "gateways", "", Topic::Other);
         finding.remedy("correct exit.session in the Proxy, or in the template of its pool")
     };
     invalid.into_iter().map(finding).collect()
@@ -251,11 +265,11 @@ pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
         let condition = proxy.condition(c::OPEN)?;
         Some((open_remedy(proxy), Scope::of_proxy(proxy), condition))
     }));
-    let finding = |cases: Cases<'_>| {
-        let finding = cases.finding(Level::Warn, "proxies", "open, ", Topic::Open);
+    let finding = |problem: SharedProblem<'_>| {
+        let finding = problem.finding(Level::Warn, "proxies", "open, ", Topic::Open);
         let first = proxies
             .iter()
-            .find(|proxy| Scope::of_proxy(proxy) == cases.first);
+            .find(|proxy| Scope::of_proxy(proxy) == problem.first);
         finding.remedy(first.map(open_remedy).unwrap_or_default())
     };
     let mut findings: Vec<_> = open.into_iter().map(finding).collect();
@@ -263,15 +277,16 @@ pub(super) fn check_access(proxies: &[Proxy]) -> Vec<Finding> {
         let condition = proxy.condition(c::LOGINS_OUTDATED)?;
         Some(((), Scope::of_proxy(proxy), condition))
     }));
-    for cases in outdated {
-        let finding = cases.finding(Level::Warn, "logins", "", Topic::OutdatedLogins);
-        findings.push(finding.remedy(logins_remedy(cases.reason)));
+    for problem in outdated {
+        let finding = problem.finding(Level::Warn, "logins", "", Topic::OutdatedLogins);
+        findings.push(finding.remedy(logins_remedy(problem.reason)));
     }
     findings.extend(check_machines_of_two_proxies(proxies));
     findings
 }
 
-/// A machine accepts the logins of one Proxy at a time, so two for the same endpoint would keep locking each other's leases out.
+/// Finds two Proxies with logins per lease that name the same endpoint. A machine accepts the
+/// logins of one Proxy at a time, so they would keep locking each other's leases out.
 fn check_machines_of_two_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     let mut by_endpoint: BTreeMap<String, Vec<Scope>> = BTreeMap::new();
     for proxy in proxies {
@@ -295,7 +310,7 @@ fn check_machines_of_two_proxies(proxies: &[Proxy]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Warns of the fallback pools that have no budget, among those with a wanted name.
+/// Warns of each fallback pool that has no budget, if `is_wanted` accepts its name.
 pub(super) fn check_fallback_budgets(
     pools: &[ProxyPool],
     is_wanted: impl Fn(&str) -> bool,
@@ -320,9 +335,11 @@ pub(super) fn check_fallback_budgets(
     findings.collect()
 }
 
-/// Each pool has findings of its own, so that their commands can name it.
+/// Turns the false conditions of pools into findings. Each pool has findings of its own, so that
+/// their commands can name it.
 fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     let failing = |type_: &str| {
+        // The other conditions do not matter while a pool is scaled to zero.
         let at_any_size = matches!(
             type_,
             c::FALLBACK_POOLS_FOUND | c::PAID_TIME_USED | c::PLACEMENTS_MET
@@ -338,47 +355,47 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     let mut short_pools = Vec::new();
-    for cases in failing(c::READY) {
-        short_pools.push(cases.first.clone());
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingMembers);
-        let doctor = cases.first.doctor_command();
+    for problem in failing(c::READY) {
+        short_pools.push(problem.first.clone());
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::MissingMembers);
+        let doctor = problem.first.doctor_command();
         findings.push(finding.remedy(Remedy::run(
             "see which members are not ready, and why",
             doctor,
         )));
     }
-    for cases in failing(c::PROGRESSING) {
+    for problem in failing(c::PROGRESSING) {
         // While its update is halted, a pool cannot make up for the members that it has lost.
-        let level = if short_pools.contains(&cases.first) {
+        let level = if short_pools.contains(&problem.first) {
             Level::Fail
         } else {
             Level::Warn
         };
-        let finding = cases.finding(level, "pools", "", Topic::Rollout);
+        let finding = problem.finding(level, "pools", "", Topic::Rollout);
         findings.push(finding.remedy(ROLLOUT_REMEDY));
     }
-    for cases in failing(c::BAN_REPLACEMENT) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::BanReplacement);
-        findings.push(finding.remedy(ban_remedy(cases.reason, &cases.first)));
+    for problem in failing(c::BAN_REPLACEMENT) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::BanReplacement);
+        findings.push(finding.remedy(ban_remedy(problem.reason, &problem.first)));
     }
-    for cases in failing(c::PLACEMENTS_MET) {
-        let level = match cases.reason {
+    for problem in failing(c::PLACEMENTS_MET) {
+        let level = match problem.reason {
             c::REASON_LATER_PLACEMENT => Level::Note,
             _ => Level::Warn,
         };
-        let finding = cases.finding(level, "pools", "", Topic::Other);
-        findings.push(finding.remedy(placements_remedy(&cases.first)));
+        let finding = problem.finding(level, "pools", "", Topic::Other);
+        findings.push(finding.remedy(placements_remedy(&problem.first)));
     }
-    for cases in failing(c::PAID_TIME_USED) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
-        findings.push(finding.remedy(paid_time_remedy(&cases.first)));
+    for problem in failing(c::PAID_TIME_USED) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+        findings.push(finding.remedy(paid_time_remedy(&problem.first)));
     }
-    for cases in failing(c::REQUESTS_VALID) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
-        findings.push(finding.remedy(requests_remedy(&cases.first)));
+    for problem in failing(c::REQUESTS_VALID) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
+        findings.push(finding.remedy(requests_remedy(&problem.first)));
     }
-    for cases in failing(c::PASSWORDS_ROTATED) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing(c::PASSWORDS_ROTATED) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
         findings.push(finding.remedy(ROTATION_REMEDY));
     }
     for pool in pools {
@@ -391,28 +408,29 @@ fn check_pools(pools: &[ProxyPool]) -> Vec<Finding> {
             findings.push(Finding::new(Level::Note, "pools", message));
         }
     }
-    for cases in failing(c::ALLOWED_NAMESPACES_VALID) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
+    for problem in failing(c::ALLOWED_NAMESPACES_VALID) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::AllowedNamespaces);
         findings.push(finding.remedy("correct spec.allowedNamespaces of the pool"));
     }
-    for cases in failing(c::FALLBACK_POOLS_FOUND) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::MissingFallback);
+    for problem in failing(c::FALLBACK_POOLS_FOUND) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::MissingFallback);
         findings.push(finding.remedy(FALLBACK_REMEDY));
     }
-    for cases in failing(c::SIZE_SUPPORTED) {
-        let finding = cases.finding(Level::Warn, "pools", "", Topic::Other);
+    for problem in failing(c::SIZE_SUPPORTED) {
+        let finding = problem.finding(Level::Warn, "pools", "", Topic::Other);
         findings.push(finding.remedy(
             "split the pool, and raise operator.resources and leaseApiserver.resources in the chart",
         ));
     }
-    for cases in failing(c::LIST_VALID) {
-        let finding = cases.finding(Level::Warn, "lists", "", Topic::List);
-        findings.push(finding.remedy(list_remedy(cases.reason)));
+    for problem in failing(c::LIST_VALID) {
+        let finding = problem.finding(Level::Warn, "lists", "", Topic::List);
+        findings.push(finding.remedy(list_remedy(problem.reason)));
     }
     findings
 }
 
-/// Finds what budgets or users hold back.
+/// Finds the actions that the operator holds back, because of a limit, other failures, or a pause
+/// that somebody has set.
 fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
     let having = |type_| {
         let of_proxies = proxies
@@ -430,27 +448,27 @@ fn check_withheld(proxies: &[Proxy], pools: &[ProxyPool]) -> Vec<Finding> {
         let key = (!is_paused).then(|| withheld_remedy(&condition.reason, &scope));
         (key, scope, condition)
     });
-    for cases in group(withheld) {
-        let topic = match cases.reason {
+    for problem in group(withheld) {
+        let topic = match problem.reason {
             c::REASON_DISRUPTION_BUDGET
             | c::REASON_REMEDIATION_PAUSED
             | c::REASON_REMEDIATION_BACKOFF
             | c::REASON_CREATES_FAILING => Topic::Postponed,
             _ => Topic::Withheld,
         };
-        let finding = cases.finding(Level::Warn, "withheld", "", topic);
-        let paused = awaited_member(&cases.first, cases.message, proxies)
-            .filter(|_| cases.reason == c::REASON_MEMBERS_PAUSED);
-        let scope = paused.as_ref().unwrap_or(&cases.first);
-        findings.push(finding.remedy(withheld_remedy(cases.reason, scope)));
+        let finding = problem.finding(Level::Warn, "withheld", "", topic);
+        let paused = awaited_member(&problem.first, problem.message, proxies)
+            .filter(|_| problem.reason == c::REASON_MEMBERS_PAUSED);
+        let scope = paused.as_ref().unwrap_or(&problem.first);
+        findings.push(finding.remedy(withheld_remedy(problem.reason, scope)));
     }
-    for cases in group(having(c::CORRELATED).map(|(scope, condition)| ((), scope, condition))) {
-        let finding = cases.finding(Level::Warn, "correlated", "", Topic::Correlated);
+    for problem in group(having(c::CORRELATED).map(|(scope, condition)| ((), scope, condition))) {
+        let finding = problem.finding(Level::Warn, "correlated", "", Topic::Correlated);
         findings.push(finding.remedy(
             "check the vendor or the network that the message names. These proxies are not replaced until this ends",
         ));
     }
-    findings.extend(check_switches(proxies));
+    findings.extend(check_manual_stops(proxies));
     for pool in pools {
         let placements = &pool.spec.placements;
         if !placements.is_empty() && placements.iter().all(|placement| placement.paused) {
@@ -485,21 +503,21 @@ pub(super) fn awaited_member(pool: &Scope, message: &str, proxies: &[Proxy]) -> 
 }
 
 /// Notes the proxies that somebody has paused, cordoned or drained.
-fn check_switches(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
+fn check_manual_stops(proxies: &[Proxy]) -> impl Iterator<Item = Finding> {
     let note = |is_set: fn(&Proxy) -> bool, subject, field, remedy: fn(&Scope) -> Remedy| {
         let all: Vec<_> = proxies
             .iter()
             .filter(|proxy| is_set(proxy))
             .map(Scope::of_proxy)
             .collect();
-        let cases = Cases {
+        let problem = SharedProblem {
             first: all.first()?.clone(),
             reason: "",
             cause: "",
             message: field,
             all,
         };
-        Some(Finding::new(Level::Note, subject, cases.summary()).remedy(remedy(&cases.first)))
+        Some(Finding::new(Level::Note, subject, problem.summary()).remedy(remedy(&problem.first)))
     };
     let resume = |proxy: &Scope| unpause_remedy(UNPAUSE, proxy);
     let uncordon = |proxy: &Scope| {

@@ -1,3 +1,6 @@
+//! Tests of the doctor's findings for proxies and pools. The tests give objects their conditions as
+//! `(type, status, reason)`, and each condition has the message "details".
+
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::proxy::{ProxySpec, ProxyStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,6 +26,7 @@ fn proxy(name: &str, phase: Phase, updates: &[(&'static str, bool, &str)]) -> Pr
     proxy
 }
 
+/// Returns the first finding whose message contains `text`, and fails the test if there is none.
 fn find(findings: &[Finding], text: &str) -> Finding {
     let found = findings
         .iter()
@@ -109,11 +113,11 @@ fn withheld_actions_and_pauses_are_listed_with_a_remedy() {
 }
 
 fn pool(name: &str, updates: &[(&'static str, bool, &str)]) -> ProxyPool {
-    let like = proxy(name, Phase::Ready, updates);
+    let with_conditions = proxy(name, Phase::Ready, updates);
     let pool = json!({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
         "metadata": {"name": name, "namespace": "crawlers"},
         "spec": {"replicas": 8, "template": {"spec": {"provider": "local"}}},
-        "status": {"conditions": like.status.map(|status| status.conditions)}});
+        "status": {"conditions": with_conditions.status.map(|status| status.conditions)}});
     serde_json::from_value(pool).expect("a pool")
 }
 
@@ -309,16 +313,17 @@ fn outdated_logins_and_two_proxies_for_one_machine_are_found() {
     assert_eq!(check_access(&[vm("b", &[])]), []);
 }
 
-type Update = (&'static str, bool, &'static str);
+type ConditionRow = (&'static str, bool, &'static str);
 
-const LACKING: Update = (c::READY, false, c::REASON_MEMBERS_NOT_READY);
-const IS_READY: Update = (c::READY, true, c::REASON_ALL_MEMBERS_READY);
-const MISTYPED: Update = (c::REQUESTS_VALID, false, c::REASON_UNKNOWN_FIELD);
+const LACKS_MEMBERS: ConditionRow = (c::READY, false, c::REASON_MEMBERS_NOT_READY);
+const IS_READY: ConditionRow = (c::READY, true, c::REASON_ALL_MEMBERS_READY);
+const HAS_MISTYPED_REQUEST: ConditionRow = (c::REQUESTS_VALID, false, c::REASON_UNKNOWN_FIELD);
+/// The command that ends the pause of the proxy `a`.
 const UNPAUSE_A: &str =
     r#"kubectl patch proxy a -n crawlers --type merge -p '{"spec":{"paused":false}}'"#;
 
 /// A member of the pool `eu`.
-fn member(name: &str, phase: Phase, updates: &[Update]) -> Proxy {
+fn member(name: &str, phase: Phase, updates: &[ConditionRow]) -> Proxy {
     let mut member = proxy(name, phase, updates);
     let owner = json!([{"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool", "name": "eu", "uid": "u",
         "controller": true}]);
@@ -331,6 +336,7 @@ fn deleted<T: kube::Resource>(mut object: T) -> T {
     object
 }
 
+/// What `kubectl px doctor POOL` knows about a pool with these members.
 fn examine(mut pool: ProxyPool, members: &[Proxy]) -> PoolState {
     pool.status.as_mut().unwrap().observed_generation = Some(1);
     PoolState::new(pool, members.to_vec(), Vec::new(), Vec::new())
@@ -346,7 +352,7 @@ fn assert_shows(state: &PoolState, parts: &[&str]) {
 
 #[test]
 fn a_deleted_pool_says_what_its_deletion_waits_for() {
-    let eu = deleted(pool("eu", &[IS_READY, MISTYPED]));
+    let eu = deleted(pool("eu", &[IS_READY, HAS_MISTYPED_REQUEST]));
     let mut last = deleted(member(
         "a",
         Phase::Draining,
@@ -377,7 +383,7 @@ fn a_deleted_pool_says_what_its_deletion_waits_for() {
 #[test]
 fn the_doctor_of_a_pool_fails_for_a_halted_update_that_lacks_members() {
     let halted = (c::PROGRESSING, false, c::REASON_ROLLOUT_HALTED);
-    let state = examine(pool("eu", &[halted, LACKING]), &[]);
+    let state = examine(pool("eu", &[halted, LACKS_MEMBERS]), &[]);
     assert_eq!(worst_level(&state.findings()), Level::Fail);
     assert_shows(
         &state,
@@ -469,7 +475,7 @@ fn missing_members_come_before_a_pause_or_a_mistyped_request() {
         &[(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED)],
     );
     let state = examine(
-        pool("eu", &[LACKING, MISTYPED, pause]),
+        pool("eu", &[LACKS_MEMBERS, HAS_MISTYPED_REQUEST, pause]),
         &[paused.clone(), refused],
     );
     assert_shows(&state, &["NEXT\nraise the quota"]);
@@ -484,7 +490,7 @@ fn missing_members_come_before_a_pause_or_a_mistyped_request() {
         ],
     );
     assert_shows(
-        &examine(pool("eu", &[IS_READY, MISTYPED]), &[]),
+        &examine(pool("eu", &[IS_READY, HAS_MISTYPED_REQUEST]), &[]),
         &[
             "NEXT\na request cannot be changed, so remove it",
             "kubectl edit proxypool eu -n crawlers",

@@ -1,4 +1,5 @@
-//! The part that doctor shows for both proxies and pools: conditions, events and the next step.
+//! Writes the sections that the doctor shows for both proxies and pools: the conditions, the events
+//! and the next step.
 
 use crawl_api::progress::is_summary;
 use crawl_api::text::single_line;
@@ -57,12 +58,12 @@ pub(super) fn render_history(
         lines.extend([String::new(), "EVENTS".to_owned()]);
     }
     for event in events {
-        let at = last_seen(event)
-            .map(|at| at.to_string())
+        let time = last_seen(event)
+            .map(|time| time.to_string())
             .unwrap_or_default();
         let reason = event.reason.as_deref().unwrap_or_default();
         let note = event.note.as_deref().unwrap_or_default();
-        lines.push(format!("{at} {reason}: {note}"));
+        lines.push(format!("{time} {reason}: {note}"));
     }
     let at = next.at.map(|at| format!(", at {at}")).unwrap_or_default();
     lines.extend([

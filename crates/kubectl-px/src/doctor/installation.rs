@@ -25,7 +25,8 @@ use crate::probe_cost::check_probe_costs;
 use crate::session::Session;
 use crate::summary::escaped_ceiling;
 
-/// With `all_namespaces`, it checks all that the user may read. Otherwise it checks the namespace of the session.
+/// Runs all checks of the installation. With `all_namespaces`, they cover all that the user may
+/// read, and otherwise the namespace of the session.
 pub(crate) async fn check(
     session: &Session,
     all_namespaces: bool,
@@ -70,6 +71,7 @@ async fn read_fleet(
     // A crawler may read only ProxyEndpoints, which is enough to check whether it gets leases.
     let (proxies, pools) = match (proxies, pools) {
         (Err(error), _) | (_, Err(error)) if !error.is_forbidden() => return Err(error),
+        // The user may read nothing at all.
         (Err(error), Err(_)) if endpoints.is_none() && can_lease => return Err(error),
         (proxies, pools) => (proxies.ok(), pools.ok()),
     };
@@ -301,7 +303,8 @@ fn check_leader(lease: Option<&Lease>, namespace: &str, now: Timestamp) -> Findi
     }
 }
 
-/// Only the operator can check the accounts, and sees instances without an object.
+/// Asks the operator's admin endpoint about the cloud accounts, and about instances without a
+/// Proxy. Only the operator can see those.
 async fn check_operator(session: &Session, namespace: &str, url: Option<&str>) -> Vec<Finding> {
     let Some(url) = url else {
         let message =

@@ -1,3 +1,5 @@
+//! Tests of the doctor's checks of the APIService and of the operator's leader.
+
 use serde_json::json;
 
 use super::*;
@@ -32,9 +34,10 @@ fn a_leader_that_does_not_renew_its_lease_is_a_failure() {
     let lease: Lease = serde_json::from_value(json!({"spec": {"holderIdentity": "a",
         "renewTime": "2030-01-01T00:00:00.000000Z"}}))
     .expect("a Lease");
-    let at = |text: &str| check_leader(Some(&lease), "x", text.parse().expect("a time")).level;
-    assert_eq!(at("2030-01-01T00:00:30Z"), Level::Ok);
-    assert_eq!(at("2030-01-01T00:05:00Z"), Level::Fail);
+    let level_at =
+        |text: &str| check_leader(Some(&lease), "x", text.parse().expect("a time")).level;
+    assert_eq!(level_at("2030-01-01T00:00:30Z"), Level::Ok);
+    assert_eq!(level_at("2030-01-01T00:05:00Z"), Level::Fail);
     assert_eq!(
         check_leader(None, "x", Timestamp::UNIX_EPOCH).level,
         Level::Warn

@@ -1,4 +1,8 @@
-//! Decides from dry runs and ProxyEndpoints whether each pool can grant leases. Pure.
+//! Tells the doctor whether each pool can grant leases. This module sends no requests.
+//!
+//! It has two sources: the outcome of a dry run of a lease in each *group*, which is a pool or the
+//! proxies of a namespace outside pools, and the ProxyEndpoints, in which the server says why a
+//! proxy accepts no leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +18,8 @@ use crate::finding::remedies::denial_remedy;
 use crate::finding::{Finding, Level, Remedy, Scope, Topic};
 
 pub(super) const SUBJECT: &str = "leases";
-/// lease-apiserver calls a proxy without an address Unhealthy too, although no probe can have failed.
+/// The explanation for a proxy without an address. lease-apiserver calls it Unhealthy too, although
+/// no probe can have failed.
 const NO_ADDRESS: &str = "Unhealthy (there is no machine or address to probe yet)";
 
 /// A proxy that accepts no leases.
@@ -40,7 +45,8 @@ impl RefusedProxy {
     }
 }
 
-/// The groups in which to try a lease. Users may see any of these kinds without the others.
+/// Returns the groups in which to try a lease. A user may be allowed to see any of the three kinds
+/// without the others.
 pub(crate) fn groups(
     pools: &[ProxyPool],
     proxies: &[Proxy],
@@ -72,7 +78,8 @@ pub(super) fn nothing_to_lease() -> Finding {
         .remedy("to check a pool of another namespace, name it with --pool, as NAMESPACE/NAME")
 }
 
-/// Has a finding for each dry run, and one for each group in which only some proxies need a repair.
+/// Returns a finding for each dry run, and one for each group in which only some proxies need a
+/// repair.
 pub(crate) fn check(
     outcomes: &[(Scope, DryRunOutcome)],
     endpoints: &[ProxyEndpoint],
@@ -119,6 +126,7 @@ pub(crate) fn check(
             },
         });
     }
+    // A group that already has a finding about broken proxies needs no second one.
     for finding in &findings {
         if finding.topic == Topic::Unleasable {
             refused.retain(|group, _| !finding.affected.contains(group));
@@ -171,7 +179,9 @@ fn needs_repair(reason: Reason) -> bool {
     reason.ended_by() == EndedBy::Repair
 }
 
-/// `refused` are the proxies of the group that accept no leases.
+/// Judges a dry run that was denied. A full pool is fine, whereas one with only broken proxies is a
+/// failure. `message` is that of the server, and `refused` are the proxies of the group that accept
+/// no leases.
 fn check_denial(
     group: &Scope,
     denial: &LeaseDenial,
@@ -199,6 +209,7 @@ fn check_denial(
         let message = format!("{who} grants leases, but not for all sites");
         return Finding::new(Level::Ok, SUBJECT, message);
     }
+    // The remedy is for one reason, and one that needs a repair comes first.
     let Some(reason) = reasons().max_by_key(|reason| (needs_repair(*reason), *reason)) else {
         let message = format!("{who} grants no lease now: {message}");
         return Finding::new(Level::Note, SUBJECT, message).about(Topic::NoLease, [group.clone()]);
@@ -216,12 +227,7 @@ fn check_denial(
         // Somebody has cordoned or drained the proxies.
         (Level::Warn, Topic::NoLease)
     };
-    let mut unhealthy = refused
-        .iter()
-        .filter(|proxy| proxy.reason == Reason::Unhealthy)
-        .peekable();
-    let lacks_addresses =
-        unhealthy.peek().is_some() && unhealthy.all(RefusedProxy::waits_for_address);
+    let lacks_addresses = unhealthy_only_lack_addresses(refused);
     let example = refused
         .iter()
         .find(|proxy| proxy.reason == reason)
@@ -250,7 +256,18 @@ fn check_denial(
     finding.remedy(remedy).about(topic, [group.clone()])
 }
 
-/// A dry run succeeds as long as one proxy works, and not everybody may try one.
+/// Whether some proxies count as unhealthy, and all of those are only waiting for an address.
+fn unhealthy_only_lack_addresses(refused: &[RefusedProxy]) -> bool {
+    let unhealthy = || {
+        refused
+            .iter()
+            .filter(|proxy| proxy.reason == Reason::Unhealthy)
+    };
+    unhealthy().next().is_some() && unhealthy().all(RefusedProxy::waits_for_address)
+}
+
+/// Warns of the proxies of a group that need a repair. A dry run does not show them, because it
+/// succeeds as long as one proxy works, and not every user may try one.
 fn check_repairs(refused: &[RefusedProxy]) -> Option<Finding> {
     let broken = || refused.iter().filter(|proxy| needs_repair(proxy.reason));
     let first = broken().next()?;

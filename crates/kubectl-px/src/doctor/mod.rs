@@ -1,4 +1,5 @@
-//! `kubectl px doctor`: finds problems, and says what to do. Changes nothing.
+//! `kubectl px doctor`: finds problems of the installation, a pool or a proxy, and says what to do
+//! about them. It changes nothing.
 
 mod admin_api;
 mod admission;
@@ -118,13 +119,14 @@ impl Doctor {
 
     async fn examine_pool(&self, session: &Session, pool: &PoolRef) -> Result<DoctorReport, Error> {
         let namespace = pool.namespace.as_deref().unwrap_or(&session.namespace);
+        // The namespaces from which to try a lease, the likeliest first.
         let mut lease_namespaces = vec![session.namespace.as_str()];
         if !self.kube.has_namespace() && namespace != session.namespace {
             lease_namespaces.insert(0, namespace);
         }
-        let owner = session.in_namespace(namespace);
+        let pool_session = session.in_namespace(namespace);
         let name = &pool.name;
-        match Box::pin(pool::read(&owner, name, &lease_namespaces)).await {
+        match Box::pin(pool::read(&pool_session, name, &lease_namespaces)).await {
             Ok(state) => Ok(DoctorReport {
                 text: state.render(),
                 json: state.to_json(),
@@ -133,14 +135,16 @@ impl Doctor {
             Err(error) if error.is_forbidden() => {
                 Box::pin(session.require_pool(pool)).await?;
                 let mut findings = vec![not_allowed("pool", "read the pool and its proxies")];
-                findings
-                    .extend(Box::pin(pool::check_leases(&owner, name, &lease_namespaces)).await);
+                findings.extend(
+                    Box::pin(pool::check_leases(&pool_session, name, &lease_namespaces)).await,
+                );
                 Ok(DoctorReport::of(&findings))
             },
             Err(error) => Err(error),
         }
     }
 
+    /// Examines the proxy with this name, or else the pool.
     async fn examine_proxy_or_pool(
         &self,
         session: &Session,

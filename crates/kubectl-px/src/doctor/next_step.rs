@@ -22,6 +22,7 @@ pub(crate) struct NextStep {
     pub(crate) at: Option<Timestamp>,
 }
 
+/// Builds a step. `at` is the time at which it happens, if that is known.
 fn next(action: impl Into<Remedy>, at: Option<Timestamp>) -> NextStep {
     NextStep {
         action: action.into(),
@@ -108,7 +109,7 @@ pub(crate) fn next_proxy_step(proxy: &Proxy) -> NextStep {
 
 impl NextStep {
     /// If the operator has nothing to do, but lease-apiserver refuses the proxy for a reason, the next step is its remedy.
-    pub(crate) fn or_remedy_for(self, refused: Option<Reason>, scope: &Scope) -> Self {
+    pub(crate) fn or_remedy_for_denial(self, refused: Option<Reason>, scope: &Scope) -> Self {
         match refused {
             Some(reason) if self.is_nothing() => {
                 let meaning = reason.meaning();
@@ -124,7 +125,7 @@ impl NextStep {
     }
 
     /// If the operator has nothing to do, the next step is the remedy of the first problem.
-    pub(crate) fn or_remedy_of(self, findings: &[Finding]) -> Self {
+    pub(crate) fn or_remedy_of_findings(self, findings: &[Finding]) -> Self {
         let mut problems = findings.iter().filter(|found| found.level >= Level::Warn);
         match problems.find_map(|problem| problem.remedy.clone()) {
             Some(remedy) if self.is_nothing() => next(remedy, None),
@@ -145,6 +146,7 @@ pub(super) fn refuses_proven_login(proxy: &Proxy) -> bool {
     is_refused && latency.is_some() && !proxy.is_managed()
 }
 
+/// The next step for a provisioned proxy, which depends on its condition Healthy.
 fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     let Some(healthy) = find(conditions, c::HEALTHY).filter(|healthy| healthy.status != "True")
     else {
@@ -157,9 +159,8 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
     if healthy.status == "Unknown" {
         return next("the first probes run", None);
     }
-    if healthy.reason == c::REASON_PROXY_AUTH_FAILED
-        && proxy.present_login_kind() == LoginKind::PerLease
-    {
+    let is_login_refused = healthy.reason == c::REASON_PROXY_AUTH_FAILED;
+    if is_login_refused && proxy.present_login_kind() == LoginKind::PerLease {
         return next(
             "the machine and the Secret of spec.auth have different keys, so give both the same file. On an existing VM, \
              `lease-logins.py install` does that",
@@ -173,17 +174,18 @@ fn next_health_step(proxy: &Proxy, conditions: &[Condition]) -> NextStep {
             None,
         );
     }
+    // The operator generates the Secret of a member whose login comes from its pool's list.
     let is_listed = proxy.pool().is_some()
         && !proxy.is_managed()
         && proxy.credentials_secret() == Some(generated_secret_name(&proxy.name_any()));
-    if healthy.reason == c::REASON_PROXY_AUTH_FAILED && is_listed {
+    if is_login_refused && is_listed {
         return next(
             "the login in its pool's list has never worked. Correct the list, wait for its next download, or check the \
              account at the vendor",
             None,
         );
     }
-    if healthy.reason == c::REASON_PROXY_AUTH_FAILED {
+    if is_login_refused {
         return next(
             "correct the Secret of spec.auth: the proxy refuses its credentials. Another instance \
              would refuse them, too",
@@ -261,6 +263,7 @@ mod tests {
 
     #[test]
     fn timeouts_in_the_spec_give_the_time_of_the_next_step() {
+        // All conditions begin at second 1,000. The default timeouts are 600, 300 and 900 seconds.
         let starting = proxy(&[(c::PROVISIONED, false, c::REASON_PROVISIONING)]);
         assert_eq!(next_proxy_step(&starting).at, Some(at(1_600)));
         let unhealthy = proxy(&[CREATED, (c::HEALTHY, false, c::REASON_CONNECT_TIMEOUT)]);
@@ -312,7 +315,7 @@ mod tests {
         let scope = Scope::of_proxy(&proxy(&[]));
         let action = |healthy, reason| {
             let step = next_proxy_step(&proxy(&[CREATED, (c::HEALTHY, healthy, reason)]));
-            step.or_remedy_for(Some(Reason::Cordoned), &scope)
+            step.or_remedy_for_denial(Some(Reason::Cordoned), &scope)
                 .action
                 .to_string()
         };

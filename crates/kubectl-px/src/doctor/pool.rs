@@ -1,4 +1,5 @@
-//! `kubectl px doctor POOL`: the members that are not ready, its findings, whether the pool grants leases, its conditions, and the next step.
+//! `kubectl px doctor POOL`: shows a pool's members that are not ready, its problems, whether it
+//! grants leases, its conditions, and what happens next.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +33,9 @@ use crate::session::Session;
 pub(crate) struct PoolState {
     pool: ProxyPool,
     members: Vec<Proxy>,
-    /// What the plain doctor finds for the pool and its members.
+    /// What `kubectl px doctor` without a name would find for the pool and its members.
     problems: Vec<Finding>,
+    /// Whether the pool grants leases, and warnings about what its traffic may cost.
     leases: Vec<Finding>,
     events: Vec<Event>,
     next: NextStep,
@@ -113,7 +115,8 @@ impl PoolState {
         self.leases.iter().chain(&self.problems).cloned().collect()
     }
 
-    /// Counts the members that were listed, because the status of the pool may be older.
+    /// Says how many members are ready. It counts the members themselves, because the status of the
+    /// pool may be older.
     fn headline(&self) -> String {
         let Self { pool, members, .. } = self;
         if is_deleting(pool) {
@@ -192,7 +195,7 @@ fn is_ready(member: &Proxy) -> bool {
             .is_some_and(|it| it.status == "True")
 }
 
-/// Returns `None` for members that can be leased.
+/// A line that says why a member cannot be leased, or `None` if it can.
 fn describe_problem(member: &Proxy) -> Option<String> {
     if is_ready(member) && !member.spec.cordoned && !member.is_surplus() {
         return None;

@@ -1,4 +1,5 @@
-//! Chooses the next step for a pool among the remedies of its findings. Pure.
+//! Chooses the one next step that `kubectl px doctor POOL` recommends, among the remedies of the
+//! pool's findings. This module sends no requests.
 
 use crawl_api::conditions as c;
 use crawl_api::pool::ProxyPool;
@@ -20,7 +21,8 @@ const POOL_ROLLS: &str = "the pool continues its rolling update. It waits until 
     drainTimeoutSeconds for the leases of old ones";
 const POOL_WORKS: &str = "nothing";
 
-/// What the plain doctor finds for a pool and its members, without the counts of ready members, which only lead here.
+/// Returns the problems of a pool and its members. It leaves out the findings that count ready
+/// members, because their only remedy is to run the doctor for this pool or proxy.
 pub(super) fn check_pool(pool: &ProxyPool, members: &[Proxy]) -> Vec<Finding> {
     let mut findings = check_fleet(members, std::slice::from_ref(pool));
     findings.retain(|it| {
@@ -41,8 +43,9 @@ fn first_remedy<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Option<R
     problems.find_map(|problem| problem.remedy.clone())
 }
 
-/// What keeps the operator from creating machines comes first, then missing members, and then all other problems.
-/// `leases` are the findings that do not come from [`check_pool`].
+/// Returns the most urgent remedy. What keeps the operator from creating machines comes first, then
+/// missing members, and then all other problems. `leases` are the findings that do not come from
+/// [`check_pool`], such as that of the dry run.
 pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Finding]) -> Remedy {
     if is_deleting(pool) {
         return check_pool_deletion(pool, members)
@@ -58,16 +61,15 @@ pub(super) fn next_pool_step(pool: &ProxyPool, members: &[Proxy], leases: &[Find
         return NO_STATUS.into();
     }
     let findings = check_pool(pool, members);
-    if let Some(remedy) = remedy_for(&[Topic::Rollout, Topic::List], &findings)
-        .or_else(|| provisioning_remedy(members))
-    {
+    let obstacle = remedy_for(&[Topic::Rollout, Topic::List], &findings)
+        .or_else(|| provisioning_remedy(members));
+    if let Some(remedy) = obstacle {
         return remedy;
     }
-    if pool.spec.replicas > 0
-        && pool
-            .condition(c::READY)
-            .is_some_and(|it| it.status == "False")
-    {
+    let lacks_members = pool
+        .condition(c::READY)
+        .is_some_and(|ready| ready.status == "False");
+    if pool.spec.replicas > 0 && lacks_members {
         return missing_members_remedy(pool, members, &findings);
     }
     if let Some(pause) = withheld {
@@ -103,6 +105,7 @@ fn provisioning_remedy(members: &[Proxy]) -> Option<Remedy> {
     remedy_for(&topics, &check_fleet(&unpaused, &[]))
 }
 
+/// The remedy for a pool that has too few ready members, although the operator can create machines.
 fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Finding]) -> Remedy {
     let staying = || {
         members
@@ -130,6 +133,7 @@ fn missing_members_remedy(pool: &ProxyPool, members: &[Proxy], findings: &[Findi
     remedy_for(&topics, findings).unwrap_or_else(|| progress.into())
 }
 
+/// Says what a pool without problems is doing.
 fn describe_progress(pool: &ProxyPool) -> &'static str {
     let progressing = pool.condition(c::PROGRESSING);
     if progressing.is_some_and(|it| it.reason != c::REASON_ROLLOUT_COMPLETE) {

@@ -1,4 +1,5 @@
-//! `kubectl px doctor PROXY`: object, cloud, probes and leases side by side, and the next step.
+//! `kubectl px doctor PROXY`: shows side by side what the Proxy, its cloud, its probes and the
+//! lease API say about one proxy, and what happens next.
 
 use crawl_api::admin_api::ProxyView;
 use crawl_api::conditions as c;
@@ -69,16 +70,44 @@ pub(crate) async fn read(
         findings.retain(|finding| finding.remedy.is_some());
     }
     findings.extend(check_access(std::slice::from_ref(&proxy)));
-    let next = next_proxy_step(&proxy).or_remedy_of(&findings);
+    let next = next_proxy_step(&proxy).or_remedy_of_findings(&findings);
     Ok(ProxyState {
         live,
         how_to_connect: how_to_connect(session, operator_namespace).await,
         findings,
-        next: next.or_remedy_for(refused, &scope),
+        next: next.or_remedy_for_denial(refused, &scope),
         endpoint: endpoint.map_err(|error| error.to_string()),
         events: read_events(session, &proxy).await,
         proxy,
     })
+}
+
+/// The least number of characters in a column.
+const MIN_COLUMN_WIDTH: usize = 8;
+
+/// Writes columns side by side. Each has a title, and any number of lines.
+fn render_columns(columns: &[(&str, Vec<String>); 4]) -> String {
+    let widths = columns.each_ref().map(|(_, lines)| {
+        let longest = lines.iter().map(|line| line.chars().count()).max();
+        longest.unwrap_or_default().max(MIN_COLUMN_WIDTH)
+    });
+    let row = |cells: [&str; 4]| {
+        let cells: Vec<_> = cells
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:<width$}"))
+            .collect();
+        single_line(cells.join("  ").trim_end()) + "\n"
+    };
+    let height = columns.iter().map(|(_, lines)| lines.len()).max();
+    let mut text = row(columns.each_ref().map(|(title, _)| *title));
+    for index in 0..height.unwrap_or_default() {
+        let cells = columns
+            .each_ref()
+            .map(|(_, lines)| lines.get(index).map_or("", String::as_str));
+        text.push_str(&row(cells));
+    }
+    text
 }
 
 impl ProxyState {
@@ -92,32 +121,7 @@ impl ProxyState {
             qualified_name(&self.proxy),
             present_phase(&self.proxy).as_str()
         );
-        let columns = self.columns();
-        let widths = columns.each_ref().map(|(_, lines)| {
-            let longest = lines.iter().map(|line| line.chars().count()).max();
-            longest.unwrap_or_default().max(8)
-        });
-        let rows = columns
-            .iter()
-            .map(|(_, lines)| lines.len())
-            .max()
-            .unwrap_or_default();
-        let row = |cells: [&str; 4]| {
-            let cells: Vec<_> = cells
-                .iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}"))
-                .collect();
-            single_line(cells.join("  ").trim_end()) + "\n"
-        };
-        text.push_str(&row(columns.each_ref().map(|(title, _)| *title)));
-        for index in 0..rows {
-            let cell = |(_, lines): &(&str, Vec<String>)| lines.get(index).cloned();
-            let cells = columns
-                .each_ref()
-                .map(|column| cell(column).unwrap_or_default());
-            text.push_str(&row(cells.each_ref().map(String::as_str)));
-        }
+        text.push_str(&render_columns(&self.columns()));
         let live = match &self.live {
             None => format!(
                 "to see the instance and the probes right now, {}\n",
@@ -140,6 +144,7 @@ impl ProxyState {
         text
     }
 
+    /// The title and the lines of each of the four columns.
     fn columns(&self) -> [(&'static str, Vec<String>); 4] {
         let spec = &self.proxy.spec;
         let status = self.proxy.status.clone().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Warns of a pool whose limits leave no room for a surge, so that its next rolling update deletes machines first. Pure.
+//! Warns of a pool whose limits leave no room for a *surge*, which is the extra machine that a
+//! rolling update starts before it deletes an old one. Such a pool deletes machines first.
 
 use crawl_api::conditions as c;
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
@@ -27,6 +28,7 @@ pub(crate) fn surge_warning(pool: &ProxyPool) -> Option<String> {
     ))
 }
 
+/// Whether `maxUnavailable` amounts to at least one member.
 fn allows_unavailable(pool: &ProxyPool) -> bool {
     match &pool.spec.strategy.max_unavailable {
         IntOrString::Int(members) => *members > 0,
@@ -37,6 +39,7 @@ fn allows_unavailable(pool: &ProxyPool) -> bool {
     }
 }
 
+/// Returns the name of the limit that one more machine would exceed, if there is one.
 fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
     let limits = pool.spec.limits.as_ref()?;
     if limits
@@ -53,17 +56,20 @@ fn limit_without_room(pool: &ProxyPool) -> Option<&'static str> {
         return None;
     }
     let money = |text: &Option<String>| text.as_ref()?.parse::<Money>().ok();
-    let open = pool.spec.placements.iter().filter(|it| !it.paused);
-    let prices = open.map(|it| money(&it.price_per_hour).unwrap_or_default());
-    // A spread needs a successor in each of its placements, and any other pool may use its cheapest.
+    let usable_placements = pool.spec.placements.iter().filter(|it| !it.paused);
+    let prices = usable_placements.map(|it| money(&it.price_per_hour).unwrap_or_default());
+    // A pool with the policy Spread needs a new machine in each of its placements, even the dearest.
+    // Any other pool may use its cheapest.
     let is_spread = pool.spec.placement_policy == Some(PlacementPolicy::Spread);
-    let successor = if is_spread {
+    let price_of_successor = if is_spread {
         prices.max()
     } else {
         prices.min()
     };
-    let needed = money(&pool.status.as_ref()?.price_per_hour)?.saturating_add(successor?);
-    (needed > money(&limits.price_per_hour)?).then_some("limits.pricePerHour")
+    let present_price = money(&pool.status.as_ref()?.price_per_hour)?;
+    let needed = present_price.saturating_add(price_of_successor?);
+    let limit = money(&limits.price_per_hour)?;
+    (needed > limit).then_some("limits.pricePerHour")
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ impl Level {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     RejectedCredentials,
+    /// Calls to a cloud fail for another reason than its credentials.
     Provider,
     NotProvisioned,
     /// The operator waits until somebody acts.
@@ -47,6 +48,7 @@ pub(crate) enum Topic {
     Rollout,
     /// A pool has stopped replacing banned members.
     BanReplacement,
+    /// A pool cannot use all of its list of proxies.
     List,
     AllowedNamespaces,
     MissingFallback,
@@ -56,6 +58,7 @@ pub(crate) enum Topic {
     PausedPool,
     /// lease-apiserver refuses proxies that the operator may call ready.
     Unleasable,
+    /// Many proxies fail for the same reason.
     Correlated,
     Unhealthy,
     /// The operator waits because of other failures, and continues by itself.
@@ -83,6 +86,7 @@ pub(crate) struct Remedy {
 }
 
 impl Remedy {
+    /// A remedy that ends with a command to run.
     pub(crate) fn run(advice: impl Into<String>, command: impl Into<String>) -> Self {
         Self {
             advice: advice.into(),
@@ -141,6 +145,7 @@ impl Finding {
         self.topic == Topic::Unchecked
     }
 
+    /// Sets the topic, and the proxies and pools that the finding concerns.
     pub(crate) fn about(self, topic: Topic, affected: impl IntoIterator<Item = Scope>) -> Self {
         Self {
             topic,

@@ -1,4 +1,5 @@
-//! What a user can do about each reason. Commands have the real names.
+//! The advice for each reason that a condition or a denied lease can have. Commands in the advice
+//! name the real pool or proxy, so that the user can paste them.
 
 use crawl_api::conditions as c;
 use crawl_api::lease::denial::Reason;
@@ -164,7 +165,8 @@ pub(crate) fn withheld_remedy(reason: &str, scope: &Scope) -> Remedy {
     remedy.into()
 }
 
-/// The operator stops calling a cloud that is down, and reports that as `RateLimited`. Only these words tell it from a real limit.
+/// The words in a `RateLimited` which show that it is no real limit. The operator also uses that
+/// reason after it has stopped calling a cloud that is down.
 const NO_ANSWER: &str = "the provider does not answer";
 
 /// The cause of a `QuotaExceeded` that no quota would change.

@@ -1,4 +1,5 @@
-//! What a finding is about, and the commands that act on it.
+//! [`Scope`] names the proxy or the pool that a finding is about, and writes the commands that act
+//! on it.
 
 use std::fmt;
 
@@ -105,7 +106,7 @@ impl Scope {
         }
     }
 
-    /// The members of a pool are resumed with their pool.
+    /// The command that lets the operator continue. A member of a pool is resumed with its pool.
     pub(crate) fn resume_command(&self) -> String {
         let what = match (&self.pool, &self.proxy) {
             // The name comes from an ownerReference, which may have any text, and must not become a flag.

@@ -14,6 +14,9 @@ use crate::error::Error;
 use crate::session::KubeFlags;
 use crate::terminal::{print, print_to_stderr, print_warning};
 
+/// The exit status that shells use for a command that SIGINT has ended.
+const EXIT_AFTER_CTRL_C: u8 = 130;
+
 const EXAMPLES: &str = "\
 Examples:
   # Lease a proxy of pool eu for five minutes, and call the lease shop-0
@@ -123,16 +126,16 @@ impl CreateLease {
             bound = client.wait_until_bound(lease, wait) => bound.map_err(|error| session.lease_error(error))?,
             _ = tokio::signal::ctrl_c() => {
                 client.release(&name, uid.as_deref()).await.map_err(|error| session.lease_error(error))?;
-                return Ok(ExitCode::from(130));
+                return Ok(ExitCode::from(EXIT_AFTER_CTRL_C));
             },
         };
         let serving = lease.object.data["status"]["pool"].as_str();
-        if let (Some(asked), Some(serving)) = (&pool, serving)
-            && asked.name != serving
+        if let (Some(requested), Some(serving)) = (&pool, serving)
+            && requested.name != serving
         {
             print_warning(&format!(
                 "the site refuses pool {}, so this proxy is from the fallback pool {serving}, which may cost more",
-                asked.name
+                requested.name
             ));
         }
         let host = session.server_host.as_deref();
@@ -149,7 +152,8 @@ impl CreateLease {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// After `kubectl create lease`, people try `kubectl get leases`, and find nothing.
+    /// Says how to see the new lease. People would otherwise try `kubectl get leases`, and find
+    /// nothing.
     fn describe_next_step(&self, namespace: &str) -> String {
         let flag = self
             .kube

@@ -72,11 +72,11 @@ pub(crate) fn check_site(text: &str) -> Result<String, String> {
     forwarder::parse_site(text).map(|_| text.to_owned())
 }
 
-/// Both variants make a repeated create safe.
+/// How a new lease gets its name. With either variant, a repeated create returns the same lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeaseName {
     Fixed(String),
-    /// The server appends to `lease-`.
+    /// The server appends a suffix to `lease-`, and recognises a repeated create by its ID.
     Generated {
         request_id: String,
     },
@@ -106,7 +106,8 @@ impl LeaseFlags {
         Ok(())
     }
 
-    /// Leaves out what the flags do not set, so that the server's defaults apply.
+    /// Builds the manifest of the lease. It leaves out what the flags do not set, so that the
+    /// server's defaults apply.
     pub(crate) fn build_manifest(
         &self,
         namespace: Option<&str>,

@@ -108,8 +108,8 @@ impl List {
             let wanted = full_name(pool, &session.namespace);
             leases.retain(|lease| {
                 let namespace = lease.namespace().unwrap_or_default();
-                let asked = lease.spec.pool_ref.as_ref();
-                asked.is_some_and(|asked| full_name(asked, &namespace) == wanted)
+                let pool_ref = lease.spec.pool_ref.as_ref();
+                pool_ref.is_some_and(|pool| full_name(pool, &namespace) == wanted)
             });
         }
         if self.domain.is_some() {
@@ -125,7 +125,7 @@ impl List {
         Ok(leases)
     }
 
-    /// Fails if a mistyped name is the reason why there are no leases.
+    /// Says that there are no leases, or fails if the reason is a mistyped pool or namespace.
     async fn explain_absence(
         &self,
         session: &Session,
@@ -160,6 +160,7 @@ fn domain_of(lease: &ProxyLease) -> Option<String> {
 }
 
 fn render(leases: &[ProxyLease], with_namespace: bool) -> String {
+    // The namespace is the first column.
     let first = usize::from(!with_namespace);
     let header: Vec<_> = COLUMNS.into_iter().skip(first).collect();
     let row = |lease| {

@@ -22,7 +22,7 @@ use crate::terminal::print_warning;
 const PLURAL: &str = "proxyleases";
 
 impl Session {
-    /// Prints its notices as warnings.
+    /// Returns a lease client for the session's namespace, which prints its notices as warnings.
     pub(crate) fn leases(&self) -> LeaseClient {
         LeaseClient::new(self.client.clone(), &self.namespace)
             .with_request_timeout(self.request_timeout)

@@ -41,7 +41,7 @@ pub(crate) fn render_lease(
 ) -> Result<String, Error> {
     match format {
         None | Some(OutputFormat::Name | OutputFormat::Json | OutputFormat::Yaml) => {
-            let object = serde_json::to_value(&lease.object).map_err(encode)?;
+            let object = serde_json::to_value(&lease.object).map_err(encoding_error)?;
             render_object(&object, format, dry_run)
         },
         Some(OutputFormat::Url) => Ok(format!("{}\n", lease.proxy_url().map_err(Error::Lease)?)),
@@ -76,21 +76,23 @@ pub(crate) fn render_object(
         None => Ok(format!("{id} created{suffix}\n")),
         Some(OutputFormat::Name) => Ok(format!("{id}\n")),
         Some(OutputFormat::Json) => {
-            let text = serde_json::to_string_pretty(&sorted(object)).map_err(encode)?;
+            let text = serde_json::to_string_pretty(&sorted(object)).map_err(encoding_error)?;
             Ok(format!("{}\n", indent_by_four(&text)))
         },
-        Some(OutputFormat::Yaml) => serde_saphyr::to_string(&sorted(object)).map_err(encode),
+        Some(OutputFormat::Yaml) => {
+            serde_saphyr::to_string(&sorted(object)).map_err(encoding_error)
+        },
         Some(OutputFormat::Url | OutputFormat::Env) => Err(Error::Usage(
             "a dry run has no proxy: use -o name, json or yaml".to_owned(),
         )),
     }
 }
 
-fn encode(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+fn encoding_error(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Output(std::io::Error::other(error))
 }
 
-/// kubectl prints the keys of objects in alphabetical order.
+/// Sorts the keys of all objects alphabetically, as kubectl prints them.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -103,7 +105,7 @@ fn sorted(value: &Value) -> Value {
     }
 }
 
-/// kubectl indents JSON by four; a line's own leading spaces are all indentation.
+/// Doubles the indentation of JSON from two spaces to the four that kubectl uses.
 fn indent_by_four(text: &str) -> String {
     let indent = |line: &str| {
         let depth = line.len() - line.trim_start_matches(' ').len();

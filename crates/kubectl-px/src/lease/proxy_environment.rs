@@ -25,10 +25,13 @@ pub(crate) struct NoProxyFlags {
     upper_case: Option<String>,
 }
 
-/// Loopback is among them for browser drivers and caches beside the command.
+/// The hosts that bypass the proxy by default. Loopback is among them for browser drivers and
+/// caches that run beside the command.
 const DEFAULT_NO_PROXY: [&str; 5] = ["localhost", "127.0.0.1", "::1", ".svc", ".cluster.local"];
 
 impl NoProxyFlags {
+    /// The value for `NO_PROXY`: that of `--no-proxy`, or else the hosts of the environment, the
+    /// defaults and the API server.
     fn hosts(&self, api_server: Option<&str>) -> String {
         if let Some(hosts) = &self.no_proxy {
             return hosts.clone();

@@ -22,7 +22,8 @@ pub(crate) struct Release {
 }
 
 impl Release {
-    /// Goes on after a failure, so that one lease that is gone does not keep the others alive.
+    /// Releases all named leases. It goes on after a failure, so that one lease that is gone does
+    /// not keep the others alive.
     pub(crate) async fn run(self) -> ExitCode {
         let session = match self.kube.session().await {
             Ok(session) => session,
@@ -38,7 +39,8 @@ impl Release {
     }
 }
 
-/// Does not use the lease client, for which a lease that does not exist counts as released.
+/// Deletes one lease, and fails if it does not exist. The lease client would count that as
+/// released, so it is not used here.
 async fn release(session: &Session, name: &str) -> Result<(), Error> {
     let api = session.api::<RawObject<ProxyLease>>();
     let params = DeleteParams::default();

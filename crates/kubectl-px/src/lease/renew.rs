@@ -1,4 +1,4 @@
-//! `kubectl px lease renew`: the time of a lease begins again.
+//! `kubectl px lease renew`: restarts the time to live of leases.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The flag `--gateway`, and the advice to use it.
+//! The flag `--gateway` of `kubectl px pool create`, which says that each line of the list is a
+//! vendor's gateway with many exits. This module also advises users to set it.
 
 use crawl_api::proxy::{Exit, ExitMode, ExitSession};
 use proxy_dial::list::ListedEndpoint;
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::error::Error;
 
-/// It follows a sentence that says why a pool may be a gateway.
+/// The advice to set the flag. It follows a sentence that says why a pool may be a gateway.
 pub(crate) const GATEWAY_ADVICE: &str = "\
 If that is a vendor's gateway with many exits, say so, or crawls are several times slower. Repeat kubectl px pool create with
   --gateway rotating                              if each connection gets another exit
@@ -69,7 +70,9 @@ pub(super) fn apply(exit: &Exit, spec: &mut Value, before: Option<&Exit>) {
         json!({"usernameTemplate": session.username_template, "passwordTemplate": session.password_template})
     });
     spec["exit"] = json!({"mode": exit.mode, "session": session});
-    if exit.is_static() != before.is_none_or(Exit::is_static) {
+    // `maxLeases` changes only if the pool becomes a gateway, or stops being one.
+    let was_static = before.is_none_or(Exit::is_static);
+    if exit.is_static() != was_static {
         spec["maxLeases"] = json!((!exit.is_static()).then_some(MAX_LEASES));
     }
 }

@@ -1,4 +1,5 @@
-//! Checks the list and the flags as the servers would, so that a dry run needs no cluster.
+//! Reads and checks the list and the flags of `kubectl px pool create` as the servers would, so
+//! that a dry run needs no cluster.
 
 use std::fs::File;
 use std::io::Read;
@@ -34,6 +35,7 @@ pub(super) fn read_list(
 ) -> Result<(Vec<u8>, Vec<ListedEndpoint>), Error> {
     let refuse = |cause: &str| Error::Usage(format!("--from-file {} {cause}", path.display()));
     let mut file = Vec::new();
+    // One byte more than the limit shows whether the file is too large.
     File::open(path)
         .and_then(|open| {
             open.take(u64::try_from(MAX_BYTES + 1).unwrap_or(u64::MAX))

@@ -31,7 +31,8 @@ use crate::secret_bindings::{self as bindings, SERVERS};
 use crate::session::{KubeFlags, Session, parse_namespace};
 use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 
-/// A crawl of many hosts needs a slot for each host that it is fetching. `maxLeasesPerTarget` still protects each site.
+/// The `maxLeases` of the members of a new pool. A crawl of many hosts needs a slot for each host
+/// that it is fetching. `maxLeasesPerTarget` still protects each site.
 const SLOTS_PER_PROXY: u32 = 20;
 
 const EXAMPLES: &str = "\
@@ -138,27 +139,28 @@ impl CreatePool {
             .await?
             .try_parse::<ProxyPool>()
             .map_err(|error| Error::Output(std::io::Error::other(error)))?;
-        let missing = Box::pin(self.prepare_bindings(&session)).await?;
+        let missing_bindings = Box::pin(self.prepare_bindings(&session)).await?;
         if self.dry_run.is_some() {
             self.print_advice(&planned, &listed, &[]);
             return self.print_dry_run(secret, pool, listed.len()).await;
         }
         let mut is_reconfigured = false;
-        for object in missing.iter().flatten().chain([&secret, &pool]) {
-            let written = Box::pin(object.write(&session, false)).await?;
+        for object in missing_bindings.iter().flatten().chain([&secret, &pool]) {
+            let written = Box::pin(object.write(&session)).await?;
             let change = object.change_to(&written);
             is_reconfigured |= change == Change::Configured;
             print(&format!("{object} {}\n", change.as_str()))?;
         }
-        if missing.is_some() {
+        if missing_bindings.is_some() {
             print(&format!(
                 "Both servers can now read all Secrets of namespace {}, and the operator can also write them.\n",
                 session.namespace
             ))?;
         }
-        if !planned.spec.template.spec.exit.is_static()
-            && existing.is_some_and(|pool| pool.spec.template.spec.exit.is_static())
-        {
+        let is_gateway = |pool: &ProxyPool| !pool.spec.template.spec.exit.is_static();
+        let has_become_gateway =
+            is_gateway(&planned) && existing.is_some_and(|before| !is_gateway(&before));
+        if has_become_gateway {
             print_to_stderr(&format!(
                 "If a site has banned this gateway while it counted as one exit, end that cooldown: {}",
                 Scope::of_pool(&planned).forgive_command(None)
@@ -205,6 +207,8 @@ impl CreatePool {
         Object::new::<Secret>(secret)
     }
 
+    /// Builds the manifest of the pool. For an `existing` pool it is a merge patch, so what it
+    /// leaves out keeps its value.
     fn pool(&self, exit: Option<&Exit>, existing: Option<&ProxyPool>) -> Object {
         let mut spec = json!({
             "external": {"listFrom": {"secretRef": {"name": self.name, "key": "proxies"}}},
@@ -235,12 +239,14 @@ impl CreatePool {
         Object::new::<ProxyPool>(json!({"metadata": metadata, "spec": spec}))
     }
 
+    /// Builds the RoleBinding that lets one of the two servers use the Secrets of the namespace.
     fn binding(&self, server: &str) -> Object {
         Object::new::<RoleBinding>(bindings::manifest(server, &self.operator_namespace))
     }
 
     /// Returns the bindings that have to be created, or `None` if the user may not see which exist.
     async fn prepare_bindings(&self, session: &Session) -> Result<Option<Vec<Object>>, Error> {
+        // The namespace in which the servers run.
         let home = &self.operator_namespace;
         let namespace = &session.namespace;
         let commands = SERVERS.map(|server| bindings::command(server, home, namespace));
@@ -257,12 +263,10 @@ impl CreatePool {
                 },
                 Ok(None) => {
                     require_account(&session.in_namespace(home), server).await?;
-                    Box::pin(object.write(session, true))
-                        .await
-                        .map_err(|error| {
-                            let hint = error.is_forbidden().then(|| format!("First {ask}"));
-                            error.with_hint(hint)
-                        })?;
+                    Box::pin(object.try_write(session)).await.map_err(|error| {
+                        let hint = error.is_forbidden().then(|| format!("First {ask}"));
+                        error.with_hint(hint)
+                    })?;
                     missing.push(object);
                 },
                 // The role `edit` may not see bindings, which the chart may well have created.
@@ -317,7 +321,8 @@ impl CreatePool {
     }
 }
 
-/// A binding for an account that does not exist would go to whoever creates it later.
+/// Fails if a server's ServiceAccount is known not to exist. A binding for it would go to whoever
+/// creates that account later.
 async fn require_account(home: &Session, server: &str) -> Result<(), Error> {
     match home.find::<ServiceAccount>(server).await {
         Ok(None) => Err(Error::Usage(format!(

@@ -1,4 +1,5 @@
-//! Creates objects, and changes only those that this command has created.
+//! Writes the Secret, the pool and the RoleBindings of `kubectl px pool create`. It changes an
+//! existing object only if this command has created it.
 
 use std::fmt;
 
@@ -78,13 +79,14 @@ impl Object {
         let api = self.api(session);
         let get = async || api.get(&self.name).await;
         let found = session.request_for(&self.resource.plural, "get", get).await;
+        let is_ours = |object: &DynamicObject| {
+            object
+                .labels()
+                .get(MANAGED_BY)
+                .is_some_and(|by| by == MANAGER)
+        };
         match found {
-            Ok(found)
-                if found
-                    .labels()
-                    .get(MANAGED_BY)
-                    .is_some_and(|by| by == MANAGER) =>
-            {
+            Ok(found) if is_ours(&found) => {
                 self.existing = Some(found);
             },
             Ok(_) => {
@@ -96,14 +98,20 @@ impl Object {
             Err(error) if error.is_object_missing() => {},
             Err(error) => return Err(error),
         }
-        self.write(session, true).await
+        self.try_write(session).await
     }
 
-    pub(super) async fn write(
-        &self,
-        session: &Session,
-        dry_run: bool,
-    ) -> Result<DynamicObject, Error> {
+    /// Lets the server check the write in a dry run.
+    pub(super) async fn try_write(&self, session: &Session) -> Result<DynamicObject, Error> {
+        self.send(session, true).await
+    }
+
+    /// Creates the object, or patches the one that [`Self::prepare`] has found.
+    pub(super) async fn write(&self, session: &Session) -> Result<DynamicObject, Error> {
+        self.send(session, false).await
+    }
+
+    async fn send(&self, session: &Session, dry_run: bool) -> Result<DynamicObject, Error> {
         let api = self.api(session);
         let plural = &self.resource.plural;
         let mut manifest = self.manifest.clone();
@@ -130,6 +138,7 @@ impl Object {
         session.request_for(plural, "patch", patch).await
     }
 
+    /// Says what a write has changed, from the object that the server has returned.
     pub(super) fn change_to(&self, written: &DynamicObject) -> Change {
         let Some(existing) = &self.existing else {
             return Change::Created;

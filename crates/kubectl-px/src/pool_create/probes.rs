@@ -20,8 +20,9 @@ use crate::terminal::{print, print_to_stderr};
 
 const POLL: Duration = Duration::from_secs(2);
 
-/// After a change of an existing pool, a failure may be that of the old password or probe URL. So with `is_reconfigured`,
-/// failures do not end the wait.
+/// Waits until each listed proxy has the result of a probe, or until the timeout, and returns the
+/// members. With `is_reconfigured`, only successes end the wait, because a failure may still be
+/// that of the old password or probe URL.
 pub(super) async fn wait(
     session: &Session,
     name: &str,
@@ -54,7 +55,8 @@ pub(super) async fn wait(
     }
 }
 
-/// `total` is the number of lines. It is an error if none of them works.
+/// Prints how many proxies work, and why the others fail. `total` is the number of lines in the
+/// list. It is an error if none of them works.
 pub(super) async fn report(
     session: &Session,
     name: &str,
@@ -70,11 +72,11 @@ pub(super) async fn report(
         print_to_stderr("A proxy that worked before counts as working until its next probes fail.");
     }
     let failed = failing.iter().filter(|it| has_health(it, "False")).count();
-    let open = total.saturating_sub(working.len() + failed);
-    if open > 0 {
+    let without_result = total.saturating_sub(working.len() + failed);
+    if without_result > 0 {
         print(&format!(
             "The probes of {} have no result yet.\n",
-            count(open, "proxy")
+            count(without_result, "proxy")
         ))?;
     }
     let pool: ProxyPool = session.get(name).await?;
@@ -100,7 +102,8 @@ pub(super) async fn report(
     print(&format!("See the state of the others: {doctor}\n"))
 }
 
-/// A new member has no address until the operator has written its Secret, and that is not the result of a probe.
+/// Whether the probes have given the condition Healthy this status. A new member has no address
+/// until the operator has written its Secret, and that does not count.
 fn has_health(member: &Proxy, status: &str) -> bool {
     let healthy = member.condition(c::HEALTHY);
     healthy.is_some_and(|it| it.status == status && it.reason != c::REASON_NO_ENDPOINT)
@@ -111,10 +114,9 @@ fn describe_failures(failing: &[&Proxy]) -> String {
     let mut groups = BTreeMap::new();
     for member in failing {
         if let (Some(ready), Some(endpoint)) = (member.condition(c::READY), &member.spec.endpoint) {
-            let (number, ..) =
-                groups
-                    .entry(&ready.reason)
-                    .or_insert((0_usize, endpoint, &ready.message));
+            // The first member with a reason is its example.
+            let first = (0_usize, endpoint, &ready.message);
+            let (number, ..) = groups.entry(&ready.reason).or_insert(first);
             *number += 1;
         }
     }

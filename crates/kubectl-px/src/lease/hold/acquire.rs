@@ -1,4 +1,5 @@
-//! Creates the lease. If that fails or is interrupted, makes sure that no lease is left behind.
+//! Creates the lease of `kubectl px lease hold`. If that fails or is interrupted, this makes sure
+//! that no lease is left behind.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const INTERRUPTED_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How the attempt to get a lease has ended.
 pub(super) enum AcquisitionEnd {
     Leased(Box<Lease>),
-    /// By a signal, with this exit status. No lease is left.
+    /// A signal has arrived, so the plugin exits with this status. No lease is left.
     Interrupted(u8),
 }
 
@@ -26,7 +27,7 @@ pub(super) struct Acquisition<'a> {
     pub(super) manifest: DynamicObject,
     pub(super) wait: Duration,
     pub(super) name: &'a str,
-    /// If so, no other lease can have this name.
+    /// Whether the plugin has made up the name, so that no other lease can have it.
     pub(super) name_is_random: bool,
     pub(super) clock: &'a dyn Clock,
 }
@@ -47,7 +48,8 @@ impl Acquisition<'_> {
             },
             signal = signals.next() => signal,
         };
-        // If the delete overtook the create, the lease would stay.
+        // After a signal, wait for the create to end. If the delete overtook it, the lease would
+        // stay.
         let answer = tokio::select! {
             created = &mut create => Some(created),
             _ = signals.next() => None,
@@ -70,8 +72,8 @@ impl Acquisition<'_> {
         self.client.wait_until_bound(lease, self.wait).await
     }
 
-    /// Deletes a lease that may exist. Does not if the user chose the name, because it may be that of
-    /// another lease.
+    /// Deletes a lease whose create may or may not have succeeded. If the user chose the name, it
+    /// may belong to another lease, so there is only a warning.
     async fn release_unconfirmed(&self) {
         if self.name_is_random {
             self.client.try_release(self.name, None).await;

@@ -28,7 +28,8 @@ pub(super) struct StartError {
 }
 
 impl StartError {
-    /// Returns the same status as shells do.
+    /// Returns the status that shells use: 127 if the program was not found, and 126 if it cannot
+    /// be run.
     pub(super) fn exit_code(&self) -> u8 {
         if self.source.kind() == std::io::ErrorKind::NotFound {
             127
@@ -60,7 +61,8 @@ impl Child {
             })
     }
 
-    /// Waits until the command ends, and returns its exit status as shells do.
+    /// Waits until the command ends, and returns its exit status as shells do. The future `lost`
+    /// ends if the lease is lost, and then `on_loss` says what happens to the command.
     pub(super) async fn run(
         &mut self,
         signals: &mut Signals,
@@ -78,7 +80,7 @@ impl Child {
                     })?;
                     // A command may exit with 0 after SIGTERM, although its work is not done.
                     let was_terminated = is_lost && on_loss == OnLoss::Terminate;
-                    return Ok(code.max(was_terminated.into()));
+                    return Ok(if was_terminated { code.max(1) } else { code });
                 },
                 signal = signals.next() => {
                     if !comes_from_terminal(signal) {
@@ -107,6 +109,7 @@ impl Child {
     }
 }
 
+/// The exit code of a process, or 128 plus the number of the signal that ended it.
 fn code_for_status(status: ExitStatus) -> u8 {
     let code = status
         .code()

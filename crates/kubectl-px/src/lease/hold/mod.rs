@@ -39,7 +39,7 @@ Examples:
   # Wait up to ten minutes for a proxy, and let the crawler go on if it loses the lease
   kubectl px lease hold --pool eu --site shop.example.com --wait 10m --on-loss=warn -- ./crawl";
 
-/// Ends the warnings that the command's URL no longer belongs to a lease.
+/// The end of each warning that the command's proxy URL no longer belongs to a lease.
 const STALE_URL_ADVICE: &str = "A proxy with a login for each lease now answers the command with 407. With --forward, \
                                 the command gets a URL that keeps working";
 
@@ -134,10 +134,11 @@ impl Hold {
             Ok(AcquisitionEnd::Interrupted(code)) => return Ok(code),
             Err(error) => return Err(session.explain_refusal(error, pool.as_ref()).await),
         };
-        let (url, held) = match lease
+        // `keep` renews the lease in the background until it is released.
+        let kept = lease
             .proxy_url()
-            .and_then(|url| Ok((url, client.keep(&lease)?)))
-        {
+            .and_then(|url| Ok((url, client.keep(&lease)?)));
+        let (url, held) = match kept {
             Ok(kept) => kept,
             Err(error) => {
                 client.try_release(&name, lease.uid()).await;
@@ -152,7 +153,8 @@ impl Hold {
         result
     }
 
-    /// Other users of this machine can reach the port, so it has a password.
+    /// Runs the command with a forwarder on loopback. Other users of this machine can reach its
+    /// port, so it has a password.
     async fn run_with_forwarder(
         &self,
         session: Session,
@@ -171,7 +173,8 @@ impl Hold {
         let port = Port::with_auth(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         let url = format!("http://{DEFAULT_USER}:{password}@{}", port.address());
         config.password = Some(password);
-        // First, so that the command does not inherit the higher limit of open files.
+        // The command starts before the forwarder, which raises the limit of open files, so that it
+        // does not inherit that limit.
         let mut child = match self.start(None, &url, &session) {
             Ok(child) => child,
             Err(code) => return Ok(code),

@@ -1,4 +1,4 @@
-//! Catches the signals that are passed on to the command.
+//! Catches the signals that `kubectl px lease hold` passes on to the user's command.
 
 use nix::sys::signal::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -44,7 +44,8 @@ impl Signals {
                 number
             })
         });
-        futures::future::select_all(waits).await.0
+        let (first, ..) = futures::future::select_all(waits).await;
+        first
     }
 }
 
@@ -57,8 +58,8 @@ pub(super) fn number(signal: Number) -> i32 {
     signal as i32
 }
 
-/// The terminal sends Ctrl-C and Ctrl-\ to the whole foreground process group. The command would get
-/// them twice if we passed them on.
+/// Whether a signal is probably Ctrl-C or Ctrl-\ from the terminal. The terminal sends these to the
+/// whole foreground process group, so the command would get them twice if we passed them on.
 pub(super) fn comes_from_terminal(signal: Number) -> bool {
     if !matches!(signal, Number::SIGINT | Number::SIGQUIT) {
         return false;
