@@ -14,15 +14,16 @@ use crate::terminal::print_to_stderr;
 
 /// The `healthyIntervalSeconds` of a new pool with a price. 1,000 idle proxies then need about 60 MB a day.
 pub(crate) const HEALTHY_INTERVAL_SECONDS: u32 = 7200;
-/// Until the operator has measured a probe, it counts as a TLS handshake with a usual chain of certificates, or as a small
-/// request over plain HTTP.
+/// The assumed size of a probe over HTTPS until the operator has measured it: a TLS handshake with
+/// a usual chain of certificates.
 const HTTPS_BYTES: u64 = 5000;
+/// The assumed size of a probe over plain HTTP.
 const HTTP_BYTES: u64 = 500;
 /// The daily bytes at which the doctor warns of probes that could be rarer, and a pool without a price gets advice too.
 const MANY_BYTES: u64 = 100_000_000;
 const DAY_SECONDS: u64 = 86_400;
 
-/// Returns `None` if traffic is free.
+/// Parses a price per gigabyte. Returns `None` if traffic is free.
 pub(crate) fn price_of(text: &str) -> Option<Money> {
     text.parse().ok().filter(|price| *price > Money::default())
 }
@@ -38,12 +39,13 @@ pub(crate) fn has_price(pool: &ProxyPool) -> bool {
 /// The traffic that the probes of a pool cause.
 pub(crate) struct ProbeCost<'a> {
     pool: &'a ProxyPool,
-    /// For one day.
+    /// The bytes of one day.
     bytes: u64,
 }
 
 impl<'a> ProbeCost<'a> {
-    /// `proxies` may include those of other pools. If the pool has fewer members than `size`, the rest counts as healthy.
+    /// Estimates the traffic of a pool from its members among `proxies`. If it has fewer members
+    /// than `size`, the missing ones count as healthy.
     pub(crate) fn new(pool: &'a ProxyPool, proxies: &[Proxy], size: usize) -> Self {
         let scope = Scope::of_pool(pool);
         let mut daily: Vec<_> = proxies
@@ -94,6 +96,8 @@ impl<'a> ProbeCost<'a> {
         )
     }
 
+    /// The command that makes the probes of healthy proxies rarer, if that is possible and
+    /// worthwhile.
     fn remedy(&self) -> Option<Remedy> {
         let check = &self.pool.spec.template.spec.health_check;
         let could_be_rarer = check.healthy_interval_seconds.is_none()
@@ -120,6 +124,8 @@ impl<'a> ProbeCost<'a> {
     }
 }
 
+/// The bytes that the probes of one proxy use in a day. `measured` is the size of its last probe. A
+/// proxy that `fails` is probed at the usual interval, even if healthy ones are probed rarely.
 fn daily_bytes(check: &HealthCheck, measured: Option<i64>, fails: bool) -> u64 {
     let has_tls = check
         .probe_urls()
@@ -158,7 +164,8 @@ mod tests {
         let usual = finding(&json!({}));
         let text = "14.40GB a day, which costs 57.60";
         assert!(usual.message.ends_with(text), "{usual:?}");
-        assert!(usual.level == Level::Warn && usual.remedy.is_some());
+        assert_eq!(usual.level, Level::Warn);
+        assert!(usual.remedy.is_some());
         let rare = finding(&json!({"healthyIntervalSeconds": HEALTHY_INTERVAL_SECONDS}));
         assert!(rare.message.ends_with("costs 0.24"), "{rare:?}");
         assert_eq!((rare.level, rare.remedy), (Level::Note, None));
@@ -170,7 +177,9 @@ mod tests {
             healthy_interval_seconds: Some(3600),
             ..HealthCheck::default()
         };
-        let bytes = [false, true].map(|fails| daily_bytes(&check, Some(100), fails));
-        assert_eq!(bytes, [24 * 100, 2880 * 100]);
+        // A day has 24 probes at an interval of an hour, and 2,880 at the default of 30 seconds.
+        for (fails, probes) in [(false, 24), (true, 2880)] {
+            assert_eq!(daily_bytes(&check, Some(100), fails), probes * 100);
+        }
     }
 }

@@ -1,4 +1,9 @@
-//! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools, and waits for their rolling updates.
+//! `kubectl px replace`: adds a request to `spec.replaceRequests` of pools, and waits for their
+//! rolling updates.
+//!
+//! Each such request has a unique *token*. It applies to the selected members that are older than
+//! it. The members that the pool creates afterwards are its *successors*, and the request
+//! *precedes* them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -22,7 +27,8 @@ use crate::session::{KubeFlags, Session, patch_params};
 use crate::terminal::{exit_code, print, print_to_stderr};
 use crate::waiting::{self, WaitFlags};
 
-/// The tokens of this command begin with this. It removes only these from a pool, once they are done.
+/// The start of the tokens that this command makes. It removes only such requests from a pool, once
+/// they are done.
 const TOKEN_PREFIX: &str = "kubectl-px-";
 
 /// How many members a line of progress names.
@@ -62,8 +68,10 @@ struct Replacement {
 }
 
 impl Replacement {
-    /// Takes over an unfinished request of this command for the same selection, because a new one would also replace its
-    /// successors. A group may include these by now. Returns whether there is such a request.
+    /// Takes over an unfinished request of this command for the same selection, and returns whether
+    /// there is one. A new request would also replace the successors of the old one. `is_group`
+    /// says that the user has selected by flags and not by names, so the selection may include
+    /// those successors by now.
     fn try_resume(&mut self, requests: &[ReplaceRequest], is_group: bool) -> bool {
         let Self {
             request, members, ..
@@ -138,14 +146,14 @@ impl Replace {
         if self.dry_run != DryRun::None {
             return Ok(());
         }
-        let late = |seconds| {
+        let timeout_message = |seconds| {
             format!(
                 "not replaced within {seconds}s (--timeout); the pool continues. kubectl px doctor --pool POOL shows what it \
                  waits for"
             )
         };
         let replaced = Box::pin(wait_until_replaced(&session, &replacements));
-        self.wait.run(replaced, late).await
+        self.wait.run(replaced, timeout_message).await
     }
 
     /// Builds a request for each pool. A zone may also have proxies that cannot be replaced, which are skipped.
@@ -249,12 +257,13 @@ async fn submit(session: &Session, replacement: &Replacement, dry_run: bool) -> 
         let members = session.list::<Proxy>(&members_of(name)).await?.readable;
         let pool: ProxyPool = session.get(name).await?;
         let mut requests = pool.spec.replace_requests;
-        requests.retain(|it| {
-            !it.token.starts_with(TOKEN_PREFIX)
-                || members
-                    .iter()
-                    .any(|member| it.applies_to(member) && !is_skipped(member))
-        });
+        let is_unfinished = |earlier: &ReplaceRequest| {
+            members
+                .iter()
+                .any(|member| earlier.applies_to(member) && !is_skipped(member))
+        };
+        requests
+            .retain(|earlier| !earlier.token.starts_with(TOKEN_PREFIX) || is_unfinished(earlier));
         requests.push(request.clone());
         // The patch replaces the whole list, so it must fail if somebody else has changed the pool meanwhile.
         let patch = Patch::Merge(json!({
@@ -284,13 +293,14 @@ enum Progress {
     Failed(String),
 }
 
-/// `members` include those that are being deleted, whose machines still exist.
+/// Says how far a pool has come with a request. `members` include those that are being deleted,
+/// whose machines still exist.
 fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Proxy]) -> Progress {
     let request = &replacement.request;
     let old = members.iter().filter(|it| request.applies_to(it));
     let (skipped, left): (Vec<_>, Vec<_>) = old.partition(|it| is_skipped(it));
-    let left = left.len();
-    if left > 0 && !pool.spec.replace_requests.contains(request) {
+    let remaining = left.len();
+    if remaining > 0 && !pool.spec.replace_requests.contains(request) {
         return Progress::Failed(
             "somebody has removed the request from spec.replaceRequests".into(),
         );
@@ -314,23 +324,24 @@ fn compute_progress(replacement: &Replacement, pool: &ProxyPool, members: &[Prox
         .iter()
         .filter(is_counted)
         .count()
-        .max(left);
+        .max(remaining);
     let text = format!(
         "{} of {} replaced, {} of {} ready",
-        total - left,
+        total - remaining,
         count(total, "machine"),
         status.ready_replicas,
         status.desired_replicas
     );
-    // Older members may be drained or broken, which this request does not change. A stalled pool gets no further ones.
     let staying = members
         .iter()
         .filter(|it| it.metadata.deletion_timestamp.is_none() && !it.is_surplus());
-    let is_complete = i32::try_from(staying.clone().count())
-        .is_ok_and(|count| count >= status.desired_replicas)
-        || c::is_true(&status.conditions, STALLED);
+    let has_all_members =
+        i32::try_from(staying.clone().count()).is_ok_and(|count| count >= status.desired_replicas);
+    // A stalled pool gets no further members, so there is nothing to wait for.
+    let is_complete = has_all_members || c::is_true(&status.conditions, STALLED);
+    // Only the successors have to work. This request does not repair other members.
     let mut successors = staying.filter(|it| request.precedes(it));
-    if left == 0 && is_complete && successors.all(is_ready_or_drained) {
+    if remaining == 0 && is_complete && successors.all(is_ready_or_drained) {
         return Progress::Done(text);
     }
     let mut parts = vec![text];
@@ -351,7 +362,7 @@ fn describe_awaited(members: &[Proxy]) -> Option<String> {
         .iter()
         .partition(|it| it.metadata.deletion_timestamp.is_some());
     unready.retain(|it| !it.is_surplus() && !is_ready_or_drained(it));
-    let first = deleted.first().map(|it| it.name_any());
+    let first_deleted = deleted.first().map(|it| it.name_any());
     let describe = |member: &Proxy, state: &str| {
         let mut causes = [STALLED, RECONCILING, c::WITHHELD]
             .into_iter()
@@ -363,7 +374,7 @@ fn describe_awaited(members: &[Proxy]) -> Option<String> {
             return format!("{name} is {state} ({remedy})");
         }
         // Only the message tells whether the cloud refuses a deletion. It is long, so we show that of the first member.
-        match cause.filter(|_| first.as_ref() == Some(&name)) {
+        match cause.filter(|_| first_deleted.as_ref() == Some(&name)) {
             Some(cause) => format!("{name} is {state} ({reason}: {})", cause.message),
             None => format!("{name} is {state} ({reason})"),
         }

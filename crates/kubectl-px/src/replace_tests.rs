@@ -1,4 +1,4 @@
-//! Which members `kubectl px replace` selects, and the progress that it shows.
+//! Tests of which members `kubectl px replace` selects, and of the progress that it shows.
 
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::pool::{ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
@@ -57,12 +57,14 @@ fn paused(name: &str) -> Proxy {
     proxy
 }
 
+/// Marks a member as created after the pool's request, which therefore does not apply to it.
 fn successor(mut proxy: Proxy) -> Proxy {
     let tokens = tokens_annotation(&pool().spec.replace_requests);
     proxy.annotations_mut().extend(tokens);
     proxy
 }
 
+/// The progress of the request to replace the member `old`, while the pool has these members.
 fn progress(pool: &ProxyPool, members: &[Proxy]) -> Progress {
     let replacement = Replacement {
         pool: "eu".into(),
@@ -137,7 +139,7 @@ fn the_progress_says_why_the_pool_does_not_continue() {
 
 #[test]
 fn an_address_of_a_replaced_machine_does_not_count_as_new() {
-    let at = |name: &str, address: &str| {
+    let ready_at = |name: &str, address: &str| {
         let mut member = ready(name);
         member.metadata.namespace = Some("fleet".into());
         member.status.get_or_insert_default().exit_ip = Some(address.into());
@@ -146,12 +148,15 @@ fn an_address_of_a_replaced_machine_does_not_count_as_new() {
     let replacement = Replacement {
         pool: "eu".into(),
         request: request(TOKEN, &json!({})),
-        members: vec![at("old-1", "192.0.2.1"), at("old-2", "192.0.2.2")],
+        members: vec![
+            ready_at("old-1", "192.0.2.1"),
+            ready_at("old-2", "192.0.2.2"),
+        ],
     };
     let members = [
-        at("other", "192.0.2.3"),
-        successor(at("new", "192.0.2.4")),
-        successor(at("same", "192.0.2.1")),
+        ready_at("other", "192.0.2.3"),
+        successor(ready_at("new", "192.0.2.4")),
+        successor(ready_at("same", "192.0.2.1")),
     ];
     let all_new = describe_addresses(&replacement, &members[..2]).unwrap();
     assert_eq!(all_new, "the address is new for 1 of 1 machine");
@@ -180,6 +185,8 @@ fn only_an_unfinished_request_of_the_plugin_for_the_same_selection_is_resumed() 
     let named = json!({"proxies": ["old", "gone"]});
     let renamed = json!({"proxies": ["old", "new"]});
     let both = [ready("old"), successor(ready("new"))];
+    // Each row has the token and the selection of the pool's earlier request, then the new
+    // selection and its members, whether it was made with flags, and whether it resumes.
     for (token, earlier, selection, members, is_group, expected) in [
         (TOKEN, &all, &all, &both[..], true, true),
         (TOKEN, &named, &named, &both[..1], false, true),

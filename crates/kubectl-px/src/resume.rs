@@ -1,4 +1,6 @@
-//! `kubectl px resume`: acknowledges lost instances, so that the operator creates new ones.
+//! `kubectl px resume`: lets the operator continue after it has stopped creating or replacing
+//! instances, for example because many have disappeared. The command sets an annotation with the
+//! present time.
 
 use std::process::ExitCode;
 

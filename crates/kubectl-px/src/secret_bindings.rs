@@ -16,7 +16,7 @@ pub(crate) fn name(server: &str) -> String {
     format!("{server}-secrets")
 }
 
-/// `home` is the namespace in which the server runs.
+/// The manifest of a server's binding. `home` is the namespace in which the server runs.
 pub(crate) fn manifest(server: &str, home: &str) -> Value {
     json!({
         "metadata": {"name": name(server)},
@@ -25,6 +25,7 @@ pub(crate) fn manifest(server: &str, home: &str) -> Value {
     })
 }
 
+/// The kubectl command that creates a server's binding in `namespace`.
 pub(crate) fn command(server: &str, home: &str, namespace: &str) -> String {
     let name = name(server);
     format!(
@@ -50,8 +51,10 @@ pub(crate) fn home_in(binding: &RoleBinding, server: &str) -> Option<String> {
 /// The command for the binding of lease-apiserver, if the user can see that the namespace has only that of the operator.
 pub(crate) async fn command_for_lease_apiserver(session: &Session) -> Option<String> {
     let of_operator: RoleBinding = session.find(&name(OPERATOR)).await.ok()??;
-    let own: Option<RoleBinding> = session.find(&name(LEASE_APISERVER)).await.ok()?;
+    let of_lease_apiserver: Option<RoleBinding> =
+        session.find(&name(LEASE_APISERVER)).await.ok()?;
     let home = home_in(&of_operator, OPERATOR)?;
-    own.is_none()
+    of_lease_apiserver
+        .is_none()
         .then(|| command(LEASE_APISERVER, &home, &session.namespace))
 }

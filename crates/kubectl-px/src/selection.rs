@@ -114,13 +114,13 @@ impl Selection {
                 session.require_pool(pool).await?;
             }
             if let Some(zone) = &self.zone {
-                require_place(session, ("in", "zone"), zone, Proxy::zone).await?;
+                require_place(session, "in", "zone", zone, Proxy::zone).await?;
             }
             if let Some(provider) = &self.provider {
-                require_place(session, ("at", "provider"), provider, provider_of).await?;
+                require_place(session, "at", "provider", provider, provider_of).await?;
             }
             if let Some(name) = &self.machine_type {
-                require_place(session, ("of", "machine type"), name, Proxy::machine_type).await?;
+                require_place(session, "of", "machine type", name, Proxy::machine_type).await?;
             }
             let namespace = &session.namespace;
             print_to_stderr(&format!("No proxies found in {namespace} namespace."));
@@ -150,10 +150,13 @@ pub(crate) async fn address_hint(session: &Session, address: &str) -> Option<Str
     })
 }
 
-/// The plugin knows neither all zones nor all providers, so one counts as mistyped if no proxy of the namespace is there.
+/// Fails if no proxy of the namespace has the `wanted` zone, provider or machine type. The plugin
+/// does not know all of those, so this is how it notices a typo. `preposition` and `kind` are the
+/// words for the message.
 async fn require_place(
     session: &Session,
-    (preposition, kind): (&str, &str),
+    preposition: &str,
+    kind: &str,
     wanted: &str,
     place_of: fn(&Proxy) -> Option<&str>,
 ) -> Result<(), Error> {

@@ -1,4 +1,5 @@
-//! Connects to the API server, with the flags that kubectl has for this.
+//! Connects to the API server with kubectl's global flags. A [`Session`] then sends the requests,
+//! and words their errors as kubectl does.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -118,7 +119,7 @@ pub(crate) enum ConfigError {
 /// A client, and what the flags say about requests.
 #[derive(Clone)]
 pub(crate) struct Session {
-    /// Does not retry.
+    /// A client that does not retry by itself.
     pub(crate) client: Client,
     pub(crate) namespace: String,
     /// Host of the API server, without port.
@@ -229,14 +230,15 @@ impl Session {
             match answer {
                 Err(kube::Error::Api(status)) if status.code == 429 && attempt < ATTEMPTS => {
                     attempt += 1;
-                    let asked = status.details.map_or(0, |it| it.retry_after_seconds);
-                    tokio::time::sleep(Duration::from_secs(asked.max(1).into())).await;
+                    let retry_after = status.details.map_or(0, |it| it.retry_after_seconds);
+                    tokio::time::sleep(Duration::from_secs(retry_after.max(1).into())).await;
                 },
                 answer => return answer.map_err(|error| self.describe(error, resource, verb)),
             }
         }
     }
 
+    /// Turns a failed request into an error for the user. If our CRDs are missing, it says so.
     fn describe(&self, error: kube::Error, resource: &str, verb: &str) -> Error {
         let group = match resource {
             PROXIES | POOLS => Some(names::GROUP),
@@ -270,7 +272,9 @@ impl KubeFlags {
         self.session_avoiding(&[]).await
     }
 
-    /// The same for a forwarder with these addresses. If `HTTPS_PROXY` names one of them, it would need a lease to get one.
+    /// Builds the session of a forwarder that listens on the addresses `own`. It ignores an
+    /// `HTTPS_PROXY` that names one of them, because the forwarder would then need a lease in order
+    /// to get one.
     pub(crate) async fn session_avoiding(
         &self,
         own: &[SocketAddr],

@@ -1,4 +1,8 @@
-//! Joins the review of a lease with the summary of its site. `why` and the dashboard's form use it.
+//! Explains what limits a crawl, for `kubectl px why` and the dashboard's view "Why no proxy?".
+//!
+//! It combines two sources. A `LeaseReview` says which proxies a lease could get now, and the
+//! summary of the site says how its crawl is going. A *closed pool* is one that the site refuses,
+//! so that new leases go to a fallback pool.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +42,8 @@ pub(crate) struct SiteLimits {
     pub(crate) notes: Vec<String>,
     /// The proxies that the lease could get now.
     free: i32,
+    /// Whether a proxy has a cooldown other than the short one after a lease has asked for another
+    /// exit.
     has_real_cooldown: bool,
 }
 
@@ -67,12 +73,12 @@ impl SiteLimits {
         };
         let domain = target::domain_of(&host);
         let now = SystemClock::new().now();
-        let owner = lease
+        let pool_namespace = lease
             .pool_ref
             .as_ref()
             .and_then(|it| it.namespace.as_deref());
         let name = site::name_of(domain);
-        let namespaces: BTreeSet<_> = owner
+        let namespaces: BTreeSet<_> = pool_namespace
             .into_iter()
             .chain([session.namespace.as_str()])
             .collect();
@@ -81,7 +87,9 @@ impl SiteLimits {
             match session.in_namespace(namespace).find(&name).await {
                 Ok(site) => sites.extend(site),
                 Err(error) if error.is_resource_missing() => {},
-                Err(error) => limits.notes.push(unknown(namespace, &name, &error)),
+                Err(error) => limits
+                    .notes
+                    .push(describe_unreadable_site(namespace, &name, &error)),
             }
         }
         let today = ListParams::default().fields(&today_selector(now));
@@ -90,7 +98,7 @@ impl SiteLimits {
             .await
             .map(|it| it.readable);
         let sources = Sources::new(usage.as_deref().unwrap_or_default(), &[], &sites, now);
-        let mut evidence = sources.evidence(&session.namespace, domain, owner);
+        let mut evidence = sources.evidence(&session.namespace, domain, pool_namespace);
         if let Err(error) = &usage {
             evidence.has_speed &= evidence.activity.leases > 0;
             let is_expected = error.is_resource_missing() || error.is_forbidden();
@@ -100,8 +108,8 @@ impl SiteLimits {
                     .push(format!("Today's usage cannot be read: {error}"));
             }
         }
-        let closed = evidence.own.map_or(&[][..], |it| &it.closed_pools);
-        let summary = judge(evidence, &host, review);
+        let closed = evidence.own_status.map_or(&[][..], |it| &it.closed_pools);
+        let summary = summarize_with_review(evidence, &host, review);
         if summary.limited_by == Some(RateLimit::Ceiling) || !closed.is_empty() {
             let bound = ListParams::default().fields("status.phase=Bound");
             match session.list::<ProxyLease>(&bound).await {
@@ -152,20 +160,20 @@ impl SiteLimits {
     pub(crate) fn remedy(&self, reason: Reason) -> Option<&'static str> {
         let state = self.summary.as_ref().map(|it| it.state);
         let is_in_use = reason.shortage() == Shortage::InUse && reason != Reason::QuotaExceeded;
-        if reason == Reason::InCooldown && !self.has_real_cooldown {
+        let is_cooldown = reason == Reason::InCooldown;
+        let gets_no_page = state.is_some_and(State::gets_no_page);
+        let has_limit_for_all_exits = self
+            .limited_by()
+            .is_some_and(|limit| !limit.yields_to_more_exits());
+        if is_cooldown && !self.has_real_cooldown {
             Some(JUST_REPLACED_REMEDY)
-        } else if (is_in_use || reason == Reason::InCooldown)
-            && state.is_some_and(State::gets_no_page)
-        {
+        } else if (is_in_use || is_cooldown) && gets_no_page {
             Some("This is not the cause of the failures")
         } else if !is_in_use {
             None
         } else if self.free > 0 {
             Some("This needs no remedy while other proxies are free")
-        } else if self
-            .limited_by()
-            .is_some_and(|limit| !limit.yields_to_more_exits())
-        {
+        } else if has_limit_for_all_exits {
             Some("Wait for a lease to end. More proxies would not make this crawl faster")
         } else if reason == Reason::AtTargetCapacity || state == Some(State::Healthy) {
             Some(
@@ -178,7 +186,8 @@ impl SiteLimits {
     }
 }
 
-/// The reasons with their numbers of proxies, without those that a lease has just replaced.
+/// Returns each reason of the review with its number of proxies. It leaves out the proxies that a
+/// lease has just given up for another exit, whose cooldown lasts only seconds.
 pub(crate) fn lasting_reasons(review: &LeaseReviewStatus) -> impl Iterator<Item = (&str, i32)> {
     let replaced: i32 = review
         .proxies
@@ -196,8 +205,9 @@ pub(crate) fn lasting_reasons(review: &LeaseReviewStatus) -> impl Iterator<Item 
         .filter(|(_, proxies)| *proxies > 0)
 }
 
-/// Summarises a site for one of its hosts and one pool, about which the review knows more than the activity does.
-pub(crate) fn judge<'a>(
+/// Summarises the crawl of a site for one of its hosts and one pool. The site's activity covers all
+/// hosts and pools, so the review's findings replace it where they are more exact.
+pub(crate) fn summarize_with_review<'a>(
     mut evidence: Evidence<'a>,
     host: &'a str,
     review: &LeaseReviewStatus,
@@ -220,12 +230,13 @@ pub(crate) fn judge<'a>(
         .reasons
         .iter()
         .any(|it| it.reason == Reason::AtTargetCapacity.name());
-    let is_passing = has_target_leases || review.proxies.iter().any(|it| it.just_replaced);
+    // No proxy may be free just because the site's crawl uses them all, or has just changed exits.
+    let is_shortage_normal = has_target_leases || review.proxies.iter().any(|it| it.just_replaced);
     if review.free > 0 {
         // The leases that wait want another pool, or other proxies.
         activity.wait_reason = None;
     }
-    if review.free == 0 && activity.leases == 0 && !is_passing {
+    if review.free == 0 && activity.leases == 0 && !is_shortage_normal {
         activity.wait_reason = Some(main_reason.map_or("", |(reason, _)| reason).to_owned());
     } else if has_target_leases && activity.leases == 0 && activity.proxies == 0 {
         // There are leases for the site, but we have no figures for them, so its speed is unknown and not zero.
@@ -258,7 +269,7 @@ async fn quote_unhealthy(session: &Session, review: &LeaseReviewStatus) -> Optio
     ))
 }
 
-fn unknown(namespace: &str, name: &str, error: &Error) -> String {
+fn describe_unreadable_site(namespace: &str, name: &str, error: &Error) -> String {
     if error.is_forbidden() {
         format!(
             "You may not read ProxySites in namespace {namespace}. If {name} has a ceiling there, more exits may not help."
@@ -286,7 +297,7 @@ fn describe_leases(
         .iter()
         .filter_map(|it| Some((it.name_any(), it.status.as_ref()?.share_of_ceiling?.0)))
         .filter(|(_, share)| *share > 0.0)
-        .max_by(|a, b| a.1.total_cmp(&b.1));
+        .max_by(|(_, a), (_, b)| a.total_cmp(b));
     if let Some((name, share)) = largest {
         let rate = count(rounded(share), "request");
         notes.push(format!(

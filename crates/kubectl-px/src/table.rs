@@ -2,7 +2,8 @@
 
 use crawl_api::text::single_line;
 
-/// Each row must have as many cells as the header.
+/// Pads the cells so that the columns line up, with three spaces between them. Each row must have
+/// as many cells as the header.
 pub(crate) fn render_table(header: &[&str], rows: &[Vec<String>]) -> String {
     let header: Vec<_> = header.iter().map(ToString::to_string).collect();
     let rows: Vec<Vec<String>> = std::iter::once(&header)

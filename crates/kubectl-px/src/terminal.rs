@@ -14,7 +14,7 @@ pub(crate) fn escape_control_characters(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Ignores that a reader such as `head` has closed the pipe.
+/// Writes to standard output. It is no error if a reader such as `head` has closed the pipe.
 pub(crate) fn print(text: &str) -> Result<(), Error> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -27,7 +27,8 @@ pub(crate) fn print_warning(text: &str) {
     print_to_stderr(&format!("Warning: {}", single_line(text)));
 }
 
-/// Ignores errors: a forwarder outlives the reader of its log, and there is nowhere else to report them.
+/// Writes a line to standard error, and ignores a failure: a forwarder may outlive the reader of
+/// its log, and there is nowhere else to report it.
 pub(crate) fn print_to_stderr(text: &str) {
     drop(writeln!(
         std::io::stderr(),

@@ -1,5 +1,6 @@
-//! `kubectl px top`: the running [`crawls`], and the requests that lease holders have reported in the last hour or in [`daily`] sums.
-//! The cost of the [`machines`] and of the probes follows the table.
+//! `kubectl px top`: shows the running [`crawls`], and the requests that lease holders have
+//! reported. This file has the table of the last hour, and [`daily`] has the sums of whole days.
+//! The cost of the [`machines`] and of the probes follows either table.
 
 mod crawls;
 pub(crate) mod daily;
@@ -32,19 +33,20 @@ use crate::terminal::{exit_code, print, print_to_stderr, print_warning};
 /// Stands for the sites beyond the busiest of a proxy, and for requests whose site was not reported.
 pub(crate) const OTHER_SITES: &str = "(others)";
 
-/// The table begins with the columns of the daily sums. CSV keeps the order of earlier releases.
+/// The columns after those that name a row. A table begins them as the daily sums do, whereas CSV
+/// keeps the order of earlier releases. [`cells`] fills them in this order.
 const RESULTS: [Column; 11] = [
-    ("PAGES", "ok"),
-    ("REFUSALS", ""),
-    ("", "rateLimited"),
-    ("", "banned"),
-    ("ERRORS", "errors"),
-    ("BYTES", ""),
-    ("SUCCESS", "successPercent"),
-    ("", "bytes"),
-    ("", "refusals"),
-    ("", "block"),
-    ("REFUSED-WITH", ""),
+    Column::new("PAGES", "ok"),
+    Column::table_only("REFUSALS"),
+    Column::data_only("rateLimited"),
+    Column::data_only("banned"),
+    Column::new("ERRORS", "errors"),
+    Column::table_only("BYTES"),
+    Column::new("SUCCESS", "successPercent"),
+    Column::data_only("bytes"),
+    Column::data_only("refusals"),
+    Column::data_only("block"),
+    Column::table_only("REFUSED-WITH"),
 ];
 const DAILY_HINT: &str =
     "--since 7d shows earlier days, and what your namespace has used in shared pools.";
@@ -123,8 +125,8 @@ impl Top {
         };
         print(&sheet.render(self.output))?;
         // A table for one site has nothing to do with machines and probes, and crawlers may not read pools.
-        if self.output == Format::Table
-            && self.domain.is_none()
+        let shows_pool_costs = self.output == Format::Table && self.domain.is_none();
+        if shows_pool_costs
             && let Err(error) = Box::pin(self.print_pool_costs(&session, pool.as_ref())).await
             && !error.is_forbidden()
         {
@@ -153,7 +155,8 @@ impl Top {
         print(&crawls::render(&crawls, self.output, self.all_namespaces))
     }
 
-    /// The rows have only what crawlers report, so the machines and the probes of each pool with a price follow them.
+    /// Prints what the machines and the probes of pools cost, because the rows have only the
+    /// traffic that crawlers report.
     async fn print_pool_costs(
         &self,
         session: &Session,
@@ -181,6 +184,8 @@ impl Top {
         Ok(())
     }
 
+    /// Returns the sums of the last hour. Without `--by`, it first prints the table of running
+    /// crawls.
     async fn last_hour(&self, pool: Option<&PoolRef>) -> Result<(Sheet, Session), Error> {
         let session = self.kube.session_for_pool(pool).await?;
         if self.by.is_empty() && self.output == Format::Table {
@@ -266,7 +271,7 @@ impl Reported {
     }
 }
 
-/// The busiest rows come first.
+/// Adds up the requests by exit, by site or by both. The busiest rows come first.
 fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
     let has = |key| by.contains(&key) || by.contains(&Key::Both);
     let by_exit = has(Key::Exit) || by.is_empty();
@@ -296,23 +301,24 @@ fn sheet(by: &[Key], metrics: &[ProxyMetrics]) -> Sheet {
     let mut statuses = metrics.iter().filter_map(|it| it.status.as_ref());
     let has_address = statuses.any(|it| it.exit_ip.is_some());
     let exit = [
-        ("PROXY", "proxy"),
-        (if has_address { "EXIT-IP" } else { "" }, "exitIP"),
+        Column::new("PROXY", "proxy"),
+        Column::new("EXIT-IP", "exitIP").in_table_if(has_address),
     ]
     .into_iter()
     .filter(|_| by_exit);
-    let site = by_site.then_some(("SITE", "site"));
+    let site = by_site.then_some(Column::new("SITE", "site"));
     Sheet {
         columns: exit.chain(site).chain(RESULTS).collect(),
         rows: rows.into_iter().map(|(key, row)| cells(key, row)).collect(),
     }
 }
 
-/// `None` without requests.
+/// The percentage of requests that succeeded, or `None` if there were none.
 pub(crate) fn success_percent(total: RequestTotals) -> Option<i64> {
     total.ok.saturating_mul(100).checked_div(total.requests())
 }
 
+/// The cells of one row: those of its `key`, and then one for each of [`RESULTS`].
 fn cells(key: Vec<String>, reported: Reported) -> Vec<Cell> {
     let Reported {
         total,
@@ -333,7 +339,10 @@ fn cells(key: Vec<String>, reported: Reported) -> Vec<Cell> {
         .map(Cell::plain),
     );
     cells.push(Cell::plain(decimal_bytes(total.bytes.unsigned_abs())));
-    cells.push(Cell(percent.unwrap_or_default(), success.into()));
+    cells.push(Cell {
+        text: percent.unwrap_or_default(),
+        value: success.into(),
+    });
     cells.extend([total.bytes, total.refused()].map(Cell::plain));
     cells.extend(
         [blocks, answers].map(|names| Cell::plain(names.into_iter().collect::<Vec<_>>().join(","))),
@@ -347,11 +356,11 @@ mod tests {
 
     use super::*;
 
+    /// The metrics of a proxy. Each of `sites` has a name, a number of successes and one of bans.
     fn metrics(name: &str, sites: &[(Option<&str>, i64, i64)]) -> ProxyMetrics {
         let requests = |ok: i64, banned: i64| json!({"ok": ok, "rateLimited": 0, "banned": banned, "errors": 0, "bytes": ok << 20});
-        let (ok, banned) = sites
-            .iter()
-            .fold((0, 0), |sum, site| (sum.0 + site.1, sum.1 + site.2));
+        let ok: i64 = sites.iter().map(|(_, ok, _)| ok).sum();
+        let banned: i64 = sites.iter().map(|(_, _, banned)| banned).sum();
         let sites: Vec<_> = sites
             .iter()
             .map(|(target, ok, banned)| json!({"target": target, "requests": requests(*ok, *banned), "refusalStatus": (*banned > 0).then_some(403)}))
@@ -423,7 +432,8 @@ mod tests {
         let mut both = metrics("a", &[(Some("x.example"), 5, 1), (None, 2, 0)]);
         assert!(keep_only_site(&mut both, "x.example"));
         let status = both.status.clone().expect("a status");
-        assert_eq!((status.total.requests(), status.sites.len()), (6, 1));
+        assert_eq!(status.total.requests(), 6);
+        assert_eq!(status.sites.len(), 1);
         assert!(!keep_only_site(&mut both, "y.example"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::duration::parse_timeout;
 use crate::error::Error;
 
-/// How often a command that waits reads its objects.
+/// The pause between two reads of the objects that a command waits for.
 pub(crate) const POLL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
@@ -20,18 +20,19 @@ pub(crate) struct WaitFlags {
 }
 
 impl WaitFlags {
-    /// With `--wait`, waits for `done`. `late` gets the timeout in seconds, and returns the message for it.
+    /// With `--wait`, waits for `done`. `timeout_message` makes the error from the timeout in
+    /// seconds.
     pub(crate) async fn run(
         &self,
         done: impl Future<Output = Result<(), Error>>,
-        late: impl FnOnce(u32) -> String,
+        timeout_message: impl FnOnce(u32) -> String,
     ) -> Result<(), Error> {
         match (self.wait, self.timeout) {
             (false, _) => Ok(()),
             (true, 0) => done.await,
             (true, seconds) => tokio::time::timeout(Duration::from_secs(seconds.into()), done)
                 .await
-                .map_err(|_| Error::Usage(late(seconds)))?,
+                .map_err(|_| Error::Usage(timeout_message(seconds)))?,
         }
     }
 }

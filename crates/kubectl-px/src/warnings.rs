@@ -29,7 +29,8 @@ fn print_warnings<B>(response: Response<B>) -> Response<B> {
     response
 }
 
-/// Kubernetes sends `299 - "text"`, and escapes only quotes and backslashes, so the text is also a JSON string.
+/// Returns the text of a warning. Kubernetes sends `299 - "text"`, and escapes only quotes and
+/// backslashes, so the text is also a JSON string.
 fn text_of(header: &[u8]) -> Option<String> {
     serde_json::from_slice(header.strip_prefix(b"299 - ")?).ok()
 }

@@ -101,15 +101,15 @@ impl Why {
             let reviewed = status.fallback_pool.as_ref().unwrap_or(&pool.name);
             Scope::group_of(namespace, Some(reviewed))
         });
-        let asked = Question {
+        let question = Question {
             namespace: &session.namespace,
             pool: group,
             selector: self.selector.as_deref(),
             site: self.target.as_deref(),
         };
-        print(&render(&status, &limits, &asked))?;
+        print(&render(&status, &limits, &question))?;
         if Box::pin(may_be_gateway(&session, &status, &limits)).await? {
-            let subject = if asked.pool.is_some() {
+            let subject = if question.pool.is_some() {
                 "The pool has"
             } else {
                 "There is"
@@ -123,7 +123,8 @@ impl Why {
     }
 }
 
-/// Users of a Proxy without a pool may write its name in the place of the pool.
+/// Explains why the server has refused the review. A user may have written the name of a Proxy in
+/// the place of a pool.
 async fn explain_refusal(session: &Session, error: Error, pool: Option<&PoolRef>) -> Error {
     if let Some(PoolRef {
         name,
@@ -157,7 +158,8 @@ async fn may_be_gateway(
     let owner = session.in_namespace(&only.proxy.namespace);
     match owner.find::<Proxy>(&only.proxy.name).await {
         Ok(proxy) => Ok(proxy.is_some_and(|it| !it.is_managed() && it.spec.exit.is_static())),
-        // Crawlers may not read proxies. Of these reasons, a known gateway usually gets only this one.
+        // Crawlers may not read proxies, so we guess. A pool that is declared as a gateway is
+        // usually refused only for AtCapacity.
         Err(error) if error.is_forbidden() => Ok(reason != Some(Reason::AtCapacity)),
         Err(error) => Err(error),
     }
@@ -168,12 +170,14 @@ struct Question<'a> {
     /// The namespace of the lease.
     namespace: &'a str,
     pool: Option<Scope>,
-    /// It is valid, so it has no quote that would end its quoting in a command.
+    /// The selector as the user wrote it. It is valid, so it has no quote that would end its
+    /// quoting in a command.
     selector: Option<&'a str>,
     site: Option<&'a str>,
 }
 
-/// A remedy that has a command ends with it, so that it can be copied.
+/// The remedy for a reason, as a sentence. If it has a command, it ends with that, so that it can
+/// be copied.
 fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
     if reason == Reason::Unhealthy || reason.ended_by() == EndedBy::Repair {
         let doctor = pool.doctor_command();
@@ -189,16 +193,17 @@ fn remedy_in_pool(reason: Reason, pool: &Scope, site: Option<&str>) -> String {
     remedy.to_string()
 }
 
-/// The proxies may belong to several pools or to none, so a command must not change more than the selected ones.
-fn remedy_without_pool(reason: Reason, asked: &Question<'_>) -> String {
-    let scope = Scope::group_of(asked.namespace, None);
-    match asked.selector {
+/// The remedy if the user has named no pool. The proxies may belong to several pools or to none, so
+/// a command must change only the selected ones.
+fn remedy_without_pool(reason: Reason, question: &Question<'_>) -> String {
+    let scope = Scope::group_of(question.namespace, None);
+    match question.selector {
         Some(selector) if reason == Reason::InCooldown => {
-            let remedy = remedy_in_pool(reason, &scope, asked.site);
+            let remedy = remedy_in_pool(reason, &scope, question.site);
             remedy.replacen(" --all ", &format!(" -l {} ", shell::quoted(selector)), 1)
         },
         _ if reason == Reason::BudgetSpent => format!("{}.", reason.remedy()),
-        _ => remedy_in_pool(reason, &scope, asked.site),
+        _ => remedy_in_pool(reason, &scope, question.site),
     }
 }
 
@@ -252,26 +257,33 @@ fn render_summary(summary: &SiteSummary) -> String {
 }
 
 /// How many proxies a lease could get, and a remedy for each reason against the others.
-fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
+fn render_reasons(
+    status: &LeaseReviewStatus,
+    limits: &SiteLimits,
+    question: &Question<'_>,
+) -> String {
     let excluded: i32 = status.reasons.iter().map(|reason| reason.proxies).sum();
     let free = status.free;
     let total = free + excluded;
     let mut text = format!("A lease can get {free} of {total} proxies");
     // Each namespace has its own share and cooldowns, so the answer says which one has asked.
-    if asked
+    if question
         .pool
         .as_ref()
-        .is_some_and(|pool| pool.namespace != asked.namespace)
+        .is_some_and(|pool| pool.namespace != question.namespace)
     {
-        text.extend([format!(" when namespace {} asks for it", asked.namespace)]);
+        text.extend([format!(
+            " when namespace {} asks for it",
+            question.namespace
+        )]);
     }
     text.push_str(".\n");
     if let Some(fallback) = status.fallback_pool.as_deref().map(single_line) {
         text.extend([format!("They belong to the fallback pool {fallback}, because the site refuses the pool that you named.\n")]);
     }
     if total == 0 {
-        let namespace = asked.namespace;
-        text.extend([match (&asked.pool, asked.selector) {
+        let namespace = question.namespace;
+        text.extend([match (&question.pool, question.selector) {
             (Some(pool), _) => format!("To find out why the pool has no members: {}\n", pool.doctor_command()),
             (None, Some(_)) => format!("No proxy matches the selector. To see their labels: kubectl get proxies --show-labels -n {}\n", shell::word(namespace)),
             (None, None) => format!("Namespace {namespace} has no proxies. For a pool of another namespace, write --pool NAMESPACE/NAME.\n"),
@@ -284,10 +296,10 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
             .unwrap_or_default();
         text.extend([format!("{proxies} {name}: {message}\n")]);
         if let Some(reason) = Reason::named(name) {
-            let remedy = match (limits.remedy(reason), &asked.pool) {
+            let remedy = match (limits.remedy(reason), &question.pool) {
                 (Some(remedy), _) => format!("{remedy}."),
-                (None, Some(pool)) => remedy_in_pool(reason, pool, asked.site),
-                (None, None) => remedy_without_pool(reason, asked),
+                (None, Some(pool)) => remedy_in_pool(reason, pool, question.site),
+                (None, None) => remedy_without_pool(reason, question),
             };
             text.extend([format!("  {remedy}\n")]);
         }
@@ -303,7 +315,7 @@ fn render_reasons(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Quest
 fn explain_bans_without_cooldown(
     status: &LeaseReviewStatus,
     summary: &SiteSummary,
-    asked: &Question<'_>,
+    question: &Question<'_>,
 ) -> Option<String> {
     let in_cooldown = lasting_reasons(status)
         .find(|(name, _)| *name == Reason::InCooldown.name())
@@ -311,7 +323,10 @@ fn explain_bans_without_cooldown(
     if summary.exits?.banned <= in_cooldown {
         return None;
     }
-    let namespace = summary.pool_namespace.as_deref().unwrap_or(asked.namespace);
+    let namespace = summary
+        .pool_namespace
+        .as_deref()
+        .unwrap_or(question.namespace);
     let top = Scope::group_of(namespace, summary.pool.as_deref())
         .command("top")
         .unwrap_or_else(|| format!("kubectl px top -n {}", shell::word(namespace)));
@@ -323,25 +338,26 @@ fn explain_bans_without_cooldown(
 }
 
 /// Everything above the table. It begins with the answer.
-fn render(status: &LeaseReviewStatus, limits: &SiteLimits, asked: &Question<'_>) -> String {
+fn render(status: &LeaseReviewStatus, limits: &SiteLimits, question: &Question<'_>) -> String {
     let notes: String = limits
         .notes
         .iter()
         .map(|it| single_line(it) + "\n")
         .collect();
-    let reasons = render_reasons(status, limits, asked);
+    let reasons = render_reasons(status, limits, question);
     match &limits.summary {
         Some(summary) => {
-            let bans = explain_bans_without_cooldown(status, summary, asked).unwrap_or_default();
+            let bans = explain_bans_without_cooldown(status, summary, question).unwrap_or_default();
             format!("{}{notes}\n{reasons}{bans}", render_summary(summary))
         },
         None => reasons + &notes,
     }
 }
 
-/// If `may_shorten`, a long table has only the first proxies of each verdict.
+/// The table of proxies. If `may_shorten`, a long one has only the first proxies of each verdict.
 fn render_proxies(status: &LeaseReviewStatus, may_shorten: bool) -> String {
     let mut rows = Vec::new();
+    let is_shortened = may_shorten && status.proxies.len() > MAX_ROWS;
     let mut seen = HashMap::<_, usize>::new();
     for proxy in &status.proxies {
         let verdict = if proxy.just_replaced {
@@ -351,7 +367,7 @@ fn render_proxies(status: &LeaseReviewStatus, may_shorten: bool) -> String {
         };
         let number = seen.entry(verdict).or_default();
         *number += 1;
-        if !may_shorten || status.proxies.len() <= MAX_ROWS || *number <= ROWS_OF_VERDICT {
+        if !is_shortened || *number <= ROWS_OF_VERDICT {
             let until = proxy.until.as_ref().map(|until| until.0.to_string());
             rows.push(vec![
                 proxy.proxy.name.clone(),
@@ -372,7 +388,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
-    use crate::site_limits::judge;
+    use crate::site_limits::summarize_with_review;
     use crate::summary::Sources;
     use crate::summary::tests::{NOW, site, usage};
 
@@ -382,14 +398,17 @@ mod tests {
         let usage = [usage(activity)];
         let sites = [site("n", &json!({}), status)];
         let evidence = Sources::new(&usage, &[], &sites, NOW).evidence("n", "example.com", None);
-        let limits = SiteLimits::new(&review, Some(judge(evidence, "www.example.com", &review)));
-        let asked = Question {
+        let limits = SiteLimits::new(
+            &review,
+            Some(summarize_with_review(evidence, "www.example.com", &review)),
+        );
+        let question = Question {
             namespace: "n",
             pool: Some(Scope::group_of("n", Some("eu"))),
             selector: None,
             site: Some("example.com"),
         };
-        render(&review, &limits, &asked)
+        render(&review, &limits, &question)
     }
 
     /// A review in which no proxy is free.
@@ -541,13 +560,13 @@ mod tests {
         ] {
             let review = reason.map_or_else(|| json!({"free": 0}), |it| full(it, json!({})));
             let review = from_value(review).unwrap();
-            let asked = Question {
+            let question = Question {
                 namespace: "n",
                 pool: None,
                 selector,
                 site: Some("a.example"),
             };
-            let text = render(&review, &SiteLimits::new(&review, None), &asked);
+            let text = render(&review, &SiteLimits::new(&review, None), &question);
             assert!(text.contains(words), "{text}");
         }
     }

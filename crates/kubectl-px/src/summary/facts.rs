@@ -1,4 +1,9 @@
-//! The further sentences of a summary: what the owner of a site has set, and what the server has found.
+//! Writes the *facts* of a site's summary, which are the sentences after its verdict: the ceilings
+//! that somebody has set, and what the server has found out about hosts, rates and pools.
+//!
+//! A pool is *closed* for a site that refuses it, so that leases go to a fallback pool. It is *on
+//! trial* while new leases test it again. A lease is *unpaced* if its holder does not throttle its
+//! requests.
 
 use crawl_api::lease_report::ReportedFailure;
 use crawl_api::pace::{OTHER_HOSTS, Rate};
@@ -21,6 +26,7 @@ impl Evidence<'_> {
             .as_ref()
             .filter(|_| state != State::ProxiesFail);
         let mut facts: Vec<_> = of_proxy.map(describe_failing_proxies).into_iter().collect();
+        // The failure that the verdict has quoted.
         let quoted = activity
             .host_failure
             .as_ref()
@@ -68,6 +74,7 @@ impl Evidence<'_> {
     }
 }
 
+/// A sentence for each ceiling of the site.
 fn ceilings(site: &ProxySite) -> Vec<String> {
     let spec = &site.spec;
     let ceilings = [
@@ -126,6 +133,7 @@ fn describe_closing(pool: &ClosedPool, now: Timestamp) -> String {
     }
 }
 
+/// The sentence about a host's learned rate, and the one about its refusal of every exit.
 fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
     let name = if host.name == OTHER_HOSTS {
         "any other host"
@@ -157,7 +165,7 @@ fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
             change.unwrap_or_default()
         )
     });
-    let closed = host.refuses_all_exits_since.as_ref().map(|since| {
+    let refusal = host.refuses_all_exits_since.as_ref().map(|since| {
         let until = host
             .refuses_all_exits_until
             .as_ref()
@@ -168,9 +176,10 @@ fn host_facts(host: &HostStatus) -> [Option<String>; 2] {
             until.unwrap_or_default()
         )
     });
-    [learned, closed]
+    [learned, refusal]
 }
 
+/// The phrase that counts the site's unpaced leases, if it has any.
 fn unpaced(site: &ProxySite) -> Option<String> {
     let status = site
         .status

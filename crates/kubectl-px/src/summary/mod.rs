@@ -1,4 +1,10 @@
-//! The summary of each site: how its crawl is going, and what to do about it. `why`, `top` and the dashboard show it.
+//! Summarises each site: how its crawl is going, and what to do about it. `why`, `top` and the
+//! dashboard show these summaries.
+//!
+//! [`Sources`] indexes the objects of the lease API. For one namespace and site it yields the
+//! [`Evidence`], from which `verdict` derives a state and `facts` further sentences. The main input
+//! is the site's *activity*, which is what crawlers have reported in the last minute. A *tenant* is
+//! a namespace that leases from the pool of another namespace, the *owner*.
 
 mod facts;
 #[cfg(test)]
@@ -35,7 +41,7 @@ pub(crate) struct Summaries {
 pub(crate) struct Total {
     pub(crate) pages_per_second: Option<f64>,
     pub(crate) refused_percent: Option<f64>,
-    /// It includes what has no site.
+    /// Today's cost of all traffic, including that without a site.
     pub(crate) cost_today: f64,
 }
 
@@ -90,8 +96,8 @@ pub(crate) struct Evidence<'a> {
     pub(crate) has_speed: bool,
     /// The `ProxySite` of the namespace, and that of the namespace of its pool.
     objects: Vec<&'a ProxySite>,
-    /// The status of the one in the namespace itself.
-    pub(crate) own: Option<&'a ProxySiteStatus>,
+    /// The status of the `ProxySite` in the namespace itself.
+    pub(crate) own_status: Option<&'a ProxySiteStatus>,
     /// How many proxies have got a block page, if a review has told that.
     pub(crate) blocked_proxies: i32,
     /// If the question is about one host, the other hosts of the site do not count.
@@ -110,8 +116,9 @@ pub(crate) struct Sources<'a> {
     activity: BTreeMap<(&'a str, String), &'a SiteActivity>,
     objects: BTreeMap<(&'a str, String), &'a ProxySite>,
     costs: BTreeMap<(&'a str, String), Money>,
-    /// The objects of pool owners count the requests of their tenants again, so these get no summary of their own.
-    counted: BTreeSet<(&'a str, String)>,
+    /// The sites with activity, by the namespace of their pool. The `ProxySite` there counts the
+    /// requests of tenants again, so it gets no summary of its own.
+    in_pool_namespaces: BTreeSet<(&'a str, String)>,
     total_cost: Money,
     /// The namespaces whose activity is known.
     measured: BTreeSet<&'a str>,
@@ -133,20 +140,22 @@ impl<'a> Sources<'a> {
             activity: BTreeMap::new(),
             objects: objects.collect(),
             costs: BTreeMap::new(),
-            counted: BTreeSet::new(),
+            in_pool_namespaces: BTreeSet::new(),
             total_cost: Money::default(),
             measured: BTreeSet::new(),
             now,
         };
         for usage in leased {
             let activity = usage.status.as_ref().and_then(|it| it.activity.as_ref());
-            if let Some((namespace, all)) = usage.metadata.namespace.as_deref().zip(activity) {
+            if let Some((namespace, crawls)) = usage.metadata.namespace.as_deref().zip(activity) {
                 sources.measured.insert(namespace);
-                for it in all {
-                    sources.activity.insert((namespace, it.site.clone()), it);
+                for crawl in crawls {
                     sources
-                        .counted
-                        .insert((&it.pool_namespace, it.site.clone()));
+                        .activity
+                        .insert((namespace, crawl.site.clone()), crawl);
+                    sources
+                        .in_pool_namespaces
+                        .insert((&crawl.pool_namespace, crawl.site.clone()));
                 }
             }
         }
@@ -160,7 +169,8 @@ impl<'a> Sources<'a> {
         sources
     }
 
-    /// `owner` is the namespace of the pool, if the caller knows it.
+    /// Collects what is known about the crawl of a site by a namespace. `owner` is the namespace of
+    /// the pool, if the caller knows it.
     pub(crate) fn evidence(
         &self,
         namespace: &'a str,
@@ -169,7 +179,7 @@ impl<'a> Sources<'a> {
     ) -> Evidence<'a> {
         let key = (namespace, site.to_owned());
         let measured = self.activity.get(&key).copied();
-        let is_counted_for_tenant = measured.is_none() && self.counted.contains(&key);
+        let is_counted_for_tenant = measured.is_none() && self.in_pool_namespaces.contains(&key);
         let own = self
             .objects
             .get(&key)
@@ -183,7 +193,9 @@ impl<'a> Sources<'a> {
         let cost = self.costs.get(&key).copied();
         let has_speed = match status {
             _ if measured.is_some() => true,
+            // A ProxySite does not tell the speed if all its leases are unpaced.
             Some(status) => status.leases == 0 || status.leases > status.unpaced_leases,
+            // Without any figures the speed is zero, unless a cost shows a crawl that we cannot see.
             None => self.measured.contains(namespace) || cost.is_none(),
         };
         let mut activity = measured
@@ -196,7 +208,7 @@ impl<'a> Sources<'a> {
             activity,
             has_speed,
             objects: own.into_iter().chain(of_owner).collect(),
-            own: status,
+            own_status: status,
             blocked_proxies: 0,
             host: None,
             cost,
@@ -205,7 +217,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// What a `ProxySite` tells of a crawl whose activity is unknown: that of a tenant, or any on a server before 0.5.0.
+/// Estimates the activity from a `ProxySite`. That is needed for the crawl of a tenant, and for any
+/// crawl on a server before 0.5.0.
 fn estimate(status: &ProxySiteStatus) -> SiteActivity {
     let rate = status.requests_per_second.0;
     let refused_share = status.refused_percent / 100.0;
@@ -229,7 +242,7 @@ pub(crate) fn summarize(
     let mut keys: BTreeSet<_> = sources
         .objects
         .keys()
-        .filter(|it| !sources.counted.contains(*it))
+        .filter(|it| !sources.in_pool_namespaces.contains(*it))
         .collect();
     keys.extend(sources.activity.keys().chain(sources.costs.keys()));
     let mut sites: Vec<_> = keys
@@ -262,6 +275,7 @@ impl Evidence<'_> {
             RateLimit::SiteTotal,
             RateLimit::SitePerExit,
         ];
+        // The limit that is reached, or else the first one that exists.
         let limit = self
             .limited_by()
             .into_iter()
@@ -328,7 +342,8 @@ impl Evidence<'_> {
         percent(error_pages, pages).filter(|it| *it > 0.0)
     }
 
-    /// If the objects differ, a limit that more exits do not raise decides.
+    /// The limit that holds the crawl back. If the two `ProxySite`s differ, a limit that more exits
+    /// do not raise decides.
     fn limited_by(&self) -> Option<RateLimit> {
         let limits = self.statuses().filter_map(|it| it.limited_by);
         limits.min_by_key(|limit| limit.yields_to_more_exits())
@@ -359,13 +374,13 @@ impl Evidence<'_> {
 }
 
 impl SiteSummary {
-    /// Such as `40% (418)`.
+    /// The share of error pages with their statuses, such as `40% (418)`.
     pub(crate) fn describe_error_pages(&self) -> Option<String> {
         let percent = short(self.error_pages_percent?);
         Some(format!("{percent}%{}", in_brackets(&self.error_statuses)))
     }
 
-    /// Such as `4% (429)`.
+    /// The share of refusals with their statuses or block pages, such as `4% (429)`.
     pub(crate) fn describe_refusals(&self) -> Option<String> {
         // If no request gets a response, 0% would sound like good news.
         let has_responses =
@@ -384,7 +399,7 @@ fn percent(part: f64, all: f64) -> Option<f64> {
     (all > 0.0).then(|| rounded(100.0 * part / all))
 }
 
-/// Such as ` (403, 429)`, or nothing.
+/// Lists answers as in ` (403, 429)`. The text is empty if there are none.
 fn in_brackets(answers: &[String]) -> String {
     if answers.is_empty() {
         return String::new();

@@ -1,10 +1,13 @@
+//! Tests of the summaries of sites. A test changes the activity of a healthy crawl of example.com,
+//! which is what its crawlers have reported in the last minute, and may add a `ProxySite`.
+
 use serde_json::{Value, from_value, json};
 
 use super::*;
 
 pub(crate) const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
-/// The object of example.com.
+/// The `ProxySite` of example.com.
 pub(crate) fn site(namespace: &str, spec: &Value, status: &Value) -> ProxySite {
     let metadata = json!({"namespace": namespace, "name": "example.com"});
     from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
@@ -29,6 +32,8 @@ pub(crate) fn usage(changes: &Value) -> ProxyUsage {
     .unwrap()
 }
 
+/// The summary of the crawl with these `changes` of its activity. `status` is that of its
+/// `ProxySite`, or null if there is none.
 fn summary(changes: &Value, status: &Value) -> SiteSummary {
     let sites: Vec<_> = status
         .is_object()
@@ -42,18 +47,35 @@ fn summary(changes: &Value, status: &Value) -> SiteSummary {
 
 #[test]
 fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
-    let failure = |owner: &str, block: Option<&str>, seconds: u32| json!({owner: {"host": "www.example.com", "answer": "no\u{1b}", "block": block}, "secondsSincePage": seconds});
-    let learned = |limit, of| json!({"limitedBy": limit, "learnedRequestsPerSecond": 0.333, "learnedFor": of});
+    let failure = |field: &str, block: Option<&str>, seconds_since_page: u32| {
+        let failure = json!({"host": "www.example.com", "answer": "no\u{1b}", "block": block});
+        json!({field: failure, "secondsSincePage": seconds_since_page})
+    };
+    let learned = |limit, scope| json!({"limitedBy": limit, "learnedRequestsPerSecond": 0.333, "learnedFor": scope});
     let per_exit = learned("SitePerExit", "EachExit");
     let total = learned("SiteTotal", "AllExits");
-    let closed = |trial| json!({"closedPools": [{"namespace": "fleet", "name": "eu", "cause": "Banned", "nextTrialTime": trial}]});
+    // The site refuses pool eu, which leases test again from this time on.
+    let closed = |next_trial| {
+        let pool = json!({"namespace": "fleet", "name": "eu", "cause": "Banned", "nextTrialTime": next_trial});
+        json!({"closedPools": [pool]})
+    };
     let refusing =
         json!({"hosts": [{"name": "example.com", "refusesAllExitsSince": "1970-01-01T00:00:00Z"}]});
     let waits = |reason| json!({"leases": 0, "waitReason": reason});
-    let ended_on = |answer| json!({"hostFailure": {"host": "example.com", "answer": answer}, "secondsSincePage": 300, "pagesPerSecond": 0});
-    let blocked = |banned: i32, leases: i32| json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0, "refusalsPerSecond": 0.1, "secondsSincePage": null, "bannedProxies": banned, "leases": leases});
+    // No page has come for five minutes, and this was the host's last answer.
+    let ended_on = |answer| {
+        let failure = json!({"host": "example.com", "answer": answer});
+        json!({"hostFailure": failure, "secondsSincePage": 300, "pagesPerSecond": 0})
+    };
+    // The crawl has got only block pages so far.
+    let blocked = |banned_proxies: i32, leases: i32| {
+        json!({"refusedWith": ["aws-waf"], "pagesPerSecond": 0, "refusalsPerSecond": 0.1,
+            "secondsSincePage": null, "bannedProxies": banned_proxies, "leases": leases})
+    };
     let none = &Value::Null;
     let ceiling = json!({"limitedBy": "Ceiling"});
+    // Each row has the changes of the activity, the status of the ProxySite, the expected state,
+    // and words of the expected verdict.
     #[rustfmt::skip]
     let cases = [
         (json!({}), none, State::Healthy, "is healthy, so there is nothing to do"),
@@ -98,16 +120,17 @@ fn each_crawl_has_a_state_and_a_sentence_with_its_remedy() {
     ];
     for (activity, status, state, words) in cases {
         let found = summary(&activity, status);
-        assert!(
-            found.state == state && found.verdict.contains(words),
-            "{activity}: {found:?}"
-        );
+        assert_eq!(found.state, state, "{activity}: {found:?}");
+        assert!(found.verdict.contains(words), "{activity}: {found:?}");
         if state == State::ProxiesFail {
             assert_eq!(found.command.is_some(), activity["waitReason"].is_string());
         }
         assert!(!found.verdict.contains(". "), "{}", found.verdict);
-        let expected = (state != State::HostDown).then(|| state.gets_no_page());
-        assert_eq!(found.exits.map(|it| it.working == 0), expected);
+        // A dead host tells nothing about the proxies.
+        assert_eq!(found.exits.is_none(), state == State::HostDown);
+        if let Some(exits) = found.exits {
+            assert_eq!(exits.working == 0, state.gets_no_page());
+        }
         let says_closed = found.facts.concat().contains("is closed");
         assert_eq!(says_closed, words == "uses a fallback pool", "{found:?}");
     }
@@ -153,10 +176,8 @@ fn the_ceiling_of_the_owner_applies_and_its_requests_count_once() {
     let [only] = all.sites.as_slice() else {
         panic!("{all:?}");
     };
-    assert_eq!(
-        (only.state, only.limit.as_deref()),
-        (State::AtCeiling, Some("7.5/s in total"))
-    );
+    assert_eq!(only.state, State::AtCeiling);
+    assert_eq!(only.limit.as_deref(), Some("7.5/s in total"));
     assert_eq!(only.cost_today, Some(0.5));
     assert_eq!(
         json!(all.total),
@@ -192,16 +213,14 @@ fn a_blocked_site_is_a_warning_only_while_a_lease_wants_it() {
 #[test]
 fn an_old_server_gives_the_speed_only_for_a_site_that_has_an_object() {
     let unknown = summary(&Value::Null, &Value::Null);
-    assert_eq!(
-        (unknown.state, unknown.pages_per_second, unknown.cost_today),
-        (State::Unknown, None, Some(0.5))
-    );
+    assert_eq!(unknown.state, State::Unknown);
+    assert_eq!(unknown.pages_per_second, None);
+    assert_eq!(unknown.cost_today, Some(0.5));
     let status = json!({"leases": 2, "requestsPerSecond": 10, "refusedPercent": 2, "successes": 9, "limitedBy": "SitePerExit"});
     let limited = summary(&Value::Null, &status);
-    assert_eq!(
-        (limited.state, limited.pages_per_second, limited.exits),
-        (State::AtSiteLimit, Some(9.8), None)
-    );
+    assert_eq!(limited.state, State::AtSiteLimit);
+    assert_eq!(limited.pages_per_second, Some(9.8));
+    assert_eq!(limited.exits, None);
 }
 
 #[test]

@@ -2,8 +2,9 @@
 //!
 //! The logs of the Python client and the npm package have the same thresholds. All three pass testing/health-cases.json.
 //!
-//! The server has less evidence than the crawler's log. If only bad pages are left, one broken or banned proxy can
-//! briefly cause `ProxiesFail` or `RefusesAll`. A reported failure does not say how many exits were tried.
+//! The server knows less than the crawler's log, because a reported failure does not say how many
+//! exits were tried. So if a crawl has only bad pages left, one broken or banned proxy can briefly
+//! cause `ProxiesFail` or `RefusesAll`.
 
 use crawl_api::lease::denial::{Reason, Shortage};
 use crawl_api::lease_report::ReportedFailure;
@@ -41,13 +42,16 @@ pub(crate) enum State {
     BlockPages,
     RefusesAll,
     MostlyBanned,
+    /// The user has set `spec.blocked` in the site's `ProxySite`.
     SiteBlocked,
+    /// The site refuses a pool, which is *closed* for it until a trial succeeds.
     OnFallback,
     ManyErrors,
     ManyRefusals,
     Mostly4xx,
     AtSiteLimit,
     AtCeiling,
+    /// Most successes are HTTPS tunnels, whose responses nobody has seen.
     OnlyTunnels,
     Starting,
     Healthy,
@@ -137,7 +141,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// To block a site is a wish of the user, so it deserves a warning only while a lease wants the site.
+    /// How much attention this crawl needs. A site that the user has blocked deserves a warning
+    /// only while a lease wants it.
     pub(super) fn severity(&self, state: State) -> Severity {
         if state == State::SiteBlocked && self.activity.wait_reason.is_none() {
             return Severity::Idle;
@@ -153,7 +158,9 @@ impl Evidence<'_> {
             .is_none_or(|seconds| seconds >= QUIET_SECONDS);
         let of_proxy = activity.proxy_failure.as_ref().filter(|_| is_quiet);
         let of_host = activity.host_failure.as_ref().filter(|_| is_quiet);
-        if of_proxy.is_some_and(|proxy| of_host.is_none_or(|host| host.time < proxy.time)) {
+        let is_proxy_failure_latest =
+            of_proxy.is_some_and(|proxy| of_host.is_none_or(|host| host.time < proxy.time));
+        if is_proxy_failure_latest {
             return Some(State::ProxiesFail);
         }
         if let Some(failure) = of_host {
@@ -177,6 +184,7 @@ impl Evidence<'_> {
         refuses_all.then_some(State::RefusesAll)
     }
 
+    /// The state of a crawl that has proxies, and whose requests do not all fail.
     fn running_state(&self) -> State {
         let activity = &self.activity;
         let is_starting = activity.leases > 0 && activity.seconds_since_page.is_none();
@@ -218,13 +226,15 @@ impl Evidence<'_> {
 
     /// Whether the busiest host refuses every exit.
     fn refuses_every_exit(&self) -> bool {
-        let is_asked = |it: &&HostStatus| {
+        let is_relevant = |it: &&HostStatus| {
             it.name == OTHER_HOSTS
                 || self
                     .host
                     .is_none_or(|host| target::may_concern(&it.name, host))
         };
-        let busiest = self.own.and_then(|it| it.hosts.iter().find(is_asked));
+        let busiest = self
+            .own_status
+            .and_then(|it| it.hosts.iter().find(is_relevant));
         busiest.is_some_and(|host| host.refuses_all_exits_since.is_some())
     }
 
@@ -239,9 +249,11 @@ impl Evidence<'_> {
         of_failure.or_else(|| answers.find(|it| it.parse::<u16>().is_err()))
     }
 
-    /// After a crawl has ended, no lease comes for the trial, and the pool stays in the list at no cost.
+    /// The first pool that the site refuses. One that is due for a trial counts only while the
+    /// crawl has leases, because after its end no lease comes for the trial, and the pool stays in
+    /// the list.
     fn closed_pool(&self) -> Option<&ClosedPool> {
-        let mut pools = self.own?.closed_pools.iter();
+        let mut pools = self.own_status?.closed_pools.iter();
         pools.find(|pool| self.activity.leases > 0 || !is_on_trial(pool, self.now))
     }
 
@@ -430,7 +442,8 @@ impl Evidence<'_> {
         let allowed = rate.unwrap_or(0.0) * f64::from(activity.working_proxies);
         let has_room = activity.leases < activity.working_proxies
             && activity.pages_per_second.0 < allowed / 2.0;
-        let remedy = match (state == State::AtCeiling, is_per_proxy) {
+        let is_ceiling = state == State::AtCeiling;
+        let remedy = match (is_ceiling, is_per_proxy) {
             (_, true) if has_room => {
                 "but the crawl leaves proxies unused, so raise its concurrency or its limit of leases"
             },
@@ -447,13 +460,9 @@ impl Evidence<'_> {
             "all proxies together"
         };
         let rate = rate.map(|rate| format!(" to {} a second", count(rate, "request")));
-        let owner = if state == State::AtCeiling {
-            "The ceiling for "
-        } else {
-            ""
-        };
+        let prefix = if is_ceiling { "The ceiling for " } else { "" };
         format!(
-            "{owner}{site} limits {scope}{}, {remedy}.",
+            "{prefix}{site} limits {scope}{}, {remedy}.",
             rate.unwrap_or_default()
         )
     }

@@ -1,4 +1,4 @@
-//! The summary of each crawl, for `kubectl px top`.
+//! The table of crawls in `kubectl px top`, which has a row for each site that a namespace crawls.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::Top;
-use super::output::{Cell, Format, Sheet};
+use super::output::{Cell, Column, Format, Sheet};
 use crate::error::Error;
 use crate::listing::Listing;
 use crate::numbers::{decimal_number, short};
@@ -41,6 +41,7 @@ impl Top {
         let activity = usage
             .iter()
             .filter_map(|it| it.status.as_ref()?.activity.as_ref());
+        // The ProxySites in the namespaces of the pools apply too. With -A, one list has them all.
         let owners = activity
             .flatten()
             .map(|it| &it.pool_namespace)
@@ -66,7 +67,8 @@ impl Top {
         Ok(crawls)
     }
 
-    /// The list is empty if the server is older than the resource.
+    /// Lists a resource in the session's namespace, or in all with `-A`. The list is empty if the
+    /// server is older than the resource.
     async fn list<K>(&self, session: &Session, params: &ListParams) -> Result<Vec<K>, Error>
     where
         K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
@@ -104,25 +106,30 @@ pub(super) fn render_running(mut crawls: Vec<SiteSummary>) -> String {
     text
 }
 
+/// Renders the crawls. Below a table follow the verdicts of those that are not simply healthy or
+/// idle.
 pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: bool) -> String {
     if format == Format::Json {
         return format!("{:#}\n", json!(crawls));
     }
     let has_4xx = crawls.iter().any(|it| it.error_pages_percent.is_some());
     let columns = vec![
-        (if with_namespace { "NAMESPACE" } else { "" }, "namespace"),
-        ("SITE", "site"),
-        ("STATE", "state"),
-        ("PAGES/S", "pagesPerSecond"),
-        ("REFUSED", "refusedPercent"),
-        ("LIMIT", "limit"),
-        ("WORKING", "workingExits"),
-        ("COST-TODAY", "costToday"),
-        ("", "verdict"),
-        (if has_4xx { "4XX" } else { "" }, "errorPagesPercent"),
+        Column::new("NAMESPACE", "namespace").in_table_if(with_namespace),
+        Column::new("SITE", "site"),
+        Column::new("STATE", "state"),
+        Column::new("PAGES/S", "pagesPerSecond"),
+        Column::new("REFUSED", "refusedPercent"),
+        Column::new("LIMIT", "limit"),
+        Column::new("WORKING", "workingExits"),
+        Column::new("COST-TODAY", "costToday"),
+        Column::data_only("verdict"),
+        Column::new("4XX", "errorPagesPercent").in_table_if(has_4xx),
     ];
     let rows = crawls.iter().map(|it| {
-        let cell = |text: Option<String>, value| Cell(text.unwrap_or_default(), value);
+        let cell = |text: Option<String>, value| Cell {
+            text: text.unwrap_or_default(),
+            value,
+        };
         vec![
             Cell::plain(it.namespace.clone()),
             Cell::plain(it.site.clone()),
@@ -151,7 +158,11 @@ pub(super) fn render(crawls: &[SiteSummary], format: Format, with_namespace: boo
         .iter()
         .filter(|it| it.state < State::Healthy && format == Format::Table);
     for (number, crawl) in advised.take(MAX_SHOWN).enumerate() {
-        text.extend([if number == 0 { "\n" } else { "" }, &crawl.verdict, "\n"]);
+        if number == 0 {
+            text.push('\n');
+        }
+        text.push_str(&crawl.verdict);
+        text.push('\n');
     }
     text
 }

@@ -22,12 +22,12 @@ use crate::terminal::print_to_stderr;
 use crate::usage_rows::rows_since;
 
 const NUMBERS: [Column; 6] = [
-    ("PAGES", "pages"),
-    ("REFUSALS", "refusals"),
-    ("ERRORS", "errors"),
-    ("BYTES", "bytes"),
-    ("COST", "cost"),
-    ("COST/1000", "costPer1000Pages"),
+    Column::new("PAGES", "pages"),
+    Column::new("REFUSALS", "refusals"),
+    Column::new("ERRORS", "errors"),
+    Column::new("BYTES", "bytes"),
+    Column::new("COST", "cost"),
+    Column::new("COST/1000", "costPer1000Pages"),
 ];
 
 /// What can have a row of its own.
@@ -54,10 +54,10 @@ impl Group {
 
     fn column(self) -> Column {
         match self {
-            Self::Site => ("SITE", "site"),
-            Self::Pool => ("POOL", "pool"),
-            Self::Namespace => ("NAMESPACE", "namespace"),
-            Self::Day => ("DAY", "day"),
+            Self::Site => Column::new("SITE", "site"),
+            Self::Pool => Column::new("POOL", "pool"),
+            Self::Namespace => Column::new("NAMESPACE", "namespace"),
+            Self::Day => Column::new("DAY", "day"),
         }
     }
 
@@ -174,7 +174,8 @@ impl Top {
     }
 }
 
-/// The most expensive rows come first. If days have rows of their own, that is so within each day.
+/// Adds up the rows by the `groups`. The most expensive sums come first, within each day if days
+/// have rows of their own.
 pub(crate) fn sheet(rows: &[(Date, &UsageRow)], groups: &[Group]) -> Sheet {
     let mut totals = BTreeMap::<_, UsageTotals>::new();
     for (day, row) in rows {
@@ -187,7 +188,10 @@ pub(crate) fn sheet(rows: &[(Date, &UsageRow)], groups: &[Group]) -> Sheet {
     let rows = totals.into_iter().map(|((_, names), total)| {
         let mut cells: Vec<_> = names.into_iter().map(Cell::plain).collect();
         cells.extend([total.pages, total.refusals, total.errors].map(Cell::plain));
-        cells.push(Cell(decimal_bytes(total.bytes), total.bytes.into()));
+        cells.push(Cell {
+            text: decimal_bytes(total.bytes),
+            value: total.bytes.into(),
+        });
         cells.extend([Some(total.cost), total.cost_per_1000_pages()].map(Cell::money));
         cells
     });
@@ -247,12 +251,9 @@ mod tests {
         });
         let rows = rows_since(&days, &[], "2026-03-02".parse().unwrap());
         let csv = |groups: &[Group]| {
-            sheet(&rows, groups)
-                .render(Format::Csv)
-                .split_once('\n')
-                .unwrap()
-                .1
-                .to_owned()
+            let text = sheet(&rows, groups).render(Format::Csv);
+            let (_header, lines) = text.split_once('\n').unwrap();
+            lines.to_owned()
         };
         assert_eq!(
             csv(&[Group::Site, Group::Pool]),

@@ -16,26 +16,81 @@ pub(super) enum Format {
     Csv,
 }
 
-/// The heading in a table, and the name of the field in JSON and CSV. If one is empty, those formats lack the column.
-pub(super) type Column = (&'static str, &'static str);
+/// A column of a [`Sheet`].
+#[derive(Clone, Copy)]
+pub(super) struct Column {
+    /// Its heading in a table, or `None` if tables leave it out.
+    heading: Option<&'static str>,
+    /// Its name in JSON and CSV, or `None` if those leave it out.
+    field: Option<&'static str>,
+}
 
-/// The text for a table, and the exact value for JSON and CSV.
-pub(super) struct Cell(pub(super) String, pub(super) Value);
+impl Column {
+    pub(super) const fn new(heading: &'static str, field: &'static str) -> Self {
+        Self {
+            heading: Some(heading),
+            field: Some(field),
+        }
+    }
+
+    /// A column that only tables have.
+    pub(super) const fn table_only(heading: &'static str) -> Self {
+        Self {
+            heading: Some(heading),
+            field: None,
+        }
+    }
+
+    /// A column that only JSON and CSV have.
+    pub(super) const fn data_only(field: &'static str) -> Self {
+        Self {
+            heading: None,
+            field: Some(field),
+        }
+    }
+
+    /// Leaves the column out of tables unless `is_shown`.
+    pub(super) fn in_table_if(self, is_shown: bool) -> Self {
+        Self {
+            heading: self.heading.filter(|_| is_shown),
+            ..self
+        }
+    }
+
+    fn name_in(self, format: Format) -> Option<&'static str> {
+        match format {
+            Format::Table => self.heading,
+            Format::Json | Format::Csv => self.field,
+        }
+    }
+}
+
+pub(super) struct Cell {
+    /// What a table shows, which may be rounded.
+    pub(super) text: String,
+    /// The exact value, for JSON and CSV.
+    pub(super) value: Value,
+}
 
 impl Cell {
     pub(super) fn plain(value: impl ToString + Into<Value>) -> Self {
-        Self(value.to_string(), value.into())
+        Self {
+            text: value.to_string(),
+            value: value.into(),
+        }
     }
 
     pub(super) fn money(amount: Option<Money>) -> Self {
-        let text = amount.map(decimal_money).unwrap_or_default();
-        Self(text, amount.map(Money::to_f64).into())
+        Self {
+            text: amount.map(decimal_money).unwrap_or_default(),
+            value: amount.map(Money::to_f64).into(),
+        }
     }
 
     fn csv(&self) -> String {
-        let Some(text) = self.1.as_str() else {
+        let Some(text) = self.value.as_str() else {
             return self
-                .1
+                .value
                 .as_number()
                 .map(ToString::to_string)
                 .unwrap_or_default();
@@ -65,25 +120,18 @@ impl Sheet {
             self.columns
                 .iter()
                 .zip(row)
-                .filter(|(column, _)| !column.1.is_empty())
-                .map(|(column, cell)| (column.1.to_owned(), cell.1.clone()))
+                .filter_map(|(column, cell)| Some((column.field?.to_owned(), cell.value.clone())))
                 .collect()
         })
     }
 
     pub(super) fn render(&self, format: Format) -> String {
+        // The index and the name of each column that this format has.
         let (shown, names): (Vec<_>, Vec<_>) = self
             .columns
             .iter()
-            .map(|&(heading, field)| {
-                if format == Format::Table {
-                    heading
-                } else {
-                    field
-                }
-            })
             .enumerate()
-            .filter(|(_, name)| !name.is_empty())
+            .filter_map(|(index, column)| Some((index, column.name_in(format)?)))
             .unzip();
         let texts = |text: fn(&Cell) -> String| -> Vec<Vec<String>> {
             self.rows
@@ -93,7 +141,7 @@ impl Sheet {
         };
         match format {
             Format::Table if self.rows.is_empty() => String::new(),
-            Format::Table => render_table(&names, &texts(|cell| cell.0.clone())),
+            Format::Table => render_table(&names, &texts(|cell| cell.text.clone())),
             Format::Json => format!("{:#}\n", self.objects().collect::<Value>()),
             Format::Csv => {
                 let lines = texts(Cell::csv).into_iter().map(|row| row.join(","));
@@ -113,7 +161,7 @@ mod tests {
 
     #[test]
     fn only_nothing_looks_like_nothing() {
-        let text = |amount: &str| Cell::money(amount.parse().ok()).0;
+        let text = |amount: &str| Cell::money(amount.parse().ok()).text;
         let texts = ["0", "1234.5", "0.4", "0.015", "0.0000042", ""].map(text);
         assert_eq!(texts, ["0.00", "1234.50", "0.40", "0.015", "0.0000042", ""]);
     }

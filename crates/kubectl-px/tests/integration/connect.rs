@@ -1,4 +1,7 @@
-//! `kubectl px connect` as a process, between a fake lease API and a scripted proxy.
+//! Tests `kubectl px connect` as a process, between a fake lease API and a scripted proxy.
+//!
+//! The proxy's tunnels echo what they get and add "bye" at the end, so "pingbye" shows that a
+//! tunnel works in both directions.
 
 use std::sync::Arc;
 
@@ -9,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::fake_lease_api::finish;
 use crate::scripted_proxy::{
-    ACCOUNT, Forwarder, LEASED, ask, ask_again, assert_status, connect, ping, read_bytes,
+    ACCOUNT, Forwarder, LEASED, ask, ask_again, ask_once, assert_status, connect, ping, read_bytes,
     start_proxy,
 };
 
@@ -25,35 +28,41 @@ async fn tunnels_of_both_protocols_go_through_proxies_of_each_scheme_and_can_be_
         assert_eq!(ping(stream).await, "early pingbye", "{scheme}");
 
         let mut stream = TcpStream::connect(forwarder.with_auth).await.unwrap();
+        // SOCKS5 in one piece: the greeting, the login account-7:x, and CONNECT cdn.example:443.
         let request = b"\x05\x02\0\x02\x01\x09account-7\x01x\x05\x01\0\x03\x0bcdn.example\x01\xbb";
         stream.write_all(request).await.unwrap();
+        // The replies begin with the chosen method, the accepted login, and the success.
         assert_eq!(read_bytes(&mut stream, 14).await[..6], [5, 2, 1, 0, 5, 0]);
         assert_eq!(ping(stream).await, "pingbye", "{scheme}");
 
         let seen = forwarder.seen.lock().clone();
-        assert!(
-            seen[0].contains(" shop.example.com:443") && seen[1].contains(" cdn.example:443"),
-            "{seen:?}"
-        );
+        assert!(seen[0].contains(" shop.example.com:443"), "{seen:?}");
+        assert!(seen[1].contains(" cdn.example:443"), "{seen:?}");
         let creates = forwarder.fake.api.lock().creates.clone();
         let expected = json!({"poolRef": {"name": "eu"}, "session": "account-7", "ttlSeconds": 300,
             "schemes": SCHEMES, "waitSeconds": 0, "sessionWaits": true});
-        assert_eq!((creates.len(), &creates[0].0["spec"]), (1, &expected));
+        assert_eq!(creates.len(), 1);
+        assert_eq!(creates[0].lease["spec"], expected);
         forwarder.stop(Signal::SIGTERM).await;
     }
 }
 
 #[tokio::test]
 async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
+    // The expected poolRef and selector of a lease.
     let by_pool = json!([{"name": "eu"}, null]);
-    let by_flag = json!([null, {"matchLabels": {"geo": "eu"}}]);
+    let by_selector = json!([null, {"matchLabels": {"geo": "eu"}}]);
     for (flags, variables, default) in [
         (&[][..], [("PX_POOL", "eu"), ("PX_SELECTOR", "")], &by_pool),
-        (&[], [("PX_POOL", ""), ("PX_SELECTOR", "geo=eu")], &by_flag),
+        (
+            &[],
+            [("PX_POOL", ""), ("PX_SELECTOR", "geo=eu")],
+            &by_selector,
+        ),
         (
             &["-l", "geo=eu"],
             [("PX_POOL", ""), ("PX_SELECTOR", "")],
-            &by_flag,
+            &by_selector,
         ),
     ] {
         let forwarder = Forwarder::start_with("http", flags, &variables).await;
@@ -71,8 +80,8 @@ async fn a_user_name_replaces_the_pool_or_the_selector_of_the_forwarder() {
         ] {
             let header = format!("Proxy-Authorization: Basic {user}\r\n");
             let request = connect("shop.example.com:443", &header);
-            assert_status(&ask(forwarder.with_auth, &request).await.0, "200");
-            let spec = forwarder.fake.api.lock().creates.last().unwrap().0["spec"].clone();
+            assert_status(&ask_once(forwarder.with_auth, &request).await, "200");
+            let spec = forwarder.fake.api.lock().creates.last().unwrap().lease["spec"].clone();
             assert_eq!(&json!([spec["poolRef"], spec["selector"]]), expected);
         }
         forwarder.stop(Signal::SIGTERM).await;
@@ -89,11 +98,8 @@ async fn a_forwarder_does_not_start_with_an_unusable_selector() {
         let args = ["connect", "--listen=127.0.0.1:0", flag];
         let mut command = fake.command(env!("CARGO_BIN_EXE_kubectl-px"), &args);
         let done = finish(command.env("PX_SELECTOR", "geo=eu").spawn().unwrap()).await;
-        assert!(
-            done.code != Some(0) && done.stderr.contains(problem),
-            "{}",
-            done.stderr
-        );
+        assert_ne!(done.code, Some(0), "{}", done.stderr);
+        assert!(done.stderr.contains(problem), "{}", done.stderr);
     }
 }
 
@@ -107,12 +113,9 @@ async fn plain_http_keeps_order_and_case_of_headers_and_loses_those_of_the_hop()
         );
         let (head, mut stream) = ask(forwarder.with_auth, &request).await;
         assert_status(&head, "204");
-        assert!(
-            head.contains("x-SITE: 1\r\n")
-                && head.contains("Px-Exit: px-")
-                && !head.contains("forged"),
-            "{head}"
-        );
+        assert!(head.contains("x-SITE: 1\r\n"), "{head}");
+        assert!(head.contains("Px-Exit: px-"), "{head}");
+        assert!(!head.contains("forged"), "{head}");
         let (origin, login) = if scheme == "socks5" {
             ("", "")
         } else {
@@ -153,10 +156,8 @@ async fn a_websocket_works_also_if_the_proxy_refuses_a_tunnel_to_its_port() {
         let request = "GET http://shop.example.com/ HTTP/1.1\r\nConnection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n\r\n";
         let (head, stream) = ask(forwarder.without_auth, request).await;
         assert_status(&head, "101");
-        assert!(
-            head.contains("Upgrade: websocket\r\n") && head.contains("Connection: Upgrade\r\n"),
-            "{head}"
-        );
+        assert!(head.contains("Upgrade: websocket\r\n"), "{head}");
+        assert!(head.contains("Connection: Upgrade\r\n"), "{head}");
         assert_eq!(ping(stream).await, "pingbye");
     }
 }
@@ -178,14 +179,14 @@ async fn the_user_name_overrides_the_environment_in_which_empty_means_unset() {
         assert_status(&head, "200");
     }
     let creates = forwarder.fake.api.lock().creates.clone();
-    let asked = creates
+    let requested = creates
         .iter()
-        .map(|(lease, _)| ["poolRef", "session", "target"].map(|field| &lease["spec"][field]));
+        .map(|create| ["poolRef", "session", "target"].map(|field| &create.lease["spec"][field]));
     let expected = json!([
         [{"name": "eu", "namespace": "fleet"}, null, "shop.example.com"],
         [{"name": "us"}, "a", "shop.example.com"],
     ]);
-    assert_eq!(json!(asked.collect::<Vec<_>>()), expected);
+    assert_eq!(json!(requested.collect::<Vec<_>>()), expected);
 }
 
 #[tokio::test]
@@ -230,11 +231,11 @@ async fn a_new_password_of_the_proxy_is_fetched_and_its_407_never_reaches_the_cl
         assert!(!head.contains("hunter2"));
         forwarder.fake.api.lock().proxy_url = right;
         let works = async {
-            while !ask(forwarder.with_auth, &request)
-                .await
-                .0
-                .starts_with(&format!("HTTP/1.1 {status}"))
-            {
+            loop {
+                let head = ask_once(forwarder.with_auth, &request).await;
+                if head.starts_with(&format!("HTTP/1.1 {status}")) {
+                    break;
+                }
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             }
         };
@@ -252,7 +253,7 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
     assert_status(&head, "503 TargetUnreachable");
     let request = format!("GET http://a.example/drop HTTP/1.1\r\n{ACCOUNT}\r\n");
     assert_status(
-        &ask(forwarder.with_auth, &request).await.0,
+        &ask_once(forwarder.with_auth, &request).await,
         "503 NoResponse",
     );
     assert_eq!(forwarder.seen.lock().len(), 2);
@@ -262,7 +263,7 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
         ("", "204"),
     ] {
         let request = format!("GET http://a.example/{path} HTTP/1.1\r\n{ACCOUNT}\r\n");
-        assert_status(&ask(forwarder.with_auth, &request).await.0, status);
+        assert_status(&ask_once(forwarder.with_auth, &request).await, status);
     }
     assert_eq!(forwarder.fake.api.lock().creates.len(), 1);
 }
@@ -270,10 +271,11 @@ async fn a_request_that_was_sent_is_not_repeated_and_a_dead_site_moves_no_sessio
 #[tokio::test]
 async fn a_report_names_target_and_binding_also_from_inside_a_tunnel_but_not_from_a_page() {
     let forwarder = Forwarder::start("http", &[]).await;
+    // Clients send their reports to the forwarder itself, as the host px.invalid.
     let report =
         |headers: &str| format!("POST http://px.invalid/report HTTP/1.1\r\n{ACCOUNT}{headers}\r\n");
     assert_status(
-        &ask(forwarder.with_auth, &report("")).await.0,
+        &ask_once(forwarder.with_auth, &report("")).await,
         "404 UnknownExit",
     );
     let (_, mut tunnel) = ask(
@@ -309,16 +311,20 @@ async fn a_tunnel_counts_as_a_success_whose_response_nobody_has_seen() {
     assert_eq!(ping(tunnel).await, "pingbye");
     for (path, status) in [("", "204"), ("login", "401"), ("busy", "503")] {
         let request = format!("GET http://a.example/{path} HTTP/1.1\r\n{ACCOUNT}\r\n");
-        assert_status(&ask(forwarder.with_auth, &request).await.0, status);
+        assert_status(&ask_once(forwarder.with_auth, &request).await, status);
     }
     let api = Arc::clone(&forwarder.fake.api);
     forwarder.stop(Signal::SIGTERM).await;
     let counts = api.lock().counts.clone();
-    let sums = ["/spec/ok", "/tunnels", "/refusals"].map(|field| {
-        let numbers = counts.iter().filter_map(|it| it.pointer(field)?.as_u64());
-        numbers.sum::<u64>()
-    });
-    assert_eq!(sums, [3, 1, 1], "{counts:?}");
+    let sum = |field: &str| -> u64 {
+        counts
+            .iter()
+            .filter_map(|it| it.pointer(field)?.as_u64())
+            .sum()
+    };
+    assert_eq!(sum("/spec/ok"), 3, "{counts:?}");
+    assert_eq!(sum("/tunnels"), 1, "{counts:?}");
+    assert_eq!(sum("/refusals"), 1, "{counts:?}");
 }
 
 #[tokio::test]
@@ -351,7 +357,10 @@ async fn a_report_can_name_its_connection_by_the_local_port() {
         |login: &str| format!("POST http://px.invalid/report?port={port} HTTP/1.1\r\n{login}\r\n");
     let (head, _) = ask(forwarder.without_auth, &report("")).await;
     assert_status(&head, "404 UnknownExit");
-    assert_status(&ask(forwarder.with_auth, &report(ACCOUNT)).await.0, "200");
+    assert_status(
+        &ask_once(forwarder.with_auth, &report(ACCOUNT)).await,
+        "200",
+    );
     assert_eq!(
         forwarder.fake.api.lock().reports[0]["target"],
         "shop.example"
@@ -378,7 +387,7 @@ async fn a_required_session_is_asked_for_only_by_leases_with_a_session() {
     let creates = forwarder.fake.api.lock().creates.clone();
     let policies: Vec<_> = creates
         .iter()
-        .map(|(lease, _)| &lease["spec"]["sessionPolicy"])
+        .map(|create| &create.lease["spec"]["sessionPolicy"])
         .collect();
     assert_eq!(json!(policies), json!(["Required", null]));
 }
@@ -431,12 +440,14 @@ async fn the_log_has_a_line_for_each_connection_and_the_metrics_have_the_totals(
         ["Connected", "shop.example", "account-7", "eu-1", 4, 7],
         ["TargetUnreachable", "a.example", "account-7", "eu-1", 0, 0],
     ]);
-    assert_eq!((json!(logged), &lines[0]["port"]), (expected, &json!(port)));
+    assert_eq!(json!(logged), expected);
+    assert_eq!(lines[0]["port"], json!(port));
 }
 
 #[tokio::test]
 async fn hold_gives_its_command_a_forwarder_with_a_password() {
     let (fake, seen) = start_proxy("socks5").await;
+    // The script prints the status with its own URL, with a wrong password, and without one.
     let script = r#"status() { curl -s -o /dev/null -w '%{http_code} ' "$@" http://shop.example.com/; }
         status; status -x "http://-:wrong@${http_proxy#*@}"; status -x "http://${http_proxy#*@}"; exit 3"#;
     let flags = [
@@ -459,6 +470,8 @@ async fn hold_gives_its_command_a_forwarder_with_a_password() {
     );
     assert_eq!(seen.lock()[0], "SOCKS5 shop.example.com:80");
     let api = fake.api.lock();
-    assert_eq!(api.creates[0].0["spec"]["target"], "shop.example.com");
-    assert!(api.creates[0].0["spec"]["session"].is_null() && api.leases.is_empty());
+    let spec = &api.creates[0].lease["spec"];
+    assert_eq!(spec["target"], "shop.example.com");
+    assert!(spec["session"].is_null());
+    assert!(api.leases.is_empty());
 }

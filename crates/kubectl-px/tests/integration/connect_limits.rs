@@ -1,4 +1,4 @@
-//! What `kubectl px connect` refuses.
+//! Tests which requests, connections and flags `kubectl px connect` refuses.
 
 use nix::sys::signal::Signal;
 use tokio::io::AsyncWriteExt;
@@ -43,6 +43,7 @@ async fn bad_requests_get_their_reason_and_take_no_lease() {
         (get("https://a.example/"), "400 InvalidRequest"),
         (get("http://px.invalid/report"), "400 InvalidRequest"),
         (get("/"), "400 NotAProxyRequest"),
+        // The start of a TLS handshake.
         ("\x16\x03\x01".to_owned(), "400 InvalidRequest"),
         (login(&"x".repeat(70_000)), "431 HeadersTooLarge"),
         (
@@ -53,14 +54,16 @@ async fn bad_requests_get_their_reason_and_take_no_lease() {
         let (head, _) = ask(forwarder.with_auth, &request).await;
         assert_status(&head, status);
         assert!(
-            head.contains("\r\nProxy-Status: kubectl-px; error=") && !head.contains("hunter2"),
+            head.contains("\r\nProxy-Status: kubectl-px; error="),
             "{head}"
         );
+        assert!(!head.contains("hunter2"), "{head}");
         assert_eq!(
             head.contains("\r\nProxy-Authenticate: Basic "),
             status.starts_with("407")
         );
     }
+    // A SOCKS5 client offers only the method without a login. 0xff refuses it, and 0 accepts it.
     for (address, answer) in [
         (forwarder.with_auth, [5, 0xff]),
         (forwarder.without_auth, [5, 0]),

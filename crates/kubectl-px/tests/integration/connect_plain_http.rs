@@ -1,12 +1,17 @@
-//! What RFC 9110 and RFC 9112 ask of a proxy for plain HTTP, and what real sites and clients need beyond that.
+//! Tests how `kubectl px connect` forwards plain HTTP: what RFC 9110 and RFC 9112 ask of a proxy,
+//! and what real sites and clients need beyond that. The path of a request chooses the response of
+//! the scripted proxy.
 
-use crate::scripted_proxy::{ACCOUNT, Forwarder, ask, ask_again, assert_status, read_head};
+use crate::scripted_proxy::{
+    ACCOUNT, Forwarder, ask, ask_again, ask_once, assert_status, read_head,
+};
 
 fn request(method: &str, path: &str, headers: &str) -> String {
     format!("{method} http://a.example{path} HTTP/1.1\r\n{ACCOUNT}{headers}\r\n")
 }
 
-/// Its user name is `site=a.example`, so the failures of the site itself are not retried.
+/// A login with the user name `site=a.example`, for which the failures of the site itself are not
+/// retried.
 const ONE_SITE: &str = "Proxy-Authorization: Basic c2l0ZT1hLmV4YW1wbGU6eA==\r\n";
 
 #[tokio::test]
@@ -55,13 +60,11 @@ async fn max_forwards_is_counted_down_and_ends_at_the_forwarder() {
     let forwarder = Forwarder::start("http", &[]).await;
     for (hops, status) in [(0, "200"), (2, "204")] {
         let options = request("OPTIONS", "/", &format!("Max-Forwards: {hops}\r\n"));
-        assert_status(&ask(forwarder.with_auth, &options).await.0, status);
+        assert_status(&ask_once(forwarder.with_auth, &options).await, status);
     }
     let seen = forwarder.seen.lock().clone();
-    assert!(
-        seen.len() == 1 && seen[0].contains("Max-Forwards: 1\r\n"),
-        "{seen:?}"
-    );
+    assert_eq!(seen.len(), 1, "{seen:?}");
+    assert!(seen[0].contains("Max-Forwards: 1\r\n"), "{seen:?}");
 }
 
 #[tokio::test]
@@ -86,7 +89,7 @@ async fn after_the_error_page_of_a_proxy_only_a_safe_request_without_a_session_t
         let (head, _) = ask(forwarder.without_auth, &request).await;
         assert_status(&head, status);
         assert_eq!(forwarder.seen.lock().len(), attempts, "{request}");
-        let first_lease = forwarder.fake.api.lock().creates[0].0["metadata"]["name"].clone();
+        let first_lease = forwarder.fake.api.lock().creates[0].lease["metadata"]["name"].clone();
         let first_exit = format!("Px-Exit: {}.", first_lease.as_str().unwrap());
         assert_eq!(head.contains(&first_exit), attempts == 1, "{head}");
     }

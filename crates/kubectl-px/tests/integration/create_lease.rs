@@ -14,7 +14,7 @@ async fn a_named_lease_is_reported_like_any_created_object() {
     assert_eq!(done.stdout, format!("{RESOURCE}/shop-0 created\n"));
     let note = "See it with \"kubectl get proxyleases\". \"kubectl get leases\" shows Kubernetes' own Leases instead.\n";
     assert_eq!((done.code, done.stderr.as_str()), (Some(0), note));
-    let (sent, _) = fake.api.lock().creates[0].clone();
+    let sent = fake.api.lock().creates[0].lease.clone();
     assert_eq!(
         sent["metadata"]["namespace"], "crawlers",
         "the context's namespace"
@@ -89,17 +89,16 @@ async fn a_repeat_after_a_lost_answer_takes_one_slot() {
     let done = fake.create(&["--pool", "eu", "-o", "name"]).await;
     assert_eq!(done.code, Some(0), "{}", done.stderr);
     let api = fake.api.lock();
-    assert_eq!((api.creates.len(), api.leases.len()), (5, 1));
+    assert_eq!(api.creates.len(), 5);
+    assert_eq!(api.leases.len(), 1);
     assert!(done.stderr.contains("retrying"), "{}", done.stderr);
     let ids: Vec<_> = api
         .creates
         .iter()
-        .map(|(sent, _)| &sent["spec"]["requestID"])
+        .map(|create| &create.lease["spec"]["requestID"])
         .collect();
-    assert!(
-        ids[0].is_string() && ids.iter().all(|id| *id == ids[0]),
-        "{ids:?}"
-    );
+    assert!(ids[0].is_string(), "{ids:?}");
+    assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
 }
 
 #[tokio::test]
@@ -130,7 +129,8 @@ async fn a_server_dry_run_creates_nothing() {
         format!("{RESOURCE}/shop-0 created (server dry run)\n")
     );
     let api = fake.api.lock();
-    assert!(api.creates[0].1.contains("dryRun=All") && api.leases.is_empty());
+    assert!(api.creates[0].query.contains("dryRun=All"));
+    assert!(api.leases.is_empty());
 }
 
 #[tokio::test]
@@ -150,7 +150,7 @@ async fn wait_follows_the_lease_until_it_is_bound() {
         };
         let (done, ()) = tokio::join!(creating, binding);
         assert_eq!(done.stdout, format!("{URL}\n"), "{}", done.stderr);
-        assert_eq!(fake.api.lock().creates[0].0["spec"]["waitSeconds"], 60);
+        assert_eq!(fake.api.lock().creates[0].lease["spec"]["waitSeconds"], 60);
     }
 }
 

@@ -18,22 +18,28 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
-/// Of the proxy, which needs a password.
+/// The URL of the leased proxy, with its password.
 pub(crate) const URL: &str = "http://user:p%40ss@203.0.113.7:3128";
 /// The hosts that commands reach without the proxy by default.
 pub(crate) const NO_PROXY: &str = "localhost,127.0.0.1,::1,.svc,.cluster.local,\
     169.254.169.254,169.254.170.2,169.254.170.23,fd00:ec2::254,fd00:ec2::23,metadata.google.internal";
-/// What is stored.
+/// The URL in a stored lease, which never has the password.
 const URL_WITHOUT_PASSWORD: &str = "http://203.0.113.7:3128";
+
+/// A request to create a lease, as the fake has received it.
+#[derive(Clone)]
+pub(crate) struct CreateRequest {
+    pub(crate) lease: Value,
+    pub(crate) query: String,
+}
 
 /// What the fake has stored, and the faults that a test has switched on.
 #[derive(Default)]
 pub(crate) struct Behaviour {
     pub(crate) leases: Vec<Value>,
-    /// Body and query of each create.
-    pub(crate) creates: Vec<(Value, String)>,
+    pub(crate) creates: Vec<CreateRequest>,
     pub(crate) renewals: usize,
-    /// The bodies of the renewals that have carried counts.
+    /// The bodies of the renewals that have also reported numbers of requests.
     pub(crate) counts: Vec<Value>,
     pub(crate) reports: Vec<Value>,
     pub(crate) deleted: Vec<String>,
@@ -46,6 +52,7 @@ pub(crate) struct Behaviour {
     /// Answer creates with a Pending lease.
     pub(crate) pending: bool,
     pub(crate) forbid_watch: bool,
+    /// If this is not 0, it replaces the TTL of every lease.
     pub(crate) ttl_seconds: u32,
     /// Answer renewals with this status code.
     pub(crate) renewal_fails_with: Option<u16>,
@@ -86,7 +93,10 @@ async fn create(
 ) -> Response {
     let mut api = api.lock();
     let query = uri.query().unwrap_or_default().to_owned();
-    api.creates.push((lease.clone(), query.clone()));
+    api.creates.push(CreateRequest {
+        lease: lease.clone(),
+        query: query.clone(),
+    });
     if api.deny || (api.is_full && lease["spec"]["waitSeconds"] == 0) {
         return status(
             409,
@@ -266,7 +276,9 @@ async fn fail_in_outage(State(api): State<Shared>, request: Request, next: Next)
     let Some(code) = outage else {
         return next.run(request).await;
     };
-    api.lock().failed_deletes += usize::from(request.method() == http::Method::DELETE);
+    if request.method() == http::Method::DELETE {
+        api.lock().failed_deletes += 1;
+    }
     let code = StatusCode::from_u16(code).expect("a code");
     (code, "the lease API is not available").into_response()
 }
@@ -331,11 +343,13 @@ impl FakeLeaseApi {
         command
     }
 
+    /// Runs `kubectl create lease` to its end.
     pub(crate) async fn create(&self, args: &[&str]) -> Finished {
         let program = env!("CARGO_BIN_EXE_kubectl-create-lease");
         finish(self.command(program, args).spawn().expect("started")).await
     }
 
+    /// Starts `kubectl px lease hold`.
     pub(crate) fn hold(&self, args: &[&str]) -> Child {
         let all = [&["lease", "hold"], args].concat();
         self.command(env!("CARGO_BIN_EXE_kubectl-px"), &all)
@@ -343,6 +357,7 @@ impl FakeLeaseApi {
             .expect("started")
     }
 
+    /// Runs `kubectl px` to its end.
     pub(crate) async fn px(&self, args: &[&str]) -> Finished {
         let program = env!("CARGO_BIN_EXE_kubectl-px");
         finish(self.command(program, args).spawn().expect("started")).await

@@ -63,7 +63,8 @@ async fn a_repeated_release_comes_before_a_new_lease_with_the_same_name() {
     let again = client.hold_as("shop-0".to_owned(), ProxyLeaseSpec::default());
     let _again = again.await.unwrap();
     let api = fake.api.lock();
-    assert_eq!((api.deleted.len(), api.leases.len()), (1, 1));
+    assert_eq!(api.deleted.len(), 1);
+    assert_eq!(api.leases.len(), 1);
 }
 
 #[tokio::test]
@@ -97,6 +98,7 @@ async fn a_replaced_lease_waits_for_as_long_as_the_server_lets_it() {
         () = fake.wait_until("four renewals", |api| api.renewals >= before + 4) => {},
         error = lease.lost() => panic!("{error}"),
     }
+    // The server gives the lease another proxy. `lastToken` rises with each one that it gets.
     let mut status = bound_status();
     status["lastToken"] = json!(2);
     fake.api.lock().leases[0]["status"] = status;
@@ -118,7 +120,7 @@ async fn with_a_server_that_knows_no_pace_a_refusal_for_rate_replaces_the_exit()
     replaced.await.unwrap();
     lease.release().await;
     let api = fake.api.lock();
-    assert_eq!(api.creates[0].0["spec"]["keepsPace"], true);
+    assert_eq!(api.creates[0].lease["spec"]["keepsPace"], true);
     let binding = json!({"proxyUID": "u", "token": 1});
     let report = json!({"result": "RateLimited", "then": "Replace", "binding": binding});
     assert_eq!(api.reports, [report]);
@@ -129,5 +131,8 @@ async fn a_lease_for_a_command_announces_no_pace() {
     let fake = FakeLeaseApi::start(Behaviour::default()).await;
     let held = finish(fake.hold(&["--target=shop.example.com", "--", "true"])).await;
     assert_eq!(held.code, Some(0), "{held:?}");
-    assert_eq!(fake.api.lock().creates[0].0["spec"].get("keepsPace"), None);
+    assert_eq!(
+        fake.api.lock().creates[0].lease["spec"].get("keepsPace"),
+        None
+    );
 }

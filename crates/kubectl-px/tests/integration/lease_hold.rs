@@ -108,6 +108,7 @@ async fn another_exit_gives_one_warning() {
     let child = fake.hold(&["--pool", "eu", "--", "sleep", "600"]);
     fake.wait_until("it is leased", |api| !api.leases.is_empty())
         .await;
+    // `lastToken` rises whenever a lease gets another exit.
     fake.api.lock().leases[0]["status"]["lastToken"] = 2.into();
     let before = fake.api.lock().renewals;
     fake.wait_until("it is renewed", |api| api.renewals >= before + 3)

@@ -62,11 +62,10 @@ async fn a_dry_run_checks_the_gateway_and_names_what_the_pool_would_not_use() {
         let arguments = [&command[..], &["--from-file", &file, flag]].concat();
         let done = fake.px(&arguments).await;
         let text = format!("{}{}", done.stdout, done.stderr);
-        assert!(done.code == Some(code) && text.contains(phrase), "{done:?}");
+        assert_eq!(done.code, Some(code), "{done:?}");
+        assert!(text.contains(phrase), "{done:?}");
         assert_eq!(text.contains(ADVICE), phrase == ADVICE, "{text}");
-        assert!(
-            !text.contains("hunter2") && !text.contains("null"),
-            "{text}"
-        );
+        assert!(!text.contains("hunter2"), "{text}");
+        assert!(!text.contains("null"), "{text}");
     }
 }

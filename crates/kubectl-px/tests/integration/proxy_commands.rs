@@ -33,6 +33,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
+/// Runs `kubectl px`, and returns its exit code, its standard output and its standard error.
 fn px(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
     let Output {
         status,
@@ -43,19 +44,22 @@ fn px(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
     (status.code(), text(stdout), text(stderr))
 }
 
+/// Runs `kubectl px`, expects the exit code 0, and returns the standard output.
 fn succeeds(cluster: &Cluster, args: &[&str]) -> String {
     let (code, stdout, stderr) = px(cluster, args);
     assert_eq!(code, Some(0), "{args:?}: {stderr}");
     stdout
 }
 
+/// Runs `kubectl px`, expects the exit code 1, and returns the standard output and the standard
+/// error.
 fn fails(cluster: &Cluster, args: &[&str]) -> (String, String) {
     let (code, stdout, stderr) = px(cluster, args);
     assert_eq!(code, Some(1), "{args:?}: {stdout}{stderr}");
     (stdout, stderr)
 }
 
-fn install(cluster: &Cluster) {
+fn install_crds(cluster: &Cluster) {
     let crds = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/crd");
     let crds = crds.to_str().expect("a path");
     for args in [
@@ -130,7 +134,8 @@ async fn proxies_with_one_address_are_named(cluster: &Cluster, api: &Api<Proxy>)
     }
     let (_, _, stderr) = px(cluster, &["drain", "vm-1"]);
     assert!(stderr.ends_with("address and port: vm-2\n"), "{stderr}");
-    assert_eq!(px(cluster, &["drain", "vm-2", "vm-4"]).2, "");
+    let (_, _, stderr) = px(cluster, &["drain", "vm-2", "vm-4"]);
+    assert_eq!(stderr, "");
     for (name, ..) in proxies {
         api.delete(name, &DeleteParams::default())
             .await
@@ -162,7 +167,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         stderr.contains("the server doesn't have the kinds of crawl.example.com"),
         "{stderr}"
     );
-    install(&cluster);
+    install_crds(&cluster);
     let client = cluster.client().await.expect("a client");
     let api: Api<Proxy> = Api::namespaced(client.clone(), NAMESPACE);
     for (name, pool, zone) in [
@@ -174,7 +179,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     }
     let spec = async |name: &str| api.get(name).await.expect("found").spec;
 
-    // Selection.
+    // Proxies are selected by name, pool, zone and label.
     let text = succeeds(&cluster, &["cordon", "eu-1"]);
     assert_eq!(text, "proxy.crawl.example.com/eu-1 cordoned\n");
     assert_eq!(
@@ -217,7 +222,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
 
     proxies_with_one_address_are_named(&cluster, &api).await;
 
-    // Waiting.
+    // A drain with --wait ends when the status says so, or at its timeout.
     let waiting = command(&cluster, &["drain", "eu-1", "--wait"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -250,7 +255,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     let (_, stderr) = fails(&cluster, &["drain", "eu-2", "--wait", "--timeout", "1s"]);
     assert!(stderr.contains("not drained within 1s"), "{stderr}");
 
-    // One proxy.
+    // The doctor examines one proxy.
     let failing = with_condition(
         &status,
         conditions::PROVISIONED,
@@ -290,7 +295,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
             .is_some_and(|text| text.contains("resume"))
     );
 
-    // The whole installation. Neither lease-apiserver nor the operator runs.
+    // The doctor examines the whole installation. Neither lease-apiserver nor the operator runs.
     let (text, stderr) = fails(&cluster, &["doctor"]);
     for part in [
         "FAIL  APIService",
@@ -308,7 +313,7 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     let findings: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(findings["findings"][0]["level"], "fail");
 
-    // Resume.
+    // Resuming sets an annotation on pools and proxies.
     let pools: Api<ProxyPool> = Api::namespaced(client, NAMESPACE);
     let pool = json!({"apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
         "metadata": {"name": "us"},
@@ -322,18 +327,20 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
         succeeds(&cluster, &["resume", "us", "--proxy", "us-1"]),
         "proxypool.crawl.example.com/us resumed\nproxy.crawl.example.com/us-1 resumed\n"
     );
-    let at = |annotations: &std::collections::BTreeMap<String, String>| {
+    let has_resume_time = |annotations: &std::collections::BTreeMap<String, String>| {
         annotations[names::ANNOTATION_RESUME]
             .parse::<Timestamp>()
             .is_ok()
     };
     let us = pools.get("us").await.expect("found");
-    assert!(at(us.annotations()));
-    assert!(at(api.get("us-1").await.expect("found").annotations()));
+    assert!(has_resume_time(us.annotations()));
+    assert!(has_resume_time(
+        api.get("us-1").await.expect("found").annotations()
+    ));
     let (_, stderr) = fails(&cluster, &["resume", "nowhere"]);
     assert!(stderr.contains("\"nowhere\" not found"), "{stderr}");
 
-    // One pool.
+    // The doctor examines one pool.
     let update = ConditionUpdate::new(
         conditions::WITHHELD,
         true,
@@ -358,13 +365,13 @@ async fn proxies_are_cordoned_drained_resumed_and_examined() {
     ] {
         assert!(text.contains(part), "{part:?} not in {text}");
     }
-    let view: Value =
-        serde_json::from_str(&fails(&cluster, &["doctor", "us", "-o", "json"]).0).expect("JSON");
+    let (text, _) = fails(&cluster, &["doctor", "us", "-o", "json"]);
+    let view: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(view["members"][0]["metadata"]["name"], "us-1");
     let (_, stderr) = fails(&cluster, &["doctor", "nowhere"]);
     assert!(stderr.contains("no proxy and no pool is named"), "{stderr}");
 
-    // Completion of names.
+    // Names are completed. The last line, ":4", tells the shell to add no file names.
     let complete = |words: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_kubectl_complete-px"))
             .args(words)

@@ -1,4 +1,5 @@
-//! A proxy for HTTP, HTTPS and SOCKS5 that also plays the site, and a forwarder that leases it.
+//! A proxy for HTTP, HTTPS and SOCKS5 that also plays the site, and a forwarder that leases it. The
+//! path of a request chooses the response, as [`serve_http`] shows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +17,13 @@ use crate::fake_lease_api::{Behaviour, FakeLeaseApi, Finished, finish, send};
 
 /// `Proxy-Authorization` of the client for the session `account-7`, with the password `hunter2`.
 pub(crate) const ACCOUNT: &str = "Proxy-Authorization: Basic YWNjb3VudC03Omh1bnRlcjI=\r\n";
-/// The same of the forwarder, for `user` and `p@ss`.
+/// `Proxy-Authorization` of the forwarder towards the proxy, for `user` and `p@ss`.
 pub(crate) const LEASED: &str = "Proxy-Authorization: Basic dXNlcjpwQHNz\r\n";
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
+/// The heads, bodies and SOCKS5 requests that the proxy has received.
 type Seen = Arc<Mutex<Vec<String>>>;
 
 /// Reads up to the empty line, or to the end.
@@ -45,6 +47,7 @@ pub(crate) async fn read_bytes(stream: &mut impl Stream, count: usize) -> Vec<u8
     bytes
 }
 
+/// Reads a text of SOCKS5, which has its length in its first byte.
 async fn read_field(stream: &mut impl Stream) -> String {
     let length = stream.read_u8().await.unwrap();
     String::from_utf8(read_bytes(stream, length.into()).await).unwrap()
@@ -59,12 +62,14 @@ async fn echo(stream: impl Stream) {
     }
 }
 
-/// Port 80 has a web server, the others echo.
+/// Serves one SOCKS5 connection. Behind port 80 is a web server, and all other ports echo.
 async fn serve_socks5(mut stream: impl Stream, seen: Seen) {
+    // The client offers two methods, and we choose the one with a password.
     assert_eq!(read_bytes(&mut stream, 4).await, [5, 2, 0, 2]);
     stream.write_all(&[5, 2]).await.unwrap();
     assert_eq!(read_bytes(&mut stream, 11).await, b"\x01\x04user\x04p@ss");
     stream.write_all(&[1, 0]).await.unwrap();
+    // The client asks to connect to a host name, and we report success.
     assert_eq!(read_bytes(&mut stream, 4).await, [5, 1, 0, 3]);
     let host = read_field(&mut stream).await;
     let port = stream.read_u16().await.unwrap();
@@ -80,7 +85,8 @@ async fn serve_socks5(mut stream: impl Stream, seen: Seen) {
     }
 }
 
-/// As squid does, it refuses tunnels to port 80.
+/// Serves the HTTP requests of one connection. With `is_proxy` it demands the leased login, and
+/// otherwise it is the site behind a SOCKS5 tunnel. As squid does, it refuses tunnels to port 80.
 async fn serve_http(mut stream: impl Stream, seen: Seen, is_proxy: bool) {
     loop {
         let head = read_head(&mut stream).await;
@@ -178,6 +184,7 @@ pub(crate) async fn start_proxy(scheme: &'static str) -> (FakeLeaseApi, Seen) {
     (fake, seen)
 }
 
+/// A running `kubectl px connect`, with its fake lease API and the addresses of its ports.
 pub(crate) struct Forwarder {
     pub(crate) fake: FakeLeaseApi,
     pub(crate) seen: Seen,
@@ -208,28 +215,37 @@ impl Forwarder {
         let mut command = fake.command(env!("CARGO_BIN_EXE_kubectl-px"), &[&args, flags].concat());
         let mut child = command.envs(variables.iter().copied()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut address = async || {
+        // The forwarder prints "Listening on ADDRESS" for each port, in this order.
+        let mut read_address = async || {
             let line = lines.next_line().await.unwrap().expect("an address");
-            line.split(' ').nth(2).unwrap().parse().unwrap()
+            line.split(' ')
+                .nth(2)
+                .unwrap()
+                .parse::<SocketAddr>()
+                .unwrap()
+        };
+        let with_auth = read_address().await;
+        let without_auth = read_address().await;
+        let has_metrics = flags
+            .iter()
+            .any(|flag| flag.starts_with("--metrics-listen"));
+        let metrics = if has_metrics {
+            Some(read_address().await)
+        } else {
+            None
         };
         Self {
-            with_auth: address().await,
-            without_auth: address().await,
-            metrics: if flags
-                .iter()
-                .any(|flag| flag.starts_with("--metrics-listen"))
-            {
-                Some(address().await)
-            } else {
-                None
-            },
+            with_auth,
+            without_auth,
+            metrics,
             fake,
             seen,
             child,
         }
     }
 
-    /// Checks that it ends well, leaves no lease and has printed no password.
+    /// Stops the forwarder with a signal, and checks that it exits with 0, leaves no lease and has
+    /// printed no password.
     pub(crate) async fn stop(self, signal: Signal) -> Finished {
         send(&self.child, signal);
         let done = finish(self.child).await;
@@ -248,11 +264,19 @@ pub(crate) async fn ask(address: SocketAddr, request: &str) -> (String, TcpStrea
     (ask_again(&mut stream, request).await, stream)
 }
 
+/// Sends bytes on a new connection, returns the head of the response, and closes the connection.
+pub(crate) async fn ask_once(address: SocketAddr, request: &str) -> String {
+    let (head, _stream) = ask(address, request).await;
+    head
+}
+
+/// Sends a further request on a connection, and returns the head of the response.
 pub(crate) async fn ask_again(stream: &mut TcpStream, request: &str) -> String {
     stream.write_all(request.as_bytes()).await.unwrap();
     read_head(stream).await
 }
 
+/// The text of a CONNECT request.
 pub(crate) fn connect(authority: &str, headers: &str) -> String {
     format!("CONNECT {authority} HTTP/1.1\r\n{headers}\r\n")
 }

@@ -1,4 +1,5 @@
-//! The plugins as kubectl runs them, on a real API server: credentials, and errors of kube-apiserver.
+//! Runs the plugins through kubectl on a real API server, to test that they use the caller's
+//! credentials and show the errors of kube-apiserver.
 //!
 //! ProxyLease is a CustomResourceDefinition here, so leases are never granted.
 
