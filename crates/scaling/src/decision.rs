@@ -1,4 +1,6 @@
-//! The result of an evaluation, with the result of every stage.
+//! The result of an evaluation: how many replicas the target workload should have. The number
+//! passes through several [`Stage`]s, each of which may change it, and the decision records them
+//! all.
 
 use std::fmt;
 
@@ -35,7 +37,7 @@ pub struct MetricDecision {
     pub sample: Sample,
     /// The replicas that its load needs. None if the source failed.
     pub recommended: Option<u32>,
-    /// Whether it can only raise the result.
+    /// Whether the metric is advisory, which means that it can only raise the result.
     pub advisory: bool,
 }
 

@@ -1,4 +1,6 @@
-//! Runs the stages in their order.
+//! Makes one scaling decision. Each metric recommends a number of replicas, and the largest one
+//! then passes through the [`stages`] in a fixed order, which apply the windows, floors, bounds and
+//! steps of the policy.
 
 use crate::decision::{Decision, MetricDecision, Reason, Stage, StageResult};
 use crate::forecast::Forecast;
@@ -45,16 +47,16 @@ pub fn evaluate_with_forecasts(
     if is_switched_off && policy.min_replicas > 0 && !policy.wake_from_zero {
         return switched_off(memory);
     }
-    let ahead = stages::recommend_ahead(policy, samples, forecasts, current);
-    let metrics = recommend(policy, samples, &ahead, current, memory, now);
+    let for_forecasts = stages::recommend_ahead(policy, samples, forecasts, current);
+    let metrics = recommend(policy, samples, &for_forecasts, current, memory, now);
     let failed = metrics.iter().any(|m| !m.advisory && m.sample.is_err());
     let failing_for = memory.record_failure(failed, now);
 
     let largest = stages::choose_largest(&metrics, current);
-    let forecast = stages::raise_to_forecast(largest.replicas, &ahead);
-    let wanted = stages::with_forecasts(&metrics, &ahead);
-    let lasting = stages::stabilize_increase(forecast.replicas, current, &wanted, memory);
-    let after_failures = stages::limit_to_valid_metrics(lasting.replicas, &metrics, current);
+    let forecast = stages::raise_to_forecast(largest.replicas, &for_forecasts);
+    let wanted = stages::with_forecasts(&metrics, &for_forecasts);
+    let stabilized = stages::stabilize_increase(forecast.replicas, current, &wanted, memory);
+    let after_failures = stages::limit_to_valid_metrics(stabilized.replicas, &metrics, current);
     let mut decision = Decision {
         degraded: after_failures.reason.is_some(),
         metrics,
@@ -67,10 +69,11 @@ pub fn evaluate_with_forecasts(
         decision.stages.push((Stage::Forecast, forecast));
     }
     decision.stages.extend([
-        (Stage::ScaleUpStabilization, lasting),
+        (Stage::ScaleUpStabilization, stabilized),
         (Stage::Failures, after_failures),
     ]);
     let mut replicas = after_failures.replicas;
+    // Runs a stage on the result of the previous one, and records it in the decision.
     let mut apply = |stage: Stage, run: &dyn Fn(u32) -> StageResult| {
         let result = run(replicas);
         replicas = result.replicas;
@@ -105,12 +108,13 @@ pub fn evaluate_with_forecasts(
     decision
 }
 
-/// The first stage. Also records the recommendations for the windows of later evaluations, or those of the forecasts
-/// (`ahead`) if they are higher.
+/// Returns the replicas that each metric recommends, and records them for the stabilization windows
+/// of later evaluations. If the metric's forecast needs more (`for_forecasts`), that number is
+/// recorded instead.
 fn recommend(
     policy: &Policy,
     samples: &[Sample],
-    ahead: &[u32],
+    for_forecasts: &[u32],
     current: u32,
     memory: &mut Memory,
     now: &Now,
@@ -126,8 +130,8 @@ fn recommend(
             let recommended = stages::recommend(metric, load, current);
             observed.begin(current, metric, now);
             if may_decrease {
-                let ahead = ahead.get(index).copied().unwrap_or(0);
-                observed.record(recommended.max(ahead), metric, policy, now);
+                let for_forecast = for_forecasts.get(index).copied().unwrap_or(0);
+                observed.record(recommended.max(for_forecast), metric, policy, now);
             } else {
                 observed.record_incomplete(recommended, current, metric, now);
             }
@@ -145,7 +149,8 @@ fn recommend(
     decisions
 }
 
-/// Somebody set the replicas to 0. The load of a target without replicas says nothing, so it is not remembered.
+/// The decision for a target that somebody has set to 0 replicas. Its load says nothing, so it is
+/// not remembered.
 fn switched_off(memory: &mut Memory) -> Decision {
     memory.forget_observations();
     let result = StageResult::changed(0, Reason::SwitchedOff);

@@ -1,4 +1,6 @@
-//! What the engine remembers between evaluations.
+//! What the autoscaler remembers between evaluations: the recent recommendations of each metric,
+//! and its own changes of the replicas, which are called *writes*. The memory can be serialised, so
+//! that another process can continue from it.
 
 use std::collections::VecDeque;
 
@@ -33,7 +35,7 @@ pub struct Memory {
     policy_revision: u64,
     metrics: Vec<MetricMemory>,
     writes: VecDeque<Write>,
-    /// When a metric that counts began to fail. None while all of them have values.
+    /// When a metric that is not advisory began to fail. None while all of them have values.
     failing_since: Option<SignedDuration>,
 }
 
@@ -81,8 +83,8 @@ impl Memory {
         self.evaluated = Some(*now);
     }
 
-    /// Converts the times of another process. A wall clock that was set back makes records look new, and so prolongs
-    /// waits.
+    /// Converts the monotonic times of another process to those of this one, by way of the wall
+    /// clock. A wall clock that was set back makes records look new, and so prolongs waits.
     fn continue_from(&mut self, evaluated: &Now, policy: &Policy, now: &Now) {
         let age = now.wall.duration_since(evaluated.wall);
         if age.is_negative() || age > policy.poll_interval * 2 {
@@ -100,7 +102,7 @@ impl Memory {
         }
     }
 
-    /// Records whether a metric that counts fails now. Returns for how long it has.
+    /// Records whether a metric that is not advisory fails now. Returns for how long it has failed.
     pub(crate) fn record_failure(&mut self, failed: bool, now: &Now) -> Option<SignedDuration> {
         let since = failed.then(|| self.failing_since.unwrap_or(now.monotonic));
         self.failing_since = since;

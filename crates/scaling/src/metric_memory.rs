@@ -1,4 +1,6 @@
-//! The recommendations of one metric within its windows, and for how long it has been observed.
+//! Remembers for one metric the highest and the lowest number of replicas that it has recommended
+//! within its stabilization windows. It also tracks for how long the metric has had complete
+//! values, because nothing shrinks before a full window has been observed.
 
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,9 @@ pub(crate) struct MetricMemory {
     /// When the metric began to have complete values without a longer gap.
     observed_since: Option<SignedDuration>,
     observed_last: SignedDuration,
+    /// The highest recommendations within the window for scaling down.
     highest: Window,
+    /// The lowest recommendations within the window for scaling up.
     lowest: Window,
     /// The last recommendation. None before the first value.
     #[serde(default)]
@@ -26,7 +30,8 @@ pub(crate) struct MetricMemory {
 }
 
 impl MetricMemory {
-    /// Before the first value, the windows get the present replicas: what the load needed earlier is unknown.
+    /// Prepares the windows before the metric's first value, and does nothing afterwards. They get
+    /// the present replicas, because what the load needed earlier is unknown.
     pub(crate) fn begin(&mut self, current: u32, metric: &MetricPolicy, now: SignedDuration) {
         if self.last.is_some() {
             return;
@@ -36,7 +41,8 @@ impl MetricMemory {
         if up.stabilization.is_positive() {
             self.lowest.record(now, up.stabilization, current, u32::min);
         }
-        // A decrease waits until the other metrics have been observed for a full window.
+        // A decrease waits for a full window of every other metric anyway, but not for an advisory
+        // one.
         if metric.advisory && down.stabilization.is_positive() {
             self.record_highest(current, metric, now);
         }
@@ -50,7 +56,8 @@ impl MetricMemory {
         policy: &Policy,
         now: SignedDuration,
     ) {
-        // A poll may be a little late, and one that fails may delay the next until its query times out.
+        // The tolerated gap is 2.5 poll intervals, because a poll may be a little late. After one
+        // failed poll it is 3.5, because that may delay the next until its query times out.
         let half_polls = if self.missed == 1 { 7 } else { 5 };
         let always_tolerated = TOLERATED_GAP.min(metric.behavior.down.stabilization / 8);
         let tolerated = always_tolerated.max(policy.poll_interval * half_polls / 2);

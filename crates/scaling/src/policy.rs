@@ -133,7 +133,7 @@ impl Amount {
         f64::from(self.replicas).max(base * f64::from(self.percent) / 100.0)
     }
 
-    /// This amount of `base`, rounded up, and at least 1, so that every step leads on.
+    /// This amount of `base`, rounded up. It is at least 1, so that every step makes progress.
     pub fn step(self, base: u32) -> u32 {
         let share = u64::from(base) * u64::from(self.percent);
         let share = u32::try_from(share.div_ceil(100)).unwrap_or(u32::MAX);

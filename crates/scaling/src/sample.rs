@@ -1,4 +1,5 @@
-//! What a metric source answers.
+//! The value of a metric in one evaluation: the load of the whole workload, or why there is none. A
+//! [`Measurement`] converts an average or a queue into such a load.
 
 use std::fmt;
 

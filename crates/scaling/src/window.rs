@@ -1,4 +1,5 @@
-//! The highest or lowest recommendation of a time window, in little memory.
+//! Keeps the highest or the lowest number of replicas that a metric has recommended within a time
+//! window. To save memory, the window is divided into *buckets*, each of which keeps one number.
 
 use std::collections::VecDeque;
 

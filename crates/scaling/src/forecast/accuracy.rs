@@ -1,4 +1,5 @@
-//! Compares earlier predictions with the load that came.
+//! Measures how wrong the forecast and each of its methods have been, by comparing earlier
+//! predictions with the load that came.
 
 use std::collections::VecDeque;
 
@@ -9,9 +10,9 @@ use super::LONGEST_GAP;
 use super::methods::{METHODS, Predictions};
 
 /// The time over which the recent error is averaged, in seconds.
-const RECENT: f64 = 3600.0;
+const RECENT_SECONDS: f64 = 3600.0;
 /// The time over which the errors that weigh the methods are averaged, in seconds.
-const LASTING: f64 = 6.0 * 3600.0;
+const LASTING_SECONDS: f64 = 6.0 * 3600.0;
 /// The shortest time between two predictions that are kept, however often the load is read.
 const SPACING: SignedDuration = SignedDuration::from_secs(10);
 
@@ -45,6 +46,7 @@ pub(super) struct Prediction {
 }
 
 impl Accuracy {
+    /// Keeps a prediction until its time comes, unless the previous one is very recent.
     pub(super) fn remember(&mut self, prediction: Prediction) {
         let is_spaced = |last: &Prediction| prediction.made.duration_since(last.made) >= SPACING;
         if self.pending.back().is_none_or(is_spaced) {
@@ -59,10 +61,8 @@ impl Accuracy {
             self.pending.pop_back();
         }
         let overdue = |first: &Prediction| now.duration_since(first.made) - first.look_ahead;
-        while let Some(due) = self
-            .pending
-            .pop_front_if(|first| !overdue(first).is_negative())
-        {
+        let is_due = |first: &mut Prediction| !overdue(first).is_negative();
+        while let Some(due) = self.pending.pop_front_if(is_due) {
             // Each prediction stands for the time until the next one.
             let next = self.pending.front().map_or(now, |next| next.made);
             let seconds = next.duration_since(due.made).clamp(SPACING, LONGEST_GAP);
@@ -72,21 +72,26 @@ impl Accuracy {
         }
     }
 
+    /// Moves each average towards the error of one prediction. The more `seconds` the prediction
+    /// stands for, the more it weighs.
     fn add(&mut self, prediction: &Prediction, load: f64, seconds: f64) {
         self.checked += seconds;
-        let share = |memory: f64| seconds / self.checked.clamp(seconds, memory);
-        let recent = share(RECENT);
-        let lasting = share(LASTING);
+        // Until a whole period has been checked, the average covers only the checked time.
+        let weight = |period: f64| seconds / self.checked.clamp(seconds, period);
+        let recent_weight = weight(RECENT_SECONDS);
+        let lasting_weight = weight(LASTING_SECONDS);
         let error = |predicted: f64| (load - predicted).abs();
         for (average, value) in [
             (&mut self.error, error(prediction.forecast)),
             (&mut self.error_without_forecast, error(prediction.load)),
             (&mut self.load, load),
         ] {
-            *average += (value - *average) * recent;
+            *average += (value - *average) * recent_weight;
         }
         for (average, predicted) in self.of_methods.iter_mut().zip(prediction.of_methods) {
-            *average += (error(predicted.unwrap_or(prediction.load)) - *average) * lasting;
+            // A method that lacked the history counts as having predicted no change.
+            let method_error = error(predicted.unwrap_or(prediction.load));
+            *average += (method_error - *average) * lasting_weight;
         }
     }
 }

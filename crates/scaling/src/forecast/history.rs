@@ -1,4 +1,5 @@
-//! The load of the last week, as one average for every five minutes.
+//! Stores the load of the last week for the forecast. Time is divided into *slots* of five minutes,
+//! and each slot has the average load.
 
 use std::collections::VecDeque;
 
@@ -8,17 +9,17 @@ use serde::{Deserialize, Serialize};
 const SLOT_SECONDS: i64 = 300;
 const SLOTS_PER_DAY: i64 = 288;
 const DAYS: u8 = 7;
-/// A week, and the slot that is being filled.
+/// The number of slots that are kept: a week, and the one that is being filled.
 const MOST_SLOTS: u16 = 7 * 288 + 1;
 
 /// Averages of the load. A slot without a complete value stays empty.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct History {
-    /// The number of the first slot, counted from 1970.
+    /// The number of the newest slot, counted from 1970.
     newest: i64,
-    /// How many seconds its average covers.
+    /// How many seconds the average of the newest slot covers so far.
     seconds: f64,
-    /// The newest first.
+    /// The averages, the newest first.
     #[serde(with = "as_text")]
     slots: VecDeque<Option<f32>>,
 }
@@ -35,13 +36,13 @@ impl History {
         reason = "an average needs few digits, and the caller limits the load"
     )]
     pub(super) fn record(&mut self, now: Timestamp, load: f64, seconds: f64) {
-        let passed = slot(now).saturating_sub(self.newest);
-        if passed != 0 {
+        let slots_passed = slot(now).saturating_sub(self.newest);
+        if slots_passed != 0 {
             self.newest = slot(now);
             self.seconds = 0.0;
         }
-        for _ in 0..passed.unsigned_abs().min(MOST_SLOTS.into()) {
-            if passed > 0 {
+        for _ in 0..slots_passed.unsigned_abs().min(MOST_SLOTS.into()) {
+            if slots_passed > 0 {
                 self.slots.push_front(None);
             } else {
                 // The clock was set back.
@@ -80,7 +81,8 @@ impl History {
     }
 }
 
-/// Four hexadecimal digits for each slot: the exponent of the number and 8 bits of its fraction, which is exact to 0.2 %.
+/// Serialises the slots as one text with four hexadecimal digits for each. They hold the exponent
+/// of the number and 8 bits of its fraction, which is exact to 0.2 %.
 mod as_text {
     use std::collections::VecDeque;
 
@@ -96,6 +98,7 @@ mod as_text {
     ) -> Result<S::Ok, S::Error> {
         let encode = |slot: &Option<f32>| match slot {
             Some(load) => {
+                // Adding half of what is dropped rounds to the nearest value.
                 let rounded = load.abs().to_bits() + (1 << (DROPPED_BITS - 1));
                 format!("{:04x}", rounded >> DROPPED_BITS)
             },

@@ -1,4 +1,9 @@
-//! Simple ways to predict the load. The forecast is their average, in which those count most that have been right.
+//! Ten simple methods that predict the load. The forecast is their weighted average, in which those
+//! count most that have been right.
+//!
+//! The load is smoothed in three ways: not at all, quickly and slowly. Three methods assume that a
+//! smoothed load stays as it is, and one continues the trend. Three add the change that followed at
+//! this time on earlier days, and three the change of a week ago.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,8 +14,7 @@ use super::history::History;
 /// The times over which the load is smoothed, in seconds. Noisy load needs a long one, and load that changes a short one.
 const SMOOTHING: [f64; 3] = [0.0, 225.0, 1425.0];
 
-/// The basis of each method: the three smoothed loads, their trend, and each smoothed load with the change that followed
-/// on earlier days, and a week ago.
+/// What each method is based on, in the order of [`Predictions`].
 const BASES: [Basis; METHODS] = {
     use Basis::{Daily, Trend, Weekly};
     [
@@ -26,21 +30,32 @@ pub(super) type Predictions = [Option<f64>; METHODS];
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 struct Smoothed([f64; 3]);
 
+// The indexes of `SMOOTHING` and of a `Smoothed` load.
+const UNSMOOTHED: usize = 0;
+const QUICK: usize = 1;
+const SLOW: usize = 2;
+/// The range of the factor by which today's load scales the usual change.
+const LEAST_FACTOR: f64 = 0.5;
+const LARGEST_FACTOR: f64 = 2.0;
+
 impl Smoothed {
+    /// Moves the smoothed values towards a load that has lasted for `seconds`.
     fn update(before: Option<Self>, load: f64, seconds: f64) -> Self {
         let before = before.map_or([load; 3], |before| before.0);
         Self(std::array::from_fn(|index| match index {
-            0 => load,
+            UNSMOOTHED => load,
             _ => before[index] + (load - before[index]) * seconds / (SMOOTHING[index] + seconds),
         }))
     }
 
-    /// Adds the change from `usual` to `usual_then`. It is scaled if the load is higher or lower than usual today.
+    /// Predicts by adding the usual change to today's load. `usual` is the load at this time on
+    /// earlier days, and `usual_then` the one that followed. The change is scaled if today's load
+    /// is higher or lower than usual.
     fn with_change(self, usual: Option<Self>, usual_then: Option<f64>) -> [Option<f64>; 3] {
         std::array::from_fn(|index| {
             let today = self.0;
             let usual = usual?.0;
-            let factor = ratio(today[2], usual[2]).clamp(0.5, 2.0);
+            let factor = ratio(today[SLOW], usual[SLOW]).clamp(LEAST_FACTOR, LARGEST_FACTOR);
             Some(today[index] + factor * (usual_then? - usual[index]))
         })
     }
@@ -60,7 +75,7 @@ pub(super) struct Methods {
 }
 
 /// What the methods say about a time.
-pub(super) struct Outlook {
+pub(super) struct MethodResults {
     pub(super) predictions: Predictions,
     /// The highest of the present load, and that of earlier days and of a week ago at that time.
     pub(super) magnitude: f64,
@@ -75,7 +90,7 @@ impl Methods {
         load: f64,
         seconds: f64,
         look_ahead: SignedDuration,
-    ) -> Outlook {
+    ) -> MethodResults {
         let today = Smoothed::update(self.today, load, seconds);
         let update = |before, usual: Option<f64>| Some(Smoothed::update(before, usual?, seconds));
         *self = Self {
@@ -86,24 +101,25 @@ impl Methods {
         let then = now.checked_add(look_ahead).unwrap_or(now);
         let daily = history.on_earlier_days(then);
         let weekly = history.a_week_before(then);
-        // A smoothed load lags by its time.
+        // A smoothed load lags behind by its smoothing time, so two of them give the slope.
         let [_, quick, slow] = today.0;
-        let slope = (quick - slow) / (SMOOTHING[2] - SMOOTHING[1]);
-        let trend = quick + slope * (SMOOTHING[1] + look_ahead.as_secs_f64());
+        let slope = (quick - slow) / (SMOOTHING[SLOW] - SMOOTHING[QUICK]);
+        let trend = quick + slope * (SMOOTHING[QUICK] + look_ahead.as_secs_f64());
 
         // The order is that of `BASES`. The trend stays at index 3.
         let mut predictions = [Some(trend); METHODS];
         predictions[..3].copy_from_slice(&today.0.map(Some));
         predictions[4..7].copy_from_slice(&today.with_change(self.daily, daily));
         predictions[7..].copy_from_slice(&today.with_change(self.weekly, weekly));
-        Outlook {
+        MethodResults {
             predictions: predictions.map(|load| Some(load?.max(0.0))),
             magnitude: daily.into_iter().chain(weekly).fold(load, f64::max),
         }
     }
 }
 
-/// The weighted average, and the basis of the best method. A method with twice the error counts a sixteenth.
+/// Returns the weighted average of the predictions, and the basis of the best method. A method with
+/// twice the error of the best one counts a sixteenth as much.
 pub(super) fn combine(predictions: &Predictions, errors: &[f64; METHODS]) -> (f64, Basis) {
     let available = || (0..METHODS).filter_map(|method| Some((method, predictions[method]?)));
     let (best, _) = available()

@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 
 use self::accuracy::{Accuracy, Prediction};
 use self::history::History;
-use self::methods::{Methods, Outlook, combine, ratio};
+use self::methods::{MethodResults, Methods, combine, ratio};
 use crate::sample::Sample;
 
-/// After a longer time without a value, the trend begins again.
+/// The longest time without a value that the trend survives.
 const LONGEST_GAP: SignedDuration = SignedDuration::from_mins(5);
 /// The time for which predictions are checked before they are used, in seconds.
 const LEARNING_SECONDS: f64 = 1800.0;
-/// A higher value is wrong, and sums of such values could overflow.
+/// The highest load that is believed. Sums of higher values could overflow.
 const HIGHEST_LOAD: f64 = 1e30;
-/// The forecast is off if its recent error is above this fraction of the load.
+/// The recent error, as a fraction of the load, above which the forecast is switched off.
 const HIGH_ERROR: f64 = 0.5;
 /// The error, as a fraction of the load, above which the forecast is also off if it does `MUCH_WORSE`.
 const NOTABLE_ERROR: f64 = 0.1;
@@ -123,7 +123,8 @@ impl Forecaster {
             Ok(reading) if reading.may_decrease && reading.load <= HIGHEST_LOAD => reading.load,
             Ok(_) | Err(_) => return Forecast::NoValue,
         };
-        let previous = self.observed.replace(now);
+        let previous = self.observed;
+        self.observed = Some(now);
         let passed = previous
             .map(|previous| now.duration_since(previous))
             .filter(|passed| passed.abs() <= LONGEST_GAP);
@@ -135,7 +136,7 @@ impl Forecaster {
         self.accuracy.check(now, load);
 
         let look_ahead = settings.look_ahead;
-        let Outlook {
+        let MethodResults {
             predictions,
             magnitude,
         } = self
@@ -162,7 +163,8 @@ impl Forecaster {
         if error > HIGH_ERROR || (error > NOTABLE_ERROR && is_much_worse) {
             return Forecast::Inaccurate { error };
         }
-        // The noise of a rate grows with its square root.
+        // The error was measured at the recent load. The noise of a rate grows with its square
+        // root, so the error is scaled to the expected load.
         let expected_error = accuracy.error * ratio(expected, accuracy.load).min(2.0).sqrt();
         Forecast::On {
             expected,

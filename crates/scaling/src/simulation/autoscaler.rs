@@ -1,4 +1,5 @@
-//! What a simulation needs of an autoscaler, and this project's engine as one.
+//! The trait through which a simulation drives an autoscaler, and its implementations for this
+//! crate's own algorithm, the *engine*.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,9 @@
-//! Tunes an AutoScaler and an HPA with the same search, and compares them on load that the search did not see.
+//! Tunes an AutoScaler and an HPA with the same search, and compares them on load that the search
+//! did not see.
+//!
+//! The load is divided into quarters. A *split* searches on the first one, two or three of them,
+//! and measures the result on the next. Autoscalers are compared by the capacity that they *miss*,
+//! at the same cost. To reach that cost, each gets a *margin* of additional replicas.
 
 use std::ops::Range;
 
@@ -92,13 +97,13 @@ impl Contest {
         search.forecasts = look_ahead.zip(forecasts.as_ref());
         let mut splits = Vec::new();
         let [start, _] = Choice::starts(scenario.shortest_window);
-        let mut own = Winner {
+        let mut autoscaler = Winner {
             choice: start,
             margin: 0,
         };
-        let mut hpa = own;
+        let mut hpa = autoscaler;
         for part in 1..PARTS {
-            own = Winner::find(&mut search, Contender::AutoScaler, &(0..part));
+            autoscaler = Winner::find(&mut search, Contender::AutoScaler, &(0..part));
             hpa = Winner::find(&mut search, Contender::Hpa, &(0..part));
             let unseen = only(part);
             let present = search.score(Contender::Present, 0, &unseen);
@@ -107,29 +112,31 @@ impl Contest {
                 default_hpa: missing(Contender::DefaultHpa, 0),
                 tuned_hpa: missing(Contender::Hpa(hpa.choice), hpa.margin),
                 present: present.missing_replica_hours,
-                tuned: missing(Contender::AutoScaler(own.choice), own.margin),
+                tuned: missing(Contender::AutoScaler(autoscaler.choice), autoscaler.margin),
             });
         }
-        let tuned = Contender::AutoScaler(own.choice);
+        let tuned = Contender::AutoScaler(autoscaler.choice);
         // The settings of the last split must also hold where those of earlier splits were measured.
-        let of_last: Vec<_> = (1..PARTS)
-            .map(|part| search.fit(tuned, &only(part), own.margin).missing)
+        let missed_by_last: Vec<_> = (1..PARTS)
+            .map(|part| search.fit(tuned, &only(part), autoscaler.margin).missing)
             .collect();
         // Margins are whole percents, so the printed settings do not have exactly the cost that was compared.
         let printed = search
-            .score(tuned, own.margin, &(0..PARTS))
+            .score(tuned, autoscaler.margin, &(0..PARTS))
             .missing_replica_hours;
         let present = search
             .score(Contender::Present, 0, &(0..PARTS))
             .missing_replica_hours;
-        let verdict = match judge(&splits, &of_last) {
+        let verdict = match judge(&splits, &missed_by_last) {
             Verdict::Better if printed >= present => Verdict::NoGain,
             verdict @ (Verdict::Better | Verdict::NoGain | Verdict::Loses(_)) => verdict,
         };
         Self {
             verdict,
             splits,
-            tuned: own.choice.engine(policy, own.margin, look_ahead),
+            tuned: autoscaler
+                .choice
+                .engine(policy, autoscaler.margin, look_ahead),
             tuned_hpa: hpa.choice.hpa(policy, hpa.margin),
         }
     }
@@ -157,18 +164,20 @@ impl Winner {
     }
 }
 
+/// The range with just this quarter.
 fn only(part: usize) -> Range<usize> {
     part..part + 1
 }
 
-/// `of_last` is what the settings of the last split miss in each split.
-fn judge(splits: &[Missing], of_last: &[f64]) -> Verdict {
-    let loses = |(split, of_last): (&Missing, &f64)| {
+/// Decides whether the tuned settings should replace the present ones. `missed_by_last` has what
+/// the settings of the last split miss in each split's quarter.
+fn judge(splits: &[Missing], missed_by_last: &[f64]) -> Verdict {
+    let loses = |(split, missed_by_last): (&Missing, &f64)| {
         let baseline = split.present.min(split.default_hpa);
-        Missing::is_more(split.tuned.max(*of_last), baseline)
+        Missing::is_more(split.tuned.max(*missed_by_last), baseline)
     };
     let total = Missing::sum(splits);
-    match splits.iter().zip(of_last).position(loses) {
+    match splits.iter().zip(missed_by_last).position(loses) {
         // The first split is measured in the second quarter.
         Some(split) => Verdict::Loses(split + 2),
         None if Missing::is_clearly_less(total.tuned, total.present) => Verdict::Better,
@@ -266,14 +275,14 @@ mod tests {
             tuned,
         };
         let good = split(10.0, 8.0, 2.0);
-        for (second, of_last, verdict) in [
+        for (second, missed_by_last, verdict) in [
             (good, 2.0, Verdict::Better),
             (split(10.0, 8.0, 9.0), 2.0, Verdict::Loses(3)),
             (split(5.0, 8.0, 6.0), 2.0, Verdict::Loses(3)),
             (good, 9.0, Verdict::Loses(3)),
             (split(900.0, 800.0, 800.0), 2.0, Verdict::NoGain),
         ] {
-            assert_eq!(judge(&[good, second], &[2.0, of_last]), verdict);
+            assert_eq!(judge(&[good, second], &[2.0, missed_by_last]), verdict);
         }
     }
 }

@@ -25,6 +25,7 @@ impl MetricDelay {
 
     /// The answers to a query every `poll_interval`. A failure of the metric is not delayed.
     pub(super) fn observe(self, trace: &Trace, poll_interval: SignedDuration) -> Trace {
+        // An answer is the average load over `span`, which ended `age` ago.
         let age = self.scrape_interval / 2;
         let span = (self.rate_window - self.scrape_interval).max(SignedDuration::ZERO);
         let observe_metric = |points: &Vec<Point>| {
@@ -52,7 +53,8 @@ impl MetricDelay {
 
 /// The average load between two times. The cursor is at the first one.
 fn average(mut cursor: Cursor<'_>, from: SignedDuration, to: SignedDuration) -> f64 {
-    // A sum of changes, so that constant load comes out exactly.
+    // Each change counts for the share of the time that is left after it. In this form, a constant
+    // load comes out exactly.
     let mut average = cursor.load;
     while let Some(change) = cursor.next_change().filter(|change| *change < to) {
         let before = cursor.load;

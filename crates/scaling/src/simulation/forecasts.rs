@@ -1,4 +1,5 @@
-//! Forecasts depend only on the load, so a search computes them once for all its replays.
+//! Computes the forecasts for a recorded load in advance. They depend only on the load, so the many
+//! replays of a search for settings can share them.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -7,12 +8,21 @@ use super::trace::{Point, Trace};
 use crate::forecast::{Basis, Forecast, ForecastSettings, Forecaster};
 use crate::sample::{Measurement, Sample};
 
-/// For each metric and poll, the expected load and its error. Both are 0 while the forecast is off.
 #[derive(Debug)]
-pub(super) struct Forecasts(Vec<Vec<(f64, f64)>>);
+pub(super) struct Forecasts {
+    /// For each metric, the forecast of each poll.
+    by_metric: Vec<Vec<StoredForecast>>,
+}
+
+/// The expected load and its error. Both are 0 while the forecast is off.
+#[derive(Clone, Copy, Debug, Default)]
+struct StoredForecast {
+    expected: f64,
+    error: f64,
+}
 
 impl Forecasts {
-    /// `answers` has a value for each poll.
+    /// Runs a forecaster over `answers`, which have a value for each metric and poll.
     pub(super) fn new(answers: &Trace, look_ahead: SignedDuration) -> Self {
         let settings = ForecastSettings {
             look_ahead,
@@ -29,15 +39,20 @@ impl Forecasts {
                             expected,
                             with_margin,
                             ..
-                        } => (expected, with_margin - expected),
+                        } => StoredForecast {
+                            expected,
+                            error: with_margin - expected,
+                        },
                         Forecast::Learning | Forecast::Inaccurate { .. } | Forecast::NoValue => {
-                            (0.0, 0.0)
+                            StoredForecast::default()
                         },
                     }
                 })
                 .collect()
         };
-        Self(answers.metrics.iter().map(of_metric).collect())
+        Self {
+            by_metric: answers.metrics.iter().map(of_metric).collect(),
+        }
     }
 
     /// An autoscaler that decides as a [`ForecastingEngine`](super::ForecastingEngine) with this margin would.
@@ -52,6 +67,7 @@ impl Forecasts {
     }
 }
 
+/// An engine that takes its forecasts from the stored ones, one poll after the other.
 struct WithForecasts<'a> {
     engine: Engine,
     error_margin: f64,
@@ -62,8 +78,8 @@ struct WithForecasts<'a> {
 
 impl Autoscaler for WithForecasts<'_> {
     fn decide(&mut self, now: SignedDuration, samples: &[Sample], replicas: u32) -> u32 {
-        let forecasts = self.all.0.iter().map(|polls| {
-            let (expected, error) = polls[self.poll];
+        let forecasts = self.all.by_metric.iter().map(|polls| {
+            let StoredForecast { expected, error } = polls[self.poll];
             // Decisions depend only on the load with the margin.
             Forecast::On {
                 expected,

@@ -63,9 +63,13 @@ pub struct Hpa {
     has_started: bool,
 }
 
-/// The recommendations of a window that may still become its highest, or its lowest. The first one is that now.
+/// Finds the highest, or the lowest, recommendation of a sliding window.
 #[derive(Clone, Debug, Default)]
-struct Extreme(VecDeque<(SignedDuration, u32)>);
+struct Extreme {
+    /// The recommendations that may still become the extreme, with their times. The first one is
+    /// the extreme now.
+    candidates: VecDeque<(SignedDuration, u32)>,
+}
 
 impl Extreme {
     /// Records a recommendation, and returns the extreme. `choose` is `u32::max` or `u32::min`.
@@ -76,16 +80,20 @@ impl Extreme {
         value: u32,
         choose: impl Fn(u32, u32) -> u32,
     ) -> u32 {
-        while self.0.front().is_some_and(|(at, _)| now - *at > window) {
-            self.0.pop_front();
+        let candidates = &mut self.candidates;
+        while candidates
+            .front()
+            .is_some_and(|(time, _)| now - *time > window)
+        {
+            candidates.pop_front();
         }
-        while let Some((_, earlier)) = self.0.back()
+        while let Some((_, earlier)) = candidates.back()
             && choose(*earlier, value) == value
         {
-            self.0.pop_back();
+            candidates.pop_back();
         }
-        self.0.push_back((now, value));
-        self.0.front().map_or(value, |(_, extreme)| *extreme)
+        candidates.push_back((now, value));
+        candidates.front().map_or(value, |(_, extreme)| *extreme)
     }
 }
 
@@ -120,7 +128,8 @@ impl Hpa {
         self.behavior.as_ref()
     }
 
-    /// The largest need. None if a failed metric prevents a decision.
+    /// The replicas that the busiest metric needs. If a metric has failed, it returns `None` in
+    /// place of a decrease.
     fn recommend(&self, samples: &[Sample], replicas: u32) -> Option<u32> {
         let mut largest = None;
         let mut has_failure = false;
@@ -193,6 +202,7 @@ impl Hpa {
 impl Autoscaler for Hpa {
     fn decide(&mut self, now: SignedDuration, samples: &[Sample], replicas: u32) -> u32 {
         if !self.has_started {
+            // As in Kubernetes, the windows begin with the present replicas.
             self.has_started = true;
             self.stabilize(now, replicas, replicas);
         }

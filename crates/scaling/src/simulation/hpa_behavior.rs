@@ -121,8 +121,8 @@ pub(super) struct ScaleEvents {
 }
 
 impl ScaleEvents {
-    /// As in Kubernetes, a change replaces one that is too old for the policies of its direction, even if those of the
-    /// other direction would still count it.
+    /// Records a change of the replicas. As in Kubernetes, it replaces one that is too old for the
+    /// policies of its direction, even if those of the other direction would still count it.
     pub(super) fn record(
         &mut self,
         behavior: &HpaBehavior,
@@ -159,6 +159,7 @@ impl ScaleEvents {
             std::cmp::Ordering::Greater => (&behavior.scale_up, 1.0),
             std::cmp::Ordering::Less => (&behavior.scale_down, -1.0),
         };
+        // The number of replicas that each policy still allows to add or remove.
         let changes = rules.policies.iter().map(|policy| {
             let within_period = |events: &[(SignedDuration, u32)]| -> f64 {
                 events
@@ -167,6 +168,7 @@ impl ScaleEvents {
                     .map(|(_, change)| f64::from(*change))
                     .sum()
             };
+            // The replicas at the start of the policy's period.
             let start =
                 f64::from(current) - within_period(&self.added) + within_period(&self.removed);
             let value = sign * f64::from(policy.value);
@@ -206,12 +208,13 @@ mod tests {
         let mut settings = HpaSettings::of(&policy(), 1.0);
         settings.max_replicas = 100;
         let mut hpa = Hpa::with_behavior(settings, behavior);
-        let decide = |(poll, load): (i64, &u32)| {
+        let mut counts = Vec::new();
+        for (poll, load) in (0_i64..).zip(loads) {
             let sample = Measurement::Total(f64::from(*load)).reading();
             replicas = hpa.decide(SignedDuration::from_secs(poll * 15), &[sample], replicas);
-            replicas
-        };
-        (0..).zip(loads).map(decide).collect()
+            counts.push(replicas);
+        }
+        counts
     }
 
     /// The example of the Kubernetes documentation: 4 pods or 10 % per minute, from 80 replicas.

@@ -1,4 +1,5 @@
-//! The conditions that are the same for all autoscalers of a comparison.
+//! A [`Scenario`] has the conditions that are the same for all autoscalers of a comparison: the
+//! recorded load, the workload, and the delay of the metrics.
 
 use jiff::SignedDuration;
 
@@ -9,14 +10,22 @@ use super::simulate::{Simulation, Workload};
 use super::trace::Trace;
 use crate::forecast::ForecastSettings;
 
+/// The range of the factor for the targets that [`Scenario::at_cost`] searches.
+const LOWEST_TARGET_FACTOR: f64 = 0.05;
+const HIGHEST_TARGET_FACTOR: f64 = 4.0;
+/// The number of replays with which it searches.
+const BISECTION_STEPS: u32 = 14;
+
 /// The load, the workload, and the late answers of the metrics.
 #[derive(Debug)]
 pub struct Scenario<'a> {
     pub(super) trace: &'a Trace,
     workload: &'a Workload,
+    /// What the autoscaler sees of the load at each poll.
     pub(super) answers: Trace,
     delay: MetricDelay,
-    /// A search tries no shorter window for scaling down, because a gap in the data could outlast it and remove replicas.
+    /// The shortest window for scaling down that a search may try. A gap in the data could outlast
+    /// a shorter one, and remove replicas.
     pub(super) shortest_window: SignedDuration,
 }
 
@@ -63,11 +72,11 @@ impl<'a> Scenario<'a> {
     pub fn at_cost<A: Autoscaler>(&self, replica_hours: f64, build: impl Fn(f64) -> A) -> Score {
         let distance = |score: &Score| (score.replica_hours - replica_hours).abs();
         // A bisection of the factor.
-        let mut low = 0.05;
-        let mut high = 4.0;
+        let mut low = LOWEST_TARGET_FACTOR;
+        let mut high = HIGHEST_TARGET_FACTOR;
         let mut factor = 1.0;
         let mut closest: Option<Score> = None;
-        for _ in 0..14 {
+        for _ in 0..BISECTION_STEPS {
             let score = self.simulate(build(factor)).run();
             if closest.is_none_or(|closest| distance(&score) < distance(&closest)) {
                 closest = Some(score);

@@ -1,4 +1,4 @@
-//! What a replay costs, and what it misses.
+//! The result of a replay: what the replicas have cost, and how much capacity was missing.
 
 use std::iter::Sum;
 use std::ops::AddAssign;

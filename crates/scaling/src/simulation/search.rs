@@ -1,4 +1,9 @@
-//! Finds the settings that miss the least capacity for a given cost, on some parts of the load.
+//! Searches for the settings of an autoscaler that miss the least capacity for a given cost.
+//!
+//! More replicas always miss less, so settings can be compared only at the same cost, which is that
+//! of a *baseline*. Each *contender* is therefore *fitted*: its *margin*, a percentage of
+//! additional replicas, is changed until it costs as much. The recorded load is divided into
+//! *parts*, so that the search can use some and leave others for validation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -42,7 +47,7 @@ pub(super) struct Fit {
     pub(super) closest_margin: Margin,
     /// The missing capacity at exactly that cost: between that of this margin and that of the next one.
     pub(super) missing: f64,
-    /// How much too expensive the smallest margin is.
+    /// By how much the smallest margin exceeds that cost. It is 0 if a margin fits.
     excess: f64,
 }
 
@@ -69,11 +74,12 @@ struct Trial {
 pub(super) struct Search<'a> {
     present: &'a ForecastingEngine,
     scenario: &'a Scenario<'a>,
-    /// Whose cost the others may have.
+    /// The contender whose cost the others may have.
     baseline: Contender,
     change_cost: SignedDuration,
     pub(super) least_margin: Margin,
-    /// None: no forecast is tried.
+    /// How far a forecast looks ahead, and the stored forecasts. Without them, no forecast is
+    /// tried.
     pub(super) forecasts: Option<(SignedDuration, &'a Forecasts)>,
     pub(super) replays: BTreeMap<(Contender, Margin), Replay<'a>>,
 }
@@ -96,21 +102,24 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Changes one setting at a time, as long as that misses less. `side` says whose settings they are.
+    /// Returns the best settings that [`Self::improve`] finds from the defaults of an AutoScaler
+    /// and from those of an HPA. `side` says for which kind of autoscaler they are.
     pub(super) fn best(
         &mut self,
         side: fn(Choice) -> Contender,
         parts: &Range<usize>,
     ) -> (Choice, Fit) {
         let starts = Choice::starts(self.scenario.shortest_window);
-        let [first, second] = starts.map(|start| self.improve(side, start, parts));
-        if second.1.is_better_than(&first.1) {
-            second
+        let [(first, first_fit), (second, second_fit)] =
+            starts.map(|start| self.improve(side, start, parts));
+        if second_fit.is_better_than(&first_fit) {
+            (second, second_fit)
         } else {
-            first
+            (first, first_fit)
         }
     }
 
+    /// Changes one setting at a time, for as long as that misses less.
     fn improve(
         &mut self,
         side: fn(Choice) -> Contender,
@@ -119,7 +128,8 @@ impl<'a> Search<'a> {
     ) -> (Choice, Fit) {
         let mut best = start;
         let mut fit = self.fit(side(start), parts, 0);
-        let has_forecast = self.forecasts.is_some() && side(start) == Contender::AutoScaler(start);
+        let is_autoscaler = side(start) == Contender::AutoScaler(start);
+        let has_forecast = self.forecasts.is_some() && is_autoscaler;
         loop {
             let before = best;
             for setting in Choice::settings(has_forecast) {
@@ -150,6 +160,7 @@ impl<'a> Search<'a> {
         let results: Vec<_> = thread::scope(|scope| {
             let start = |contender: &Contender| {
                 let contender = *contender;
+                // Each thread takes the replays of its contender along, and gives them back.
                 let own = (contender, Margin::MIN)..=(contender, Margin::MAX);
                 let mut search = Self {
                     replays: self.replays.extract_if(own, |_, _| true).collect(),
@@ -189,45 +200,48 @@ impl<'a> Search<'a> {
         parts: &Range<usize>,
         guess: Margin,
     ) -> Fit {
-        let mut fits = self.least_margin - 1;
-        let mut too_much = MARGINS.end() + 1;
+        // Both margins begin just outside of the range that is tried.
+        let mut affordable = self.least_margin - 1;
+        let mut too_expensive = MARGINS.end() + 1;
         let mut below = None;
         let mut above = None;
         let mut margin = guess;
         let mut least_step = 1;
-        while too_much - fits > 1 {
-            margin = margin.clamp(fits + 1, too_much - 1);
+        while too_expensive - affordable > 1 {
+            margin = margin.clamp(affordable + 1, too_expensive - 1);
             let score = self.score(contender, margin, parts);
             let cost = score.cost(self.change_cost);
             let trial = Trial {
                 cost,
                 missing: score.missing_replica_hours,
             };
-            // A percent of margin costs about a percent. It costs less where the bounds apply, so the steps grow.
+            // One percent of margin adds about one percent to the cost. It adds less where the
+            // bounds of the replicas apply, so the least step doubles each time.
             let percent = crate::stages::to_replicas((budget / cost - 1.0).abs() * 100.0);
             let step = Margin::try_from(percent)
                 .map_or(1, |step| step.clamp(least_step, LARGEST_MARGIN_STEP));
             least_step = (least_step * 2).min(LARGEST_MARGIN_STEP);
             if cost <= budget {
-                fits = margin;
+                affordable = margin;
                 below = Some(trial);
-                margin += step.min((too_much - fits) / 2);
+                margin += step.min((too_expensive - affordable) / 2);
             } else {
-                too_much = margin;
+                too_expensive = margin;
                 above = Some(trial);
-                margin -= step.min((too_much - fits) / 2);
+                margin -= step.min((too_expensive - affordable) / 2);
             }
         }
-        let margin = fits.max(self.least_margin);
+        let margin = affordable.max(self.least_margin);
         let mut closest_margin = margin;
         let (missing, excess) = match (below, above) {
             (Some(cheaper), Some(dearer)) => {
-                let part = (budget - cheaper.cost) / (dearer.cost - cheaper.cost);
-                closest_margin += Margin::from(part > 0.5);
-                (
-                    cheaper.missing + (dearer.missing - cheaper.missing) * part,
-                    0.0,
-                )
+                // Where the budget lies between the two costs, from 0 to 1.
+                let position = (budget - cheaper.cost) / (dearer.cost - cheaper.cost);
+                if position > 0.5 {
+                    closest_margin += 1;
+                }
+                let missing = cheaper.missing + (dearer.missing - cheaper.missing) * position;
+                (missing, 0.0)
             },
             (Some(cheaper), None) => (cheaper.missing, 0.0),
             (None, Some(dearer)) => (dearer.missing, dearer.cost - budget),
@@ -241,7 +255,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The sums of a replay in some parts.
+    /// The score of a contender with this margin in some parts. It starts or continues the replay
+    /// if that has not come so far yet.
     pub(super) fn score(
         &mut self,
         contender: Contender,

@@ -1,4 +1,6 @@
-//! The settings that a search tries. An AutoScaler and an HPA get the same ones, except the forecast that an HPA lacks.
+//! The values that a search tries for each setting of an autoscaler. A [`Choice`] picks one value
+//! from each list. An AutoScaler and an HPA get the same values, except that an HPA has no
+//! forecast.
 
 use std::ops::RangeInclusive;
 
@@ -11,20 +13,22 @@ use crate::forecast::ForecastSettings;
 use crate::policy::{Amount, Behavior, Policy};
 
 const UP_TOLERANCES: [f64; 4] = [0.0, 0.02, 0.05, 0.1];
+/// The windows for scaling up, in seconds.
 const UP_WINDOWS: [i64; 2] = [0, 30];
-/// The present step, or one that hardly limits.
+/// The steps for scaling up. `None` keeps the present step, and the other one hardly limits.
 const UP_STEPS: [Option<Amount>; 2] = [None, Some(Amount::percent(1000))];
 const DOWN_TOLERANCES: [f64; 4] = [0.0, 0.05, 0.1, 0.2];
-/// With a shorter window, a single wrong value could remove replicas.
+/// The windows for scaling down, in seconds. With a shorter one, a single wrong value could remove
+/// replicas.
 const DOWN_WINDOWS: [i64; 5] = [60, 120, 300, 600, 1200];
-/// A step, and the seconds until the next one.
+/// The steps for scaling down, each with the seconds until the next one.
 const DOWN_STEPS: [(Amount, i64); 4] = [
     (Amount::percent(100), 0),
     (Behavior::DEFAULT_DOWN_STEP, 60),
     (Amount::percent(5), 120),
     (Amount::percent(2), 120),
 ];
-/// No forecast, or its margin for errors.
+/// The error margins of the forecast. `None` means no forecast.
 const FORECASTS: [Option<f64>; 4] = [None, Some(0.0), Some(1.0), Some(2.0)];
 /// The number of values of each setting, in the order of `Choice::indexes`.
 const SIZES: [usize; 7] = [
@@ -36,6 +40,9 @@ const SIZES: [usize; 7] = [
     DOWN_WINDOWS.len(),
     DOWN_STEPS.len(),
 ];
+
+/// The place of the forecast in `Choice::indexes`.
+const FORECAST_SETTING: usize = 0;
 
 /// How many percent more replicas than the targets ask for. A margin of -10 raises the targets by 10 %.
 pub(super) type Margin = i32;
@@ -53,9 +60,14 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// The defaults of an AutoScaler, and those of an HPA.
+    /// The two choices from which a search starts: the defaults of an AutoScaler, and those of an
+    /// HPA.
     pub(super) fn starts(shortest_window: SignedDuration) -> [Self; 2] {
-        [[0, 0, 0, 0, 1, 2, 1], [0, 3, 0, 0, 2, 2, 0]].map(|indexes| Self {
+        // The tolerances are 0 and 5 %, the window is 300 s, and a step down is the default one.
+        let of_autoscaler = [0, 0, 0, 0, 1, 2, 1];
+        // The tolerances are 10 %, the window is 300 s, and a step down has no limit.
+        let of_hpa = [0, 3, 0, 0, 2, 2, 0];
+        [of_autoscaler, of_hpa].map(|indexes| Self {
             indexes,
             shortest_window,
         })
@@ -63,7 +75,7 @@ impl Choice {
 
     /// The settings in the order in which they are changed. The forecast is the last, so it has to beat tuned settings.
     pub(super) fn settings(has_forecast: bool) -> impl Iterator<Item = usize> {
-        (1..SIZES.len()).chain(has_forecast.then_some(0))
+        (1..SIZES.len()).chain(has_forecast.then_some(FORECAST_SETTING))
     }
 
     /// The choices with another value of one setting.
@@ -76,7 +88,8 @@ impl Choice {
         })
     }
 
-    /// A margin above 0 becomes headroom, so that the targets keep saying what a replica can serve.
+    /// The behavior with these values. A margin above 0 becomes headroom, so that the targets keep
+    /// saying what a replica can serve.
     pub(super) fn behavior(self, present: &Policy, margin: Margin) -> Behavior {
         let [
             _forecast,
@@ -108,6 +121,7 @@ impl Choice {
         behavior
     }
 
+    /// The AutoScaler with these values. A margin below 0 raises its targets.
     pub(super) fn engine(
         self,
         present: &Policy,
@@ -118,13 +132,12 @@ impl Choice {
         for metric in &mut policy.metrics {
             metric.behavior = self.behavior(present, margin);
         }
-        let forecast =
-            look_ahead
-                .zip(FORECASTS[self.indexes[0]])
-                .map(|(look_ahead, error_margin)| ForecastSettings {
-                    look_ahead,
-                    error_margin,
-                });
+        let forecast = look_ahead
+            .zip(FORECASTS[self.indexes[FORECAST_SETTING]])
+            .map(|(look_ahead, error_margin)| ForecastSettings {
+                look_ahead,
+                error_margin,
+            });
         ForecastingEngine::new(policy, forecast)
     }
 
@@ -138,7 +151,8 @@ pub(super) fn hpa_settings(present: &Policy, margin: Margin) -> HpaSettings {
     HpaSettings::of(&with_margin(present, margin), 1.0)
 }
 
-/// Changes the targets. They are rounded to four digits, so that they can be written into a manifest.
+/// Changes the targets so that they ask for `margin` percent more replicas. They are rounded to
+/// four digits, so that they can be written into a manifest.
 fn with_margin(policy: &Policy, margin: Margin) -> Policy {
     let mut policy = policy.clone();
     let change = 1.0 + f64::from(margin.abs()) / 100.0;

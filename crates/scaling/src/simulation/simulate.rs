@@ -1,4 +1,5 @@
-//! Runs an autoscaler on a trace.
+//! Runs an autoscaler on recorded load, and adds up the cost and the missing capacity. New replicas
+//! cost at once, but serve only after they have become ready.
 
 use std::collections::VecDeque;
 
@@ -147,6 +148,7 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
             replicas: self.replicas,
             ready: self.ready,
         };
+        // The score is added piece by piece, up to each change of the load or of the ready replicas.
         let next = (self.now + self.workload.poll_interval).min(self.end);
         while self.now < next {
             let changes = self.metrics.iter().filter_map(Cursor::next_change);
@@ -173,7 +175,8 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         }
     }
 
-    /// The metric with the largest need counts.
+    /// The replicas that the load needs now, as a fraction. The metric with the largest need
+    /// counts.
     fn needed(&self) -> f64 {
         self.metrics
             .iter()
@@ -191,7 +194,9 @@ impl<'a, A: Autoscaler> Simulation<'a, A> {
         };
         self.score.changes += 1;
         let is_reversal = self.last_direction.is_some_and(|last| last != direction);
-        self.score.reversals += u32::from(is_reversal);
+        if is_reversal {
+            self.score.reversals += 1;
+        }
         self.last_direction = Some(direction);
         if direction == Direction::Up {
             let ready = self.now + self.workload.ready_after;

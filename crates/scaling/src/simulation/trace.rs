@@ -1,4 +1,5 @@
-//! Recorded load.
+//! A [`Trace`] is the recorded load that a simulation replays: for each metric, its values over
+//! time.
 
 use jiff::SignedDuration;
 

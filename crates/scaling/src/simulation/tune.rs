@@ -64,13 +64,14 @@ pub fn tune(policy: &Policy, trace: &Trace, workload: &Workload) -> Tuning {
     }
 }
 
-/// The candidates for which no other is both cheaper and better.
+/// Keeps the candidates for which no other is both cheaper and misses less, the cheapest first.
 fn frontier(mut all: Vec<Candidate>) -> Vec<Candidate> {
     all.sort_by(|Candidate { score: a, .. }, Candidate { score: b, .. }| {
         a.missing_replica_hours
             .total_cmp(&b.missing_replica_hours)
             .then(a.replica_hours.total_cmp(&b.replica_hours))
     });
+    // Each candidate misses more than those before it, so it has to be cheaper than all of them.
     let mut cheapest = f64::INFINITY;
     all.retain(|candidate| {
         let is_cheaper = candidate.score.replica_hours < cheapest;

@@ -1,4 +1,6 @@
-//! Floors, `minReplicas` and `maxReplicas`.
+//! The stages that keep the replicas within `minReplicas` and `maxReplicas`, and above the
+//! *floors*, which are temporary minimums from a schedule, a boost or a long failure of the
+//! metrics.
 //!
 //! A change of the bounds applies at once, because that is what someone who edits them expects.
 

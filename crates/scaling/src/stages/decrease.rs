@@ -1,4 +1,5 @@
-//! Decreases wait: for a full window that recommends them, and for the time since the last one.
+//! The two stages that delay a decrease of the replicas. One waits until a full stabilization
+//! window recommends it, and the other keeps a minimum time since the last decrease.
 
 use jiff::SignedDuration;
 

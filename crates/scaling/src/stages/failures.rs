@@ -1,4 +1,5 @@
-//! Combines the metrics, some of which may have failed.
+//! The stages that combine the recommendations of all metrics, and keep the replicas from shrinking
+//! while a metric has no complete value.
 
 use crate::decision::{MetricDecision, Reason, StageResult};
 
@@ -8,8 +9,9 @@ pub fn choose_largest(metrics: &[MetricDecision], current: u32) -> StageResult {
     StageResult::unchanged(largest.unwrap_or(current))
 }
 
-/// While a metric fails, the others can raise the replicas. Nothing lowers them, because the metric that fails may be
-/// the one with the load. The same holds for a value that must not lead to a decrease.
+/// Prevents a decrease while a metric fails or has a value that may be too low, because that metric
+/// may be the one with the load. The others can still raise the replicas. An advisory metric, which
+/// can only raise, never prevents anything.
 pub fn limit_to_valid_metrics(
     recommended: u32,
     metrics: &[MetricDecision],

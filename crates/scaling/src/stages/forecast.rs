@@ -1,4 +1,5 @@
-//! Adds replicas for load that has not come yet.
+//! The stage that adds replicas for the load that a forecast expects. In this file, `ahead` has the
+//! replicas that each metric's forecast needs.
 
 use std::borrow::Cow;
 

@@ -1,10 +1,12 @@
-//! How many replicas the load of one metric needs.
+//! Computes how many replicas the load of one metric needs, and delays an increase until it has
+//! lasted for the window for scaling up.
 
 use crate::decision::{MetricDecision, Reason, StageResult};
 use crate::memory::Memory;
 use crate::policy::MetricPolicy;
 
-/// Divisions of floats give 3.0000000000000004 for 0.3 / 0.1. This part of the result is not rounded up.
+/// The share of a result that is not rounded up, because dividing floats can give
+/// 3.0000000000000004 in place of 3.
 const ROUNDING_ERROR: f64 = 1e-9;
 
 /// The replicas for this load, headroom included. Within the tolerance it is the current number.

@@ -1,4 +1,5 @@
-//! The largest change within a poll interval and within a longer window.
+//! The stage that limits how many replicas are added or removed within a poll interval, and within
+//! a longer window.
 
 use std::cmp::Ordering;
 
@@ -23,18 +24,20 @@ pub fn limit_step(
         Ordering::Less => Direction::Down,
         Ordering::Equal => return StageResult::unchanged(replicas),
     };
-    let done = memory.changed_within(direction, policy.poll_interval, now);
+    let already_changed = memory.changed_within(direction, policy.poll_interval, now);
+    // The replicas at the start of this step.
     let before = match direction {
-        Direction::Up => current.saturating_sub(done),
-        Direction::Down => current.saturating_add(done),
+        Direction::Up => current.saturating_sub(already_changed),
+        Direction::Down => current.saturating_add(already_changed),
     };
-    let asks = |(metric, decision): &(&MetricPolicy, &MetricDecision)| {
+    let needs_more = |(metric, decision): &(&MetricPolicy, &MetricDecision)| {
         let load = decision.sample.map_or(0.0, |reading| reading.load);
         needed(metric, load) > f64::from(before)
     };
     let metrics = policy.metrics.iter().zip(metrics);
-    // If no metric asks, a floor does.
-    let all_count = direction == Direction::Down || !metrics.clone().any(|metric| asks(&metric));
+    // An increase that no metric needs comes from a floor, and then all metrics limit it.
+    let all_metrics_limit =
+        direction == Direction::Down || !metrics.clone().any(|metric| needs_more(&metric));
 
     let mut change = replicas.abs_diff(current);
     let mut reason = None;
@@ -44,7 +47,7 @@ pub fn limit_step(
             reason = Some(limit_reason);
         }
     };
-    for (metric, _) in metrics.filter(|metric| all_count || asks(metric)) {
+    for (metric, _) in metrics.filter(|metric| all_metrics_limit || needs_more(metric)) {
         let (behavior, step_reason, rate_reason) = match direction {
             Direction::Up => (
                 &metric.behavior.up,
@@ -58,12 +61,15 @@ pub fn limit_step(
             ),
         };
         limit(
-            behavior.max_step.step(before).saturating_sub(done),
+            behavior
+                .max_step
+                .step(before)
+                .saturating_sub(already_changed),
             step_reason,
         );
         if let Some(rate) = behavior.max_rate {
-            let done = memory.changed_within(direction, rate.window, now);
-            limit(rate.replicas.saturating_sub(done), rate_reason);
+            let changed_in_window = memory.changed_within(direction, rate.window, now);
+            limit(rate.replicas.saturating_sub(changed_in_window), rate_reason);
         }
     }
     let replicas = match direction {

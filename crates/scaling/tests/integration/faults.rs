@@ -1,5 +1,6 @@
-//! The main promise, for any sequence of faults: an autoscaler whose metrics fail is compared with a twin that always sees the
-//! true load.
+//! Tests the autoscaler's main promise for any sequence of faults: they never remove replicas that
+//! the true load would have kept. An autoscaler whose metrics fail is compared with a twin that
+//! always sees the true load.
 
 use jiff::SignedDuration;
 use proptest::prelude::*;
@@ -9,7 +10,7 @@ use scaling::{Amount, Measurement, Memory, MetricFailure, Policy, Reading, Sampl
 
 use crate::goldens::policy;
 
-const POLL: i64 = 15;
+const POLL_SECONDS: i64 = 15;
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -50,11 +51,11 @@ fn loads() -> impl Strategy<Value = Vec<f64>> {
     })
 }
 
-/// Only the window delays a decrease.
+/// A policy in which only the stabilization window of this number of polls delays a decrease.
 fn with_window(polls: i64) -> Policy {
     let mut policy = policy();
     let behavior = &mut policy.metrics[0].behavior;
-    behavior.down.stabilization = SignedDuration::from_secs(polls * POLL);
+    behavior.down.stabilization = SignedDuration::from_secs(polls * POLL_SECONDS);
     behavior.down.tolerance = 0.0;
     behavior.down.max_step = Amount::percent(100);
     behavior.up.max_step = Amount::replicas(20);
@@ -91,18 +92,19 @@ proptest! {
     ) {
         let mut twin = Engine::new(with_window(window));
         let mut faulty = twin.clone();
-        let mut kept = 20; let mut replicas = 20;
+        let mut of_twin = 20;
+        let mut replicas = 20;
         for ((load, fault), poll) in loads.into_iter().zip(faults).zip(0..) {
             match fault {
                 Fault::Crash => faulty.memory = Memory::default(),
                 Fault::Edit => faulty.policy.revision += 1,
                 Fault::None | Fault::Failed(_) | Fault::Partial(_) => {},
             }
-            let now = SignedDuration::from_secs(poll * POLL);
-            kept = twin.decide(now, &[sample(load, Fault::None)], kept);
+            let now = SignedDuration::from_secs(poll * POLL_SECONDS);
+            of_twin = twin.decide(now, &[sample(load, Fault::None)], of_twin);
             let before = replicas;
             replicas = faulty.decide(now, &[sample(load, fault)], before);
-            prop_assert!(replicas >= kept.min(before), "poll {poll}: {before} to {replicas}, not {kept}");
+            prop_assert!(replicas >= of_twin.min(before), "poll {poll}: {before} to {replicas}, not {of_twin}");
         }
     }
 
@@ -117,8 +119,9 @@ proptest! {
     ) {
         let mut engine = Engine::new(with_window(window));
         let failure = if is_partial { Fault::Partial(0.5) } else { Fault::Failed(MetricFailure::TimedOut) };
-        let interval = SignedDuration::from_millis(POLL * 1000 + late_milliseconds);
-        let mut now = SignedDuration::ZERO; let mut replicas = 20;
+        let interval = SignedDuration::from_millis(POLL_SECONDS * 1000 + late_milliseconds);
+        let mut now = SignedDuration::ZERO;
+        let mut replicas = 20;
         for poll in 1..=window + 3 {
             let fails = poll % every == 0;
             let fault = if fails { failure } else { Fault::None };

@@ -1,4 +1,5 @@
-//! What a forecast expects of made-up load, when it is off, and that it only adds.
+//! Tests the forecast with made-up load: what it expects, when it switches itself off, and that it
+//! only ever adds replicas.
 
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -9,6 +10,7 @@ use scaling::{
     Target, evaluate, evaluate_with_forecasts,
 };
 
+/// The minutes of a day. All times in this file are minutes.
 const DAY: i32 = 1440;
 const SETTINGS: ForecastSettings = ForecastSettings {
     look_ahead: SignedDuration::from_mins(5),
@@ -31,6 +33,12 @@ fn learn(last: i32, load: impl Fn(i32) -> f64) -> (Forecaster, Forecast) {
         forecast = forecaster.observe(&SETTINGS, valid(load(minute)), time(minute));
     }
     (forecaster, forecast)
+}
+
+/// The forecast at minute `last`, after learning the load until then.
+fn forecast_at(last: i32, load: impl Fn(i32) -> f64) -> Forecast {
+    let (_, forecast) = learn(last, load);
+    forecast
 }
 
 #[track_caller]
@@ -60,12 +68,12 @@ fn a_trend_is_continued() {
 #[test]
 fn a_daily_job_is_expected_as_early_as_the_settings_say() {
     let nine = 3 * DAY + 9 * 60;
-    assert_expects(learn(nine - 5, job).1, 900.0, Basis::Daily);
-    assert_eq!(learn(nine - 6, job).1.above(330.0), None);
+    assert_expects(forecast_at(nine - 5, job), 900.0, Basis::Daily);
+    assert_eq!(forecast_at(nine - 6, job).above(330.0), None);
     // Also where there is no load in between.
     let from_zero = |minute| job(minute) - 300.0;
-    assert_eq!(learn(nine - 6, from_zero).1.above(0.0), None);
-    assert!(learn(nine - 5, from_zero).1.above(500.0).is_some());
+    assert_eq!(forecast_at(nine - 6, from_zero).above(0.0), None);
+    assert!(forecast_at(nine - 5, from_zero).above(500.0).is_some());
 }
 
 #[test]
@@ -74,12 +82,16 @@ fn jobs_on_one_day_of_the_week_are_expected() {
         let is_job = minute / DAY % 7 == 2 && minute / 60 % 2 == 1;
         if is_job { 900.0 } else { 300.0 }
     };
-    assert_expects(learn(9 * DAY + 7 * 60 - 5, load).1, 900.0, Basis::Weekly);
+    assert_expects(
+        forecast_at(9 * DAY + 7 * 60 - 5, load),
+        900.0,
+        Basis::Weekly,
+    );
 }
 
 #[test]
 fn constant_load_gets_nothing_more() {
-    assert_eq!(learn(30, |_| 400.0).1, Forecast::Learning);
+    assert_eq!(forecast_at(30, |_| 400.0), Forecast::Learning);
     let (_, forecast) = learn(2 * DAY, |minute| if minute == 9 { 800.0 } else { 400.0 });
     assert!(matches!(forecast, Forecast::On { .. }), "{forecast:?}");
     assert_eq!(forecast.above(400.0), None);
@@ -96,7 +108,7 @@ fn it_is_off_while_it_is_wrong_and_comes_back() {
         matches!(forecast, Forecast::Inaccurate { .. }),
         "{forecast:?}"
     );
-    assert_expects(learn(600, erratic).1, 300.0, Basis::Trend);
+    assert_expects(forecast_at(600, erratic), 300.0, Basis::Trend);
 }
 
 #[test]
@@ -120,7 +132,8 @@ fn failed_and_incomplete_samples_teach_nothing() {
     };
     for sample in [Err(MetricFailure::TimedOut), Ok(incomplete)] {
         let forecast = forecaster.observe(&SETTINGS, sample, time(101));
-        assert_eq!((forecast, &forecaster), (Forecast::NoValue, &before));
+        assert_eq!(forecast, Forecast::NoValue);
+        assert_eq!(forecaster, before);
     }
 }
 
@@ -159,7 +172,8 @@ proptest! {
             paused_direction: None,
             wake_from_zero: false,
         };
-        let mut memory = Memory::default(); let mut replicas = 5;
+        let mut memory = Memory::default();
+        let mut replicas = 5;
         for (poll, (load, expected, may_decrease)) in (0..).zip(polls) {
             let monotonic = policy.poll_interval * poll;
             let now = Now { monotonic, clock_id: 1, wall: time(0) + monotonic };
@@ -169,7 +183,9 @@ proptest! {
             let without = evaluate(&policy, target, &samples, &mut memory.clone(), &now).desired;
             let with = evaluate_with_forecasts(&policy, target, &samples, &forecasts, &mut memory, &now).desired;
             prop_assert!((without..=20).contains(&with), "{with} {without}");
-            prop_assert!(with == without || may_decrease && expected > load && load >= 0.0);
+            let has_complete_value = may_decrease && load >= 0.0;
+            let may_add = has_complete_value && expected > load;
+            prop_assert!(with == without || may_add);
             memory.record_write(&now, replicas, with);
             replicas = with;
         }

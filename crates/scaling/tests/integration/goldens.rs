@@ -28,24 +28,36 @@ pub(crate) fn policy() -> Policy {
     }
 }
 
-/// The replicas after each decision.
-struct History(Vec<(i64, u32)>);
+/// The replicas after one decision.
+struct Step {
+    second: i64,
+    replicas: u32,
+}
+
+/// All decisions of a replay.
+struct History {
+    steps: Vec<Step>,
+}
 
 impl History {
+    /// The replicas at this second.
     fn at(&self, second: i64) -> u32 {
-        let index = self.0.partition_point(|(at, _)| *at <= second);
-        self.0[index - 1].1
+        let index = self.steps.partition_point(|step| step.second <= second);
+        self.steps[index - 1].replicas
     }
 
     /// When the replicas were first reduced.
     fn first_decrease(&self) -> Option<i64> {
-        let decrease = self.0.windows(2).find(|pair| pair[1].1 < pair[0].1);
-        decrease.map(|pair| pair[1].0)
+        let mut pairs = self.steps.windows(2);
+        let decrease = pairs.find(|pair| pair[1].replicas < pair[0].replicas);
+        decrease.map(|pair| pair[1].second)
     }
 
-    fn changes(&self) -> usize {
-        let pairs = self.0.windows(2);
-        pairs.filter(|pair| pair[1].1 != pair[0].1).count()
+    #[track_caller]
+    fn assert_always(&self, replicas: u32) {
+        for step in &self.steps {
+            assert_eq!(step.replicas, replicas, "after {} s", step.second);
+        }
     }
 }
 
@@ -67,7 +79,7 @@ fn replay(
     let policy = policy();
     let workload = Workload::of(&policy, SignedDuration::from_secs(30));
     let mut simulation = Simulation::new(Engine::new(policy), &trace, &workload);
-    let mut history = Vec::new();
+    let mut steps = Vec::new();
     let mut text = String::new();
     let mut last = None;
     for second in (0..seconds).step_by(15) {
@@ -89,10 +101,13 @@ fn replay(
             writeln!(text, "{}", line.trim_end()).unwrap();
             last = shown;
         }
-        history.push((second, interval.replicas));
+        steps.push(Step {
+            second,
+            replicas: interval.replicas,
+        });
     }
     compare(name, &text);
-    History(history)
+    History { steps }
 }
 
 fn compare(name: &str, text: &str) {
@@ -114,7 +129,7 @@ fn no_event(_: i64, _: &mut Engine) {}
 #[test]
 fn flat_load_changes_nothing() {
     let history = replay("flat", 3600, |_| Ok(500.0), no_event);
-    assert_eq!((history.at(0), history.changes()), (5, 0));
+    history.assert_always(5);
 }
 
 #[test]
@@ -152,7 +167,7 @@ fn a_short_spike_keeps_its_replicas_for_the_window() {
 fn a_ramp_is_followed_without_delay() {
     let load = |second: i64| Ok(200.0 + f64::from(i32::try_from(second).unwrap()) / 2.0);
     let history = replay("ramp", 3600, load, no_event);
-    for (second, replicas) in &history.0 {
+    for Step { second, replicas } in &history.steps {
         let needed = load(*second).unwrap() / 100.0;
         assert!(
             f64::from(*replicas) >= needed,
@@ -168,14 +183,14 @@ fn a_day_is_followed_without_changes_of_direction() {
         Ok(1000.0 - 700.0 * (part_of_day * std::f64::consts::TAU).cos())
     };
     let history = replay("daily", 86_400, load, no_event);
-    let highest = history.0.iter().map(|(_, replicas)| *replicas).max();
+    let highest = history.steps.iter().map(|step| step.replicas).max();
     assert_eq!(highest, Some(17));
     let first = history.first_decrease().unwrap();
     let after: Vec<_> = history
-        .0
+        .steps
         .iter()
-        .skip_while(|(second, _)| *second < first)
-        .map(|(_, replicas)| *replicas)
+        .skip_while(|step| step.second < first)
+        .map(|step| step.replicas)
         .collect();
     assert!(after.is_sorted_by(|a, b| a >= b), "{after:?}");
 }
@@ -184,14 +199,14 @@ fn a_day_is_followed_without_changes_of_direction() {
 fn load_that_oscillates_within_the_tolerance_changes_nothing() {
     let load = |second| Ok(if second % 120 < 60 { 1000.0 } else { 950.0 });
     let history = replay("saw_within_tolerance", 3600, load, no_event);
-    assert_eq!((history.at(0), history.changes()), (10, 0));
+    history.assert_always(10);
 }
 
 #[test]
 fn load_that_oscillates_beyond_the_tolerance_is_kept_up_by_the_window() {
     let load = |second| Ok(if second % 120 < 60 { 1000.0 } else { 890.0 });
     let history = replay("saw_beyond_tolerance", 3600, load, no_event);
-    assert_eq!((history.at(0), history.changes()), (10, 0));
+    history.assert_always(10);
 }
 
 #[test]
@@ -218,10 +233,15 @@ fn a_burst_of_nan_changes_nothing() {
         })
     };
     let history = replay("nan_burst", 1800, load, no_event);
-    assert_eq!((history.at(0), history.changes()), (9, 0));
+    history.assert_always(9);
 }
 
-/// High until 900 s, then low. Without an event, the first decrease is at the end of the window.
+/// The default window for scaling down.
+const WINDOW_SECONDS: i64 = 300;
+/// The time of an event. It lies within the window that begins when [`falling`] falls.
+const EVENT_SECOND: i64 = 1080;
+
+/// A load that is high until 900 s, then low. Without an event, the first decrease is at the end of the window.
 fn falling(second: i64) -> f64 {
     if second < 900 { 1000.0 } else { 200.0 }
 }
@@ -238,13 +258,16 @@ fn a_policy_that_changes_within_the_window_starts_the_window_again() {
         2400,
         |second| Ok(falling(second)),
         |second, engine| {
-            if second == 1080 {
+            if second == EVENT_SECOND {
                 engine.policy.revision = 2;
                 engine.policy.max_replicas = 18;
             }
         },
     );
-    assert_eq!(history.first_decrease(), Some(1380));
+    assert_eq!(
+        history.first_decrease(),
+        Some(EVENT_SECOND + WINDOW_SECONDS)
+    );
 }
 
 #[test]
@@ -254,13 +277,16 @@ fn a_process_that_was_killed_within_the_window_starts_the_window_again() {
         2400,
         |second| Ok(falling(second)),
         |second, engine| {
-            if second == 1080 {
+            if second == EVENT_SECOND {
                 engine.memory = Memory::default();
                 engine.clock_id = 2;
             }
         },
     );
-    assert_eq!(history.first_decrease(), Some(1380));
+    assert_eq!(
+        history.first_decrease(),
+        Some(EVENT_SECOND + WINDOW_SECONDS)
+    );
 }
 
 #[test]
@@ -270,7 +296,7 @@ fn a_process_that_was_stopped_within_the_window_hands_over() {
         2400,
         |second| Ok(falling(second)),
         |second, engine| {
-            if second == 1080 {
+            if second == EVENT_SECOND {
                 engine.clock_id = 2;
             }
         },
@@ -285,7 +311,7 @@ fn a_step_of_the_wall_clock_changes_nothing() {
         2400,
         |second| Ok(falling(second)),
         |second, engine| {
-            if second == 1080 {
+            if second == EVENT_SECOND {
                 engine.started += SignedDuration::from_hours(5);
             }
         },
@@ -300,10 +326,13 @@ fn a_target_that_was_replaced_starts_the_window_again() {
         2400,
         |second| Ok(falling(second)),
         |second, engine| {
-            if second == 1080 {
+            if second == EVENT_SECOND {
                 engine.target_uid = "another".to_owned();
             }
         },
     );
-    assert_eq!(history.first_decrease(), Some(1380));
+    assert_eq!(
+        history.first_decrease(),
+        Some(EVENT_SECOND + WINDOW_SECONDS)
+    );
 }

@@ -34,6 +34,7 @@ impl Workload {
         }
     }
 
+    /// Sets the least number of replicas after a metric has failed for five minutes.
     fn with_floor(mut self, replicas: u32) -> Self {
         self.policy.on_failure = Some(FailureFloor {
             replicas,
@@ -63,6 +64,7 @@ impl Workload {
         decision
     }
 
+    /// Evaluates with the same samples for this time, and returns the replicas at its end.
     fn run(&mut self, seconds: i64, samples: [Sample; 2]) -> u32 {
         for _ in 0..seconds / 15 {
             self.evaluate(samples);
@@ -83,7 +85,8 @@ fn nothing_shrinks_while_one_of_two_metrics_is_missing() {
 fn one_metric_can_add_replicas_in_steps_while_the_other_is_missing() {
     let mut target = Workload::new(5);
     let decision = target.evaluate([TIMEOUT, load(1900.0)]);
-    assert_eq!((decision.desired, decision.degraded), (10, true));
+    assert_eq!(decision.desired, 10);
+    assert!(decision.degraded);
     assert_eq!(target.run(60, [TIMEOUT, load(1900.0)]), 19);
 }
 

@@ -1,5 +1,5 @@
-//! What holds for every policy and every load. The checks use only the log of samples and writes, never what the engine
-//! remembers.
+//! Property tests for what holds for every policy and every load. The checks use only the log of
+//! samples and of changes of the replicas, never what the autoscaler remembers.
 
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ struct Entry {
     after: u32,
 }
 
-const POLL: i64 = 15;
+const POLL_SECONDS: i64 = 15;
 
 fn amount() -> impl Strategy<Value = Amount> {
     prop_oneof![
@@ -62,7 +62,7 @@ fn policy() -> impl Strategy<Value = Policy> {
             revision: 1,
             min_replicas: min,
             max_replicas: min + more,
-            poll_interval: SignedDuration::from_secs(POLL),
+            poll_interval: SignedDuration::from_secs(POLL_SECONDS),
             metrics: metrics.collect(),
             on_failure: None,
             floor: None,
@@ -90,6 +90,7 @@ fn samples(metrics: usize) -> impl Strategy<Value = Vec<Sample>> {
     })
 }
 
+/// A policy, its samples, and the replicas at the start.
 fn case() -> impl Strategy<Value = (Policy, Vec<Sample>, u32)> {
     policy().prop_flat_map(|policy| {
         let samples = samples(policy.metrics.len());
@@ -125,22 +126,24 @@ fn decide(
     desired
 }
 
+/// Evaluates once for each poll, beginning with `start` replicas. `samples` has one for each metric
+/// and poll.
 fn log(policy: &Policy, samples: &[Sample], start: u32) -> Vec<Entry> {
     let mut memory = Memory::default();
     let mut replicas = start;
-    let polls = samples.chunks(policy.metrics.len()).zip(0_i64..);
-    let evaluate = |(samples, poll): (&[Sample], i64)| {
-        let second = poll * POLL;
+    let mut log = Vec::new();
+    for (samples, poll) in samples.chunks(policy.metrics.len()).zip(0_i64..) {
+        let second = poll * POLL_SECONDS;
         let before = replicas;
         replicas = decide(policy, &mut memory, samples, before, second);
-        Entry {
+        log.push(Entry {
             second,
             samples: samples.to_vec(),
             before,
             after: replicas,
-        }
-    };
-    polls.map(evaluate).collect()
+        });
+    }
+    log
 }
 
 /// The replicas that the load needs, without tolerance.
@@ -243,8 +246,9 @@ proptest! {
                     prop_assert!(decreases.count() <= 1, "{entry:?}");
                 }
             }
-            // With one metric, it is always the one that asks.
-            if let ([metric], true) = (&policy.metrics[..], entry.after > entry.before)
+            // Only the metrics that need an increase limit it. With one metric, we know which that is.
+            if let [metric] = &policy.metrics[..]
+                && entry.after > entry.before
                 && let Some(rate) = metric.behavior.up.max_rate
             {
                 let window = window(&log, entry, rate.window.as_secs());
@@ -259,9 +263,9 @@ proptest! {
         let mut memory = Memory::default();
         let mut replicas = start;
         for (samples, poll) in samples.chunks(policy.metrics.len()).zip(0_i64..) {
-            replicas = decide(&policy, &mut memory, samples, replicas, poll * POLL);
-            let again = decide(&policy, &mut memory, samples, replicas, poll * POLL);
-            prop_assert_eq!(replicas, again, "at {} s", poll * POLL);
+            replicas = decide(&policy, &mut memory, samples, replicas, poll * POLL_SECONDS);
+            let again = decide(&policy, &mut memory, samples, replicas, poll * POLL_SECONDS);
+            prop_assert_eq!(replicas, again, "at {} s", poll * POLL_SECONDS);
         }
     }
 
@@ -271,8 +275,8 @@ proptest! {
         let mut memory = Memory::default();
         let mut replicas = 1;
         // The longest window is ten minutes, and each allows at least one replica.
-        for poll in 0..60 * 600 / POLL {
-            replicas = decide(&policy, &mut memory, &samples, replicas, poll * POLL);
+        for poll in 0..60 * 600 / POLL_SECONDS {
+            replicas = decide(&policy, &mut memory, &samples, replicas, poll * POLL_SECONDS);
         }
         let wanted = (load / 10.0).clamp(policy.min_replicas.into(), policy.max_replicas.into());
         prop_assert!(f64::from(replicas) >= wanted, "{replicas} of {wanted}");
