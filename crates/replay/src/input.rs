@@ -1,4 +1,4 @@
-//! What is replayed: an AutoScaler, its MetricProfiles, and the recorded load.
+//! Reads the input of a replay: an AutoScaler, its MetricProfiles, and the recorded load.
 
 mod manifest;
 
@@ -23,7 +23,7 @@ use crate::trace_file::{self, Metric, Recording};
 /// The size of the largest file that is read. JSON needs up to 40 times its size in memory.
 const MAX_FILE_MIB: u64 = 32;
 
-/// What is replayed.
+/// An AutoScaler and its recorded load, ready to be simulated.
 pub(crate) struct Input {
     pub(crate) name: String,
     pub(crate) policy: Policy,
@@ -76,7 +76,8 @@ impl Input {
         Ok(input)
     }
 
-    /// `answers` are those of Prometheus to `query_range`, by metric.
+    /// Builds the input without files. `answers` are the responses of Prometheus to `query_range`,
+    /// each with the name of its metric.
     pub(crate) fn from_answers(
         autoscaler: &AutoScaler,
         profiles: &[MetricProfile],
@@ -94,7 +95,7 @@ impl Input {
         })
     }
 
-    /// `record` adds the load, once the AutoScaler is known to be usable.
+    /// Checks the AutoScaler, and then lets `record` add the load.
     fn new(
         autoscaler: &AutoScaler,
         profiles: Option<&[MetricProfile]>,
@@ -190,7 +191,7 @@ fn find_profile<'a>(
     }
 }
 
-/// The file may be a pipe, whose size is unknown.
+/// Reads a file up to the size limit. It may be a pipe, whose size is unknown beforehand.
 fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     let limit = MAX_FILE_MIB << 20;
     let mut bytes = Vec::new();

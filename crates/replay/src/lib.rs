@@ -114,7 +114,7 @@ impl Input {
             decisions.push_str(&describe(&interval, &engine.autoscaler.engine));
             intervals.push(interval);
         }
-        let own = Panel {
+        let autoscaler = Panel {
             name: format!("AutoScaler {name}"),
             intervals,
             score: engine.score,
@@ -128,11 +128,11 @@ impl Input {
         let first = policy.metrics.iter().find(|metric| !metric.advisory);
         let behavior = first.map(|metric| metric.behavior).unwrap_or_default();
         let behavior = HpaBehavior::like(&behavior, policy.poll_interval);
-        let same_cost = scenario.at_cost(own.score.replica_hours, |factor| {
+        let same_cost = scenario.at_cost(autoscaler.score.replica_hours, |factor| {
             Hpa::with_behavior(HpaSettings::of(policy, factor), behavior.clone())
         });
         let scores = table::scores(&[
-            (name.clone(), own.score),
+            (name.clone(), autoscaler.score),
             ("default HPA".to_owned(), hpa.score),
             ("HPA at the same cost".to_owned(), same_cost),
         ]);
@@ -141,7 +141,7 @@ impl Input {
                 "{scores}\nThe HPA at the same cost has the tolerances, windows and steps of the AutoScaler.\n{}",
                 describe_reasons(&engine.autoscaler.engine)
             ),
-            panels: vec![own, hpa],
+            panels: vec![autoscaler, hpa],
             decisions,
         }
     }

@@ -13,7 +13,8 @@ pub(super) struct Panel {
     pub(super) score: Score,
 }
 
-// The sizes of the drawing's parts, in pixels.
+// The sizes of the drawing's parts, in pixels. `LEFT` and `RIGHT` are margins, and the values after
+// them are heights. Each replay has a panel, which is a chart with a strip below it.
 const WIDTH: u16 = 1200;
 const LEFT: u16 = 64;
 const RIGHT: u16 = 40;
@@ -55,10 +56,11 @@ pub(super) fn draw(title: &str, load: &str, start: Option<Timestamp>, panels: &[
     let height = panels
         .iter()
         .fold(HEADER + FOOTER, |height, _| height + PANEL_TITLE + PANEL);
-    let mut svg = Svg(format!(
+    let markup = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" width=\"{WIDTH}\" \
          height=\"{height}\">\n<style>{STYLE}</style>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
-    ));
+    );
+    let mut svg = Svg { markup };
     svg.text(LEFT, 36, "class=\"title\"", title);
     legend(&mut svg, load);
     let mut top = HEADER;
@@ -71,8 +73,8 @@ pub(super) fn draw(title: &str, load: &str, start: Option<Timestamp>, panels: &[
     }
     let middle = LEFT + COLUMNS / 2;
     svg.text(middle, top + 32, "text-anchor=\"middle\"", &caption);
-    svg.0.push_str("</svg>\n");
-    svg.0
+    svg.markup.push_str("</svg>\n");
+    svg.markup
 }
 
 /// The axes.
@@ -101,12 +103,14 @@ impl Scale {
 }
 
 /// An SVG that is being written.
-struct Svg(String);
+struct Svg {
+    markup: String,
+}
 
 impl Svg {
     fn add(&mut self, element: std::fmt::Arguments<'_>) {
-        self.0.push_str(&element.to_string());
-        self.0.push('\n');
+        self.markup.push_str(&element.to_string());
+        self.markup.push('\n');
     }
 
     fn text(&mut self, x: impl Into<f64>, y: u16, attributes: &str, text: &str) {
@@ -146,6 +150,7 @@ fn legend(svg: &mut Svg, load: &str) {
         // The last one, because it may be long.
         ("load", load.as_str()),
     ];
+    // Each entry is a sample of 22 pixels and a label, whose characters are about 6.6 pixels wide.
     let mut x = f64::from(LEFT);
     for (class, label) in entries {
         match class {
@@ -211,7 +216,8 @@ fn draw_panel(svg: &mut Svg, panel: &Panel, top: u16, scale: &Scale) {
     }
 }
 
-/// The missing replicas. They have a scale of their own, because they are few beside those that are ready.
+/// Draws the missing replicas. They have a scale of their own, because they are few beside those
+/// that are ready.
 fn draw_strip(svg: &mut Svg, columns: &[(u16, &Interval)], top: u16, scale: &Scale) {
     let bottom = top + STRIP;
     svg.add(format_args!(
@@ -250,7 +256,7 @@ fn columns<'a>(intervals: &'a [Interval], scale: &Scale) -> Vec<(u16, &'a Interv
     columns
 }
 
-/// The points of a line that is horizontal until the next value.
+/// Writes the points as an SVG path that stays horizontal until the next value.
 fn step_line(points: impl Iterator<Item = (u16, f64)>) -> String {
     let mut line = String::new();
     let mut last = None;
@@ -304,14 +310,17 @@ mod tests {
         };
         let columns = columns(&intervals, &scale);
         assert_eq!(columns.len(), usize::from(COLUMNS));
-        assert_eq!(*columns[0].1, intervals[1]);
-        assert_eq!(*columns[100].1, intervals[1]);
-        assert_eq!(*columns[usize::from(COLUMNS) - 1].1, intervals[3]);
+        let shown: Vec<_> = columns.iter().map(|(_, interval)| **interval).collect();
+        assert_eq!(shown[0], intervals[1]);
+        assert_eq!(shown[100], intervals[1]);
+        assert_eq!(shown[usize::from(COLUMNS) - 1], intervals[3]);
 
         // Two replicas are missing in the first half, which fills the strip there.
-        let mut svg = Svg(String::new());
+        let mut svg = Svg {
+            markup: String::new(),
+        };
         draw_strip(&mut svg, &columns, 0, &scale);
-        let bars = svg.0.matches(&format!("v-{STRIP}.0h1")).count();
+        let bars = svg.markup.matches(&format!("v-{STRIP}.0h1")).count();
         assert_eq!(bars, usize::from(COLUMNS / 2));
     }
 
@@ -336,7 +345,8 @@ mod tests {
             score: Score::default(),
         };
         let svg = draw("</text><script>", "a\u{1b}b", None, &[panel]);
-        assert!(!svg.contains("<script") && svg.contains("(a b)"), "{svg}");
+        assert!(!svg.contains("<script"), "{svg}");
+        assert!(svg.contains("(a b)"), "{svg}");
         assert!(svg.contains("&lt;a &amp; b&gt;"), "{svg}");
     }
 }

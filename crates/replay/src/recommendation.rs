@@ -1,4 +1,4 @@
-//! Tuned settings as YAML for a manifest.
+//! Writes the settings that `--tune` has found as YAML, which the user can paste into a manifest.
 
 use crawl_api::autoscale::behavior::ScalingBehavior;
 use crawl_api::autoscale::policy::build_scaling_behavior;

@@ -1,4 +1,4 @@
-//! The results of replays as text.
+//! Writes the results of replays as text tables.
 
 use scaling::simulation::Score;
 

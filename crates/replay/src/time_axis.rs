@@ -1,4 +1,4 @@
-//! The labels of a plot's time axis.
+//! Chooses the labels of a plot's time axis.
 
 use jiff::{SignedDuration, Timestamp};
 
@@ -32,6 +32,7 @@ const MOST_LABELS: i32 = 12;
 pub(super) fn ticks(start: Option<Timestamp>, seconds: f64) -> (Vec<(f64, String)>, String) {
     let is_wide = |step: &i32| f64::from(*step) * f64::from(MOST_LABELS) >= seconds;
     let step = STEPS.into_iter().find(is_wide).unwrap_or(i32::MAX);
+    // The seconds from the start to the first multiple of the step.
     let first = start.map_or(0, |start| (-start.as_second()).rem_euclid(step.into()));
     let ticks = (0..=MOST_LABELS)
         .map(|tick| SignedDuration::from_secs(first + i64::from(step) * i64::from(tick)))
@@ -80,7 +81,11 @@ mod tests {
             let (ticks, _) = ticks(start, hours * 3600.0);
             let labels: Vec<_> = ticks.iter().map(|(_, label)| label.as_str()).collect();
             assert_eq!(labels[..3], expected);
-            assert!((ticks[0].0 - first_hour * 3600.0).abs() < 1e-6, "{ticks:?}");
+            let (first_second, _) = &ticks[0];
+            assert!(
+                (first_second - first_hour * 3600.0).abs() < 1e-6,
+                "{ticks:?}"
+            );
         }
     }
 }

@@ -8,8 +8,10 @@ use super::input::Input;
 use super::plot::Panel;
 use super::{recommendation, replay, table};
 
-/// Each quarter of the load must be longer than the windows that are tried, and have some values.
+/// The shortest load that can be tuned. Each quarter of it must be longer than the windows that are
+/// tried.
 const SHORTEST_LOAD: SignedDuration = SignedDuration::from_hours(2);
+/// The fewest recorded values that can be tuned, so that each quarter has some.
 const FEWEST_VALUES: f64 = 48.0;
 /// The shortest load that gets no warning. With less, a quarter does not have each time of the day.
 const GOOD_LOAD: SignedDuration = SignedDuration::from_hours(4 * 24);
@@ -68,7 +70,7 @@ pub(super) fn run(
         "All of the load, with the settings that the search found on the first three quarters:\n".to_owned(),
         table::scores(&columns),
     ]);
-    let own = match contest.verdict {
+    let recommended = match contest.verdict {
         Verdict::Better => {
             paragraphs.push(recommendation::autoscaler(input, &contest.tuned)?);
             tuned
@@ -93,10 +95,12 @@ pub(super) fn run(
     ]);
     Ok(Tuned {
         text: paragraphs.join("\n"),
-        panels: vec![own, tuned_hpa, default_hpa],
+        panels: vec![recommended, tuned_hpa, default_hpa],
     })
 }
 
+/// The table of the missing capacity in each quarter, with settings that were tuned on the quarters
+/// before it.
 fn splits(contest: &Contest) -> String {
     let cells = |missing: &Missing| {
         let Missing {

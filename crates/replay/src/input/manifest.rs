@@ -27,8 +27,8 @@ where
             Some(items) => items.iter().collect(),
             None => vec![document],
         });
-    let (own, others): (Vec<_>, Vec<_>) = objects.partition(|object| object["kind"] == *kind);
-    if own.is_empty() {
+    let (of_kind, others): (Vec<_>, Vec<_>) = objects.partition(|object| object["kind"] == *kind);
+    if of_kind.is_empty() {
         let mut kinds: Vec<_> = others
             .iter()
             .filter_map(|object| object["kind"].as_str())
@@ -40,11 +40,13 @@ where
             kinds => bail!("it has only these kinds: {}", kinds.join(", ")),
         }
     }
-    own.into_iter()
+    of_kind
+        .into_iter()
         .map(|object| convert(object.clone()))
         .collect()
 }
 
+/// Checks one object against the schema and the rules of its CRD, and parses it.
 fn convert<K>(mut object: Value) -> anyhow::Result<K>
 where
     K: Resource<DynamicType = ()> + CustomResourceExt + DeserializeOwned + Serialize,
@@ -72,7 +74,7 @@ where
     Ok(parsed)
 }
 
-/// The API server treats a field without a value as one that is left out.
+/// Removes the fields without a value, which the API server treats as left out.
 fn remove_nulls(value: &mut Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, field| !field.is_null());
@@ -82,7 +84,8 @@ fn remove_nulls(value: &mut Value) {
     }
 }
 
-/// The schema does not describe metadata. A field is unknown if reading has lost it.
+/// Checks the metadata, which the schema does not describe. A field is unknown if parsing has
+/// dropped it.
 fn check_metadata(written: &Value, parsed: &ObjectMeta) -> anyhow::Result<()> {
     let known = serde_json::to_value(parsed)?;
     let mut fields = written.as_object().into_iter().flatten();
@@ -176,8 +179,8 @@ fn check_rules_for_numbers(number: &Value, schema: &Value, path: &str) -> anyhow
     Ok(())
 }
 
-/// Returns the first rule that is broken. Of those that only the API server can evaluate, `check_fields` and
-/// `build_policy` check the fields.
+/// Fails with the first CEL rule that is broken. It ignores rules that our library cannot evaluate,
+/// because `check_fields` and `build_policy` check those fields.
 fn check_rules(result: Result<(), ValidationErrors>) -> anyhow::Result<()> {
     let errors = result.map_or_else(ValidationErrors::into_vec, |()| Vec::new());
     let broken = errors

@@ -1,8 +1,11 @@
-//! Finds out what the columns of a table mean, and reads its series: one for each column of values, and for each name in
-//! a column such as `metric`.
+//! Finds out what the columns of an exported table mean, and reads its series.
+//!
+//! A column holds the time, values, or *labels*, which are names such as `metric` or `pod` that
+//! tell series apart. There is one series for each column of values and each combination of labels.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 use anyhow::{Context as _, bail};
 use csv::StringRecord;
@@ -47,6 +50,9 @@ const LABEL_NAMES: [&str; 18] = [
     "namespace",
 ];
 
+/// The number of cells that are looked at to find out what a column holds.
+const PROBED_CELLS: usize = 100;
+
 pub(super) struct Row {
     pub(super) position: Position,
     pub(super) record: StringRecord,
@@ -57,13 +63,13 @@ impl Row {
         self.record.iter().map(clean)
     }
 
-    /// Empty if the row is shorter.
+    /// The cell in this column. It is empty if the row is shorter.
     pub(super) fn get(&self, column: usize) -> &str {
         self.record.get(column).map_or("", clean)
     }
 }
 
-/// Quotes remain if a space comes before them.
+/// Trims a cell, and removes the quotes that the CSV reader leaves if a space comes before them.
 fn clean(cell: &str) -> &str {
     let cell = cell.trim();
     let unquoted = cell
@@ -72,7 +78,8 @@ fn clean(cell: &str) -> &str {
     unquoted.unwrap_or(cell)
 }
 
-/// Makes `time` of `_time`, `@Time` and `Time (UTC)`.
+/// Reduces the name of a column to its plain words, so that `_time`, `@Time` and `Time (UTC)` all
+/// become `time`.
 fn simplify(name: &str) -> String {
     let without_unit = name.split(['(', '[']).next().unwrap_or_default();
     without_unit
@@ -93,7 +100,8 @@ struct Table<'a> {
     uses_points: bool,
 }
 
-/// `uses_points` says that 1.234 has a decimal point, as in JSON and where commas are between the columns.
+/// Checks the width of the rows, and reads their series. `uses_points` says that 1.234 has a
+/// decimal point, as in JSON and where commas are between the columns.
 pub(super) fn read(
     header: Option<&Row>,
     rows: &[&Row],
@@ -131,6 +139,7 @@ pub(super) fn read(
 impl Table<'_> {
     fn read(&self) -> anyhow::Result<Export> {
         let mut export = Export::default();
+        // `clock` is a second column with the time of day, if the first has only dates.
         let (time, clock) = match self.find_time() {
             Some(found) => found,
             None => (self.assume_time(&mut export.warnings)?, None),
@@ -157,6 +166,7 @@ impl Table<'_> {
         }
 
         let times = self.read_times(time, clock)?;
+        // The labels that vary name the series. If none does, the first one gives the name.
         let varying: Vec<_> = labels
             .iter()
             .copied()
@@ -171,27 +181,31 @@ impl Table<'_> {
             let cells: Vec<_> = self.cells(*column).collect();
             let (numbers, unit) = numbers::parse_values(&cells, self.uses_points)?;
             let mut title = self.name(*column).into_owned();
-            if values
+            let has_namesake = values
                 .iter()
-                .any(|other| other != column && self.name(*other) == title)
-            {
+                .any(|other| other != column && self.name(*other) == title);
+            if has_namesake {
                 title = format!("{title} (column {})", column + 1);
             }
-            let mut indexes = HashMap::new();
+            // The place of each series of this column in `export.series`, by its labels.
+            let mut indexes: HashMap<Vec<&str>, usize> = HashMap::new();
             for ((row, time), value) in self.rows.iter().zip(&times).zip(numbers) {
                 let mut key: Vec<_> = labels.iter().map(|column| row.get(*column)).collect();
                 if key.is_empty() || values.len() > 1 {
                     key.push(&title);
                 }
-                let index = *indexes.entry(key).or_insert_with_key(|key| {
-                    export.series.push(Series {
-                        name: key.join(" "),
-                        unit: unit.clone(),
-                        has_fixed_step: false,
-                        samples: Vec::new(),
-                    });
-                    export.series.len() - 1
-                });
+                let index = match indexes.entry(key) {
+                    Entry::Occupied(known) => *known.get(),
+                    Entry::Vacant(new) => {
+                        export.series.push(Series {
+                            name: new.key().join(" "),
+                            unit: unit.clone(),
+                            has_fixed_step: false,
+                            samples: Vec::new(),
+                        });
+                        *new.insert(export.series.len() - 1)
+                    },
+                };
                 export.series[index].samples.push(Sample {
                     time: *time,
                     value,
@@ -227,7 +241,7 @@ impl Table<'_> {
             .cells(column)
             .map(|(_, cell)| cell)
             .filter(|cell| !cell.is_empty())
-            .take(100)
+            .take(PROBED_CELLS)
             .collect();
         !cells.is_empty() && cells.iter().filter(|cell| test(cell)).count() * 2 >= cells.len()
     }
@@ -241,6 +255,7 @@ impl Table<'_> {
         {
             return Some((day, clock));
         }
+        // Among columns with the name of a time, one that has more than the day comes first.
         let named = columns()
             .filter(|column| is_time_name(&self.name(*column)))
             .min_by_key(|column| self.mostly(*column, times::is_day));
@@ -250,7 +265,8 @@ impl Table<'_> {
         Some((named.or_else(dated).or_else(similar)?, None))
     }
 
-    /// If nothing says which column has the time, it is the first.
+    /// Takes the first column for the time, because nothing says which one has it. That is an error
+    /// if a later column looks like Unix times.
     fn assume_time(&self, warnings: &mut Vec<String>) -> anyhow::Result<usize> {
         let has_unix_times = |column: &usize| self.mostly(*column, times::is_unix_time);
         if let Some(column) = (0..self.width).find(has_unix_times)
@@ -274,19 +290,23 @@ impl Table<'_> {
         Ok(0)
     }
 
+    /// Whether a column tells series apart. One with numbers does so only if its name says so, and
+    /// another column is called `value`.
     fn is_label(&self, column: usize) -> bool {
-        // t,metric,value needs no header.
-        let is_ours =
+        // Our own format, t,metric,value, needs no header.
+        let is_metric_of_own_format =
             self.width == 3 && column == 1 && self.names.first().is_none_or(|name| *name == "t");
         let is_named = LABEL_NAMES.contains(&simplify(&self.name(column)).as_str());
         let has_value = || (0..self.width).any(|column| simplify(&self.name(column)) == "value");
         if self.mostly(column, numbers::is_plain_number) {
             is_named && has_value()
         } else {
-            is_named || is_ours
+            is_named || is_metric_of_own_format
         }
     }
 
+    /// Chooses the columns of values among the `others`: those called `value`, or else those with
+    /// numbers.
     fn find_values(&self, others: &[usize]) -> anyhow::Result<Vec<usize>> {
         let columns = || others.iter().copied();
         let mut values: Vec<_> = columns()
@@ -327,8 +347,9 @@ impl Table<'_> {
     }
 }
 
-/// Rows with the same time are parts of the load, even if their values are equal. Dates may have any order, but seconds
-/// that go back are a second recording, or the wrong column.
+/// Refuses a series that has a time twice, because such rows are parts of the load even if their
+/// values are equal. It also refuses seconds that go back, which are a second recording or the
+/// wrong column. Dates may have any order.
 fn check_order(series: &Series) -> anyhow::Result<()> {
     let mut samples: Vec<_> = series.samples.iter().collect();
     samples.sort_by(|a, b| a.time.total_cmp(&b.time));

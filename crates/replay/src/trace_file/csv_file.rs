@@ -1,4 +1,5 @@
-//! Splits CSV into rows, and finds the header between titles, comments and totals.
+//! Reads recorded load from a CSV file. It guesses the delimiter, and finds the header and the data
+//! between titles, comments and totals.
 
 use anyhow::{Context as _, bail};
 
@@ -6,7 +7,8 @@ use super::columns::{self, Row, is_time_name};
 use super::json_file::check_cloudwatch_status;
 use super::{Export, Position, numbers, quoted, times};
 
-/// Of two that fit equally, the later one is taken: a comma may be a part of a number.
+/// The delimiters that are tried. If two fit equally, the later one is taken, because a comma may
+/// be a part of a number.
 const DELIMITERS: [u8; 4] = *b",|;\t";
 
 /// How many rows are looked at to find the delimiter.
@@ -16,17 +18,23 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let delimiter = find_delimiter(text);
     let rows: Vec<_> = split(text, delimiter).collect::<Result<_, _>>()?;
     let has_time =
-        |row: &Row| filled(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
-    let first = rows.iter().position(is_data).or_else(|| rows.iter().position(has_time)).context(
+        |row: &Row| filled_cells(row) > 1 && !names_time(row) && row.cells().any(times::is_time);
+    let first_data = rows
+        .iter()
+        .position(is_data)
+        .or_else(|| rows.iter().position(has_time));
+    let first = first_data.context(
         "no line has a time and a value: write lines such as 2026-09-21 14:14:00,420, with commas, semicolons or \
          tabs between the columns",
     )?;
     let header = find_header(&rows[..first]);
+    // Without a header, the data begins after the titles, which fill only one cell.
     let start = match header {
         Some(header) => header + 1,
-        None => rows.iter().take_while(|row| filled(row) < 2).count(),
+        None => rows.iter().take_while(|row| filled_cells(row) < 2).count(),
     };
     let mut warnings = Vec::new();
+    // An export of CloudWatch has the status of each query above its header.
     for row in rows[..start]
         .iter()
         .filter(|row| row.get(0) == "StatusCode")
@@ -41,10 +49,12 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
         // Files that were joined have it several times.
         data.retain(|row| !row.cells().eq(header.cells()));
     }
+    // A row without any digit below the header has the units.
     let has_units = |row: &&Row| !row.cells().any(|cell| cell.contains(char::is_numeric));
     if data.first().is_some_and(has_units) {
         data.remove(0);
     }
+    // Spreadsheets may end with rows of totals.
     while let Some(row) = data.pop_if(|row| is_total(row, &rows[first])) {
         let position = row.position;
         let title = quoted(row.get(0));
@@ -59,7 +69,8 @@ pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
             row.position
         );
     }
-    let mut export = columns::read(header, &data, delimiter == b',')?;
+    let uses_points = delimiter == b',';
+    let mut export = columns::read(header, &data, uses_points)?;
     export.warnings.extend(warnings);
     Ok(export)
 }
@@ -70,13 +81,15 @@ fn find_delimiter(text: &str) -> u8 {
     if let Some([delimiter, ..]) = first.strip_prefix("sep=").map(str::as_bytes) {
         return *delimiter;
     }
+    // The best delimiter gives most rows of data, and among those most rows with several cells.
     let fit = |delimiter: &u8| {
         let rows: Vec<_> = split(text, *delimiter)
             .take(PROBED_ROWS)
             .flatten()
             .collect();
         let data = rows.iter().filter(|row| is_data(row)).count();
-        (data, rows.iter().filter(|row| filled(row) > 1).count())
+        let with_several_cells = rows.iter().filter(|row| filled_cells(row) > 1).count();
+        (data, with_several_cells)
     };
     DELIMITERS.into_iter().max_by_key(fit).unwrap_or(b',')
 }
@@ -103,7 +116,7 @@ fn split(text: &str, delimiter: u8) -> impl Iterator<Item = Result<Row, csv::Err
     });
     rows.filter(|row| {
         !row.as_ref()
-            .is_ok_and(|row| filled(row) == 0 || is_comment(row))
+            .is_ok_and(|row| filled_cells(row) == 0 || is_comment(row))
     })
 }
 
@@ -114,13 +127,14 @@ fn is_comment(row: &Row) -> bool {
     is_marked && !numbers::is_value(first) && !names_time(row)
 }
 
-fn filled(row: &Row) -> usize {
+fn filled_cells(row: &Row) -> usize {
     row.cells().filter(|cell| !cell.is_empty()).count()
 }
 
-/// The names of series may be numbers, as in `Time,200,503`.
+/// Whether a row is a header that names a column of times. Its other names may be numbers, as in
+/// `Time,200,503`.
 fn names_time(row: &Row) -> bool {
-    filled(row) > 1 && !times::is_time(row.get(0)) && row.cells().any(is_time_name)
+    filled_cells(row) > 1 && !times::is_time(row.get(0)) && row.cells().any(is_time_name)
 }
 
 /// Whether a row has a time, and a value in another cell.
@@ -146,7 +160,7 @@ fn find_header(above: &[Row]) -> Option<usize> {
         .or_else(|| above.iter().rposition(has_only_names))
 }
 
-/// `first` is the first row of data.
+/// Whether a row is a total, and no data. `first` is the first row of data.
 fn is_total(row: &Row, first: &Row) -> bool {
     let title = row.get(0).trim_end_matches(':').to_lowercase();
     let titles = [
@@ -159,6 +173,6 @@ fn is_total(row: &Row, first: &Row) -> bool {
         "min",
         "max",
     ];
-    // A series may have such a name, too.
+    // If the first column has no times, it has names of series, and one of them may be such a word.
     titles.contains(&title.as_str()) && times::is_time(first.get(0))
 }

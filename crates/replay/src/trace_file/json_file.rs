@@ -1,4 +1,5 @@
-//! Reads the responses of Prometheus, CloudWatch, Datadog and Grafana, and lists of rows. A file may have several.
+//! Reads recorded load from JSON: the responses of Prometheus, CloudWatch, Datadog and Grafana, and
+//! plain lists of rows. A file may have several such documents.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,10 @@ use super::{Export, Position, Sample, Series, numbers, quoted, times};
 const UNKNOWN: &str = "it is not a response of Prometheus, CloudWatch, Datadog or Grafana, nor a list of times and \
                        values: save the whole response, or export CSV";
 
-/// Objects with more different keys are not rows of a table.
+/// The most different keys that objects may have and still count as the rows of a table.
 const MAX_KEYS: usize = 100;
+/// In JSON, a number such as 1.234 has a decimal point, and no thousands separator.
+const USES_POINTS: bool = true;
 
 pub(super) fn parse(text: &str) -> anyhow::Result<Export> {
     let documents: Vec<Value> = serde_json::Deserializer::from_str(text)
@@ -74,13 +77,9 @@ impl Export {
         } else if has("/series")
             && items(&document["series"]).all(|series| series["pointlist"].is_array())
         {
-            items(&document["series"]).try_for_each(|series| {
-                let name = ["expression", "metric", "scope"]
-                    .iter()
-                    .find_map(|key| series[key].as_str());
-                self.add_series(name.unwrap_or("value"), pairs(&series["pointlist"]))
-            })
+            items(&document["series"]).try_for_each(|series| self.add_datadog_v1(series))
         } else if let Some(results) = document["results"].as_object() {
+            // Grafana has a result with data frames for each query.
             results.values().try_for_each(|result| {
                 self.check_response(result)?;
                 items(&result["frames"]).try_for_each(|frame| self.add_grafana(frame))
@@ -93,6 +92,7 @@ impl Export {
         }
     }
 
+    /// Fails if a response reports an error, and passes on its warnings.
     fn check_response(&mut self, response: &Value) -> anyhow::Result<()> {
         let texts = |key: &str| {
             std::iter::once(&response[key])
@@ -169,6 +169,13 @@ impl Export {
         Ok(())
     }
 
+    fn add_datadog_v1(&mut self, series: &Value) -> anyhow::Result<()> {
+        let name = ["expression", "metric", "scope"]
+            .iter()
+            .find_map(|key| series[key].as_str());
+        self.add_series(name.unwrap_or("value"), pairs(&series["pointlist"]))
+    }
+
     fn add_datadog_v2(&mut self, attributes: &Value) -> anyhow::Result<()> {
         for (index, values) in items(&attributes["values"]).enumerate() {
             let series = &attributes["series"][index];
@@ -184,7 +191,7 @@ impl Export {
         Ok(())
     }
 
-    /// A data frame has a list of values for each of its fields.
+    /// Adds the series of one of Grafana's data frames, which has a list of values for each field.
     fn add_grafana(&mut self, frame: &Value) -> anyhow::Result<()> {
         for notice in
             items(&frame["schema"]["meta"]["notices"]).filter(|notice| notice["severity"] != "info")
@@ -213,6 +220,7 @@ impl Export {
         Ok(())
     }
 
+    /// Adds a series whose times and values are two lists.
     fn add_lists(&mut self, name: &str, times: &Value, values: &Value) -> anyhow::Result<()> {
         let time_count = items(times).len();
         let value_count = items(values).len();
@@ -240,8 +248,8 @@ impl Export {
         let values: Vec<_> = positions()
             .zip(values.iter().map(|value| value.trim()))
             .collect();
-        let times = times::parse(&times, "", true)?;
-        let (values, unit) = numbers::parse_values(&values, true)?;
+        let times = times::parse(&times, "", USES_POINTS)?;
+        let (values, unit) = numbers::parse_values(&values, USES_POINTS)?;
         let samples = positions()
             .zip(times)
             .zip(values)
@@ -285,14 +293,18 @@ fn read_rows(entries: &[&Value]) -> anyhow::Result<Export> {
         position: Position::Entry(1),
         record: keys.iter().collect(),
     });
-    columns::read(header.as_ref(), &rows.iter().collect::<Vec<_>>(), true)
+    columns::read(
+        header.as_ref(),
+        &rows.iter().collect::<Vec<_>>(),
+        USES_POINTS,
+    )
 }
 
 fn is_nested(value: &Value) -> bool {
     value.is_array() || value.is_object()
 }
 
-/// Empty if it is not a list.
+/// The items of a list. Any other value has none.
 fn items(list: &Value) -> std::slice::Iter<'_, Value> {
     list.as_array().map_or(&[][..], Vec::as_slice).iter()
 }

@@ -24,7 +24,7 @@ pub(crate) use self::recording::{Metric, Recording};
 /// The most lines that a file may have. Each needs about 400 bytes while the file is read.
 const MAX_LINES: usize = 2_000_000;
 
-/// What a file has.
+/// The series that one file has.
 #[derive(Debug, Default)]
 pub(crate) struct Export {
     series: Vec<Series>,
@@ -80,7 +80,8 @@ pub(crate) fn parse(file: &[u8]) -> anyhow::Result<Export> {
     if text.lines().count() > MAX_LINES {
         bail!("it has more than {MAX_LINES} lines: export a shorter time, or with a larger step");
     }
-    // Text that was copied from a page or a chat has them. Empty lines keep the numbers of the others.
+    // Text that was copied from a page or a chat has code fences and comments. They become empty
+    // lines, so that the other lines keep their numbers.
     let is_decoration = |line: &str| line.starts_with("```") || line.starts_with("//");
     let text: String = text
         .lines()

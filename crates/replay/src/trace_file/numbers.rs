@@ -5,7 +5,7 @@ use scaling::MetricFailure;
 
 use super::{Cell, quoted};
 
-/// What may stand between thousands, and never before decimals.
+/// The characters that may stand between thousands, and never before decimals.
 const SPACES: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
 
 /// The prefixes of SI, of IEC and of Kubernetes, and the words of Grafana's unit "short".
@@ -56,7 +56,7 @@ impl<'a> WrittenNumber<'a> {
         })
     }
 
-    /// The decimal mark, if the number shows it. 1,234 does not.
+    /// The decimal mark, if this number alone shows which it is. `1,234` does not.
     fn decimal_mark(&self) -> Option<char> {
         let (before, after) = self.digits.rsplit_once(['.', ','])?;
         let mark = self.digits[before.len()..].chars().next()?;
@@ -68,7 +68,7 @@ impl<'a> WrittenNumber<'a> {
         (!may_be_thousands).then_some(mark)
     }
 
-    /// None if the marks are not where they belong.
+    /// The value without its suffix, or `None` if the marks are not where they belong.
     fn number(&self, decimal_mark: char) -> Option<f64> {
         let (whole, fraction) = self
             .digits
@@ -77,9 +77,12 @@ impl<'a> WrittenNumber<'a> {
         let groups: Vec<_> = whole.split(|c: char| !c.is_ascii_digit()).collect();
         if let [first, rest @ ..] = &groups[..]
             && !rest.is_empty()
-            && (!(1..=3).contains(&first.len()) || rest.iter().any(|group| group.len() != 3))
         {
-            return None;
+            let are_thousands =
+                (1..=3).contains(&first.len()) && rest.iter().all(|group| group.len() == 3);
+            if !are_thousands {
+                return None;
+            }
         }
         let sign = if self.is_negative { "-" } else { "" };
         format!("{sign}0{}.{fraction}0e{}", groups.concat(), self.exponent)
@@ -114,7 +117,7 @@ fn other_mark(mark: char) -> char {
     if mark == '.' { ',' } else { '.' }
 }
 
-/// The words that stand for a value that is missing.
+/// Recognises the words that stand for a missing value.
 fn parse_failure(text: &str) -> Option<MetricFailure> {
     Some(match text.to_lowercase().as_str() {
         "" | "empty" | "null" | "none" | "undefined" | "n/a" | "na" | "#n/a" | "no data" | "-"
@@ -157,7 +160,7 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
     let numbers = || {
         cells
             .iter()
-            .filter_map(|cell| Some((cell, WrittenNumber::split(cell.1)?)))
+            .filter_map(|cell @ (_, text)| Some((cell, WrittenNumber::split(text)?)))
     };
     let mut shown = numbers().filter_map(|(cell, written)| Some((cell, written.decimal_mark()?)));
     if let Some(((first, first_text), mark)) = shown.next() {
@@ -170,6 +173,7 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
         }
         return Ok(mark);
     }
+    // No number shows the mark by itself, so all marked ones look like 1,234. Others may tell.
     let is_marked = |written: &WrittenNumber<'_>| written.digits.contains(['.', ',']);
     let Some(((position, text), doubtful)) = numbers().find(|(_, written)| is_marked(written))
     else {
@@ -181,16 +185,17 @@ pub(super) fn find_decimal_mark(cells: &[Cell<'_>], uses_points: bool) -> anyhow
         ','
     };
     let whole = || numbers().filter(|(_, written)| !is_marked(written));
-    // Beside 1200, thousands have no mark.
-    if (uses_points && mark == '.') || whole().any(|(_, written)| written.digits.len() > 3) {
+    // If the column also has a number like 1200, it writes thousands without a mark.
+    let has_unmarked_thousands = whole().any(|(_, written)| written.digits.len() > 3);
+    if (uses_points && mark == '.') || has_unmarked_thousands {
         return Ok(mark);
     }
     // A format that writes 900 without decimals would have written 1,200 as 1,2.
     let ends_with_zero =
         numbers().any(|(_, written)| is_marked(&written) && written.digits.ends_with('0'));
-    if ends_with_zero
-        && whole().any(|(_, written)| written.digits != "0" && written.suffix == doubtful.suffix)
-    {
+    let omits_zero_decimals =
+        whole().any(|(_, written)| written.digits != "0" && written.suffix == doubtful.suffix);
+    if ends_with_zero && omits_zero_decimals {
         return Ok(other_mark(mark));
     }
     bail!(

@@ -1,4 +1,6 @@
-//! Gives each metric of an AutoScaler its series, joins the parts from several files, and builds the trace.
+//! Builds one trace from the series of all files. Each series is assigned to a metric of the
+//! AutoScaler. A metric may have several *parts*, such as one file for each day, which are joined
+//! in the order of their times.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,6 +22,10 @@ const SPREADSHEET_DAYS: Range<f64> = 36_526.0..73_051.0;
 
 /// How many values a simulation may read: one for each metric and poll. It needs about 200 bytes for each.
 const MAX_POLLS: f64 = 2_500_000.0;
+/// The distance, in steps, above which values are missing in a series with a regular step.
+const GAP_IN_REGULAR_STEPS: f64 = 1.5;
+/// The distance, in steps, above which values are missing in any other series.
+const GAP_IN_IRREGULAR_STEPS: f64 = 100.0;
 
 /// A metric of the AutoScaler.
 pub(crate) struct Metric {
@@ -52,7 +58,7 @@ pub(crate) struct Load {
 pub(super) struct Joined<'a> {
     pub(super) metric: &'a Metric,
     pub(super) unit: &'a str,
-    /// Each with its file. There is at least one.
+    /// The values, each with the name of its file. There is at least one.
     pub(super) samples: Vec<(&'a str, Sample)>,
     /// From when to when values are missing.
     pub(super) gaps: Vec<(f64, f64)>,
@@ -90,8 +96,9 @@ impl Recording {
             let exact = metrics().position(|metric| metric == name);
             exact.or_else(|| metrics().position(|metric| metric.eq_ignore_ascii_case(name)))
         };
+        // Finds the metric for a series, by its index.
         let assign = |name: &str| match (names.len(), self.metrics.len()) {
-            // With one on both sides, the names do not matter.
+            // With one series and one metric, the names do not matter.
             (1, 1) => Some(0),
             (1, _) => find(metric.unwrap_or(name)),
             _ => find(name),
@@ -137,7 +144,8 @@ impl Recording {
             if let Some(index) = index {
                 series.samples.sort_by(|a, b| a.time.total_cmp(&b.time));
                 let file = file.to_owned();
-                self.metrics[index].1.push(Part { file, series });
+                let (_, parts) = &mut self.metrics[index];
+                parts.push(Part { file, series });
             }
         }
         Ok(())
@@ -244,11 +252,13 @@ fn join<'a>(metric: &'a Metric, parts: &'a [Part]) -> anyhow::Result<Joined<'a>>
 
 impl Joined<'_> {
     pub(super) fn start(&self) -> f64 {
-        self.samples[0].1.time
+        let (_, first) = self.samples[0];
+        first.time
     }
 
     pub(super) fn end(&self) -> f64 {
-        self.samples[self.samples.len() - 1].1.time
+        let (_, last) = self.samples[self.samples.len() - 1];
+        last.time
     }
 
     /// The values as an AutoScaler judges them.
@@ -258,6 +268,7 @@ impl Joined<'_> {
             .map(|(_, sample)| Ok(Measurement::Total(sample.value?).reading()?.load))
     }
 
+    /// Fails unless a value that overlaps with earlier parts is already there, with the same time.
     fn check_repeated(&self, file: &str, sample: &Sample) -> anyhow::Result<()> {
         let index = self
             .samples
@@ -275,6 +286,8 @@ impl Joined<'_> {
         Ok(())
     }
 
+    /// The points of the trace, with times that count from `start`. A gap begins with an empty
+    /// value.
     fn points(&self, start: f64) -> Vec<Point> {
         let values = self
             .samples
@@ -312,7 +325,7 @@ impl Joined<'_> {
 #[derive(Clone, Copy, Default)]
 struct Spacing {
     step: f64,
-    /// Beyond this distance, values are missing.
+    /// The longest distance that is no gap.
     longest: f64,
 }
 
@@ -330,6 +343,7 @@ impl Spacing {
         };
         let step = if series.has_fixed_step {
             // Most values may be missing, so the most frequent distance says more than the median.
+            // Distances within 1 % of each other count as equal.
             let runs = distances.chunk_by(|a, b| b - a < a * 0.01).rev();
             runs.max_by_key(|run| run.len())
                 .map_or(median, |run| run[run.len() / 2])
@@ -341,9 +355,14 @@ impl Spacing {
             .filter(|distance| (**distance - step).abs() < step * 0.1);
         // A file that somebody has written has values only where the load changes.
         let is_regular = series.has_fixed_step || regular.count() * 2 > distances.len();
+        let gap_in_steps = if is_regular {
+            GAP_IN_REGULAR_STEPS
+        } else {
+            GAP_IN_IRREGULAR_STEPS
+        };
         Self {
             step,
-            longest: step * if is_regular { 1.5 } else { 100.0 },
+            longest: step * gap_in_steps,
         }
     }
 
@@ -379,8 +398,12 @@ fn check_length(
     let days = span / 86_400.0;
     if days > MAX_DAYS {
         let mut samples: Vec<_> = metrics.iter().flat_map(|metric| &metric.samples).collect();
-        samples.sort_by(|a, b| a.1.time.total_cmp(&b.1.time));
-        let distance = |pair: &[&(&str, Sample)]| pair[1].1.time - pair[0].1.time;
+        samples.sort_by(|(_, a), (_, b)| a.time.total_cmp(&b.time));
+        let distance = |pair: &[&(&str, Sample)]| {
+            let (_, earlier) = pair[0];
+            let (_, later) = pair[1];
+            later.time - earlier.time
+        };
         let widest = samples
             .windows(2)
             .max_by(|a, b| distance(a).total_cmp(&distance(b)))

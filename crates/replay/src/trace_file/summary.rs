@@ -43,11 +43,13 @@ fn describe_metric(joined: &Joined<'_>) -> String {
     )
 }
 
+/// The warnings about one metric: gaps, repeated values, a different time range, and values that
+/// look like a counter or a percentage.
 fn warn(joined: &Joined<'_>, (start, end): (f64, f64)) -> Vec<String> {
     let name = &joined.metric.name;
     let mut warnings = Vec::new();
     let length = |(from, to): &(f64, f64)| to - from;
-    if let Some(longest) = joined
+    if let Some((longest_start, _)) = joined
         .gaps
         .iter()
         .max_by(|a, b| length(a).total_cmp(&length(b)))
@@ -56,7 +58,7 @@ fn warn(joined: &Joined<'_>, (start, end): (f64, f64)) -> Vec<String> {
             "{name} has {} without values, {} in all; the longest begins at {}. A gap counts as {}",
             count(joined.gaps.len(), "gap"),
             duration(joined.gaps.iter().map(length).sum()),
-            moment(longest.0),
+            moment(*longest_start),
             if joined.metric.empty_is_zero {
                 "no load"
             } else {

@@ -17,6 +17,8 @@ const MAX_SECONDS: f64 = 1e11;
 /// The years 2000 to 2099. A large number outside of them is something else, such as 20260921141400.
 const OUR_CENTURY: Range<f64> = 946_684_800.0..4_102_444_800.0;
 
+/// The lowest number of seconds that is shown as a date. It is in 1973.
+const LOWEST_UNIX_TIME: f64 = 1e8;
 const DAY_SECONDS: f64 = 86_400.0;
 
 const MONTHS: [&str; 12] = [
@@ -54,6 +56,8 @@ const ZONES: [(&str, i32); 16] = [
     ("PDT", -7),
 ];
 
+/// Matches a date with an optional weekday, time of day and zone. `a`, `b` and `c` are the three
+/// parts of the date, in the order in which they are written.
 #[allow(clippy::expect_used, reason = "the pattern is constant, and tested")]
 static DATE: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?xi-u)^
@@ -92,14 +96,17 @@ impl WrittenDate {
         let b = part("b");
         let c = part("c");
         let (year, pair, is_month_first) = match (month(a), month(b)) {
+            // Sep 21, 2026
             (Some(month), _) => (c, (month, number("b")?), Some(true)),
+            // 2026-09-21 or 2026-Sep-21
             (None, month) if a.len() == 4 => (
                 a,
                 (month.or_else(|| number("b"))?, number("c")?),
                 Some(true),
             ),
+            // 21 Sep 2026
             (None, Some(month)) => (c, (month, number("a")?), Some(true)),
-            // Nobody writes the month first with dots.
+            // 9/21/2026 or 21/9/2026. With dots, nobody writes the month first.
             (None, None) => (
                 c,
                 (number("a")?, number("b")?),
@@ -108,7 +115,7 @@ impl WrittenDate {
         };
         let year = match (year.len(), year.parse::<i16>().ok()?) {
             (4, year) => year,
-            // 26-09-21 may begin with the year.
+            // Two digits are not enough in 26-09-21, which may begin with the year.
             (2, year) if part("mark") != "-" || month(b).is_some() => 2000 + year,
             _ => return None,
         };
@@ -142,6 +149,8 @@ impl WrittenDate {
         })
     }
 
+    /// The Unix time, or `None` if there is no such date. `is_month_first` applies if the text does
+    /// not show the order.
     fn seconds(&self, is_month_first: bool) -> Option<f64> {
         let (first, second) = self.pair;
         let is_month_first = self.is_month_first.unwrap_or(is_month_first);
@@ -197,7 +206,7 @@ pub(super) fn to_date(seconds: f64) -> Option<Timestamp> {
     let since_epoch = jiff::SignedDuration::try_from_secs_f64(seconds).ok()?;
     Timestamp::from_duration(since_epoch)
         .ok()
-        .filter(|_| seconds >= 1e8)
+        .filter(|_| seconds >= LOWEST_UNIX_TIME)
 }
 
 /// Converts a Unix time in seconds, milliseconds, microseconds or nanoseconds.
@@ -260,6 +269,8 @@ fn not_a_time((position, text): &Cell<'_>) -> anyhow::Error {
     )
 }
 
+/// Reads a column of dates. If day and month could be swapped, it takes the order in which all
+/// dates exist, or else the one without jumps.
 fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
     let mut dates = Vec::with_capacity(cells.len());
     for cell @ (position, text) in cells {
@@ -301,13 +312,13 @@ fn parse_dates(cells: &[Cell<'_>]) -> anyhow::Result<Vec<f64>> {
             .windows(2)
             .all(|pair| pair[1] - pair[0] < 2.0 * DAY_SECONDS)
     };
+    let (position, text) = cells[index];
     match (is_continuous(&month_first), is_continuous(&day_first)) {
         (true, false) => Ok(month_first),
         (false, true) => Ok(day_first),
         _ => bail!(
-            "{}: {} may begin with the day or with the month: write the year first, as in 2026-09-21 14:14:00",
-            cells[index].0,
-            quoted(cells[index].1)
+            "{position}: {} may begin with the day or with the month: write the year first, as in 2026-09-21 14:14:00",
+            quoted(text)
         ),
     }
 }

@@ -23,13 +23,14 @@ struct Command {
 /// An AutoScaler with the metric `r`.
 const AUTOSCALER: &str = include_str!("samples/reference.yaml");
 
-/// The samples are made up, in the shapes of real exports. Most have the same load as `reference.csv`.
+/// Reads a sample file. The samples are made up, in the shapes of real exports, and most have the
+/// same load as `reference.csv`.
 fn sample(name: &str) -> Vec<u8> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/input/samples");
     std::fs::read(folder.join(name)).unwrap()
 }
 
-/// Returns all decisions, or the error.
+/// Replays files with these contents. Returns the CSV with all decisions, or the error.
 fn replay(autoscaler: &[u8], traces: &[&[u8]]) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, content: &[u8]| {
@@ -49,6 +50,7 @@ fn replay(autoscaler: &[u8], traces: &[&[u8]]) -> Result<String, String> {
     Ok(std::fs::read_to_string(decisions).unwrap())
 }
 
+/// The decisions for `reference.csv`, with which the other formats are compared.
 fn reference() -> Result<String, String> {
     let result = replay(AUTOSCALER.as_bytes(), &[&sample("reference.csv")]);
     assert!(result.is_ok(), "{result:?}");

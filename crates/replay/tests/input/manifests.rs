@@ -1,4 +1,5 @@
-//! What kubectl and the API server accept is replayed, and what they refuse is refused.
+//! Tests that a replay accepts the manifests that kubectl and the API server accept, and refuses
+//! those that they refuse.
 
 use crawl_api::autoscale::policy::build_scaling_behavior;
 use scaling::{Amount, Behavior};
@@ -76,6 +77,7 @@ fn percentages_as_tuning_prints_them_are_replayed() {
             .trim_end()
             .replace('\n', "\n    ");
         let decisions = replay_with(format!("{AUTOSCALER}  behavior:\n    {block}\n")).unwrap();
+        // A step of 1000 % need not change the decisions, so it only has to be accepted.
         if behavior.up.max_step != Amount::percent(1000) {
             assert_ne!(Ok(decisions), reference(), "{block}");
         }

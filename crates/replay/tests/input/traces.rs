@@ -1,4 +1,5 @@
-//! The same load gives the same decisions in each format. What could mean two things is refused.
+//! Tests how a replay reads recorded load. The same load must give the same decisions in each
+//! format, and what could mean two things is refused.
 
 use std::time::Duration;
 
@@ -262,10 +263,8 @@ fn gaps_failures_and_partial_responses_are_reported() {
         .lines()
         .find(|line| line.starts_with("43200,"))
         .unwrap();
-    assert!(
-        noon.starts_with("43200,2.00,") && noon.contains("AllMetricsFailed"),
-        "{noon}"
-    );
+    assert!(noon.starts_with("43200,2.00,"), "{noon}");
+    assert!(noon.contains("AllMetricsFailed"), "{noon}");
     let points = json!([
         [0, "200"],
         [60, "200"],
@@ -280,10 +279,8 @@ fn gaps_failures_and_partial_responses_are_reported() {
     response["warnings"] = json!(["store 2 is down"]);
     response["isPartial"] = json!(true);
     let text = summary(&response.to_string(), "Failure");
-    assert!(
-        text.contains("store 2 is down") && text.contains("the response is partial"),
-        "{text}"
-    );
+    assert!(text.contains("store 2 is down"), "{text}");
+    assert!(text.contains("the response is partial"), "{text}");
 }
 
 #[test]
