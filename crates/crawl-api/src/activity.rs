@@ -1,4 +1,8 @@
-//! What the crawlers of a namespace are doing at each site now. Today's `ProxyUsage` shows it.
+//! `SiteActivity`: what the crawlers of a namespace are doing at each site now. Today's
+//! `ProxyUsage` has one for each site, and `kubectl px why` and `top` judge a crawl by it.
+//!
+//! A *page* is any response that is no refusal. A *tunnel* is an HTTPS connection that counts as
+//! one page, although nobody has seen its responses.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,10 @@
-//! Condition types and reasons of Proxy and ProxyPool. Each cause has its own reason.
+//! The condition types and reasons of Proxy and ProxyPool. Each cause has its own reason.
 //!
-//! They are part of the API, because alerts and scripts compare them. All code reads and changes lists of
-//! conditions with the functions of this module.
+//! They are part of the API, because alerts and scripts compare them. All code reads and changes
+//! lists of conditions with the functions of this module.
+//!
+//! A *surplus* member is one that its pool no longer needs after it has shrunk. A *placement* is a
+//! zone, provider or machine type that a pool may use, and a *list* is a vendor's list of proxies.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -479,10 +482,8 @@ mod tests {
         );
         let ready = find(&list, READY).unwrap();
         assert_eq!(ready.last_transition_time.0, at(10));
-        assert_eq!(
-            (ready.reason.as_str(), ready.observed_generation),
-            ("Pending", Some(2))
-        );
+        assert_eq!(ready.reason, "Pending");
+        assert_eq!(ready.observed_generation, Some(2));
 
         set(
             &mut list,

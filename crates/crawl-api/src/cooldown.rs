@@ -1,6 +1,8 @@
-//! `ProxyCooldown`: an exit IP that is not leased for a site for some time.
+//! `ProxyCooldown`: an exit IP that is not leased for a site for some time. Where the descriptions
+//! of its fields say that an exit *rests*, they mean that it is in such a cooldown.
 //!
-//! lease-apiserver serves it. Most are made by the server when lease holders report bans.
+//! lease-apiserver serves this kind, and creates most of the objects itself when lease holders
+//! report bans.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -1,5 +1,9 @@
-//! Compares the definitions with `released-crds/`: objects that are stored in clusters must stay valid and keep all
-//! fields. CONTRIBUTING.md says what to do when this fails.
+//! Compares the CustomResourceDefinitions with those of the last release in `released-crds/`.
+//! Objects that are stored in clusters must stay valid and keep all fields, so a schema may only
+//! become wider. CONTRIBUTING.md says what to do when this fails.
+//!
+//! Nobody can compare two CEL rules in general. So a new or changed rule is accepted only in a few
+//! forms that cannot refuse an old object.
 
 use std::path::Path;
 
@@ -31,6 +35,7 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
     }
     for (keyword, value) in new {
         let before = old.get(keyword);
+        // Whether the keyword accepts at least what it accepted before.
         let is_wider = match keyword.as_str() {
             "default" | "description" | "properties" | "items" | "additionalProperties" => true,
             "x-kubernetes-preserve-unknown-fields" => *value == true,
@@ -44,17 +49,9 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
                 let allowed = elements(Some(value));
                 before.is_some() && elements(before).iter().all(|value| allowed.contains(value))
             },
-            "x-kubernetes-validations" => {
-                let known = |rule: &Value| {
-                    elements(before)
-                        .iter()
-                        .any(|old| old["rule"] == rule["rule"] || adds_alternative(old, rule))
-                        || relaxes_rule_of_field(old, rule)
-                        || needs_new_field(old, rule)
-                        || needs_new_field_of_item(old, rule)
-                };
-                elements(Some(value)).iter().all(known)
-            },
+            "x-kubernetes-validations" => elements(Some(value))
+                .iter()
+                .all(|rule| accepts_old_objects(old, rule)),
             _ if keyword.starts_with("min") => {
                 before.is_some_and(|old| old.as_f64() >= value.as_f64())
             },
@@ -71,6 +68,17 @@ fn find_breaks(path: &str, old: &Map<String, Value>, new: &Map<String, Value>) -
     breaks
 }
 
+/// Whether a rule has one of the forms that accept every object that the `old` schema accepts.
+fn accepts_old_objects(old: &Map<String, Value>, rule: &Value) -> bool {
+    let old_rules = elements(old.get("x-kubernetes-validations"));
+    let is_old_or_wider = old_rules
+        .iter()
+        .any(|old_rule| old_rule["rule"] == rule["rule"] || adds_alternative(old_rule, rule));
+    let concerns_only_new_fields =
+        || needs_new_field(old, rule) || needs_new_field_of_item(old, rule);
+    is_old_or_wider || relaxes_rule_of_field(old, rule) || concerns_only_new_fields()
+}
+
 /// Whether a rule is `OLD || …`. A `?` would bind less tightly than the `||`.
 fn adds_alternative(old: &Value, rule: &Value) -> bool {
     let start = format!("{} || ", old["rule"].as_str().unwrap());
@@ -82,20 +90,25 @@ fn adds_alternative(old: &Value, rule: &Value) -> bool {
 /// terms may come before the first.
 fn needs_new_field(old: &Map<String, Value>, rule: &Value) -> bool {
     let text = rule["rule"].as_str().unwrap();
-    let first = text
+    let leading_fields = text
         .split(" || ")
         .map_while(|term| term.strip_prefix("!has(self.")?.strip_suffix(')'));
-    let rest = text.rsplit_once(" || !has(self.");
-    let last = rest
+    let trailing_field = text
+        .rsplit_once(" || !has(self.")
         .and_then(|(_, rest)| rest.strip_suffix(')'))
         .filter(|_| !text.contains('?'));
-    first.chain(last).any(|path| {
-        let find = |schema: Map<String, Value>, name: &str| {
-            members(&schema, "properties").get(name).map(object)
-        };
-        path.chars().all(|c| c.is_alphanumeric() || c == '.')
-            && path.split('.').try_fold(old.clone(), find).is_none()
-    })
+    leading_fields
+        .chain(trailing_field)
+        .any(|path| is_new_field(old, path))
+}
+
+/// Whether `path`, such as `auth.perLease`, names a field that the `old` schema does not have.
+fn is_new_field(old: &Map<String, Value>, path: &str) -> bool {
+    let is_path = path.chars().all(|c| c.is_alphanumeric() || c == '.');
+    let property = |schema: Map<String, Value>, name: &str| {
+        members(&schema, "properties").get(name).map(object)
+    };
+    is_path && path.split('.').try_fold(old.clone(), property).is_none()
 }
 
 /// Whether a rule of an object is `… || !has(self.LIST) || self.LIST.all(p, !has(p.FIELD))`, where the field is new.
@@ -128,6 +141,7 @@ fn object(value: &Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap_or_default()
 }
 
+/// The object under a keyword of a schema. It is empty if the keyword is missing.
 fn members(schema: &Map<String, Value>, keyword: &str) -> Map<String, Value> {
     schema.get(keyword).map(object).unwrap_or_default()
 }
@@ -159,8 +173,8 @@ fn objects_of_the_last_release_stay_valid() {
     for file in std::fs::read_dir(folder).unwrap() {
         let released = std::fs::read_to_string(file.unwrap().path()).unwrap();
         let (kind, old) = schemas(&released);
-        let new = current.iter().find(|(name, _)| *name == kind);
-        let new = &new.unwrap_or_else(|| panic!("{kind} is gone")).1;
+        let found = current.iter().find(|(name, _)| *name == kind);
+        let (_, new) = found.unwrap_or_else(|| panic!("{kind} is gone"));
         // The versions are compared as if they were fields.
         let old = object(&json!({"properties": old}));
         let new = object(&json!({"properties": new}));
@@ -179,6 +193,7 @@ fn only_changes_that_break_objects_are_found() {
         object(&json!({"type": "object", "properties": {"field": field}, "required": required}))
     };
     let old = json!({"type": "string", "enum": ["a", "b"], "minLength": 1, "maxLength": 9});
+    // Each row has the field's new schema, and the keyword that breaks objects, if any.
     for (new, found) in [
         (
             json!({"type": "string", "enum": ["a", "b", "c"], "minLength": 0, "maxLength": 10}),

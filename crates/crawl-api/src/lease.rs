@@ -1,7 +1,11 @@
 //! `ProxyLease` and its subresource `renew`.
 //!
-//! lease-apiserver serves them, so they need no CustomResourceDefinition. The [`kube::CustomResource`] derive declares
-//! names, schema and columns.
+//! lease-apiserver serves them, so they need no CustomResourceDefinition. The
+//! [`kube::CustomResource`] derive declares names, schema and columns.
+//!
+//! A *grant* gives a lease a proxy, and the two then form a *binding*. A lease can have several
+//! bindings in turn, for example when it *rotates* to another exit. A pool is *closed* for a site
+//! that refuses it, so that leases go to a fallback pool.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta, Time};
 use kube::CustomResource;
@@ -52,7 +56,7 @@ pub const SESSION_MOVED: &str = "SessionMoved";
 pub mod session_moved {
     /// No proxy has the earlier exit any more.
     pub const EXIT_GONE: &str = "ExitGone";
-    /// The exit of the session is full, unhealthy or rests. A later lease returns to it.
+    /// The exit of the session is full, unhealthy or in cooldown. A later lease returns to it.
     pub const EXIT_UNAVAILABLE: &str = "ExitUnavailable";
     /// A holder wanted another exit, such as after a ban.
     pub const EXIT_REPLACED: &str = "ExitReplaced";

@@ -1,6 +1,8 @@
 //! `LeaseDemand`: how many leases of a pool are in use and wanted, for autoscalers.
 //!
-//! lease-apiserver computes it for each request, so it can be read, but not watched.
+//! lease-apiserver computes it for each request, so it can be read, but not watched. In the
+//! descriptions, a *target* is a site, an exit *rests* while it is in cooldown, and a *crawl* is
+//! the set of leases that one process has for one site.
 
 use std::collections::BTreeMap;
 

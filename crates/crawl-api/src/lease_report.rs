@@ -1,4 +1,9 @@
-//! What lease holders report: [`Traffic`] in a renewal, and [`LeaseReport`] in the subresource `report`.
+//! What lease holders report: [`Traffic`] in a renewal, and [`LeaseReport`] in the subresource
+//! `report`.
+//!
+//! A *binding* is one grant of a proxy to a lease. A *tunnel* is an HTTPS connection whose
+//! responses the holder cannot see. An exit *rests* while it is in cooldown, and a pool is *closed*
+//! for a site that refuses it, so that leases go to a fallback pool.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use schemars::JsonSchema;

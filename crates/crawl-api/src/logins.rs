@@ -1,7 +1,10 @@
-//! Logins for each lease (`auth.perLease`): how they are signed, and the list that tells a machine which of them are live.
+//! Logins for each lease (`auth.perLease`): how they are signed, and the list that tells a machine
+//! which of them are live.
 //!
-//! lease-apiserver signs the logins of leases, and the operator those of its probes and the lists. The machine has the same key,
-//! and checks them. docs/reference/logins.md describes the protocol.
+//! Each grant of a proxy to a lease is a *binding*, and has a *fencing token* that is higher than
+//! those before it. lease-apiserver signs a login for each binding, and the operator signs those of
+//! its probes and the lists. The machine has the same key, and checks them.
+//! docs/reference/logins.md describes the protocol.
 
 use std::fmt;
 
@@ -152,6 +155,8 @@ impl SigningKey {
     }
 }
 
+/// Builds a login. The first digits of the signature end the user name, and the next ones are the
+/// password.
 fn login(name: &str, proxy_uid: &str, signature: &str) -> Credentials {
     let (digits, rest) = signature.split_at(USERNAME_DIGITS);
     Credentials {

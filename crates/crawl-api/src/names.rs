@@ -112,7 +112,7 @@ pub const ANNOTATION_RANDOM_ID: &str = "crawl.example.com/random-id";
 
 /// Annotation of an event with the reason `SuccessfulRescale`: the replicas before the change.
 pub const ANNOTATION_SCALED_FROM: &str = "autoscale.example.com/from-replicas";
-/// Annotation of the same event: the replicas after the change.
+/// Annotation of an event with the reason `SuccessfulRescale`: the replicas after the change.
 pub const ANNOTATION_SCALED_TO: &str = "autoscale.example.com/to-replicas";
-/// Annotation of the same event: the cause of the change, in words.
+/// Annotation of an event with the reason `SuccessfulRescale`: the cause of the change, in words.
 pub const ANNOTATION_SCALING_CAUSE: &str = "autoscale.example.com/cause";

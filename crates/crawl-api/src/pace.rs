@@ -1,7 +1,10 @@
-//! Pacing: the server tells each lease how fast it may send requests to its site, and the holder keeps time.
+//! Pacing: the server tells each lease how fast it may send requests to its site, and the holder
+//! spaces its requests accordingly.
 //!
-//! A holder announces with `spec.keepsPace` that it follows this protocol. It then gets a [`Pace`] if the site has a limit,
-//! and sends a [`PaceReport`] in the subresource `report`. docs/reference/protocol.md describes what a holder has to do.
+//! A holder announces with `spec.keepsPace` that it follows this protocol. It then gets a [`Pace`]
+//! if the site has a limit, and sends a [`PaceReport`] in the subresource `report`. After a
+//! refusal, its exit *pauses* for some seconds and keeps its leases, which is milder than a
+//! cooldown. docs/reference/protocol.md describes what a holder has to do.
 
 use std::time::Duration;
 
@@ -11,11 +14,15 @@ use serde::{Deserialize, Serialize};
 /// The longest time for which an exit pauses. If a site goes on refusing it for longer, it may get a cooldown.
 pub const MAX_PAUSE: Duration = Duration::from_mins(2);
 
+/// The number of times that the pause of one second doubles at most.
+const MAX_DOUBLINGS: u32 = 4;
+
 /// How long an exit pauses after a refusal. `in_a_row` counts the refusals since its last success, from 1.
 ///
 /// The pause begins at one second and doubles up to 16 seconds, unless the site's `Retry-After` asks for more.
 pub fn pause_after(in_a_row: u32, retry_after: Option<Duration>) -> Duration {
-    let doubled = Duration::from_secs(1 << in_a_row.saturating_sub(1).min(4));
+    let doublings = in_a_row.saturating_sub(1).min(MAX_DOUBLINGS);
+    let doubled = Duration::from_secs(1 << doublings);
     doubled.max(retry_after.unwrap_or_default())
 }
 
@@ -228,7 +235,8 @@ mod tests {
         };
         let doubled = [1, 2, 3, 7, 99].map(|in_a_row| seconds(in_a_row, None));
         assert_eq!(doubled, [1, 2, 4, 16, 16]);
-        assert_eq!((seconds(1, Some(30)), seconds(3, Some(0))), (30, 4));
+        assert_eq!(seconds(1, Some(30)), 30);
+        assert_eq!(seconds(3, Some(0)), 4);
     }
 
     #[test]

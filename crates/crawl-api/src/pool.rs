@@ -1,4 +1,7 @@
-//! `ProxyPool`: a number of identical Proxies.
+//! `ProxyPool`: a number of identical Proxies, its members.
+//!
+//! A *placement* is a zone, provider or machine type in which members may run. A member is
+//! *surplus* if the pool has shrunk and waits for its leases to end.
 
 mod parts;
 mod status;
@@ -495,7 +498,8 @@ mod tests {
             "template": {"spec": {"provider": "local"}}
         }))
         .unwrap();
-        assert_eq!((spec.replicas, spec.max_leases_per_target), (1, 1));
+        assert_eq!(spec.replicas, 1);
+        assert_eq!(spec.max_leases_per_target, 1);
         assert_eq!(spec.lease_policy, LeasePolicy::LeastLoaded);
         assert_eq!(spec.strategy, PoolStrategy::default());
         assert_eq!(spec, ProxyPoolSpec::of(spec.template.clone()));

@@ -21,9 +21,10 @@ pub const NOT_OBSERVED: i64 = -1;
 pub enum Progress {
     /// It has reached its spec.
     Done,
-    /// See [`RECONCILING`].
+    /// It may still reach its spec by itself, see [`RECONCILING`]. The fields are the reason and
+    /// the message.
     Reconciling(String, String),
-    /// See [`STALLED`].
+    /// It needs somebody to act, see [`STALLED`]. The fields are the reason and the message.
     Stalled(String, String),
 }
 

@@ -1,4 +1,5 @@
-//! Which Secrets have credentials for a proxy, and how clients send them.
+//! Decides which proxies may use the credentials in a Secret, and writes credentials into a proxy's
+//! URL.
 
 use std::fmt;
 
@@ -83,11 +84,13 @@ pub fn allows_endpoint(secret: &Secret, proxy_uid: &str, endpoint: Option<&Endpo
 /// nothing, because its endpoint can be changed.
 pub fn allows_proxy(secret: &Secret, proxy_uid: &str, host: Option<&str>) -> bool {
     let allowed = allowed_hosts(secret);
-    allowed.contains(&ANY)
-        || match host {
-            Some(host) => allowed.iter().any(|pattern| matches(pattern, host)),
-            None => is_controlled_by(secret, proxy_uid),
-        }
+    if allowed.contains(&ANY) {
+        return true;
+    }
+    match host {
+        Some(host) => allowed.iter().any(|pattern| matches(pattern, host)),
+        None => is_controlled_by(secret, proxy_uid),
+    }
 }
 
 /// Whether the operator created the Secret for this Proxy.
@@ -118,13 +121,14 @@ pub fn original_of(copy: &Secret, proxy_uid: &str) -> Option<SecretVersion> {
     })
 }
 
-/// Whether it has only characters of host names: error messages put it into a shell command.
+/// Whether an entry of the allowed hosts has only characters of host names and `*`. Error messages
+/// put it into a shell command.
 fn is_pattern(host: &str) -> bool {
     let known = |c: char| c.is_ascii_alphanumeric() || "*.-_:".contains(c);
     !host.is_empty() && host.chars().all(known)
 }
 
-/// `*.example.com` stands for every name below example.com.
+/// Whether a host matches an allowed one. `*.example.com` stands for every name below example.com.
 fn matches(pattern: &str, host: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
     let host = host.to_ascii_lowercase();

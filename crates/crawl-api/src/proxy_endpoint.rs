@@ -1,4 +1,5 @@
-//! `ProxyEndpoint`: what lease holders can read of a `Proxy`.
+//! `ProxyEndpoint`: the part of a `Proxy` that lease holders may read, with the number of its
+//! leases.
 //!
 //! The operator reads it to drain a proxy: it waits until `accepting` is false and `active` is 0.
 

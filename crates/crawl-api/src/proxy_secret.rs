@@ -12,7 +12,8 @@ use crate::proxy_credentials::Credentials;
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";
-/// The signing key has a name of its own, so that a lease-apiserver before 0.7.0 cannot hand it out as a password.
+/// The key in the Secret for the signing key. It differs from `password`, so that a lease-apiserver
+/// before 0.7.0 cannot hand it out as one.
 const LEASE_KEY: &str = "leaseKey";
 
 /// What the logins of a proxy come from. The debug format does not show it.
@@ -29,10 +30,10 @@ pub enum ProxySecret {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// It has the name of the Secret, and of the key that it lacks.
+    /// The Secret lacks a key. The fields are the names of the Secret and of that key.
     #[error("Secret {0} has no key {1}: add it")]
     Missing(String, String),
-    /// It has the name of the Secret, and of the key.
+    /// A value is not text. The fields are the names of the Secret and of its key.
     #[error("key {1} of Secret {0} is not UTF-8 text")]
     NotText(String, String),
     /// It has the name of the Secret.
@@ -40,6 +41,7 @@ pub enum Error {
         "key {LEASE_KEY} of Secret {0} has fewer than {MIN_KEY_LENGTH} characters, so a holder could guess it: make one \
          with openssl rand -hex 32"
     )]
+    /// The signing key in the Secret with this name is too short.
     ShortKey(String),
 }
 

@@ -1,10 +1,12 @@
 //! Requests to give members of a pool new machines: `spec.replaceRequests`.
 //!
-//! A member records the tokens that its pool had when it was created. So the objects alone say which members a request
-//! still applies to, and no restart can lose or repeat it.
+//! Each request has a unique text, its *token*. A member records the tokens that its pool had when
+//! it was created. So the objects alone say which members a request still applies to, and no
+//! restart can lose or repeat it.
 //!
-//! A time in place of a token would depend on the clocks of several machines. Requests form a list, so that one for a zone
-//! cannot cancel that for another. Annotations such as `restartedAt` replace nothing, because tools set them freely.
+//! A time in place of a token would depend on the clocks of several machines. Requests form a list,
+//! so that one for a zone cannot cancel that for another. Annotations such as `restartedAt` replace
+//! nothing, because tools set them freely.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,10 @@
-//! Rotation: a crawl exchanges its exits for others, so that it spreads its requests over the pool and shares the pool.
+//! Rotation: a *crawl*, which is the set of leases that one process has for one site, exchanges its
+//! exits for others. So it spreads its requests over the pool, and shares the pool with other
+//! crawls.
 //!
-//! A holder announces with `spec.crawl` that its lease rotates, and sends a [`RotationRequest`] in the subresource `report`
-//! every few seconds. docs/reference/protocol.md describes what a holder has to do.
+//! A holder announces with `spec.crawl` that its lease rotates, and sends a [`RotationRequest`] in
+//! the subresource `report` every few seconds. An exit is *on trial* if it has recently failed at
+//! the site and is tested again. docs/reference/protocol.md describes what a holder has to do.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

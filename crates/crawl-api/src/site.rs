@@ -330,7 +330,8 @@ mod tests {
             ("a_b.example", "au--ub.example"),
             ("a--b", "a--b"),
         ] {
-            assert_eq!((&*name_of(domain), &*domain_of(name)), (name, domain));
+            assert_eq!(name_of(domain), name);
+            assert_eq!(domain_of(name), domain);
         }
     }
 }

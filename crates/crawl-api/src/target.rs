@@ -1,4 +1,8 @@
-//! Targets as people type them. Target lists match the host; all other limits apply to its registrable domain.
+//! Reads the *target* of a lease, which is its site as people type it: a host name, an address or a
+//! URL.
+//!
+//! A proxy's `allowedTargets` and `deniedTargets` match the target's host. All other limits apply
+//! to its registrable domain.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -97,7 +101,9 @@ pub fn host(text: &str) -> Result<String, Error> {
         return Ok(ip.to_canonical().to_string());
     }
     let parsed = match text.split_once('/') {
+        // https://example.com
         Some((scheme, rest)) if scheme.ends_with(':') && rest.starts_with('/') => Url::parse(text),
+        // //example.com
         Some(("", rest)) if rest.starts_with('/') => Url::parse(&format!("http:{text}")),
         Some((first, rest)) if !is_host_and_path(first, rest) => return Err(Error::NoHost),
         _ if text.contains('\\') => return Err(Error::NoHost),

@@ -1,4 +1,4 @@
-//! Text from users and other servers, as conditions, events and the plugins show it.
+//! Makes text from users and other servers safe to show in conditions, in events and on a terminal.
 
 /// Escapes line breaks and other control characters, so that a text cannot begin a line of its own or control a terminal.
 /// A text that was escaped before stays the same.

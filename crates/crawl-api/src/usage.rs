@@ -218,7 +218,9 @@ impl FromStr for Money {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
         let is_valid =
             whole.starts_with(|c: char| c.is_ascii_digit()) && fraction.len() <= Self::PLACES;
-        match format!("{whole}{fraction:0<width$}", width = Self::PLACES).parse() {
+        // With the fraction padded to all its places, the digits are the stored number.
+        let digits = format!("{whole}{fraction:0<width$}", width = Self::PLACES);
+        match digits.parse() {
             Ok(amount) if is_valid => Ok(Self(amount)),
             Ok(_) | Err(_) => Err(InvalidMoney(text.to_owned())),
         }

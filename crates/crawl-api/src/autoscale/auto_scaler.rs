@@ -1,4 +1,8 @@
-//! `AutoScaler`: the number of replicas of a workload follows metrics.
+//! `AutoScaler`: makes the number of replicas of a workload follow metrics.
+//!
+//! Each metric recommends a number of replicas. The largest one then passes through *stages*, such
+//! as the bounds and the step limits, whose results the status shows. The crate `scaling` makes
+//! these decisions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -1,4 +1,5 @@
-//! How the replicas follow a metric.
+//! The field `behavior` of an AutoScaler and of each of its metrics, which limits how fast the
+//! replicas follow the load.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::KubeSchema;

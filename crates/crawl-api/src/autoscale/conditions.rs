@@ -1,4 +1,7 @@
-//! Condition types and reasons of AutoScaler. Each cause has its own reason.
+//! The condition types and reasons of an AutoScaler. Each cause has its own reason.
+//!
+//! A *floor* is a higher minimum of replicas for a recurring time. A MetricProfile's *freshness*
+//! and *coverage* are queries that show whether its value is old or incomplete.
 
 /// The workload exists and may be scaled.
 pub const TARGET_AVAILABLE: &str = "TargetAvailable";
@@ -115,9 +118,9 @@ pub const REASON_NOT_EVALUATED: &str = "NotEvaluated";
 pub const REASON_DESIRED_WITHIN_RANGE: &str = "DesiredWithinRange";
 /// The workload has fewer pods or proxies than it should, because of a limit such as a quota.
 pub const REASON_TARGET_CAPACITY: &str = "TargetCapacity";
-/// The spec asks for it.
+/// Of the conditions Paused and DryRun: the spec asks for this mode.
 pub const REASON_REQUESTED: &str = "Requested";
-/// The spec does not ask for it.
+/// Of the conditions Paused and DryRun: the spec does not ask for this mode.
 pub const REASON_NOT_REQUESTED: &str = "NotRequested";
 /// Event: the operator has changed the replicas.
 pub const REASON_SUCCESSFUL_RESCALE: &str = "SuccessfulRescale";

@@ -1,4 +1,5 @@
-//! Replicas for load that is expected: the settings in the spec, and the results in the status.
+//! The forecast of an AutoScaler, which adds replicas for load that is expected. This file has its
+//! settings in the spec, and its results in the status.
 
 use jiff::SignedDuration;
 use kube::KubeSchema;

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 /// The API group.
 pub const AUTOSCALE_GROUP: &str = "autoscale.example.com";
 
-/// The names of objects. Others would change the paths of requests and the queries that they are written into.
+/// The pattern for names of objects. Other texts could change the paths of requests and the queries
+/// that they are written into.
 const OBJECT_NAME: &str = "^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$";
 
 /// A workload with a scale subresource, in the same namespace.

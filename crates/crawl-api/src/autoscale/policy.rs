@@ -1,4 +1,6 @@
-//! Converts the spec of an AutoScaler into the policy of the engine, and settings of the engine back into YAML.
+//! Converts the spec of an AutoScaler into the [`Policy`] with which the crate `scaling` decides,
+//! and fills in the defaults. It also converts tuned settings back into a `behavior` for a
+//! manifest.
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -11,8 +13,12 @@ use super::behavior::{ScalingBehavior, Tolerance};
 use super::preset::ScalingPreset;
 use super::quantity;
 
-/// The demand for leases is exact, so there is no reason to approach it in steps. This is the most that the field allows.
+/// The default step up for a metric of the type LeaseDemand, which is the most that the field
+/// allows. The demand for leases is exact, so there is no reason to approach it in steps.
 const LEASE_DEMAND_UP_STEP: Amount = Amount::replicas(1000);
+
+/// The default of `scaleUpWindowSeconds` and `scaleDownWindowSeconds`.
+const DEFAULT_RATE_WINDOW_SECONDS: u32 = 60;
 
 /// A value that the API server would have refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -66,6 +72,8 @@ pub fn build_policy(spec: &AutoScalerSpec, revision: u64) -> Result<Policy, Inva
     })
 }
 
+/// Builds the policy of one metric. What its own `behavior` leaves out comes from `defaults`, and
+/// then from the defaults of the engine.
 fn build_metric(
     metric: &ScalingMetric,
     defaults: &ScalingBehavior,
@@ -106,7 +114,7 @@ fn build_metric(
     let rate = |replicas: Option<u32>, window: Option<u32>| {
         replicas.map(|replicas| Rate {
             replicas,
-            window: seconds(window.unwrap_or(60)),
+            window: seconds(window.unwrap_or(DEFAULT_RATE_WINDOW_SECONDS)),
         })
     };
     let mut default = Behavior::default();
@@ -232,7 +240,8 @@ pub fn build_scaling_behavior(behavior: &Behavior) -> ScalingBehavior {
         up: changed_tolerance(up.tolerance, default.up.tolerance),
         down: changed_tolerance(down.tolerance, default.down.tolerance),
     };
-    let window = |rate: Option<Rate>| changed_seconds(rate?.window, SignedDuration::from_mins(1));
+    let window =
+        |rate: Option<Rate>| changed_seconds(rate?.window, seconds(DEFAULT_RATE_WINDOW_SECONDS));
     ScalingBehavior {
         scale_up_max_step: changed_amount(up.max_step, default.up.max_step),
         scale_down_max_step: changed_amount(down.max_step, default.down.max_step),
@@ -261,6 +270,7 @@ mod tests {
     use super::*;
     use crate::autoscale::forecast::ScalingForecast;
 
+    /// A spec with one metric. It has this `behavior`, and the metric has its own and this target.
     fn spec(behavior: &Value, metric_behavior: &Value, target: &Value) -> AutoScalerSpec {
         let spec = json!({
             "targetRef": {"name": "shop"},

@@ -1,4 +1,5 @@
-//! One line of an AutoScaler that stands for the best settings that we know.
+//! The field `preset` of an AutoScaler. It is one line that stands for the `behavior` and the
+//! `forecast` that we recommend.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::KubeSchema;
@@ -8,10 +9,11 @@ use super::auto_scaler::MetricType;
 use super::behavior::{ScalingBehavior, Tolerance};
 use super::forecast::ScalingForecast;
 
-/// The load may exceed the target by this share before replicas are added. Without that, they would follow every ripple.
+/// The share by which the load may exceed the target before replicas are added. Without it, they
+/// would follow every ripple.
 const UP_TOLERANCE: f64 = 0.05;
 
-/// The load may fall below the target by this share before replicas are removed.
+/// The share by which the load may fall below the target before replicas are removed.
 const DOWN_TOLERANCE: f64 = 0.1;
 
 /// The usual delay of a metric, in seconds: half the range of a `rate()` over one minute.

@@ -1,4 +1,4 @@
-//! Reads what the operator and the replay need to know from the text of a PromQL query. Pure.
+//! Reads what the operator and the replay need to know from the text of a PromQL query.
 //!
 //! This is no parser: it looks only at parentheses, ranges and offsets, so it also works with the dialects of other servers.
 
@@ -12,7 +12,7 @@ const LONGEST_WINDOW: f64 = 3600.0;
 /// The shortest window for scaling down that outlasts a gap in the data. That is the longest range in the queries of the load,
 /// because `rate()` is too low for as long as the gap is in its range.
 pub fn shortest_safe_window(spec: &MetricProfileSpec) -> Duration {
-    let ranges = load_queries(spec).filter_map(|query| measure(query, false));
+    let ranges = load_queries(spec).filter_map(|query| measure(query, Offsets::Ignored));
     Duration::from_secs_f64(ranges.fold(0.0, f64::max).ceil().min(LONGEST_WINDOW))
 }
 
@@ -33,6 +33,7 @@ pub fn argument_of<'a>(function: &str, query: &'a str) -> Option<&'a str> {
         rest = &rest[first.len_utf8()..];
         match first {
             '(' => depth += 1,
+            // A parenthesis that closes the call too early means that more follows the call.
             ')' => depth = depth.checked_sub(1)?,
             '"' | '\'' | '`' => rest = skip_string(rest, first),
             '#' => return None,
@@ -44,12 +45,19 @@ pub fn argument_of<'a>(function: &str, query: &'a str) -> Option<&'a str> {
 
 /// How many seconds a query reads into the past, or `None` if its text does not tell.
 pub fn seconds_read(query: &str) -> Option<f64> {
-    measure(query, true)
+    measure(query, Offsets::Counted)
+}
+
+/// Whether an `offset` adds to the time that a query covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Offsets {
+    Counted,
+    Ignored,
 }
 
 /// How many seconds the ranges of a query cover, and optionally its offsets. A subquery or an offset adds to all that stands
 /// before it within the same parentheses, so the result may be too high.
-fn measure(query: &str, with_offsets: bool) -> Option<f64> {
+fn measure(query: &str, offsets: Offsets) -> Option<f64> {
     // The seconds that were found so far in each enclosing pair of parentheses.
     let mut outer = Vec::new();
     let mut seconds = 0.0_f64;
@@ -58,10 +66,17 @@ fn measure(query: &str, with_offsets: bool) -> Option<f64> {
         let (word, after_word) = split_word(rest);
         rest = &rest[first.len_utf8()..];
         match first {
-            '(' => outer.push(std::mem::take(&mut seconds)),
-            ')' => seconds = seconds.max(outer.pop().unwrap_or_default()),
+            '(' => {
+                outer.push(seconds);
+                seconds = 0.0;
+            },
+            ')' => {
+                let before_parentheses = outer.pop().unwrap_or_default();
+                seconds = seconds.max(before_parentheses);
+            },
             '"' | '\'' | '`' => rest = skip_string(rest, first),
             '#' => rest = rest.split_once('\n').map_or("", |(_, next)| next),
+            // `@` fixes the time of a selector, which may then be any time.
             '@' => return None,
             '[' => {
                 let (range, after_range) = rest.split_once(']')?;
@@ -74,9 +89,10 @@ fn measure(query: &str, with_offsets: bool) -> Option<f64> {
             _ if word.is_empty() => {},
             _ => {
                 rest = after_word;
-                // Otherwise it is the name of a label or of a metric, or an offset into the future.
+                // `offset` is the keyword only before a duration. Otherwise it is the name of a
+                // label or of a metric, or an offset into the future.
                 let is_number = |next: char| next.is_ascii_digit() || next == '(';
-                let is_offset = with_offsets && word.eq_ignore_ascii_case("offset");
+                let is_offset = offsets == Offsets::Counted && word.eq_ignore_ascii_case("offset");
                 if is_offset && rest.trim_start().starts_with(is_number) {
                     let (offset, after_offset) = split_word(rest.trim_start());
                     rest = after_offset;

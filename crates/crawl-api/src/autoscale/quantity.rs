@@ -1,4 +1,4 @@
-//! Numbers in Kubernetes' notation, such as `100`, `"2.5"`, `"500m"` or `"2Ki"`.
+//! Parses numbers in Kubernetes' notation, such as `100`, `"2.5"`, `"500m"` or `"2Ki"`.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 

@@ -31,7 +31,8 @@ pub enum EndedBy {
     Nothing,
 }
 
-/// What a [`Reason`] means for the demand of a pool. If the candidates of a lease differ, the greatest value counts.
+/// What a [`Reason`] means for the demand of a pool. If the proxies that a lease could use, its
+/// *candidates*, have different reasons, the greatest value counts.
 ///
 /// This enum is exhaustive on purpose: the demand must count each value somewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +47,7 @@ pub enum Shortage {
     InUse,
 }
 
+/// Defines [`Reason`], a constant for each name, and a method for each column of the table below.
 macro_rules! reasons {
     ($($reason:ident, $constant:ident: $ended_by:ident, $shortage:ident, $meaning:literal, $remedy:literal;)*) => {
         $(
@@ -92,6 +94,8 @@ macro_rules! reasons {
     };
 }
 
+// Each row has the variant and the constant for its name, then its `EndedBy` and its `Shortage`,
+// then its meaning, and last its remedy.
 reasons! {
     SiteBlocked, SITE_BLOCKED: Nothing, Mismatch,
         "a ProxySite blocks this target",
@@ -256,6 +260,7 @@ impl LeaseDenial {
         !is_hopeless
     }
 
+    /// Whether the denial has reasons, all of them are known, and `applies` accepts each one.
     fn has_only(&self, applies: impl Fn(Reason) -> bool) -> bool {
         !self.has_unknown_reason
             && !self.reasons.is_empty()

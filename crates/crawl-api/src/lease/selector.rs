@@ -56,12 +56,15 @@ pub fn normalize_merge_patch(lease: &mut Value) {
     }
 }
 
+/// The entries of a selector that are neither `matchLabels` nor `matchExpressions`.
 fn flat_labels(selector: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     selector
         .iter()
         .filter(|(key, _)| !FIELDS.contains(&key.as_str()))
 }
 
+/// Moves flat labels into `matchLabels`. Fails if one is not a string, or if the selector mixes
+/// both forms.
 fn expand(mut selector: Map<String, Value>) -> Result<Map<String, Value>, Error> {
     if let Some((key, _)) = flat_labels(&selector).find(|(_, value)| !value.is_string()) {
         return Err(Error::NoLabel(key.clone()));
@@ -70,7 +73,8 @@ fn expand(mut selector: Map<String, Value>) -> Result<Map<String, Value>, Error>
         return Ok(selector);
     };
     for field in FIELDS {
-        if selector.remove(field).is_some_and(|value| !value.is_null()) {
+        let removed = selector.remove(field);
+        if removed.is_some_and(|value| !value.is_null()) {
             return Err(Error::Mixed { label, field });
         }
     }

@@ -223,7 +223,7 @@ pub struct ProxySpec {
     pub denied_targets: Vec<String>,
 }
 
-/// With a default in the schema, a rule cannot require the field.
+/// Removes a field's default from the schema, because a rule cannot require a field that has one.
 fn remove_default(schema: &mut Schema) {
     schema.remove("default");
 }

@@ -119,10 +119,8 @@ impl ExitSession {
         let password = self.password_template.as_deref().unwrap_or_default();
         let templates = [(&*self.username_template, USERNAME), (password, PASSWORD)];
         templates.into_iter().find_map(|(template, known)| {
-            let text = template.replace(SESSION, "").replace(known, "");
-            let rest = &text[text.find(['{', '}'])?..];
-            let after_name = rest.trim_start_matches(|c| c != '}');
-            let unknown = rest.strip_suffix(after_name.trim_start_matches('}'))?;
+            let without_known = template.replace(SESSION, "").replace(known, "");
+            let unknown = first_placeholder(&without_known)?;
             Some(format!(
                 "{} is no placeholder, so the vendor would get it as it is written. This template can have {known} and \
                  {SESSION}: write out anything else, and create one pool for each country",
@@ -149,6 +147,15 @@ impl ExitSession {
                 .replace(PASSWORD, &stored.password),
         }
     }
+}
+
+/// The text from the first brace up to and including the next closing braces, or up to the end if
+/// there are none.
+fn first_placeholder(text: &str) -> Option<&str> {
+    let from_brace = &text[text.find(['{', '}'])?..];
+    let from_closing_brace = from_brace.trim_start_matches(|c| c != '}');
+    let after_placeholder = from_closing_brace.trim_start_matches('}');
+    from_brace.strip_suffix(after_placeholder)
 }
 
 /// The placeholders of the templates in [`ExitSession`].

@@ -1,4 +1,4 @@
-//! Defaults, CEL rules, and which proxies accept leases.
+//! Tests of a Proxy's defaults and CEL rules, and of which proxies accept leases.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

@@ -1,4 +1,5 @@
-//! The copies of the table of denial reasons that the Python client and the dashboard's page read.
+//! Generates the copies of the table of denial reasons that the Python client and the dashboard's
+//! page read.
 
 use crawl_api::lease::denial::{EndedBy, QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS, Reason};
 use serde_json::json;

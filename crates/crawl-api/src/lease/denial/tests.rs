@@ -1,7 +1,11 @@
+//! Tests of how a client reads a denied lease from the server's response, and decides whether
+//! waiting can help.
+
 use serde_json::json;
 
 use super::*;
 
+/// Reads a response with these causes, which asks the client to retry after 60 seconds.
 fn read(code: u16, reason: &str, message: &str, causes: &[&str]) -> Option<LeaseDenial> {
     let causes: Vec<_> = causes.iter().map(|name| json!({"reason": name})).collect();
     let details = json!({"causes": causes, "retryAfterSeconds": 60});
@@ -23,23 +27,30 @@ fn a_quota_is_recognised_by_its_cause_and_for_old_servers_by_their_words() {
 
 #[test]
 fn waiting_is_useless_only_if_no_candidate_can_become_free_in_time() {
-    // The columns are: is it permanent, may it end within 20 s, and may it end within 90 s?
+    /// How long a lease would have to wait.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Wait {
+        PerhapsBriefly,
+        UntilRetryAfter,
+        Forever,
+    }
     let cases: [(&[&str], _); 9] = [
-        (&[], (false, true, true)),
-        (&["AtCapacity"], (false, true, true)),
-        (&["Cordoned", "InCooldown"], (false, true, true)),
-        (&["InCooldown", "SchemeMismatch"], (false, false, true)),
-        (&["InCooldown", "Paced"], (false, true, true)),
-        (&["OtherExit", "AtCapacity"], (false, true, true)),
-        (&["SessionExitGone"], (true, false, false)),
-        (&["TargetNotAllowed", "RotatingExit"], (true, false, false)),
-        (&["TargetNotAllowed", "FromTheFuture"], (false, true, true)),
+        (&[], Wait::PerhapsBriefly),
+        (&["AtCapacity"], Wait::PerhapsBriefly),
+        (&["Cordoned", "InCooldown"], Wait::PerhapsBriefly),
+        (&["InCooldown", "SchemeMismatch"], Wait::UntilRetryAfter),
+        (&["InCooldown", "Paced"], Wait::PerhapsBriefly),
+        (&["OtherExit", "AtCapacity"], Wait::PerhapsBriefly),
+        (&["SessionExitGone"], Wait::Forever),
+        (&["TargetNotAllowed", "RotatingExit"], Wait::Forever),
+        (&["TargetNotAllowed", "FromTheFuture"], Wait::PerhapsBriefly),
     ];
-    for (causes, expected) in cases {
+    for (causes, wait) in cases {
         let denial = read(409, "NoProxyAvailable", "", causes).unwrap();
         let within = |seconds| denial.may_end_within(Duration::from_secs(seconds));
-        let found = (denial.is_permanent(), within(20), within(90));
-        assert_eq!(found, expected, "{causes:?}");
+        assert_eq!(denial.is_permanent(), wait == Wait::Forever, "{causes:?}");
+        assert_eq!(within(20), wait == Wait::PerhapsBriefly, "{causes:?}");
+        assert_eq!(within(90), wait != Wait::Forever, "{causes:?}");
     }
     assert_eq!(read(409, "AlreadyExists", "", &[]), None);
 }
