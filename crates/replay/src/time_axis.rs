@@ -81,7 +81,7 @@ mod tests {
             let (ticks, _) = ticks(start, hours * 3600.0);
             let labels: Vec<_> = ticks.iter().map(|(_, label)| label.as_str()).collect();
             assert_eq!(labels[..3], expected);
-            let (first_second, _) = &ticks[0];
+            let (first_second, _) = ticks[0];
             assert!(
                 (first_second - first_hour * 3600.0).abs() < 1e-6,
                 "{ticks:?}"
