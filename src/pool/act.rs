@@ -1,4 +1,10 @@
-//! Creates, changes and deletes members, as planned.
+//! Carries out the [`Action`] that was planned for a pool: it creates, changes or deletes members,
+//! and publishes an event about that. This module also builds the Proxy of a new member.
+//!
+//! A member is *surplus* if the pool has shrunk and keeps it only until its leases have ended. A
+//! pool can also take its members from a list of proxies, with one member for each *line*. Writes
+//! are first recorded as *expectations*, so that the next pass (one reconciliation of the pool)
+//! does not repeat a write that the cache does not show yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +33,8 @@ use super::writes::{create_all, write_all};
 use super::{list_secrets, placement};
 use crate::{patch_params, post_params};
 
-/// The longest wait for a probe. It is short, because the pass occupies a worker that other pools need.
+/// The longest wait for the probe that tries a new password. It is short, because the pass occupies
+/// a worker that other pools need.
 const PASSWORD_PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Carries out an action, and publishes an event about it.
@@ -65,38 +72,8 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
             }
             write_secrets(ctx, pool, &accepted).await
         },
-        Action::Relist(members) => {
-            let change = json!({
-                "metadata": {"annotations": {names::ANNOTATION_UNLISTED: null}},
-                "spec": {"drain": pool.spec.template.spec.drain},
-            });
-            let write = |member| merge(&api, member, change.clone());
-            let writes = write_all(ctx, pool, &members, write).await;
-            if let Some(names) = writes.names() {
-                let note = format!("the lines of {names} are in the list again: no longer drained");
-                ctx.events
-                    .publish_normal(pool, "Update", c::REASON_MEMBERS_RELISTED, note)
-                    .await;
-            }
-            writes.result
-        },
-        Action::Unlist(members) => {
-            let change = json!({
-                "metadata": {"annotations": {names::ANNOTATION_UNLISTED: "true"}},
-                "spec": {"drain": true},
-            });
-            let write = |member| merge(&api, member, change.clone());
-            let writes = write_all(ctx, pool, &members, write).await;
-            if let Some(names) = writes.names() {
-                let note = format!(
-                    "the lines of {names} were removed from the list: deleted when the leases have ended"
-                );
-                ctx.events
-                    .publish_normal(pool, "Update", c::REASON_MEMBERS_UNLISTED, note)
-                    .await;
-            }
-            writes.result
-        },
+        Action::Relist(members) => relist(ctx, pool, &api, &members).await,
+        Action::Unlist(members) => unlist(ctx, pool, &api, &members).await,
         Action::MarkSurplus(members) => {
             let since = c::api_time(ctx.clock.now()).0;
             set_surplus(ctx, pool, &api, &members, Some(since)).await
@@ -104,27 +81,86 @@ pub(super) async fn act(ctx: &Context, pool: &ProxyPool, action: Action) -> Resu
         Action::Reuse(members) => set_surplus(ctx, pool, &api, &members, None).await,
         Action::SetDeadlines(members) => set_deadlines(ctx, pool, &api, &members).await,
         Action::Delete(reason, members) => delete_all(ctx, pool, &api, reason, &members).await,
-        Action::Patch(members) => {
-            let write = |member| patch(ctx, pool, &api, member);
-            let writes = write_all(ctx, pool, &members, write).await;
-            let adopted = members
-                .iter()
-                .all(|member| member.patch.as_ref().is_some_and(|patch| patch.adopts));
-            if let Some(names) = writes.names() {
-                let note = if adopted {
-                    format!("wrote missing labels and annotations into {names}")
-                } else {
-                    format!("wrote the changed template into {names}")
-                };
-                ctx.events
-                    .publish_normal(pool, "Update", c::REASON_MEMBERS_UPDATED, note)
-                    .await;
-            }
-            writes.result
-        },
+        Action::Patch(members) => patch_all(ctx, pool, &api, &members).await,
     }
 }
 
+/// Ends the drain of members whose lines are in the list again.
+async fn relist(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    members: &[Member],
+) -> Result<(), Error> {
+    let change = json!({
+        "metadata": {"annotations": {names::ANNOTATION_UNLISTED: null}},
+        "spec": {"drain": pool.spec.template.spec.drain},
+    });
+    let write = |member| merge(api, member, change.clone());
+    let writes = write_all(ctx, pool, members, write).await;
+    if let Some(names) = writes.names() {
+        let note = format!("the lines of {names} are in the list again: no longer drained");
+        ctx.events
+            .publish_normal(pool, "Update", c::REASON_MEMBERS_RELISTED, note)
+            .await;
+    }
+    writes.result
+}
+
+/// Drains members whose lines were removed from the list.
+async fn unlist(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    members: &[Member],
+) -> Result<(), Error> {
+    let change = json!({
+        "metadata": {"annotations": {names::ANNOTATION_UNLISTED: "true"}},
+        "spec": {"drain": true},
+    });
+    let write = |member| merge(api, member, change.clone());
+    let writes = write_all(ctx, pool, members, write).await;
+    if let Some(names) = writes.names() {
+        let note = format!(
+            "the lines of {names} were removed from the list: deleted when the leases have ended"
+        );
+        ctx.events
+            .publish_normal(pool, "Update", c::REASON_MEMBERS_UNLISTED, note)
+            .await;
+    }
+    writes.result
+}
+
+/// Sends each member the patch that makes it match the template.
+async fn patch_all(
+    ctx: &Context,
+    pool: &ProxyPool,
+    api: &Api<Proxy>,
+    members: &[Member],
+) -> Result<(), Error> {
+    let write = |member| patch(ctx, pool, api, member);
+    let writes = write_all(ctx, pool, members, write).await;
+    let only_restores_metadata = members.iter().all(|member| {
+        member
+            .patch
+            .as_ref()
+            .is_some_and(|patch| patch.only_restores_metadata)
+    });
+    if let Some(names) = writes.names() {
+        let note = if only_restores_metadata {
+            format!("wrote missing labels and annotations into {names}")
+        } else {
+            format!("wrote the changed template into {names}")
+        };
+        ctx.events
+            .publish_normal(pool, "Update", c::REASON_MEMBERS_UPDATED, note)
+            .await;
+    }
+    writes.result
+}
+
+/// Makes the pool the owner of members that have none. Each comes with the resourceVersion that it
+/// must still have.
 async fn adopt(
     ctx: &Context,
     pool: &ProxyPool,
@@ -209,6 +245,7 @@ async fn set_surplus(
     writes.result
 }
 
+/// Writes into surplus members when their leases end. A deadline of `None` removes the annotation.
 async fn set_deadlines(
     ctx: &Context,
     pool: &ProxyPool,
@@ -372,6 +409,7 @@ async fn create(
     }
 }
 
+/// Sends a member its patch, if it has one.
 async fn patch(
     ctx: &Context,
     pool: &ProxyPool,

@@ -1,10 +1,13 @@
-//! Decides which members are replaced because a site has banned their addresses, and when that has to stop. Pure.
+//! Decides which members of a pool with `replaceBanned` are replaced because a site has banned
+//! their addresses, and when that has to stop. It does no I/O.
 //!
-//! A chosen member counts as outdated, so an ordinary rollout replaces it within the pool's strategy and limits. The choice
-//! takes effect only once the pool's status has it. A restart therefore cannot forget a replacement that did not help.
+//! A chosen member counts as outdated, so an ordinary rolling update replaces it within the pool's
+//! strategy and limits. The choice takes effect only once the pool's status has it. A restart
+//! therefore cannot forget a replacement that did not help.
 //!
-//! The default limit counts only these replacements. A default for `createsPerHour` would also slow down the growth and
-//! the repairs of existing pools.
+//! A new member is *useless* for a site in two cases: the site has *refused* it at once, or the
+//! provider has *reissued* an address that the site had banned before. After [`MAX_USELESS`] such
+//! members the site is *stopped*, which means that its bans cause no more replacements.
 
 use std::collections::{HashMap, HashSet};
 
@@ -27,13 +30,14 @@ const MAX_USELESS: usize = 3;
 /// How long a replacement counts for [`default_limit`].
 const LIMIT_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// How long a site is remembered after its last replacement, unless replacing has stopped for it.
-const MEMORY: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// Beyond this number of sites that are not stopped, those with the oldest replacements are forgotten.
+const SITE_MEMORY: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// The most sites that the status remembers, not counting stopped ones. Those with the oldest
+/// replacements are forgotten first.
 const MAX_SITES: usize = 100;
 /// How many members or sites the condition names.
 const MAX_NAMES: usize = 3;
 
-/// What one pass has decided about banned members.
+/// What one reconciliation of the pool has decided about banned members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BanPlan {
     pub status: BanReplacementStatus,
@@ -65,7 +69,8 @@ pub(super) fn set_status(status: &mut ProxyPoolStatus, plan: Option<BanPlan>, no
     c::set(&mut status.conditions, plan.condition, generation, now);
 }
 
-/// Returns `None` for a pool without `replaceBanned`.
+/// Chooses the banned members to replace, and computes the status that records the choice. Returns
+/// `None` for a pool without `replaceBanned`.
 pub(super) fn plan_bans(
     pool: &ProxyPool,
     members: &[Member],
@@ -79,12 +84,13 @@ pub(super) fn plan_bans(
         .as_ref()
         .and_then(|status| status.ban_replacement.clone())
         .unwrap_or_default();
-    let begun: HashSet<_> = status.members.iter().cloned().collect();
+    let already_chosen: HashSet<_> = status.members.iter().cloned().collect();
     forget_sites(&mut status, pool, now);
     let limit = default_limit(pool);
     let times = &mut status.start_times;
     times.retain(|time| limit.is_some() && now.duration_since(time.0) < LIMIT_WINDOW);
     let allowed = limit.map_or(usize::MAX, |limit| limit.saturating_sub(times.len()));
+    // While the bans are unknown, no member is replaceable.
     let unknown = |reason, message: String| {
         let condition = ConditionUpdate::new(c::BAN_REPLACEMENT, None, reason, message);
         (condition, Vec::new())
@@ -94,10 +100,11 @@ pub(super) fn plan_bans(
             let bans = with_members(bans, members);
             end_stops_for_reissues(&mut status.sites, &bans);
             count_useless_members(&mut status.sites, &bans);
-            let due = due_bans(&status, &begun, bans, threshold);
-            let replaceable = choose(&mut status, &begun, &due, rollout::width(pool), allowed);
-            record_sites(&mut status, &due, &begun, members, now);
-            let mut condition = describe(&status, &due, limit.filter(|_| allowed == 0));
+            let due = due_bans(&status, &already_chosen, bans, threshold);
+            let replaceable = choose(&mut status, &already_chosen, &due, rollout::width(pool), allowed);
+            record_sites(&mut status, &due, &already_chosen, members, now);
+            let reached_limit = limit.filter(|_| allowed == 0);
+            let mut condition = describe(&status, &due, reached_limit);
             let mut sentences = vec![condition.message];
             sentences.extend(describe_settings(settings, *first_cooldown, *ignored));
             condition.message = sentences.join(". ");
@@ -112,12 +119,15 @@ pub(super) fn plan_bans(
             format!("no banned member is deleted while the bans cannot be read: {error}"),
         ),
     };
-    let newly_chosen = replaceable.iter().filter(|it| !begun.contains(*it)).count();
+    let newly_chosen = replaceable
+        .iter()
+        .filter(|it| !already_chosen.contains(*it))
+        .count();
     if limit.is_some() {
         status.start_times.extend(vec![api_time(now); newly_chosen]);
     }
     let replaceable: HashSet<_> = replaceable.into_iter().collect();
-    let outdated = begun.into_iter().map(|name| {
+    let outdated = already_chosen.into_iter().map(|name| {
         let state = if replaceable.contains(&name) {
             Outdated::Banned
         } else {
@@ -133,17 +143,22 @@ pub(super) fn plan_bans(
     })
 }
 
-/// How many replacements may begin within an hour, unless the pool has a limit of its own. Even the smallest pool gets enough
-/// to find out that a site refuses all new addresses.
+/// How many replacements may begin within an hour, or `None` if the pool has
+/// `limits.createsPerHour`. Even the smallest pool gets enough to find out that a site refuses all
+/// new addresses.
+///
+/// This limit counts only the replacements of banned members. A default for `createsPerHour` would
+/// also slow down the growth and the repairs of existing pools.
 fn default_limit(pool: &ProxyPool) -> Option<usize> {
-    let own = pool.spec.limits.as_ref().and_then(|it| it.creates_per_hour);
+    let configured = pool.spec.limits.as_ref().and_then(|it| it.creates_per_hour);
     let size = usize::try_from(pool.spec.replicas).unwrap_or_default();
-    own.is_none().then_some(size.max(MAX_USELESS))
+    configured.is_none().then_some(size.max(MAX_USELESS))
 }
 
 /// A ban, and the member that has it.
 type Ban<'a> = (&'a MemberBan, &'a Member);
 
+/// Pairs each ban with its member, and leaves out the bans of members that are gone.
 fn with_members<'a>(bans: &'a [MemberBan], members: &'a [Member]) -> Vec<Ban<'a>> {
     let by_name: HashMap<_, _> = members.iter().map(|it| (&it.name, it)).collect();
     let member_of = |ban: &MemberBan| by_name.get(&ban.member).copied();
@@ -152,6 +167,7 @@ fn with_members<'a>(bans: &'a [MemberBan], members: &'a [Member]) -> Vec<Ban<'a>
         .collect()
 }
 
+/// Whether a site's bans cause no more replacements, because too many new members were useless.
 fn is_stopped(site: &BanningSite) -> bool {
     site.refused.len() + site.reissued.len() >= MAX_USELESS
 }
@@ -164,8 +180,8 @@ fn is_refused(site: &BanningSite) -> bool {
 /// Ends a stop for reissued addresses once no member has such an address with a ban of the site.
 fn end_stops_for_reissues(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
     for site in sites {
-        let lasts = |(ban, _): &Ban<'_>| ban.inherited && ban.site == site.site;
-        if is_stopped(site) && !is_refused(site) && !bans.iter().any(lasts) {
+        let is_reissued = |(ban, _): &Ban<'_>| ban.inherited && ban.site == site.site;
+        if is_stopped(site) && !is_refused(site) && !bans.iter().any(is_reissued) {
             site.reissued.clear();
         }
     }
@@ -190,7 +206,7 @@ fn forget_sites(status: &mut BanReplacementStatus, pool: &ProxyPool, now: Timest
         if is_stopped(site) {
             return true;
         }
-        let is_kept = room > 0 && now.duration_since(site.last_replacement_time.0) < MEMORY;
+        let is_kept = room > 0 && now.duration_since(site.last_replacement_time.0) < SITE_MEMORY;
         if is_kept {
             room -= 1;
         }
@@ -217,11 +233,11 @@ fn count_useless_members(sites: &mut [BanningSite], bans: &[Ban<'_>]) {
     }
 }
 
-/// The bans that call for a replacement, unless their member has to be kept. A replacement that has begun goes on although
-/// the rest of the cooldown falls below the threshold.
+/// The bans that call for a replacement, unless their member has to be kept. A replacement that has
+/// begun goes on even if the remaining cooldown falls below `threshold` seconds.
 fn due_bans<'a>(
     status: &BanReplacementStatus,
-    begun: &HashSet<String>,
+    already_chosen: &HashSet<String>,
     mut bans: Vec<Ban<'a>>,
     threshold: u32,
 ) -> Vec<Ban<'a>> {
@@ -233,7 +249,7 @@ fn due_bans<'a>(
         let may_begin = ban.seconds_left > threshold
             && member.readiness == Readiness::Ready
             && member.outdated.is_none();
-        (may_begin || begun.contains(&member.name)) && !has_stopped
+        (may_begin || already_chosen.contains(&member.name)) && !has_stopped
     });
     bans
 }
@@ -243,28 +259,32 @@ fn due_bans<'a>(
 /// replacements begin.
 fn choose(
     status: &mut BanReplacementStatus,
-    begun: &HashSet<String>,
+    already_chosen: &HashSet<String>,
     due: &[Ban<'_>],
     width: usize,
     allowed: usize,
 ) -> Vec<String> {
+    // The members whose `kept_for` passes a test, beginning with those that were chosen earlier.
     let names = |applies: fn(Option<KeptFor>) -> bool| {
         let bans = due.iter().filter(|(ban, _)| applies(ban.kept_for));
         let mut names: Vec<_> = bans.map(|(ban, _)| ban.member.clone()).collect();
-        names.sort_by_cached_key(|name| (!begun.contains(name), name.clone()));
+        names.sort_by_cached_key(|name| (!already_chosen.contains(name), name.clone()));
         names.dedup();
         names
     };
     let mut replaceable = names(|kept_for| kept_for.is_none());
-    let going_on = replaceable.iter().filter(|it| begun.contains(*it)).count();
+    let going_on = replaceable
+        .iter()
+        .filter(|it| already_chosen.contains(*it))
+        .count();
     replaceable.truncate(width.min(going_on.saturating_add(allowed)));
     // A member that is needed again waits beside its successor, until that can take the place of another banned member.
     // Giving the successor up would buy a machine each time that a lease comes and goes.
     let mut waiting =
         names(|kept_for| matches!(kept_for, Some(KeptFor::Session | KeptFor::OtherSite)));
-    waiting.retain(|name| begun.contains(name));
+    waiting.retain(|name| already_chosen.contains(name));
     let banned: HashSet<_> = due.iter().map(|(ban, _)| &ban.member).collect();
-    let successors = begun.iter().filter(|name| banned.contains(name));
+    let successors = already_chosen.iter().filter(|name| banned.contains(name));
     waiting.truncate(successors.count().saturating_sub(replaceable.len()));
     status.members = [replaceable.clone(), waiting].concat();
     status.members.sort();
@@ -280,7 +300,7 @@ fn is_chosen(status: &BanReplacementStatus, member: &String) -> bool {
 fn record_sites(
     status: &mut BanReplacementStatus,
     due: &[Ban<'_>],
-    begun: &HashSet<String>,
+    already_chosen: &HashSet<String>,
     members: &[Member],
     now: Timestamp,
 ) {
@@ -289,7 +309,7 @@ fn record_sites(
     let newest = api_time(newest_creation.unwrap_or(now));
     let now = api_time(now);
     for (ban, member) in due {
-        let begins = is_chosen(status, &member.name) && !begun.contains(&member.name);
+        let begins = is_chosen(status, &member.name) && !already_chosen.contains(&member.name);
         if !begins || ban.kept_for.is_some() {
             continue;
         }
@@ -310,6 +330,7 @@ fn record_sites(
     }
 }
 
+/// The condition that says which banned members are being replaced, and why the others stay.
 fn describe(
     status: &BanReplacementStatus,
     due: &[Ban<'_>],
@@ -347,14 +368,17 @@ fn describe(
         };
         kept.push(format!("{banned}, but {cause}"));
     }
-    let (reason, message) = match (replaced.is_empty(), kept.is_empty()) {
-        (false, _) => (c::REASON_REPLACING_BANNED, list(&[replaced, kept].concat())),
-        (true, false) => (c::REASON_BANNED_MEMBERS_KEPT, list(&kept)),
-        (true, true) => (
-            c::REASON_NO_BANNED_MEMBERS,
-            "no member has a ban that counts and will last longer than minCooldownSeconds"
-                .to_owned(),
-        ),
+    let (reason, message) = if !replaced.is_empty() {
+        (
+            c::REASON_REPLACING_BANNED,
+            join_first_few(&[replaced, kept].concat()),
+        )
+    } else if !kept.is_empty() {
+        (c::REASON_BANNED_MEMBERS_KEPT, join_first_few(&kept))
+    } else {
+        let message =
+            "no member has a ban that counts and will last longer than minCooldownSeconds";
+        (c::REASON_NO_BANNED_MEMBERS, message.to_owned())
     };
     ConditionUpdate::new(c::BAN_REPLACEMENT, true, reason, message)
 }
@@ -416,7 +440,7 @@ fn describe_stop(pool: &ProxyPool, sites: &[BanningSite]) -> Option<ConditionUpd
     });
     let message = format!(
         "{}. These bans cause no more replacements{until}. Try another provider or zone, and then run: kubectl px resume {}/{}",
-        list(&causes.collect::<Vec<_>>()),
+        join_first_few(&causes.collect::<Vec<_>>()),
         pool.namespace().unwrap_or_default(),
         pool.name_any()
     );
@@ -432,7 +456,8 @@ fn name_of(site: Option<&str>) -> &str {
     site.unwrap_or("an unnamed site")
 }
 
-fn list(parts: &[String]) -> String {
+/// Joins the first [`MAX_NAMES`] parts, and counts the others.
+fn join_first_few(parts: &[String]) -> String {
     let mut shown: Vec<_> = parts.iter().take(MAX_NAMES).cloned().collect();
     if parts.len() > MAX_NAMES {
         shown.push(format!("and {} more", parts.len() - MAX_NAMES));

@@ -1,4 +1,7 @@
-//! A pool whose members get banned. The operator keeps nothing between passes, as if it restarted after each.
+//! Tests of `replaceBanned`, with which a pool replaces the members that a site has banned.
+//!
+//! They play a pool, its members and the lease API in memory. A *pass* is one reconciliation of the
+//! pool. The operator keeps nothing between passes, as if it restarted after each.
 
 use std::collections::BTreeMap;
 
@@ -18,15 +21,20 @@ use crate::lease_api_client::BanView;
 
 const SHOP: &str = "shop.example";
 
+/// A pool, its members, and what the lease API reports about their bans.
 struct World {
     pool: ProxyPool,
     /// The members are named m0, m1 and so on.
     proxies: BTreeMap<String, Proxy>,
     bans: Vec<MemberBan>,
+    /// The seconds that the cooldown after a first ban lasts.
     first_cooldown: Option<u32>,
+    /// How many bans of other namespaces the lease API ignores. An older one does not report that.
     ignored: Option<u32>,
     api_is_down: bool,
+    /// The present time, in seconds. Each pass takes one.
     second: i64,
+    /// How many members the pool has ever created.
     created: usize,
     /// The most members that existed at one time.
     peak: usize,
@@ -51,7 +59,7 @@ impl World {
         world
     }
 
-    /// A first ban, which lasts ten minutes.
+    /// Adds a first ban, which lasts ten minutes.
     fn ban(&mut self, member: &str, site: &str) -> &mut MemberBan {
         let mut ban = MemberBan::default();
         ban.member = member.into();
@@ -61,13 +69,13 @@ impl World {
         self.bans.last_mut().unwrap()
     }
 
-    /// Bans the newest member, and lets the pool react.
+    /// Bans the newest member for [`SHOP`], lets `change` edit the ban, and lets the pool react.
     fn ban_newest(&mut self, change: fn(&mut MemberBan)) {
         change(self.ban(&format!("m{}", self.created - 1), SHOP));
         self.settle();
     }
 
-    /// Returns whether anything has changed.
+    /// Runs one pass, and returns whether the members or the pool's status have changed.
     fn pass(&mut self) -> bool {
         self.second += 1;
         let proxies: Vec<_> = self.proxies.values().cloned().collect();
@@ -90,9 +98,11 @@ impl World {
         let has_acted = self.apply(plan(&state));
         let mut status = status::compute_status(&self.pool, &state, None, now);
         banned::set_status(&mut status, bans, now);
-        self.pool.status.replace(status) != self.pool.status || has_acted
+        let previous_status = self.pool.status.replace(status);
+        has_acted || previous_status != self.pool.status
     }
 
+    /// Carries out an action, and returns whether the members have changed.
     fn apply(&mut self, action: Action) -> bool {
         let before = self.proxies.clone();
         if let Action::Create(count, _) = action {
@@ -122,20 +132,34 @@ impl World {
         self.proxies != before
     }
 
+    /// Runs passes until one changes nothing.
     fn settle(&mut self) {
-        assert!((0..200).any(|_| !self.pass()), "the passes do not end");
+        for _ in 0..200 {
+            let has_changed = self.pass();
+            if !has_changed {
+                return;
+            }
+        }
+        panic!("the passes do not end");
     }
 
     /// Runs passes until a member is created.
     fn begin_replacement(&mut self) {
         let before = self.created;
-        assert!((0..9).any(|_| self.pass() && self.created > before));
+        for _ in 0..9 {
+            self.pass();
+            if self.created > before {
+                return;
+            }
+        }
+        panic!("no member is created");
     }
 
     fn names(&self) -> Vec<&str> {
         self.proxies.keys().map(String::as_str).collect()
     }
 
+    /// Asserts that the condition `BanReplacement` has this reason, and this text in its message.
     #[track_caller]
     fn assert_says(&self, reason: &str, text: &str) {
         let condition = self.pool.condition(c::BAN_REPLACEMENT).unwrap();
@@ -143,6 +167,7 @@ impl World {
         assert!(condition.message.contains(text), "{condition:?}");
     }
 
+    /// Sets the annotation that `kubectl px resume` sets, and lets the pool react.
     fn resume(&mut self, time: &str) {
         let annotations = self.pool.annotations_mut();
         annotations.insert(ANNOTATION_RESUME.into(), time.into());
@@ -262,7 +287,8 @@ fn no_banned_member_is_deleted_during_an_outage_or_after_a_block() {
     world.pass();
     assert_eq!(world.names(), ["m0", "m1"]);
     world.settle();
-    assert_eq!((world.proxies.len(), world.created), (1, 2));
+    assert_eq!(world.proxies.len(), 1);
+    assert_eq!(world.created, 2);
 }
 
 #[test]
@@ -277,10 +303,9 @@ fn replacements_keep_the_strategy_and_the_limits() {
             world.ban(&format!("m{number}"), SHOP);
         }
         world.settle();
-        assert_eq!(
-            (world.proxies.len(), world.created, world.peak),
-            (8, 16, peak)
-        );
+        assert_eq!(world.proxies.len(), 8);
+        assert_eq!(world.created, 16);
+        assert_eq!(world.peak, peak);
     }
 }
 

@@ -1,4 +1,5 @@
-//! What all passes share: clients, and state that is only in memory.
+//! The state that all reconciliations of pools share: clients, caches, and what the controller
+//! remembers in memory. One reconciliation of one pool is called a *pass*.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,27 +26,35 @@ use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
 use crate::unreadable::UnreadableObjects;
 
+/// The shared state of the pool controller.
 pub struct Context {
     pub(super) client: Client,
     pub(super) proxies: Store<Proxy>,
-    /// It is set if this process also runs the controller of AutoScalers.
+    /// The cache of AutoScalers. It is set only if this process also runs their controller.
     pub(super) scalers: OnceLock<Store<AutoScaler>>,
     pub(super) unreadable: UnreadableObjects<Proxy>,
     pub(super) events: Events,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) lease_api: LeaseApi,
     pub(super) leases: LeaseCounter,
+    /// The backoff and the last status write of each pool.
     pub(super) states: ObjectStates,
+    /// The writes of members that the cache does not show yet.
     pub(super) expectations: Expectations,
+    /// The placements that have recently given a member no machine.
     pub(super) exhausted: ExhaustedPlacements,
+    /// The lists of proxies that pools download from a vendor.
     pub(super) downloads: ListDownloads,
     pub(super) max_list_proxies: usize,
+    /// The lists of proxies that pools have in a Secret.
     pub(super) parsed_lists: ParsedLists,
     pub(super) member_secrets: MemberSecrets,
+    /// The cache of pools. It is set by [`Self::with_interruptions`].
     pub(super) pools: Option<Store<ProxyPool>>,
     pub(super) shutdown: CancellationToken,
     /// Tries new passwords from a downloaded list. Without it they are used untried.
     pub(super) health: Option<Engine>,
+    /// The metrics that count replacements.
     pub(crate) replacements: Replacements,
 }
 
@@ -86,7 +95,7 @@ impl Context {
         self
     }
 
-    /// `unreadable` are the Proxies of which the cache has only a part.
+    /// Sets the record of Proxies that cannot be decoded, and of which the cache has only a part.
     pub(crate) fn with_unreadable(self, unreadable: UnreadableObjects<Proxy>) -> Self {
         Self { unreadable, ..self }
     }
@@ -125,7 +134,8 @@ impl Context {
         self.shutdown.is_cancelled() || self.pools.as_ref().is_some_and(has_changed)
     }
 
-    /// Records that a Secret was created, changed or deleted. Returns the pools of whose members it has the credentials.
+    /// Records that a Secret was created, changed or deleted. Returns the pools that have to read
+    /// it again, because it has the credentials of one of their members.
     pub(crate) fn record_secret_change(&self, secret: &ObjectMeta) -> Vec<ObjectRef<ProxyPool>> {
         self.member_secrets.record_change(secret)
     }

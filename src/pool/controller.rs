@@ -1,4 +1,5 @@
-//! Runs the steps of a pass in order, writes the status, and schedules the next pass.
+//! The entry point of the pool controller. A *pass* is one reconciliation of a pool: it reads the
+//! members, plans one action, carries it out, writes the status, and schedules the next pass.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -22,19 +23,20 @@ use super::state::PoolState;
 use super::{act, banned, cooldown_growth, fallback, list_downloads, member_secrets, read, status};
 use crate::post_params;
 
-/// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
-/// pass too.
+/// The time until the next pass if this one found an outdated cache. The change that the cache
+/// lacks starts a pass too.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
-/// The pause after a pass that could not read the list of endpoints.
+/// The time until the next pass if this one could not read the pool's list of proxies.
 const LIST_RETRY: Duration = Duration::from_secs(20);
 
 /// How often a pool with `replaceBanned` asks the lease API for bans. No event reports the end of a lease or a session that
 /// keeps a banned member.
 const BAN_POLL: Duration = Duration::from_secs(5);
 
-/// Each change of a member starts a pass, which reads all members and writes the status. So a pass that had little
-/// else to do ends with this pause for each full hundred of members, and the next one sees many changes.
+/// How long a pass with few writes sleeps at its end, for each full hundred of members. Every
+/// change of a member starts a pass that reads all members, so the pause lets the next pass handle
+/// many changes at once.
 const PAUSE_PER_HUNDRED_MEMBERS: Duration = Duration::from_millis(20);
 
 /// Runs one pass over a pool.
@@ -76,7 +78,8 @@ pub fn error_policy(pool: Arc<ProxyPool>, error: &Error, ctx: Arc<Context>) -> N
     Next::requeue(ctx.states.next_backoff(&*pool))
 }
 
-/// Sets `pause` to the time for which the next pass has to wait, even if this one fails.
+/// Runs the steps of a pass. It sets `pause` to the time for which the next pass has to wait, which
+/// also applies if this one fails.
 async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Result<Next, Error> {
     if ctx.states.is_outdated(pool) {
         return Ok(Next::requeue(CACHE_RETRY));
@@ -100,8 +103,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         now,
         elapsed,
     );
-    let check = |list: ListData| list.within_limit(ctx.max_list_proxies, &observed.proxies);
-    observed.list = list.map(|list| list.and_then(check));
+    let check_size = |list: ListData| list.within_limit(ctx.max_list_proxies, &observed.proxies);
+    observed.list = list.map(|list| list.and_then(check_size));
     *pause = pause_for(observed.proxies.len());
     let scalers = ctx.scalers.get();
     observed.max_replicas_for_cooldowns =
@@ -112,17 +115,8 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         write_status(ctx, pool, status).await?;
         return Ok(Next::await_change());
     }
-    for message in &observed.newly_exhausted {
-        tracing::info!(message, "placement exhausted");
-        ctx.events
-            .publish_warning(
-                pool,
-                "Place",
-                c::REASON_PLACEMENT_EXHAUSTED,
-                message.clone(),
-            )
-            .await;
-    }
+    report_exhausted_placements(ctx, pool, &observed.newly_exhausted).await;
+
     let mut state = PoolState::new(pool, &observed, now);
     if let Some(list) = &state.list
         && let Some(history) = list.history.clone()
@@ -150,11 +144,11 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     };
     // `observed` would keep the old states of all members in memory while the writes go on.
     drop(observed);
-    let is_busy = action.size() >= plan::MIN_BATCH;
+    let has_many_writes = action.size() >= plan::MIN_BATCH;
     let failure = Box::pin(act::act(ctx, pool, action)).await.err();
 
-    let shown = failure.as_ref().filter(|error| !error.is_outdated_cache());
-    let mut status = status::compute_status(pool, &state, shown, now);
+    let shown_failure = failure.as_ref().filter(|error| !error.is_outdated_cache());
+    let mut status = status::compute_status(pool, &state, shown_failure, now);
     let newly_chosen = bans.as_ref().map_or(0, |bans| bans.newly_chosen);
     banned::set_status(&mut status, bans, now);
     if let Some(pools) = &ctx.pools {
@@ -166,7 +160,7 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
         return Err(failure);
     }
     ctx.states.reset_backoff(pool);
-    if is_busy {
+    if has_many_writes {
         *pause = Duration::ZERO;
     }
     let waits = [
@@ -184,7 +178,23 @@ async fn run_pass(ctx: &Context, pool: &ProxyPool, pause: &mut Duration) -> Resu
     })
 }
 
-/// Writes only the status, because Kubernetes' garbage collector deletes the members.
+/// Publishes a warning for each placement that has just stopped giving members a machine.
+async fn report_exhausted_placements(ctx: &Context, pool: &ProxyPool, messages: &[String]) {
+    for message in messages {
+        tracing::info!(message, "placement exhausted");
+        ctx.events
+            .publish_warning(
+                pool,
+                "Place",
+                c::REASON_PLACEMENT_EXHAUSTED,
+                message.clone(),
+            )
+            .await;
+    }
+}
+
+/// Runs a pass over a pool that is being deleted. It writes only the status, because Kubernetes'
+/// garbage collector deletes the members.
 async fn run_pass_of_deleted_pool(
     ctx: &Context,
     pool: &ProxyPool,
@@ -210,7 +220,7 @@ fn pause_for(members: usize) -> Duration {
     PAUSE_PER_HUNDRED_MEMBERS * hundreds
 }
 
-/// Describes the first member that cannot be read. It may look outdated or unready, so no decision can rest on it.
+/// Describes the first member that cannot be read. It may look outdated or unready, so no decision can rely on it.
 fn unreadable_member(
     unreadable: &[Arc<Unreadable<Proxy>>],
     members: &[Arc<Proxy>],
@@ -255,7 +265,8 @@ async fn write_status(
     Ok(())
 }
 
-/// The message about lines that are not used, if only these lines have changed.
+/// The message about the unused lines of a list, if the list had such lines before and the message
+/// has changed. The condition keeps its reason in that case, so no transition reports it.
 fn changed_lines(before: &[Condition], after: &[Condition]) -> Option<String> {
     let invalid = |conditions| {
         let condition = c::find(conditions, c::LIST_VALID)?;

@@ -1,4 +1,4 @@
-//! Decides whether an AutoScaler adds members to a pool when its exits are in cooldown. Pure.
+//! Decides whether an AutoScaler adds members to a pool when its exits are in cooldown.
 //!
 //! lease-apiserver knows no AutoScalers. It reads the answer from the status of the pool, so that it does not tell clients
 //! to wait for the end of a cooldown while new proxies are on their way.
@@ -23,7 +23,8 @@ pub(crate) fn pool_of_scaler(scaler: &AutoScaler) -> Option<ObjectRef<ProxyPool>
     (target.kind == ProxyPool::kind(&())).then_some(pool)
 }
 
-/// An AutoScaler whose replicas are contested is not ready, but it still adds replicas.
+/// Whether an AutoScaler's status says that it can add replicas. That includes one that is not
+/// ready only because somebody else changes the replicas too.
 fn can_add_replicas(scaler: &AutoScaler) -> bool {
     let status = scaler.status.as_ref();
     let ready = status.and_then(|status| conditions::find(&status.conditions, READY));
@@ -45,8 +46,8 @@ pub(super) fn max_replicas(pool: &ProxyPool, scalers: &[Arc<AutoScaler>]) -> Opt
             metric.count_cooldown == Some(true)
                 && metric.pool_ref.iter().any(|it| it.name == reference.name)
         });
-        let is_held = *paused || *dry_run || *paused_direction == Some(ScaleDirection::Up);
-        let may_grow = !is_held && can_add_replicas(scaler);
+        let is_held_back = *paused || *dry_run || *paused_direction == Some(ScaleDirection::Up);
+        let may_grow = !is_held_back && can_add_replicas(scaler);
         counts_cooldowns && may_grow && pool_of_scaler(scaler).as_ref() == Some(&reference)
     };
     let scaler = scalers.iter().find(grows)?;
@@ -60,9 +61,12 @@ pub(super) fn grows_for_cooldowns(state: &PoolState, rollout: &Rollout) -> bool 
         .iter()
         .filter(|member| member.readiness == Readiness::Ready);
     let has_room = state.headroom.members > 0 || !state.surplus.is_empty();
-    state
-        .max_replicas_for_cooldowns
-        .is_some_and(|max| (state.replicas < max && has_room) || ready.count() < rollout.desired)
+    let Some(max_replicas) = state.max_replicas_for_cooldowns else {
+        return false;
+    };
+    let can_grow = state.replicas < max_replicas && has_room;
+    let awaits_members = ready.count() < rollout.desired;
+    can_grow || awaits_members
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The one order in which members leave a pool, whether it shrinks or replaces them. Pure.
+//! The order in which members leave a pool, whether it shrinks or replaces them. It does no I/O.
+//!
+//! A *placement* is an entry of the pool's `placements`, such as a zone. A pool with a *spread*
+//! divides its members among its placements by weight. A member is *outdated* if it has to be
+//! replaced, and *falls due* at the time when it becomes so.
 
 use std::cmp::Reverse;
 
@@ -9,9 +13,9 @@ use super::member::{Member, Outdated, Readiness};
 use super::placement;
 use super::state::PoolState;
 
-/// Members notice a changed Secret one after the other. So those that fall due within this time of the first count as equally
-/// urgent, and their leases decide.
-const SAME_TIME: SignedDuration = SignedDuration::from_mins(1);
+/// The time within which members that fall due count as equally urgent, so that their leases
+/// decide. It is needed because members notice a changed Secret one after the other.
+const EQUALLY_URGENT_WITHIN: SignedDuration = SignedDuration::from_mins(1);
 
 /// Why members have to leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +36,7 @@ impl Purpose {
     }
 }
 
+/// The members that leave.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Choice<'a> {
     pub members: Vec<&'a Member>,
@@ -39,7 +44,8 @@ pub(super) struct Choice<'a> {
     pub depends_on_leases: bool,
 }
 
-/// What counts before a member's leases. The lowest goes first, and the fields are compared in their order.
+/// The criteria that count before a member's leases (rules 1 to 3 of [`choose`]). The member with
+/// the lowest rank goes first, and the fields are compared in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_drained: Reverse<bool>,
@@ -47,6 +53,18 @@ struct Rank {
     due: Option<Timestamp>,
     frees_quota: Reverse<bool>,
     freed_money: Reverse<Price>,
+}
+
+/// All criteria of [`choose`] except the spread. The fields are compared in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey<'a> {
+    rank: Rank,
+    leases: i32,
+    is_up_to_date: bool,
+    placement_position: Reverse<usize>,
+    paid_until: Option<Timestamp>,
+    created: Timestamp,
+    name: &'a str,
 }
 
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
@@ -66,7 +84,7 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
         .collect();
     let ready = members.iter().filter(|it| it.readiness == Readiness::Ready);
     let first_due = ready.filter_map(|it| it.due_since).min();
-    let end_of_first_wave = first_due.and_then(|at| at.checked_add(SAME_TIME).ok());
+    let equally_urgent_until = first_due.and_then(|at| at.checked_add(EQUALLY_URGENT_WITHIN).ok());
     let is_spread = state.spread.is_some();
     let lacks_money =
         state.headroom.placements.len() < placement::candidates(&state.placements).len();
@@ -79,26 +97,29 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
         Rank {
             is_drained: Reverse(it.is_drained),
             readiness: it.readiness,
-            due: due.and_then(|at| Some(at).max(end_of_first_wave)),
+            // All members that fall due until `equally_urgent_until` get that same time.
+            due: due.and_then(|at| Some(at).max(equally_urgent_until)),
             frees_quota: Reverse(it.outdated.is_some() && is_at_quota),
             freed_money: Reverse(if money_counts { it.price } else { 0 }),
         }
     };
-    members.sort_by_cached_key(|it| {
-        (
-            rank(it),
-            leases.of(it),
-            it.outdated.is_none(),
-            Reverse(state.preference(it)),
-            it.paid_until,
-            it.created,
-            &it.name,
-        )
+    members.sort_by_cached_key(|&member| SortKey {
+        rank: rank(member),
+        leases: leases.of(member),
+        is_up_to_date: member.outdated.is_none(),
+        placement_position: Reverse(state.preference(member)),
+        paid_until: member.paid_until,
+        created: member.created,
+        name: member.name.as_str(),
     });
     if let Some(spread) = &state.spread {
         let loads = spread.loads_before_leaving(&state.members, &members);
         let mut ranked: Vec<_> = members.into_iter().zip(loads).collect();
-        ranked.sort_by_cached_key(|(it, load)| (rank(it), leases.of(it) > 0, Reverse(*load)));
+        // The sort is stable, so the order from above still decides among equals.
+        ranked.sort_by_cached_key(|(member, load)| {
+            let is_leased = leases.of(member) > 0;
+            (rank(member), is_leased, Reverse(*load))
+        });
         members = ranked.into_iter().map(|(member, _)| member).collect();
     }
     let kept = members.split_off(count.min(members.len()));

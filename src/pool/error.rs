@@ -1,4 +1,4 @@
-//! The errors of a pass.
+//! The errors that can end a *pass*, which is one reconciliation of a pool.
 
 use runtime_kit::{Classify, ErrorClass};
 

@@ -1,7 +1,8 @@
-//! Writes of members that the cache does not show yet.
+//! Remembers the writes of a pool's members that the cache does not show yet.
 //!
-//! Without them, a pass over an outdated cache would create or delete members twice. Kubernetes'
-//! ReplicaSet controller has expectations for the same reason.
+//! Without these *expectations*, a reconciliation with an outdated cache would create or delete
+//! members twice. Kubernetes' ReplicaSet controller has them for the same reason. In this file,
+//! `elapsed` is always the present monotonic time.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,8 +14,11 @@ use crawl_api::proxy::Proxy;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 
-/// If the cache does not show a write within this time, the write counts as lost.
+/// The time after which a write that the cache still does not show counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The shortest wait that [`Expectations::next_expiry`] returns.
+const MIN_WAIT: Duration = Duration::from_millis(100);
 
 /// The expected writes of all pools, by the pool's UID.
 #[derive(Debug, Default)]
@@ -23,13 +27,14 @@ pub(super) struct Expectations(Mutex<HashMap<String, Expected>>);
 /// The expected writes of a pool, each with the monotonic time at which it expires.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Expected {
-    /// By the member's name.
+    /// The creates, by the member's name.
     pub created: HashMap<String, Duration>,
-    /// By the member's UID.
+    /// The deletes, by the member's UID.
     pub deleted: HashMap<String, Duration>,
-    /// By the member's UID, with its new [`names::ANNOTATION_APPLIED_TEMPLATE`].
+    /// The patches by the member's UID, each with its new [`names::ANNOTATION_APPLIED_TEMPLATE`].
     pub patched: HashMap<String, (String, Duration)>,
-    /// By the member's UID, with whether it is surplus after the write.
+    /// The changes of the mark for members that the pool no longer needs, by the member's UID. The
+    /// flag says whether the member has the mark after the write.
     pub surplus: HashMap<String, (bool, Duration)>,
 }
 
@@ -152,7 +157,7 @@ impl Expectations {
             .chain(surplus.values().map(|(_, expiry)| expiry))
             .min()?;
         let wait = first_expiry.saturating_sub(elapsed);
-        Some(wait.max(Duration::from_millis(100)))
+        Some(wait.max(MIN_WAIT))
     }
 
     /// Forgets a pool that was deleted.

@@ -22,6 +22,7 @@ pub(crate) fn pools_falling_back_to(
         .collect()
 }
 
+/// Sets the condition `FallbackPoolsFound` if a fallback pool is missing, and removes it otherwise.
 pub(super) fn set_condition(
     status: &mut ProxyPoolStatus,
     pool: &ProxyPool,

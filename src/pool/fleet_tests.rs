@@ -1,4 +1,10 @@
-//! Pools that are spread over placements, and requests to replace members.
+//! Tests of pools with several placements, and of `replaceRequests`, with which an owner asks a
+//! pool to replace members. The pool and its cloud are played in memory.
+//!
+//! A *placement* is a zone in which members can run, and a *spread* divides them among the
+//! placements by weight. A *pass* is one reconciliation of the pool. A *roll* is a rolling update,
+//! and its *canary* is the first new member, which has to work before more are replaced. A member
+//! is *surplus* if the pool has shrunk and no longer needs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +32,18 @@ struct Fleet {
     /// How many instances a zone can have.
     quotas: BTreeMap<&'static str, usize>,
     exhausted: ExhaustedPlacements,
+    /// How many members the pool has ever created. It is also the clock for their creation times:
+    /// the member with the number n is created at second n.
     created: i64,
     /// How many more instances the Proxy controller may create within `limits.createsPerHour`.
     creates_left: usize,
-    /// The fewest ready members, and the most members, since the last change.
-    extremes: (usize, usize),
+    /// The lowest number of ready members during the last call of [`Fleet::settle`].
+    fewest_ready: usize,
+    /// The highest number of members during the last call of [`Fleet::settle`].
+    most_members: usize,
 }
 
+/// Placements in the zones a, b and c, as many as there are weights.
 fn zones(weights: &[i32]) -> Value {
     let zones = ["a", "b", "c"].iter().zip(weights);
     zones
@@ -40,6 +51,7 @@ fn zones(weights: &[i32]) -> Value {
         .collect()
 }
 
+/// Makes a member unhealthy.
 fn fail(proxy: &mut Proxy) {
     *proxy = provisioned(proxy.clone(), Phase::Unhealthy);
     let refused = ConditionUpdate::new(c::HEALTHY, false, "ConnectionRefused", "");
@@ -61,9 +73,10 @@ impl Fleet {
             exhausted: ExhaustedPlacements::default(),
             created: 0,
             creates_left: usize::MAX,
-            extremes: (0, 0),
+            fewest_ready: 0,
+            most_members: 0,
         };
-        fleet.change(spec);
+        fleet.edit_and_settle(spec);
         fleet
     }
 
@@ -74,6 +87,7 @@ impl Fleet {
         )
     }
 
+    /// Replaces fields of the pool's spec, without running a pass.
     fn edit(&mut self, fields: Value) {
         let mut spec = json!(self.pool.spec);
         let Value::Object(fields) = fields else {
@@ -83,23 +97,31 @@ impl Fleet {
         self.pool.spec = serde_json::from_value(spec).unwrap();
     }
 
-    /// Changes fields of the spec, and runs passes until nothing is left to do.
-    fn change(&mut self, fields: Value) {
+    fn edit_and_settle(&mut self, fields: Value) {
         self.edit(fields);
-        self.extremes = (usize::MAX, 0);
+        self.settle();
+    }
+
+    /// Runs passes, and lets the cloud answer, until nothing is left to do.
+    fn settle(&mut self) {
+        self.fewest_ready = usize::MAX;
+        self.most_members = 0;
         for _ in 0..500 {
             let ready = self
                 .proxies
                 .values()
                 .filter(|it| it.phase() == Phase::Ready);
-            let (fewest, most) = self.extremes;
-            self.extremes = (fewest.min(ready.count()), most.max(self.proxies.len()));
+            self.fewest_ready = self.fewest_ready.min(ready.count());
+            self.most_members = self.most_members.max(self.proxies.len());
             let state = self.state();
             let action = plan(&state);
             let status = status::compute_status(&self.pool, &state, None, at(1000));
             self.pool.status.get_or_insert_default().delete_first = status.delete_first;
-            if action == Action::Nothing && !self.boot() {
-                return;
+            if action == Action::Nothing {
+                let has_answered = self.answer_one_create();
+                if !has_answered {
+                    return;
+                }
             }
             self.apply(action);
         }
@@ -155,8 +177,9 @@ impl Fleet {
         self.created += 1;
     }
 
-    /// Lets the cloud answer for one new member. Returns whether there was one.
-    fn boot(&mut self) -> bool {
+    /// Lets the cloud start or refuse the instance of one new member. Returns whether it has done
+    /// so.
+    fn answer_one_create(&mut self) -> bool {
         let running = self
             .proxies
             .values()
@@ -186,10 +209,12 @@ impl Fleet {
         true
     }
 
+    /// Asks the pool to replace all members.
     fn request_all(&mut self) {
         self.edit(json!({"replaceRequests": [{"token": "1"}]}));
     }
 
+    /// Lets all members report that a Secret of their instance has changed.
     fn change_secret(&mut self) {
         for proxy in self.proxies.values_mut() {
             let conditions = &mut proxy.status.as_mut().unwrap().conditions;
@@ -203,6 +228,7 @@ impl Fleet {
         members.map(Proxy::name_any).collect()
     }
 
+    /// The numbers of members in the zones a, b and c.
     fn counts(&self) -> [usize; 3] {
         ["a", "b", "c"].map(|zone| self.names_in(zone).len())
     }
@@ -226,7 +252,7 @@ fn a_pool_keeps_its_shares_when_it_grows_and_shrinks() {
         let mut fleet = Fleet::spread(0, &weights);
         let total: i32 = weights.iter().sum();
         for replicas in [12, 13, 14, 120, 119, 36, 5, 4, 3, 2, 1, 12] {
-            fleet.change(json!({"replicas": replicas}));
+            fleet.edit_and_settle(json!({"replicas": replicas}));
             assert_eq!(fleet.proxies.len(), usize::try_from(replicas).unwrap());
             for (count, weight) in fleet.counts().into_iter().zip(weights) {
                 // Each placement is less than one member away from its exact share.
@@ -242,7 +268,7 @@ fn a_pool_keeps_its_shares_when_it_grows_and_shrinks() {
 fn a_pool_shrinks_by_its_idle_members_and_says_that_it_is_uneven() {
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
     fleet.leased = fleet.names_in("a");
-    fleet.change(json!({"replicas": 6}));
+    fleet.edit_and_settle(json!({"replicas": 6}));
     assert_eq!(fleet.counts(), [4, 1, 1]);
     let uneven = fleet.condition(c::PLACEMENTS_MET).unwrap();
     assert_eq!(uneven.reason, "SpreadUneven");
@@ -251,7 +277,7 @@ fn a_pool_shrinks_by_its_idle_members_and_says_that_it_is_uneven() {
             .message
             .starts_with("placement a (on demand) has 4 members instead of 2,")
     );
-    fleet.change(json!({"replicas": 12}));
+    fleet.edit_and_settle(json!({"replicas": 12}));
     assert_eq!(fleet.counts(), [4, 4, 4]);
 }
 
@@ -265,14 +291,15 @@ fn a_pool_that_grows_again_takes_its_surplus_members_back_evenly() {
         panic!("no member is used again");
     };
     let placements: BTreeSet<_> = members.iter().map(|it| it.placement).collect();
-    assert_eq!((members.len(), placements.len()), (3, 3));
+    assert_eq!(members.len(), 3);
+    assert_eq!(placements.len(), 3);
 }
 
 #[test]
 fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive() {
     let mut fleet = Fleet::spread(0, &[1, 1, 1]);
     fleet.quotas.insert("b", 0);
-    fleet.change(json!({"replicas": 12}));
+    fleet.edit_and_settle(json!({"replicas": 12}));
     assert_eq!(fleet.counts(), [6, 0, 6]);
     let uneven = fleet.condition(c::PLACEMENTS_MET).unwrap();
     assert_eq!(uneven.reason, "SpreadUneven");
@@ -281,25 +308,23 @@ fn the_others_take_the_share_of_a_placement_that_is_full_paused_or_too_expensive
         "{uneven:?}"
     );
 
-    let with = |placements: Value, limits: Value| {
+    let spread_with = |placements: Value, limits: Value| {
         Fleet::new(
             json!({"replicas": 12, "placementPolicy": "Spread", "placements": placements, "limits": limits}),
         )
     };
-    let paused = with(
+    let paused = spread_with(
         json!([{"zone": "a", "paused": true}, {"zone": "b"}, {"zone": "c"}]),
         Value::Null,
     );
-    assert_eq!(
-        (paused.counts(), paused.condition(c::PLACEMENTS_MET)),
-        ([0, 6, 6], None)
-    );
+    assert_eq!(paused.counts(), [0, 6, 6]);
+    assert_eq!(paused.condition(c::PLACEMENTS_MET), None);
     let prices = json!([{"zone": "a", "pricePerHour": "4"}, {"zone": "b", "pricePerHour": "1"}]);
-    let limited = with(prices, json!({"pricePerHour": "18"}));
+    let limited = spread_with(prices, json!({"pricePerHour": "18"}));
     assert_eq!(limited.counts(), [2, 10, 0]);
     let uneven = limited.condition(c::PLACEMENTS_MET).unwrap();
     assert!(uneven.message.contains("limits.pricePerHour"), "{uneven:?}");
-    let twice = with(
+    let twice = spread_with(
         json!([{"zone": "a"}, {"zone": "b"}, {"zone": "a"}]),
         Value::Null,
     );
@@ -327,7 +352,7 @@ fn members_of_a_removed_placement_are_shown_and_move_only_on_request() {
     assert!(fleet.state().members.iter().all(|it| it.outdated.is_none()));
 
     let mut fleet = Fleet::spread(12, &[1, 1, 1]);
-    fleet.change(json!({"placements": zones(&[1, 1])}));
+    fleet.edit_and_settle(json!({"placements": zones(&[1, 1])}));
     assert_eq!(fleet.created, 12);
     let outside = fleet.condition(c::PLACEMENTS_MET).unwrap();
     assert_eq!(outside.reason, "OutsidePlacements");
@@ -336,11 +361,10 @@ fn members_of_a_removed_placement_are_shown_and_move_only_on_request() {
             .message
             .contains("4 members in zone c of provider local")
     );
-    fleet.change(json!({"replaceRequests": [{"token": "leave c", "zone": "c"}]}));
-    assert_eq!(
-        (fleet.created, fleet.counts(), fleet.extremes.0),
-        (16, [6, 6, 0], 12)
-    );
+    fleet.edit_and_settle(json!({"replaceRequests": [{"token": "leave c", "zone": "c"}]}));
+    assert_eq!(fleet.created, 16);
+    assert_eq!(fleet.counts(), [6, 6, 0]);
+    assert_eq!(fleet.fewest_ready, 12);
     assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
 }
 
@@ -350,13 +374,11 @@ fn members_in_the_default_zone_count_for_the_placement_that_names_it() {
     for proxy in fleet.proxies.values_mut() {
         proxy.status.as_mut().unwrap().zone = Some("a".into());
     }
-    fleet.change(
+    fleet.edit_and_settle(
         json!({"replicas": 6, "placementPolicy": "Spread", "placements": zones(&[1, 1, 1])}),
     );
-    assert_eq!(
-        (fleet.counts(), fleet.condition(c::PLACEMENTS_MET)),
-        ([2, 2, 2], None)
-    );
+    assert_eq!(fleet.counts(), [2, 2, 2]);
+    assert_eq!(fleet.condition(c::PLACEMENTS_MET), None);
 }
 
 #[test]
@@ -376,9 +398,11 @@ fn a_request_for_one_member_is_not_held_up_by_another_that_is_drained() {
     let drained = fleet.proxies.get_mut("m001").unwrap();
     *drained = provisioned(drained.clone(), Phase::Draining);
     drained.spec.drain = true;
-    fleet.change(json!({"replaceRequests": [{"token": "1", "proxies": ["m000"]}]}));
-    assert!(!fleet.proxies.contains_key("m000") && fleet.proxies.contains_key("m001"));
-    assert_eq!((fleet.created, fleet.extremes.0), (13, 11));
+    fleet.edit_and_settle(json!({"replaceRequests": [{"token": "1", "proxies": ["m000"]}]}));
+    assert!(!fleet.proxies.contains_key("m000"));
+    assert!(fleet.proxies.contains_key("m001"));
+    assert_eq!(fleet.created, 13);
+    assert_eq!(fleet.fewest_ready, 11);
 }
 
 #[test]
@@ -422,12 +446,11 @@ fn a_roll_keeps_the_share_of_a_placement_that_is_at_its_quota() {
         fleet.quotas.insert(zone, 4);
         let old = fleet.names_in(zone);
         fleet.leased.clone_from(&old);
-        fleet.change(json!({"strategy": {"maxSurge": surge}, "replaceRequests": [{"token": "1"}]}));
-        assert_eq!(
-            (fleet.counts(), fleet.extremes.0),
-            ([4, 4, 4], 12),
-            "zone {zone}, surge {surge}"
+        fleet.edit_and_settle(
+            json!({"strategy": {"maxSurge": surge}, "replaceRequests": [{"token": "1"}]}),
         );
+        assert_eq!(fleet.counts(), [4, 4, 4], "zone {zone}, surge {surge}");
+        assert_eq!(fleet.fewest_ready, 12, "zone {zone}, surge {surge}");
         assert!(fleet.names_in(zone).is_disjoint(&old));
     }
 }
@@ -440,12 +463,12 @@ fn a_request_is_not_held_up_by_an_unhealthy_member_that_it_leaves_out() {
     ] {
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         fail(fleet.proxies.get_mut("m011").unwrap());
-        fleet.change(json!({"replaceRequests": [request]}));
-        assert!(!fleet.proxies.contains_key("m000") && fleet.proxies.contains_key("m011"));
-        assert_eq!(
-            (fleet.created, fleet.counts(), fleet.extremes.0),
-            (created, [4, 4, 4], 11)
-        );
+        fleet.edit_and_settle(json!({"replaceRequests": [request]}));
+        assert!(!fleet.proxies.contains_key("m000"));
+        assert!(fleet.proxies.contains_key("m011"));
+        assert_eq!(fleet.created, created);
+        assert_eq!(fleet.counts(), [4, 4, 4]);
+        assert_eq!(fleet.fewest_ready, 11);
     }
 }
 
@@ -460,23 +483,27 @@ fn removing_or_pausing_the_placement_of_a_failing_canary_ends_the_halt() {
         fleet.apply(plan(&fleet.state()));
         fail(fleet.proxies.get_mut("m012").unwrap());
         assert_eq!(plan(&fleet.state()), Action::Nothing);
-        fleet.change(json!({"placements": placements}));
-        assert_eq!((fleet.counts(), fleet.extremes.0), ([0, 6, 6], 12));
+        fleet.edit_and_settle(json!({"placements": placements}));
+        assert_eq!(fleet.counts(), [0, 6, 6]);
+        assert_eq!(fleet.fewest_ready, 12);
 
+        // After a change of the template, the failing canary stays. An older release may have begun
+        // that update, and an upgrade of the operator must delete no machine.
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         fleet.edit(json!({"template": {"spec": {"provider": "mock", "port": 8081}}}));
         fleet.apply(plan(&fleet.state()));
         fail(fleet.proxies.get_mut("m012").unwrap());
         fleet.edit(json!({"placements": placements}));
-        assert_eq!(plan(&fleet.state()), Action::Nothing, "as in 0.5.0");
+        assert_eq!(plan(&fleet.state()), Action::Nothing);
 
         // A failing member that is no successor stays where it is.
         let mut fleet = Fleet::spread(12, &[1, 1, 1]);
         fail(fleet.proxies.get_mut("m000").unwrap());
-        fleet.change(
+        fleet.edit_and_settle(
             json!({"placements": placements, "replaceRequests": [{"token": "1", "zone": "b"}]}),
         );
-        assert_eq!((fleet.counts(), fleet.created), ([4, 4, 4], 16));
+        assert_eq!(fleet.counts(), [4, 4, 4]);
+        assert_eq!(fleet.created, 16);
     }
 }
 
@@ -490,8 +517,10 @@ fn old_members_serve_while_their_successors_wait_for_creates_per_hour() {
             (24, c::REASON_ROLLOUT_COMPLETE),
         ] {
             fleet.creates_left = 6;
-            fleet.change(json!({}));
-            assert_eq!((fleet.created, fleet.extremes), (created, (12, 15)));
+            fleet.settle();
+            assert_eq!(fleet.created, created);
+            assert_eq!(fleet.fewest_ready, 12);
+            assert_eq!(fleet.most_members, 15);
             assert_eq!(fleet.condition(c::PROGRESSING).unwrap().reason, reason);
         }
     }
@@ -506,7 +535,7 @@ fn members_in_a_later_placement_are_shown_with_what_they_cost() {
         ]);
         let mut fleet = Fleet::new(json!({"placements": placements}));
         fleet.quotas.insert("a", 1);
-        fleet.change(json!({"replicas": 3}));
+        fleet.edit_and_settle(json!({"replicas": 3}));
         assert_eq!(fleet.counts(), [1, 2, 0]);
         fleet
     };
@@ -534,7 +563,7 @@ fn an_uneven_spread_says_what_it_costs() {
     ]);
     let mut fleet = Fleet::new(json!({"placementPolicy": "Spread", "placements": placements}));
     fleet.quotas.insert("a", 0);
-    fleet.change(json!({"replicas": 4}));
+    fleet.edit_and_settle(json!({"replicas": 4}));
     let uneven = fleet.condition(c::PLACEMENTS_MET).unwrap();
     let cost = "That costs 0.96 more a day (0.12 an hour instead of 0.08).";
     assert!(uneven.message.contains(cost), "{uneven:?}");
@@ -544,7 +573,7 @@ fn an_uneven_spread_says_what_it_costs() {
 fn with_members_in_a_later_placement() -> Fleet {
     let mut fleet = Fleet::new(json!({"placements": [{"zone": "a"}, {"zone": "b"}]}));
     fleet.quotas.insert("a", 2);
-    fleet.change(json!({"replicas": 4}));
+    fleet.edit_and_settle(json!({"replicas": 4}));
     assert_eq!(fleet.counts(), [2, 2, 0]);
     fleet
 }
@@ -552,7 +581,7 @@ fn with_members_in_a_later_placement() -> Fleet {
 #[test]
 fn a_pool_that_shrinks_keeps_its_preferred_placement() {
     let mut fleet = with_members_in_a_later_placement();
-    fleet.change(json!({"replicas": 2}));
+    fleet.edit_and_settle(json!({"replicas": 2}));
     assert_eq!(fleet.counts(), [2, 0, 0]);
 }
 
@@ -573,7 +602,7 @@ fn a_pool_takes_back_the_members_of_its_preferred_placement_first() {
 fn a_request_tries_a_placement_again_that_has_just_refused_a_machine() {
     let mut fleet = with_members_in_a_later_placement();
     fleet.quotas.clear();
-    fleet.change(json!({"replaceRequests": [{"token": "back", "zone": "b"}]}));
+    fleet.edit_and_settle(json!({"replaceRequests": [{"token": "back", "zone": "b"}]}));
     assert_eq!(fleet.counts(), [4, 0, 0]);
 }
 

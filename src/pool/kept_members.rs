@@ -1,7 +1,10 @@
-//! Decides how many working members stay although a downloaded list no longer has their lines. Pure.
+//! Protects a pool that downloads its list of proxies from a vendor's bad answers. The pool has one
+//! member for each line of the list, and this module decides how many working members stay although
+//! their lines are gone. It does no I/O.
 //!
-//! A vendor may answer with an error that looks like a list, or with a part of the list, and no parser can tell. So a
-//! working member leaves only when a successor has passed a probe, or when several downloads confirm a shorter list.
+//! A vendor may answer with an error that looks like a list, or with a part of the list, and no
+//! parser can tell. So a working member leaves only when a successor has passed a probe, or when
+//! several downloads confirm a shorter list.
 
 use std::time::Duration;
 
@@ -15,6 +18,7 @@ const CUT_OFF_INTERVAL: Duration = Duration::from_mins(1);
 pub(super) struct Download {
     /// When it ended, in monotonic time.
     pub ended: Duration,
+    /// Whether the response gave no way to tell that it was complete.
     pub may_be_cut_off: bool,
     /// Whether its new passwords were tried, and did not work.
     pub passwords_failed: bool,
@@ -26,10 +30,19 @@ pub(super) struct Download {
 pub(super) struct History {
     /// How many working members the pool keeps. It is their number from before the list lost lines.
     size: Option<usize>,
-    /// The end and the length of each download that was shorter than `size`, and had a line that works.
-    shorter: Vec<(Duration, usize)>,
-    /// The end of the last download, and the most members with a line that have worked at once since then.
-    peak: (Duration, usize),
+    /// The downloads that had fewer lines than `size`, of which at least one worked.
+    shorter: Vec<ShorterDownload>,
+    /// The most members with a line that have worked at once since `peak_since`.
+    peak_working: usize,
+    /// The end of the download to which `peak_working` belongs.
+    peak_since: Duration,
+}
+
+/// A download that confirms that the list has become shorter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ShorterDownload {
+    ended: Duration,
+    lines: usize,
 }
 
 /// A list, compared with the members of its pool.
@@ -40,7 +53,7 @@ pub(super) struct Counts {
     pub working: usize,
     /// Members that have lost their line, and that the pool does not drain yet.
     pub dropped: usize,
-    /// Those of them that work.
+    /// The `dropped` members that work.
     pub dropped_working: usize,
 }
 
@@ -64,15 +77,18 @@ pub(super) enum Doubt {
 impl Download {
     /// Whether no member with a line works, or half of those that worked since this download have failed. The vendor has
     /// then probably changed addresses or passwords, and has a newer list.
-    pub(super) fn has_stopped_working(&mut self, working: usize) -> bool {
-        let (since, peak) = self.history.peak;
-        let peak = if since == self.ended {
-            peak.max(working)
-        } else {
-            working
-        };
-        self.history.peak = (self.ended, peak);
-        working * 2 <= peak
+    pub(super) fn has_stopped_working(&self, working: usize) -> bool {
+        working * 2 <= self.history.peak_working
+    }
+
+    /// Records how many members with a line work now.
+    pub(super) fn record_working(&mut self, working: usize) {
+        let history = &mut self.history;
+        if history.peak_since != self.ended {
+            history.peak_since = self.ended;
+            history.peak_working = 0;
+        }
+        history.peak_working = history.peak_working.max(working);
     }
 
     /// Adds this download to the history. Returns how many of the dropped members that work stay, and why.
@@ -93,18 +109,25 @@ impl Download {
             *size = dropped_working.max(*size);
             return (dropped_working, Doubt::NothingWorks);
         }
-        let is_new = shorter.last().is_none_or(|(last, _)| {
-            self.ended > *last && (!self.may_be_cut_off || self.ended >= *last + CUT_OFF_INTERVAL)
+        let is_further_confirmation = shorter.last().is_none_or(|previous| {
+            if self.may_be_cut_off {
+                self.ended >= previous.ended + CUT_OFF_INTERVAL
+            } else {
+                self.ended > previous.ended
+            }
         });
         if lines >= *size {
             shorter.clear();
-        } else if is_new {
-            shorter.push((self.ended, lines));
+        } else if is_further_confirmation {
+            shorter.push(ShorterDownload {
+                ended: self.ended,
+                lines,
+            });
         }
         if shorter.len() >= CONFIRMATIONS {
             *size = shorter
                 .drain(..)
-                .map(|(_, lines)| lines)
+                .map(|download| download.lines)
                 .max()
                 .unwrap_or(lines);
         }

@@ -1,12 +1,12 @@
-//! Computes the patch that writes a changed template into existing members, as `kubectl apply`
-//! does. Pure.
+//! Computes the patch that writes a pool's changed template into its existing members, as `kubectl
+//! apply` does. It does no I/O.
 //!
 //! Each member records the template that was last applied to it
 //! ([`names::ANNOTATION_APPLIED_TEMPLATE`]). The patch has only the difference between this record
 //! and the present template. So a field that a user has set stays until the template changes it.
 //!
-//! Server-side apply is not used here: it needs `managedFields` in memory, and every default in a template would
-//! conflict with whoever has set that field.
+//! Server-side apply is not used here: it needs `managedFields` in memory, and every default in a
+//! template would conflict with whoever has set that field.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,7 @@ fn without(map: &BTreeMap<String, String>, keys: &[&str]) -> BTreeMap<String, St
         .collect()
 }
 
+/// The fields of a spec that can change without another instance.
 fn mutable_spec(spec: &ProxySpec) -> Value {
     let mut fields = to_json(spec);
     remove(&mut fields, &crate::spec_hash::instance_fields(spec));

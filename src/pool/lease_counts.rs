@@ -1,4 +1,7 @@
-//! Counts the leases of members. If the lease API does not answer, decides how long to wait for it.
+//! Asks the lease API how many leases each member of a pool has. The pool needs that to choose
+//! which members to delete, and to find out when those that it no longer needs are idle.
+//!
+//! If the lease API does not answer, the choice waits for up to [`MAX_WAIT`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -12,12 +15,12 @@ use runtime_kit::Clock;
 use super::member::Member;
 use crate::lease_api_client::{LeaseApi, LeaseView};
 
-/// The leases of members, for the choice of members to delete, and to find the surplus ones that are idle.
+/// What one reconciliation of a pool knows about the leases of its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LeaseCounts {
     /// They were not needed so far.
     NotRead,
-    /// By the member's UID.
+    /// The leases are known, by the member's UID.
     Known(BTreeMap<String, LeaseView>),
     /// The cluster has no lease API, so there are no leases.
     NoLeaseApi,
@@ -43,7 +46,7 @@ impl LeaseCounts {
 /// still wait for their leases before their instances are deleted.
 const MAX_WAIT: Duration = Duration::from_mins(2);
 
-/// The pause between two attempts.
+/// The pause between two attempts to reach the lease API.
 pub(super) const RETRY: Duration = Duration::from_secs(5);
 
 /// The time without an attempt after which the next failure counts as a new outage.
@@ -55,7 +58,7 @@ pub(super) struct LeaseCounter {
     outages: Mutex<HashMap<String, Outage>>,
 }
 
-/// Attempts without a response, in monotonic time.
+/// A series of attempts without a response. Its times are monotonic.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     since: Duration,
@@ -81,6 +84,8 @@ impl LeaseCounter {
     }
 }
 
+/// Turns an answer of the lease API into [`LeaseCounts`], and begins, continues or ends the pool's
+/// outage. `Ok(None)` means that the cluster has no lease API.
 fn evaluate(
     outages: &mut HashMap<String, Outage>,
     pool: &str,

@@ -1,4 +1,8 @@
-//! Computes how many more members `spec.limits` allows, and in which placement. Pure.
+//! Computes how many more members a pool's `spec.limits` allow, and what its members cost. It does
+//! no I/O.
+//!
+//! A *placement* is an entry of the pool's `placements`: a zone or machine type with a price per
+//! hour. Placements are identified by their index in that list.
 
 use crawl_api::names;
 use crawl_api::pool::{PoolLimits, PoolPlacement, ProxyPool};
@@ -19,9 +23,10 @@ pub(crate) const ONE_UNIT: Price = 1_000_000;
 /// How many more members a pool may have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Headroom {
-    /// `usize::MAX` without a limit.
+    /// How many members may be created. It is `usize::MAX` without a limit.
     pub members: usize,
-    /// The placements for new members in order of preference, each with the number that the price limit allows there.
+    /// The placements for new members, in order of preference. Each entry has the index of a
+    /// placement, and the number of further members that the price limit allows there.
     pub placements: Vec<(usize, usize)>,
     /// The limit that determines `members`.
     pub limited_by: Option<LimitedBy>,
@@ -31,6 +36,7 @@ pub(super) struct Headroom {
     pub price_limit: Option<Price>,
 }
 
+/// What keeps a pool from having more members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LimitedBy {
     /// All placements are paused.
@@ -41,8 +47,9 @@ pub(super) enum LimitedBy {
     PricePerHour(String),
 }
 
-/// `prices` has the price of each member that has or may have an instance. `expected` is the
-/// number of members that were created and that the cache does not show.
+/// Computes how many more members the limits allow. `prices` has the price of each member that has
+/// or may have an instance. `expected` is the number of members that were created and that the
+/// cache does not show.
 pub(super) fn compute_headroom(
     limits: &PoolLimits,
     placements: &[PlacementState],
@@ -149,7 +156,7 @@ pub(super) fn format_price(price: Price) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Returns `None` unless the text is a number with at most six decimals.
+/// Parses a price. Returns `None` unless the text is a number with at most six decimals.
 fn parse_price(text: &str) -> Option<Price> {
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
     let is_exact = !whole.is_empty() && decimals.len() <= 6;
@@ -175,6 +182,7 @@ mod tests {
         }
     }
 
+    /// The headroom of a pool. `placed` has the index of each member's placement.
     fn headroom(
         limits: &PoolLimits,
         placements: &[PlacementState],
@@ -198,10 +206,11 @@ mod tests {
     #[test]
     fn the_price_of_a_pool_is_the_exact_sum_or_unknown() {
         let placements = [placement(Some("0.0084")), placement(Some("5"))];
-        let of = |placed: &[_]| price_per_hour(&placements, &prices(&placements, placed)).unwrap();
-        assert_eq!(of(&[Some(0); 3]), "0.0252");
-        assert_eq!(of(&[Some(1); 2]), "10");
-        assert_eq!(of(&[]), "0");
+        let total =
+            |placed: &[_]| price_per_hour(&placements, &prices(&placements, placed)).unwrap();
+        assert_eq!(total(&[Some(0); 3]), "0.0252");
+        assert_eq!(total(&[Some(1); 2]), "10");
+        assert_eq!(total(&[]), "0");
         assert_eq!(price_per_hour(&[placement(None)], &[None]), None);
     }
 
@@ -220,13 +229,12 @@ mod tests {
             ..PoolLimits::default()
         };
         let two = headroom(&limits, &[], &[None, None]);
-        assert_eq!(
-            (two.members, two.limited_by),
-            (1, Some(LimitedBy::Replicas(3)))
-        );
+        assert_eq!(two.members, 1);
+        assert_eq!(two.limited_by, Some(LimitedBy::Replicas(3)));
         assert!(!headroom(&limits, &[], &[None; 3]).exceeded);
         let above = headroom(&limits, &[], &[None; 5]);
-        assert_eq!((above.members, above.exceeded), (0, true));
+        assert_eq!(above.members, 0);
+        assert!(above.exceeded);
         let unlimited = headroom(&PoolLimits::default(), &[], &[]);
         assert_eq!(unlimited.members, usize::MAX);
     }
@@ -234,7 +242,7 @@ mod tests {
     #[test]
     fn new_members_go_to_the_first_placement_within_the_price_limit() {
         let placements = [placement(Some("0.3")), placement(Some("0.1"))];
-        // Three tenths are ten times three hundredths, exactly.
+        // Two members cost 0.6, and the remaining 0.3 buys one or three more without rounding errors.
         let full = headroom(&priced("0.9"), &placements, &[Some(0), Some(0)]);
         assert_eq!(full.members, 1);
         assert_eq!(full.placements, [(0, 1), (1, 3)]);
@@ -242,10 +250,8 @@ mod tests {
         assert_eq!(cheaper.members, 2);
         assert_eq!(cheaper.placements, [(1, 2)]);
         let none = headroom(&priced("0.6"), &placements, &[Some(0), Some(0)]);
-        assert_eq!(
-            (none.members, none.limited_by),
-            (0, Some(LimitedBy::PricePerHour("0.6".into())))
-        );
+        assert_eq!(none.members, 0);
+        assert_eq!(none.limited_by, Some(LimitedBy::PricePerHour("0.6".into())));
         assert!(!none.exceeded);
         assert!(headroom(&priced("0.5"), &placements, &[Some(0), Some(0)]).exceeded);
     }

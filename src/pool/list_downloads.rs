@@ -1,5 +1,7 @@
-//! Refreshes the lists that come from a URL. Downloads run in the background, so that a slow vendor does not delay
-//! other pools.
+//! Downloads the lists of proxies that pools get from a vendor's URL, and repeats that regularly.
+//!
+//! Downloads run in the background, so that a slow vendor does not delay other pools. Each *pass*,
+//! which is one reconciliation of a pool, collects the latest result.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,6 +30,7 @@ const MAX_FIELDS: usize = 50 * SUPPORTED_MEMBERS;
 
 type Downloaded = Result<ListData, Unreadable>;
 
+/// The downloads of all pools.
 #[derive(Default)]
 pub(super) struct ListDownloads {
     pub downloader: Downloader,
@@ -38,6 +41,7 @@ pub(super) struct ListDownloads {
 /// The downloads of one pool's list.
 struct PoolDownload {
     list: RemoteList,
+    /// The result of the last download that has ended.
     last: Option<Downloaded>,
     running: Option<AbortOnDropHandle<Downloaded>>,
     /// When the last download ended, in monotonic time.
@@ -60,7 +64,7 @@ impl PoolDownload {
         self.ended.map_or(Duration::ZERO, |ended| ended + pause)
     }
 
-    /// `None` unless the last download has succeeded.
+    /// What is known about the last download, if it has succeeded.
     fn download(&mut self) -> Option<&mut Download> {
         self.last.as_mut()?.as_mut().ok()?.download.as_mut()
     }
@@ -84,8 +88,9 @@ impl ListDownloads {
             );
         }
         let state = pools.get_mut(uid)?;
-        if let Some(ended) = state.running.as_mut().and_then(FutureExt::now_or_never) {
-            let result = ended.unwrap_or_else(|_| Err(failed("it was interrupted")));
+        let finished_task = state.running.as_mut().and_then(FutureExt::now_or_never);
+        if let Some(joined) = finished_task {
+            let result = joined.unwrap_or_else(|_| Err(failed("it was interrupted")));
             state.ended = Some(now);
             state.repeat_soon = result.is_err();
             let history = state.download().map(|last| last.history.clone());
@@ -129,8 +134,8 @@ impl ListDownloads {
         }
     }
 
-    /// When to call [`Self::latest`] again. Only the reconcile that has called it gets an answer, so that a pool
-    /// whose Secret has become unreadable does not poll.
+    /// The time until [`Self::latest`] should be called again. Only a pass that has called it gets
+    /// an answer, so that a pool whose Secret has become unreadable does not poll.
     pub(super) fn take_next_check(&self, uid: &str) -> Option<Duration> {
         let mut pools = self.pools.lock();
         let state = pools.get_mut(uid)?;
@@ -220,7 +225,7 @@ mod tests {
             asked_at: None,
         };
         downloads.pools.lock().insert("uid".into(), state);
-        for (repeat_soon, seconds) in [(true, 50), (false, 590)] {
+        for (repeat_soon, seconds_left) in [(true, 50), (false, 590)] {
             assert!(
                 downloads
                     .latest("uid", list.clone(), Duration::from_secs(10))
@@ -229,7 +234,7 @@ mod tests {
             downloads.record("uid", History::default(), repeat_soon);
             assert_eq!(
                 downloads.take_next_check("uid"),
-                Some(Duration::from_secs(seconds))
+                Some(Duration::from_secs(seconds_left))
             );
         }
     }

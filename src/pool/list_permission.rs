@@ -1,4 +1,4 @@
-//! Decides whether a pool may use a Secret as its list.
+//! Decides whether a pool may use a Secret as its list of proxies.
 //!
 //! A pool shows the content of the Secret in its members, and gives the passwords to leases. So either the Secret has a
 //! label that allows this, or the user who named it in the pool may read it. The operator does not know that user. The

@@ -29,15 +29,18 @@ use super::member_secrets::CredentialsBySecret;
 use crate::{FIELD_MANAGER, references, secret_access};
 use crawl_api::proxy_credentials::Credentials;
 
-/// The list of a pool, and the credentials that its members have now. Clones share the large parts.
+/// A pool's list of proxies, and the credentials that its members have now. Clones share the large
+/// parts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListData {
     pub endpoints: Arc<[ListedEndpoint]>,
+    /// The lines that are invalid or repeat another one.
     pub unused: Arc<[UnusedLine]>,
     /// The columns that are ignored, if no proxy of the list has a login.
     pub ignored_columns: Vec<String>,
-    /// `None` if the list is in the Secret itself.
+    /// The download that the list came from, or `None` if the list is in the Secret itself.
     pub download: Option<Download>,
+    /// The credentials that the Secrets of the members have now.
     pub stored: Arc<CredentialsBySecret>,
 }
 
@@ -124,8 +127,8 @@ pub(super) struct Unreadable {
 }
 
 impl Unreadable {
-    /// The Secret or its `key` does not exist, as `message` says. The key is checked only now, because a Secret with the URL of
-    /// a list works with any key.
+    /// Describes a missing Secret or key with `message`, unless no Secret could have that `key`.
+    /// The key is checked only now, because a Secret with the URL of a list works with any key.
     pub(super) fn missing(key: &str, message: String) -> Self {
         match references::secret_key_problem("spec.external.listFrom.secretRef.key", key) {
             Some(message) => Self {
@@ -148,7 +151,7 @@ pub(super) async fn read(
 ) -> Result<Option<ListData>, Unreadable> {
     let ListSecretRef { name, key } = list;
     let namespace = pool.namespace().unwrap_or_default();
-    let refused = |error: kube::Error| {
+    let describe_error = |error: kube::Error| {
         let (reason, message) = secret_access::describe_error(&namespace, name, &error);
         Unreadable { reason, message }
     };
@@ -156,7 +159,7 @@ pub(super) async fn read(
     let secret = secrets
         .get_opt(name)
         .await
-        .map_err(refused)?
+        .map_err(describe_error)?
         .ok_or_else(|| {
             let message = format!(
                 "Secret {name} does not exist: create it with: kubectl create secret generic {} -n \
@@ -167,9 +170,10 @@ pub(super) async fn read(
             Unreadable::missing(key, message)
         })?;
     let uid = pool.uid().unwrap_or_default();
-    if let Err(refusal) = Box::pin(list_permission::check(&ctx.client, pool, &secret)).await {
+    let permission = Box::pin(list_permission::check(&ctx.client, pool, &secret)).await;
+    if let Err(denial) = permission {
         ctx.forget_list(&uid);
-        return Err(refusal);
+        return Err(denial);
     }
     let parsed = match list_source::parse(list, &secret.data.unwrap_or_default())? {
         Source::File(file, scheme) => {
@@ -185,7 +189,7 @@ pub(super) async fn read(
         },
     };
     let reading = ctx.member_secrets.read(&secrets, pool, ctx.clock.elapsed());
-    let stored = Box::pin(reading).await.map_err(refused)?;
+    let stored = Box::pin(reading).await.map_err(describe_error)?;
     Ok(Some(ListData { stored, ..parsed }))
 }
 

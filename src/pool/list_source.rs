@@ -1,7 +1,8 @@
-//! Parses the keys of a pool's Secret, which hold the list itself or say where to download it. Pure.
+//! Parses the Secret that a pool names in `external.listFrom`. The Secret either has the list of
+//! proxies itself, or says where to download it.
 //!
-//! The URL has a fixed key. If the pool could name the key, anyone who may create pools could make the operator call
-//! any URL in any Secret.
+//! The URL has a fixed key. If the pool could name the key, anyone who may create pools could make
+//! the operator call any URL in any Secret.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,6 +19,7 @@ use url::Url;
 
 use super::list_secrets::Unreadable;
 
+// The keys of the Secret that have a fixed meaning.
 const URL: &str = "list-url";
 const AUTHORIZATION: &str = "authorization";
 const REFRESH: &str = "refresh-seconds";
@@ -26,7 +28,9 @@ const SCHEME: &str = "default-scheme";
 const DEFAULT_REFRESH_SECONDS: u64 = 600;
 const REFRESH_SECONDS: RangeInclusive<u64> = 5..=86_400;
 
+/// Where a list comes from.
 pub(super) enum Source<'a> {
+    /// The list itself, and the scheme for proxies that name none.
     File(&'a [u8], Scheme),
     Remote(RemoteList),
 }
@@ -40,6 +44,7 @@ pub(super) struct RemoteList {
     pub scheme: Scheme,
 }
 
+/// Finds the source of the list in the `data` of a Secret. Errors never quote a value.
 pub(super) fn parse<'a>(
     ListSecretRef { name, key }: &ListSecretRef,
     data: &'a BTreeMap<String, ByteString>,

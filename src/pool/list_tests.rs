@@ -1,5 +1,8 @@
-//! Pools whose members come from a list of endpoints: which member belongs to which line, and what happens
-//! when lines change.
+//! Tests of pools that have one member for each line of a list of proxies: which member belongs to
+//! which line, and what happens when lines change.
+//!
+//! The cluster is played in memory, and a *pass* is one reconciliation of the pool. Most lines are
+//! written as `http://USER:PASSWORD@h:PORT`, where `h` is the host.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,7 +26,7 @@ use super::kept_members::Download;
 use super::list_secrets::{ListData, Unreadable};
 use super::member_secrets::StoredCredentials;
 use super::placement::ExhaustedPlacements;
-use super::plan::{Action, plan};
+use super::plan::{Action, MIN_BATCH, plan};
 use super::read::read;
 use super::state::PoolState;
 use super::{act, status};
@@ -57,6 +60,7 @@ fn pool() -> ProxyPool {
 struct Cluster {
     proxies: BTreeMap<String, Proxy>,
     secrets: HashMap<String, StoredCredentials>,
+    /// How many members the pool has ever created.
     created: usize,
     /// Members with leases, by name. They are not drained.
     leased: Vec<String>,
@@ -67,6 +71,7 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// The state of the pool if its list has this text, or cannot be read.
     fn state(&self, list: Result<&str, Unreadable>) -> PoolState {
         let (cache, mut writer) = reflector::store();
         for proxy in self.proxies.values() {
@@ -88,7 +93,7 @@ impl Cluster {
         PoolState::new(&pool(), &data, NOW)
     }
 
-    /// Runs passes until there is nothing to do.
+    /// Gives the pool this list, and runs passes until there is nothing to do.
     fn run(&mut self, text: &str) -> PoolState {
         for _ in 0..100 {
             let state = self.state(Ok(text));
@@ -178,7 +183,7 @@ impl Cluster {
         }
     }
 
-    /// Members without leases are drained at once.
+    /// Ends the drain of each draining member that has no leases.
     fn drain(&mut self) {
         for (name, proxy) in &mut self.proxies {
             if proxy.spec.drain && !self.leased.contains(name) {
@@ -190,7 +195,7 @@ impl Cluster {
         }
     }
 
-    /// Members that are not drained become Ready if their line works.
+    /// Makes a member Ready if its line works and it is not drained, and not Ready otherwise.
     fn probe(&mut self) {
         for (line, name) in self.members() {
             let proxy = self.proxies.get_mut(&name).unwrap();
@@ -222,10 +227,20 @@ impl Cluster {
     }
 }
 
-fn reason(state: &PoolState) -> (String, String) {
+/// What the condition `ListValid` says.
+#[derive(Debug, PartialEq)]
+struct ListValid {
+    reason: String,
+    message: String,
+}
+
+fn list_valid(state: &PoolState) -> ListValid {
     let status = status::compute_status(&pool(), state, None, NOW);
     let condition = c::find(&status.conditions, c::LIST_VALID).unwrap();
-    (condition.reason.clone(), condition.message.clone())
+    ListValid {
+        reason: condition.reason.clone(),
+        message: condition.message.clone(),
+    }
 }
 
 #[test]
@@ -248,8 +263,9 @@ fn a_member_with_the_name_of_a_line_and_another_endpoint_gets_no_credentials() {
 fn each_line_has_a_member_that_stays_when_other_lines_or_its_password_change() {
     let mut cluster = Cluster::default();
     let state = cluster.run("http://a:1@h:1\nhttp://b:1@h:1\nhttp://h:2\n");
-    assert_eq!((state.replicas, state.members.len()), (3, 3));
-    assert_eq!(reason(&state).0, "ListRead");
+    assert_eq!(state.replicas, 3);
+    assert_eq!(state.members.len(), 3);
+    assert_eq!(list_valid(&state).reason, "ListRead");
     let before = cluster.members();
     assert_eq!(before.len(), 3);
 
@@ -258,7 +274,8 @@ fn each_line_has_a_member_that_stays_when_other_lines_or_its_password_change() {
     assert_eq!(after["http://a:1@h:1"], before["http://a:1@h:1"]);
     assert_eq!(after["http://b:2@h:1"], before["http://b:1@h:1"]);
     assert_eq!(after["http://h:2"], before["http://h:2"]);
-    assert_eq!((after.len(), cluster.created), (4, 4));
+    assert_eq!(after.len(), 4);
+    assert_eq!(cluster.created, 4);
 }
 
 #[test]
@@ -275,8 +292,10 @@ fn members_keep_their_names_in_any_notation() {
         "203.0.113.7:80:me:b\nme:a@203.0.113.7:80",
         "ip,port,user,pass\n203.0.113.7,80,me,a\n203.0.113.7,80,me,b",
     ] {
-        assert_eq!(reason(&cluster.run(list)).0, "ListRead");
-        assert_eq!((&cluster.members(), cluster.created), (&before, 2));
+        let state = cluster.run(list);
+        assert_eq!(list_valid(&state).reason, "ListRead");
+        assert_eq!(cluster.members(), before);
+        assert_eq!(cluster.created, 2);
     }
 }
 
@@ -294,7 +313,8 @@ fn lines_that_differ_only_in_the_password_are_members_of_their_own() {
     assert_eq!(after.len(), 2);
     // Another password is another exit.
     cluster.run("http://a:s1@h:1\nhttp://a:s4@h:1");
-    assert_eq!((cluster.members().len(), cluster.created), (2, 4));
+    assert_eq!(cluster.members().len(), 2);
+    assert_eq!(cluster.created, 4);
 }
 
 #[test]
@@ -307,14 +327,14 @@ fn the_member_of_a_removed_line_drains_and_is_kept_when_the_line_comes_back() {
 
     let state = cluster.run("http://b:1@h:1");
     assert!(cluster.proxies[&leased].spec.drain);
-    assert_eq!(
-        (state.replicas, state.members.len(), state.terminating),
-        (1, 1, 1)
-    );
+    assert_eq!(state.replicas, 1);
+    assert_eq!(state.members.len(), 1);
+    assert_eq!(state.terminating, 1);
 
     cluster.run("http://a:1@h:1\nhttp://b:1@h:1");
     assert!(!cluster.proxies[&leased].spec.drain);
-    assert_eq!((cluster.members(), cluster.created), (before.clone(), 2));
+    assert_eq!(cluster.members(), before);
+    assert_eq!(cluster.created, 2);
 
     cluster.leased.clear();
     cluster.run("http://b:1@h:1");
@@ -360,8 +380,9 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
     ] {
         let state = cluster.state(list);
         assert_eq!(plan(&state), Action::Nothing);
-        assert_eq!((state.replicas, state.members.len()), (2, 2));
-        assert_eq!(reason(&state).0, expected);
+        assert_eq!(state.replicas, 2);
+        assert_eq!(state.members.len(), 2);
+        assert_eq!(list_valid(&state).reason, expected);
     }
 }
 
@@ -369,7 +390,7 @@ fn nothing_is_removed_while_the_list_is_empty_or_unreadable() {
 fn a_list_that_is_used_above_the_tested_size_says_so() {
     let lines = (1..=10_001).map(|port| format!("203.0.113.7:{port}:me:secret"));
     let state = Cluster::default().state(Ok(&lines.collect::<Vec<_>>().join("\n")));
-    assert_eq!(plan(&state).size(), 50);
+    assert_eq!(plan(&state).size(), MIN_BATCH);
     let status = status::compute_status(&pool(), &state, None, NOW);
     let condition = c::find(&status.conditions, c::SIZE_SUPPORTED).unwrap();
     assert!(
@@ -385,9 +406,10 @@ fn a_condition_names_the_lines_that_are_not_used() {
     let state = cluster.run("http://a:1@h:1\n\nhttp://a:1@h:1\nhttp://a:hunter2@h\n");
     let message = "2 of 3 lines are not used: line 3: it repeats line 1; line 4: it is not \
                    scheme://user:password@host:port or host:port:user:password";
-    assert_eq!(reason(&state), ("InvalidLines".into(), message.into()));
+    assert_eq!(list_valid(&state).reason, "InvalidLines");
+    assert_eq!(list_valid(&state).message, message);
     let many = format!("http://h:1\n{}", "x\n".repeat(12));
-    let (_, message) = reason(&cluster.run(&many));
+    let message = list_valid(&cluster.run(&many)).message;
     assert!(message.ends_with("; and 2 more"), "{message}");
 }
 
@@ -405,7 +427,7 @@ fn ignored_columns_are_named_if_the_list_has_no_login() {
             r#""account""#,
         ),
     ] {
-        let (reason, message) = reason(&Cluster::default().run(list));
+        let ListValid { reason, message } = list_valid(&Cluster::default().run(list));
         assert_eq!(reason, "LoginNotFound", "{list}");
         assert!(
             message.contains(&format!("ignored: {columns}.")),
@@ -419,7 +441,7 @@ fn ignored_columns_are_named_if_the_list_has_no_login() {
         "url,country\nhttp://me:hunter2@203.0.113.7:3128,DE",
     ] {
         assert_eq!(
-            reason(&Cluster::default().run(list)).1,
+            list_valid(&Cluster::default().run(list)).message,
             "the list has 1 endpoint"
         );
     }
@@ -428,7 +450,7 @@ fn ignored_columns_are_named_if_the_list_has_no_login() {
         working: vec!["http://203.0.113.7:3128".into()],
         ..Cluster::default()
     };
-    let (reason, message) = reason(&cluster.run(german));
+    let ListValid { reason, message } = list_valid(&cluster.run(german));
     assert_eq!(reason, "ListRead");
     assert!(message.contains("Benutzername"), "{message}");
 }
@@ -441,7 +463,8 @@ fn a_deleted_secret_of_a_member_is_written_again() {
     let before = cluster.members();
     cluster.secrets.clear();
     cluster.run(list);
-    assert_eq!((cluster.members(), cluster.created), (before, 2));
+    assert_eq!(cluster.members(), before);
+    assert_eq!(cluster.created, 2);
 }
 
 #[test]
@@ -452,7 +475,8 @@ fn a_member_that_somebody_gave_another_secret_does_not_stop_the_pool() {
     let auth = member.spec.auth.as_mut().unwrap();
     auth.secret_ref.as_mut().unwrap().name = "mine".into();
     let state = cluster.run("http://a:2@h:1\nhttp://b:1@h:1");
-    assert_eq!((state.members.len(), cluster.created), (2, 2));
+    assert_eq!(state.members.len(), 2);
+    assert_eq!(cluster.created, 2);
 }
 
 #[test]
@@ -462,7 +486,8 @@ fn a_created_member_that_the_cache_does_not_show_is_not_created_again() {
     let state = cluster.state(Ok("http://a:1@h:1\nhttp://a:2@h:1"));
     let missing = state.list.unwrap().missing;
     assert_eq!(missing.len(), 2);
-    expectations.expect_create(&pool(), &missing[0].0, Duration::ZERO);
+    let (first_name, _) = &missing[0];
+    expectations.expect_create(&pool(), first_name, Duration::ZERO);
     let expected = expectations.unmet(&pool(), &[], Duration::ZERO);
     let list = ListData {
         endpoints: missing.iter().map(|(_, line)| line.clone()).collect(),
@@ -491,11 +516,9 @@ proptest! {
             }).collect();
             cluster.run(&lines.join("\n"));
             let after = cluster.members();
-            prop_assert_eq!(after.keys().cloned().collect::<Vec<_>>(), {
-                let mut sorted = lines.clone();
-                sorted.sort();
-                sorted
-            });
+            let mut sorted_lines = lines.clone();
+            sorted_lines.sort();
+            prop_assert_eq!(after.keys().cloned().collect::<Vec<_>>(), sorted_lines);
             for (line, name) in &before {
                 if let Some(now) = after.get(line) {
                     prop_assert_eq!(now, name);

@@ -1,8 +1,9 @@
-//! Compares a pool's list of endpoints with its members. Pure.
+//! Compares a pool's list of proxies with its members, and finds the members to create, change and
+//! remove. The pool has one member for each line of the list. This module does no I/O.
 //!
-//! A member stays when its password changes: it belongs to the line with its endpoint and user name. If
-//! several lines have the same, as with vendors that put the session into the password, each password is
-//! another exit, and a changed one is another member.
+//! A member stays when its password changes: it belongs to the line with its endpoint and user
+//! name. Some vendors put the session into the password, so that several lines share the endpoint
+//! and the user name. Each password is then another exit, and a changed one is another member.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -32,8 +33,8 @@ const MAX_NAME_BYTES: usize = 40;
 pub(super) struct ListState {
     /// The reason and the message of the condition ListValid; `None` if every line is used.
     pub problem: Option<(&'static str, String)>,
-    /// How many endpoints the list has, with the members that stay without a line. If it cannot be read: how many
-    /// members stay.
+    /// How many members the pool should have: one for each valid line, and those that stay without
+    /// a line. If the list cannot be read, it is the number of members that stay.
     pub endpoints: usize,
     /// How many valid lines the list has.
     pub lines: usize,
@@ -43,7 +44,8 @@ pub(super) struct ListState {
     pub history: Option<History>,
     /// Whether another download could settle a doubt about the list, or replace a list that has stopped working.
     pub needs_download: bool,
-    /// Lines without a member, each with the name for it. It has no more lines than one pass creates.
+    /// Lines without a member, each with the name for it. There are no more than one reconciliation
+    /// creates.
     pub missing: Vec<(String, ListedEndpoint)>,
     /// Members whose Secret has to be written.
     pub outdated_secrets: Vec<(Member, ListedEndpoint)>,
@@ -59,13 +61,15 @@ pub(super) struct ListState {
     pub paused: Vec<String>,
 }
 
-/// A member, and what it has in common with a line.
+/// A member, with the facts by which it is matched with a line.
 struct Candidate {
     proxy: Arc<Proxy>,
     member: Member,
     /// The member's endpoint and credentials, or `None` if they cannot be read.
     listed: Option<ListedEndpoint>,
+    /// The UID of the owner of the member's Secret.
     secret_owner: Option<String>,
+    /// The endpoint that may receive the credentials in the member's Secret.
     issued_for: Option<String>,
 }
 
@@ -109,12 +113,14 @@ impl ListState {
             let Member { created, name, .. } = &candidate.member;
             (candidate.proxy.is_unlisted(), *created, name.clone())
         });
+        // The first round pairs the lines and members that are equal, including their passwords.
         let mut pairs = pair(
             &mut lines,
             &mut candidates,
             |line| Some(line.clone()),
             |candidate| candidate.listed.clone(),
         );
+        // The second round pairs those whose password has changed, unless only that tells them apart.
         let ambiguous = if lines.is_empty() || candidates.is_empty() {
             HashSet::new()
         } else {
@@ -139,8 +145,8 @@ impl ListState {
                     .and_then(unambiguous)
             },
         ));
-        // The Secret of the member was deleted, so only its name shows which line it belongs to. Anybody can
-        // choose that name, so the credentials go only to the endpoint of the line.
+        // The third round pairs the members whose Secret was deleted, so that only their name shows
+        // their line. Anybody can choose that name, so the endpoint has to match too.
         pairs.extend(pair(
             &mut lines,
             &mut candidates,
@@ -165,15 +171,7 @@ impl ListState {
             staying.push(candidate.member);
         }
         for candidate in candidates {
-            let Candidate { proxy, member, .. } = *candidate;
-            let drained = proxy.condition(c::DRAINED);
-            if !proxy.is_unlisted() {
-                state.unlisted.push(member);
-            } else if member.is_paused {
-                state.paused.push(member.name);
-            } else if drained.is_some_and(|drained| drained.status == "True") {
-                state.drained.push(member);
-            }
+            state.add_member_without_line(*candidate);
         }
         state.missing = name_members(pool, lines, taken_names, expected, batch);
         let working = staying.iter().filter(|member| works(member)).count();
@@ -181,13 +179,27 @@ impl ListState {
             let ignored = state.ignored_columns.clone();
             state.problem = ignored.map(|message| (c::REASON_LOGIN_NOT_FOUND, message));
         }
-        staying.extend(state.doubt_download(list, working));
+        let kept_without_line = state.hold_back_doubtful_changes(list, working);
+        staying.extend(kept_without_line);
         (state, staying)
+    }
+
+    /// Notes the next step for a member that has no line: it is first drained, and then deleted.
+    fn add_member_without_line(&mut self, candidate: Candidate) {
+        let Candidate { proxy, member, .. } = candidate;
+        let drained = proxy.condition(c::DRAINED);
+        if !proxy.is_unlisted() {
+            self.unlisted.push(member);
+        } else if member.is_paused {
+            self.paused.push(member.name);
+        } else if drained.is_some_and(|drained| drained.status == "True") {
+            self.drained.push(member);
+        }
     }
 
     /// Holds back the changes by which a downloaded list would take working members away. `working` is the number of
     /// members that have a line and work. Returns the members that stay without a line.
-    fn doubt_download(&mut self, list: &ListData, working: usize) -> Vec<Member> {
+    fn hold_back_doubtful_changes(&mut self, list: &ListData, working: usize) -> Vec<Member> {
         let Some(mut download) = list.download.clone() else {
             return Vec::new();
         };
@@ -197,14 +209,15 @@ impl ListState {
             dropped: self.unlisted.len(),
             dropped_working: self.unlisted.iter().filter(|member| works(member)).count(),
         });
-        // While the list is useless, a member that fails for a while would never come back. Such members still make
-        // room for new ones, so that neither they pile up nor a quota stops the exchange.
+        // While no line works, failing members stay too, because they may recover. They go only to
+        // make room for new ones, so that they do not pile up and no quota stops the exchange.
         if doubt == Doubt::NothingWorks && self.missing.is_empty() {
             keep = self.unlisted.len();
         }
         self.unlisted.sort_by_key(works);
         let kept = self.unlisted.split_off(self.unlisted.len() - keep);
         self.endpoints += keep;
+        download.record_working(working);
         self.needs_download = download.has_stopped_working(working);
         let mut doubts = Vec::new();
         if keep > 0 {
@@ -236,6 +249,7 @@ impl ListState {
         kept
     }
 
+    /// The state of a pool whose list cannot be used, so that its members stay as they are.
     fn unchanged(
         reason: &'static str,
         message: String,
@@ -259,6 +273,7 @@ impl Candidate {
     fn new(proxy: Arc<Proxy>, member: Member, list: &ListData) -> Self {
         let stored = list.stored.get(&generated_secret_name(&member.name));
         // Somebody may have given the member another Secret. It still belongs to the same line.
+        // `Some(None)` means that it needs no credentials, and `None` that they cannot be read.
         let credentials = match proxy.credentials_secret() {
             None => Some(None),
             Some(_) => stored.map(|stored| Some(stored.credentials.clone())),
@@ -337,7 +352,8 @@ fn pair<'a, C, K: Eq + Hash>(
 /// An endpoint and a user name.
 type Login = (Endpoint, Option<String>);
 
-/// What several lines or several members have in common, so that only the password tells them apart.
+/// The logins that several lines or several members share, so that only the password tells them
+/// apart.
 fn ambiguous_logins<'a>(
     list: &ListData,
     candidates: impl Iterator<Item = &'a Candidate>,
@@ -346,7 +362,8 @@ fn ambiguous_logins<'a>(
     let mut lines = HashSet::new();
     for line in &*list.endpoints {
         let login = without_password(line);
-        if !lines.insert(login.clone()) {
+        let is_first = lines.insert(login.clone());
+        if !is_first {
             ambiguous.insert(login);
         }
     }
@@ -354,7 +371,8 @@ fn ambiguous_logins<'a>(
     let listed = candidates.filter(|candidate| !candidate.proxy.is_unlisted());
     for member in listed.filter_map(|candidate| candidate.listed.as_ref()) {
         let login = without_password(member);
-        if !members.insert(login.clone()) {
+        let is_first = members.insert(login.clone());
+        if !is_first {
             ambiguous.insert(login);
         }
     }
@@ -406,6 +424,7 @@ fn member_name(pool: &ProxyPool, line: &ListedEndpoint, attempt: u32) -> String 
     member::build_name(pool, Sha256::digest(text).as_slice())
 }
 
+/// The reason and the message of the condition `ListValid`, if some lines are not used.
 fn problem(list: &ListData) -> Option<(&'static str, String)> {
     let ListData {
         endpoints, unused, ..
@@ -422,6 +441,7 @@ fn problem(list: &ListData) -> Option<(&'static str, String)> {
     (!unused.is_empty()).then(|| (c::REASON_INVALID_LINES, message()))
 }
 
+/// A sentence that names the ignored columns of a list, if there are any.
 fn describe_ignored(columns: &[String]) -> Option<String> {
     let quoted = |name: &String| format!("{:?}", runtime_kit::shortened(name, MAX_NAME_BYTES));
     let mut names: Vec<_> = columns.iter().take(MAX_LINES).map(quoted).collect();

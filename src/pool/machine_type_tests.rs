@@ -1,4 +1,6 @@
-//! Placements that name a machine type.
+//! Tests of pools whose `placements` name machine types, so that a pool can use another type when
+//! the cloud has sold out the one that it prefers. `cx23`, `cx33` and `cpx12` are types, and `fsn1`
+//! is a zone.
 
 use crawl_api::conditions as c;
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
@@ -15,7 +17,12 @@ use super::state::PoolState;
 use super::status::compute_status;
 use super::tests::{member_at, pool, provisioned, set_not_provisioned, state_with_placements};
 
-fn place(pool: &mut ProxyPool, placements: Value) {
+/// Changes the template, so that all existing members have to be replaced.
+fn outdate_members(pool: &mut ProxyPool) {
+    pool.spec.template.spec.port += 1;
+}
+
+fn set_placements(pool: &mut ProxyPool, placements: Value) {
     pool.spec.placements = serde_json::from_value(placements).unwrap();
 }
 
@@ -26,10 +33,11 @@ fn default_or_dearer(replicas: i32) -> ProxyPool {
         {"zone": "fsn1", "pricePerHour": "0.01"},
         {"zone": "fsn1", "machineType": "cpx12", "pricePerHour": "0.02"},
     ]);
-    place(&mut pool, placements);
+    set_placements(&mut pool, placements);
     pool
 }
 
+/// A ready member in the placement with this index, whose instance reports this machine type.
 fn running(pool: &ProxyPool, index: usize, machine_type: Option<&str>) -> Proxy {
     let mut member = provisioned(
         member_at(pool, &format!("running-{index}"), index),
@@ -39,6 +47,7 @@ fn running(pool: &ProxyPool, index: usize, machine_type: Option<&str>) -> Proxy 
     member
 }
 
+/// A member of the first placement that gets no instance, because `cx23` is out of stock.
 fn sold_out(pool: &ProxyPool) -> Proxy {
     let mut member = member_at(pool, "refused", 0);
     set_not_provisioned(&mut member, c::REASON_QUOTA_EXCEEDED);
@@ -49,14 +58,17 @@ fn sold_out(pool: &ProxyPool) -> Proxy {
 }
 
 fn state(pool: &ProxyPool, members: &[Proxy]) -> PoolState {
-    state_with_placements(pool, members, &ExhaustedPlacements::default(), 0).0
+    let (state, _) = state_with_placements(pool, members, &ExhaustedPlacements::default(), 0);
+    state
 }
 
+/// The message of the pool's condition of this type.
 fn message(pool: &ProxyPool, members: &[Proxy], type_: &str) -> Option<String> {
     let status = compute_status(pool, &state(pool, members), None, Timestamp::UNIX_EPOCH);
     c::find(&status.conditions, type_).map(|it| it.message.clone())
 }
 
+/// Whether the pool deletes a member in order to create it in another placement.
 fn is_moved(pool: &ProxyPool, members: &[Proxy]) -> bool {
     matches!(
         plan(&state(pool, members)),
@@ -70,6 +82,7 @@ fn a_sold_out_type_is_followed_by_the_next_one_in_the_same_zone() {
     let refused = [sold_out(&pool)];
     assert!(is_moved(&pool, &refused));
     let exhausted = ExhaustedPlacements::default();
+    // This lets `exhausted` remember the refusal after the member is gone.
     state_with_placements(&pool, &refused, &exhausted, 0);
     let (next, _) = state_with_placements(&pool, &[], &exhausted, 1);
     assert_eq!(
@@ -132,7 +145,7 @@ fn naming_the_type_that_a_member_has_keeps_it_in_its_placement() {
         {"zone": "fsn1", "machineType": "cpx12"},
         {"zone": "fsn1", "machineType": "cx23", "pricePerHour": "0.01"},
     ]);
-    place(&mut pool, placements);
+    set_placements(&mut pool, placements);
     assert_eq!(index_of(&pool, &member), Some(1));
     assert_eq!(index_of(&pool, &of_unknown_type), Some(0));
     assert_eq!(
@@ -165,7 +178,7 @@ fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
     let mut pool = default_or_dearer(1);
     pool.spec.placements.truncate(1);
     let old = running(&pool, 0, Some("cx23"));
-    pool.spec.template.spec.port += 1;
+    outdate_members(&mut pool);
     let mut members = [old, sold_out(&pool)];
     assert_eq!(plan(&state(&pool, &members)), Action::Nothing);
     let progress = message(&pool, &members, c::PROGRESSING).unwrap();
@@ -179,7 +192,7 @@ fn an_update_gives_up_no_machine_of_a_type_that_is_out_of_stock() {
 fn an_update_frees_the_quota_of_one_placement_while_its_new_member_waits_in_a_sold_out_one() {
     let mut pool = default_or_dearer(1);
     let old = running(&pool, 1, Some("cpx12"));
-    pool.spec.template.spec.port += 1;
+    outdate_members(&mut pool);
     let mut at_quota = member_at(&pool, "at-quota", 1);
     set_not_provisioned(&mut at_quota, c::REASON_QUOTA_EXCEEDED);
     let exhausted = ExhaustedPlacements::default();
@@ -193,7 +206,7 @@ fn an_update_that_deletes_first_begins_with_the_machine_that_it_can_buy_again() 
     let mut pool = default_or_dearer(2);
     let frees_quota = running(&pool, 0, Some("cx23"));
     let cannot_be_bought = running(&pool, 1, Some("cpx12"));
-    pool.spec.template.spec.port += 1;
+    outdate_members(&mut pool);
     let mut at_quota = member_at(&pool, "at-quota", 0);
     set_not_provisioned(&mut at_quota, c::REASON_QUOTA_EXCEEDED);
     let mut refused = member_at(&pool, "refused", 1);

@@ -1,4 +1,8 @@
-//! A member of a pool, as the pool sees it. Pure.
+//! Summarises a Proxy as a [`Member`], which has the facts that its pool needs for its decisions:
+//! whether it works, whether it has to be replaced and why, and where it runs. It does no I/O.
+//!
+//! A *placement* is an entry of the pool's `placements`, such as a zone. A member is *outdated* if
+//! it has to be replaced for any reason, and not only after a change of the template.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -50,7 +54,8 @@ pub(super) enum Outdated {
     Age,
     /// A site has banned its address.
     Banned,
-    /// The same, and its replacement has begun. But it may be needed again, so it must not be deleted now.
+    /// A site has banned its address, and its replacement has begun. But a session or a lease needs
+    /// it again, or the bans are unknown, so it must not be deleted now.
     BannedButKept,
 }
 
@@ -94,7 +99,7 @@ pub(super) struct Member {
     pub paid_until: Option<Timestamp>,
     /// A PUT has removed its finalizer. Until that is back, a deletion would leave its instance behind.
     pub has_lost_finalizer: bool,
-    /// The indices of the pool's `replaceRequests` that came after it.
+    /// The indices of the pool's `replaceRequests` that were made after it was created.
     pub later_requests: Vec<usize>,
     /// Somebody has set `spec.drain`, so it will not become available.
     pub is_drained: bool,
@@ -118,7 +123,8 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// `template_changed` comes from [`template_changes`]. It counts only if the member has an old template.
+    /// Summarises a Proxy. `template_changed` comes from [`template_changes`], and counts only if
+    /// the member has an old template.
     pub(super) fn new(
         pool: &ProxyPool,
         template: &Template,
@@ -152,17 +158,20 @@ impl Member {
             Some(Outdated::Drifted(since))
         } else if let Some(index) = request {
             Some(Outdated::Requested(index))
+        } else if is_rotation_due || until_expired == Some(Duration::ZERO) {
+            Some(Outdated::Age)
         } else {
-            (is_rotation_due || until_expired == Some(Duration::ZERO)).then_some(Outdated::Age)
+            None
         };
-        let applying = requests.iter().filter(|it| it.applies_to(proxy));
-        let requested = applying
+        let requested_since = requests
+            .iter()
+            .filter(|it| it.applies_to(proxy))
             .map(|it| requests::since(pool, it).unwrap_or(now))
             .min();
         let due_times = [
             replace.then_some(template_changed),
             proxy.drifted_since(),
-            requested,
+            requested_since,
             expires.filter(|at| *at <= now),
         ];
         let failure = match readiness {
@@ -233,9 +242,10 @@ impl Member {
     }
 }
 
-/// Estimates for each member when the pool's template stopped being its own. Nothing records that time, so this takes the creation
-/// of the first younger member with another template, or else now. It is exact enough to order the members, because the change
-/// made all that existed then due at once.
+/// Estimates for each member when the pool's template changed away from the one that the member
+/// has. Nothing records that time, so this takes the creation of the first younger member with
+/// another template, or else now. That is exact enough to order the members, because a change
+/// outdates all existing members at once.
 pub(super) fn template_changes(members: &[Arc<Proxy>], now: Timestamp) -> Vec<Timestamp> {
     let created = |index: usize| {
         members[index]
@@ -311,6 +321,7 @@ fn until_available(pool: &ProxyPool, proxy: &Proxy, now: Timestamp) -> Option<Du
 /// together. The reduction depends only on the UID, so it is the same in each pass.
 fn max_age(seconds: u32, uid: &str) -> SignedDuration {
     let digest = Sha256::digest(uid.as_bytes());
+    // The first byte chooses the reduction, in 256ths of a tenth.
     let share = u32::from(digest.first().copied().unwrap_or_default());
     let early = u64::from(seconds) * u64::from(share) / (10 * 256);
     let early = i64::try_from(early).unwrap_or_default();

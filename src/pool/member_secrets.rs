@@ -1,7 +1,9 @@
-//! Remembers the credentials in the Secrets of a list's members, so that a pass does not read thousands of Secrets.
+//! A cache of the credentials of pools that get their members from a list of proxies. Each such
+//! member has its own Secret. Without the cache, each *pass* (one reconciliation of the pool) would
+//! read thousands of them.
 //!
-//! The pool's own writes go straight into this cache. The watch of the Secrets' metadata reports the changes of others,
-//! and the next pass reads only those Secrets.
+//! The pool's own writes go straight into this cache. The watch of the Secrets' metadata reports
+//! the changes of others, and the next pass reads only those Secrets.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,6 +33,7 @@ const UNKNOWN_VERSION: u64 = u64::MAX;
 /// The credentials of a pool's members, by the name of their Secret.
 pub(super) type CredentialsBySecret = HashMap<String, StoredCredentials>;
 
+/// What the cache keeps of one member's Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct StoredCredentials {
     pub credentials: Credentials,
@@ -46,6 +49,7 @@ pub(super) struct StoredCredentials {
 #[derive(Default)]
 pub(super) struct MemberSecrets(Mutex<HashMap<String, PoolSecrets>>);
 
+/// The Secrets of the members of one pool.
 struct PoolSecrets {
     pool: ObjectRef<ProxyPool>,
     stored: Arc<CredentialsBySecret>,
@@ -56,11 +60,13 @@ struct PoolSecrets {
 }
 
 impl PoolSecrets {
+    /// Whether the cache has neither this version of the Secret nor a newer one.
     fn lacks(&self, name: &str, version: u64) -> bool {
         self.stored.get(name).and_then(|stored| stored.version) < Some(version)
     }
 
-    /// `secret` is `None` if it does not exist.
+    /// Stores the credentials of a Secret. It forgets them if the Secret does not exist (`None`),
+    /// is not labelled for this pool, or has no credentials.
     fn store(&mut self, name: &str, secret: Option<&Secret>) {
         let secret = secret.filter(|secret| has_label(&secret.metadata, &self.pool.name));
         let stored = Arc::make_mut(&mut self.stored);
@@ -79,7 +85,8 @@ impl MemberSecrets {
         pool: &ProxyPool,
         now: Duration,
     ) -> Result<Arc<CredentialsBySecret>, kube::Error> {
-        let listed_at = if let Some((changed, listed_at)) = self.begin_read(pool, now) {
+        let partial_read = self.begin_read(pool, now);
+        let listed_at = if let Some((changed, listed_at)) = partial_read {
             for name in changed {
                 let secret = api.get_opt(&name).await?;
                 self.edit(pool, |secrets| secrets.store(&name, secret.as_ref()));
@@ -94,7 +101,7 @@ impl MemberSecrets {
             secrets.listed_at = Some(listed_at);
             Arc::clone(&secrets.stored)
         });
-        // An empty map would make the pool write all Secrets again, although it has just been deleted.
+        // The pool may have been forgotten meanwhile. An empty map would make it write all Secrets again.
         match stored {
             Some(stored) => Ok(stored),
             None => list_all(api, pool).await.map(Arc::new),
@@ -157,6 +164,7 @@ impl MemberSecrets {
         self.0.lock().remove(pool_uid);
     }
 
+    /// Changes the cache of a pool. Returns `None` if the pool is not in the cache.
     fn edit<T>(&self, pool: &ProxyPool, change: impl FnOnce(&mut PoolSecrets) -> T) -> Option<T> {
         let mut pools = self.0.lock();
         pools.get_mut(&pool.uid().unwrap_or_default()).map(change)

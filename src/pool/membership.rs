@@ -1,4 +1,4 @@
-//! Decides which Proxies belong to a pool. Pure.
+//! Decides which Proxies belong to a pool.
 //!
 //! Members lose their owner in a restore from a backup, and by `kubectl delete --cascade=orphan`. The pool with the
 //! name in their label counts them at once and adopts them, as a ReplicaSet adopts pods.
@@ -16,15 +16,17 @@ pub fn pool_of(proxy: &Proxy) -> Option<ObjectRef<ProxyPool>> {
     Some(pool.within(&proxy.namespace()?))
 }
 
+/// Whether the pool owns a Proxy, or may adopt it.
 pub(super) fn belongs_to(pool: &ProxyPool, proxy: &Proxy) -> bool {
-    proxy.metadata.namespace == pool.metadata.namespace
-        && match proxy.pool() {
-            Some(owner) => Some(&owner.uid) == pool.metadata.uid.as_ref(),
-            None => {
-                former_pool(proxy).is_some_and(|name| *name == pool.name_any())
-                    && proxy.is_managed() == pool.spec.template.spec.is_managed()
-            },
-        }
+    if proxy.metadata.namespace != pool.metadata.namespace {
+        return false;
+    }
+    if let Some(owner) = proxy.pool() {
+        return Some(&owner.uid) == pool.metadata.uid.as_ref();
+    }
+    let was_member = former_pool(proxy).is_some_and(|name| *name == pool.name_any());
+    let has_same_mode = proxy.is_managed() == pool.spec.template.spec.is_managed();
+    was_member && has_same_mode
 }
 
 /// The name of the pool that created a Proxy which now has no owner. The label alone is not enough: users may set it

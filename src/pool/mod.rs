@@ -1,8 +1,9 @@
 //! The controller of ProxyPools: it creates, changes and deletes Proxies, so that a pool has as
 //! many members as `replicas`, and each matches the template.
 //!
-//! A pass takes these steps: [`read`], [`state`], [`plan`], [`act`], [`status`]. Only `act` does
-//! I/O. [`membership`] decides which Proxies are members.
+//! A *pass* is one reconciliation of a pool. It takes these steps: [`read`], [`state`], [`plan`],
+//! [`act`], [`status`]. Only `read` and `act` do I/O, and [`controller`] writes the status.
+//! [`membership`] decides which Proxies are members.
 
 mod controller;
 

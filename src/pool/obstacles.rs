@@ -1,4 +1,6 @@
-//! Names the members that keep a pool from its spec, for its conditions. Pure.
+//! Writes the conditions and messages that name the members that keep a pool from reaching its
+//! spec: those that do not become ready, those that are paused, and those whose old password stays
+//! in use. It does no I/O.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use jiff::{SignedDuration, Timestamp};
@@ -8,7 +10,8 @@ use super::member::Member;
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 
-/// The time after which a password that is due counts as overdue, even if the update seems to move.
+/// How long a member with an old password may wait for its replacement before the pool reports it,
+/// even if the rolling update makes progress.
 const LONGEST_WAIT: SignedDuration = SignedDuration::from_hours(1);
 
 /// How many members a condition names.
@@ -54,10 +57,11 @@ pub(super) fn compute_paused(state: &PoolState, rollout: &Rollout) -> Option<Con
         .filter(|it| it.is_paused)
         .map(|it| it.name.clone());
     let unlisted = state.list.iter().flat_map(|list| &list.paused);
-    let going = state.paused_terminating.iter().chain(unlisted);
-    withheld_by_pause(going.cloned().chain(paused))
+    let awaiting_deletion = state.paused_terminating.iter().chain(unlisted);
+    withheld_by_pause(awaiting_deletion.cloned().chain(paused))
 }
 
+/// The condition `Withheld` for paused members with these names, or `None` if there are none.
 pub(super) fn withheld_by_pause(
     members: impl IntoIterator<Item = String>,
 ) -> Option<ConditionUpdate> {
@@ -72,7 +76,9 @@ pub(super) fn withheld_by_pause(
     ))
 }
 
-/// The condition `PasswordsRotated`, if a password is due and its member is paused, or the update cannot go on by itself.
+/// The condition `PasswordsRotated`, if a password is older than `auth.rotateSeconds` and its
+/// member is not about to be replaced: it is paused, the rolling update is stuck, or it has waited
+/// for [`LONGEST_WAIT`].
 pub(super) fn compute_overdue_passwords(
     state: &PoolState,
     rollout: &Rollout,
@@ -87,11 +93,12 @@ pub(super) fn compute_overdue_passwords(
         it.due_since
             .is_some_and(|since| now.duration_since(since) >= LONGEST_WAIT)
     };
-    let due = state.members.iter().filter(|it| it.has_old_password);
-    let names = first_few(
-        due.filter(|it| it.is_paused || !is_moving || has_waited(it))
-            .map(|it| it.name.clone()),
-    )?;
+    let overdue = state
+        .members
+        .iter()
+        .filter(|it| it.has_old_password)
+        .filter(|it| it.is_paused || !is_moving || has_waited(it));
+    let names = first_few(overdue.map(|it| it.name.clone()))?;
     let message = format!(
         "a password that is older than auth.rotateSeconds stays in use, because the pool cannot replace {names}. Its \
          other conditions say why"

@@ -1,7 +1,9 @@
-//! The time that a machine is already paid for, at a cloud that bills whole hours. Pure.
+//! The time that a machine is already paid for, at a cloud that bills whole hours. It does no I/O.
 //!
-//! With `usePaidTime`, a surplus member stays until shortly before that time ends, because the pool may need it again at no
-//! cost. Without the field, the condition `PaidTimeUsed` tells the owner when the pool gives up most of a paid hour.
+//! A member is *surplus* if its pool has shrunk and no longer needs it. With `usePaidTime`, it
+//! stays until shortly before its paid time ends, because the pool may need it again at no cost.
+//! Without the field, the condition `PaidTimeUsed` tells the pool's owner when the pool gives up
+//! most of a paid hour.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +42,8 @@ pub(super) struct EarlyDeletion {
 }
 
 impl EarlyDeletion {
-    /// The one that the pool's status has to show. The stored condition is the only memory of members that are gone.
+    /// The latest early deletion, if the pool's status still has to show it. The stored condition
+    /// is the only memory of members that are gone.
     pub(super) fn latest(pool: &ProxyPool, members: &[Arc<Proxy>], now: Timestamp) -> Option<Self> {
         if pool.spec.use_paid_time {
             return None;
@@ -58,6 +61,7 @@ impl EarlyDeletion {
             .filter(|deletion| !deletion.time_left(now).is_zero())
     }
 
+    /// Returns `None` unless this member is surplus, and is being deleted before [`SHORT_LIFE`].
     fn of(member: &Proxy) -> Option<Self> {
         let time = member.metadata.deletion_timestamp.as_ref()?.0;
         let billing = member.status.as_ref()?.billing.as_ref()?;

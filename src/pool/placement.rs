@@ -1,4 +1,9 @@
-//! The placements of a pool, and which of them have capacity.
+//! Finds out which placement a member of a pool is in, and which placements have room for more.
+//!
+//! A *placement* is an entry of the pool's `placements`: a provider, zone and machine type, on spot
+//! or on demand. It is identified by its index in that list. It is *exhausted* if it has recently
+//! given a member no machine, or keeps losing spot instances. New members then avoid it for
+//! [`EXHAUSTED_FOR`]. In this file, a *refusal* always comes from the cloud.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -173,7 +178,7 @@ pub(super) fn is_relocatable(member: &Proxy, now: Timestamp) -> bool {
 /// Whether a member gets no instance in its placement. Its provider has refused it, or still fails after [`PROVIDER_TIMEOUT`], or
 /// its create is withheld with the reason `CreatesFailing`.
 fn is_refused(member: &Proxy, now: Timestamp) -> bool {
-    let may_not_try = reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING);
+    let is_create_withheld = reason(member, c::WITHHELD) == Some(c::REASON_CREATES_FAILING);
     let has_clear_refusal = matches!(
         reason(member, c::PROVISIONED),
         Some(
@@ -184,7 +189,7 @@ fn is_refused(member: &Proxy, now: Timestamp) -> bool {
         )
     );
     let has_waited = provider_deadline(member).is_some_and(|end| end <= now);
-    let is_turned_away = may_not_try || has_clear_refusal || has_waited;
+    let is_turned_away = is_create_withheld || has_clear_refusal || has_waited;
     !member.has_instance() && is_turned_away
 }
 
@@ -196,6 +201,7 @@ pub(super) fn provider_deadline(member: &Proxy) -> Option<Timestamp> {
     since.checked_add(PROVIDER_TIMEOUT).ok()
 }
 
+/// The reason of a member's condition of this type.
 fn reason<'a>(member: &'a Proxy, type_: &str) -> Option<&'a str> {
     Some(&member.condition(type_)?.reason)
 }
@@ -206,6 +212,7 @@ pub(super) fn lacks_capacity(member: &Proxy) -> bool {
     provisioned.is_some_and(|it| it.reason == c::REASON_QUOTA_EXCEEDED) && !member.has_instance()
 }
 
+/// What a pool remembers about an exhausted placement.
 #[derive(Debug, Default)]
 struct Exhaustion {
     /// The monotonic time at which the placement may be tried again.
@@ -215,19 +222,25 @@ struct Exhaustion {
     quota: Option<usize>,
 }
 
+/// What one pool remembers about its placements.
 #[derive(Debug, Default)]
 struct PoolMemory {
     exhausted: HashMap<PoolPlacement, Exhaustion>,
-    /// The tokens of the pool's `replaceRequests` in the last pass.
+    /// The tokens of the pool's `replaceRequests` at its last reconciliation.
     tokens: BTreeSet<String>,
 }
 
 impl PoolMemory {
-    /// Forgets the refusals that are old. A new request forgets all, because owners replace members when a placement has room
-    /// again, and each successor in another placement would cost them an address.
+    /// Forgets the refusals that are old. A new entry in `replaceRequests` makes it forget all:
+    /// owners replace members when a placement has room again, and each successor that still went
+    /// to another placement would cost them an address.
     fn forget_refusals(&mut self, pool: &ProxyPool, elapsed: Duration) {
-        let requests = pool.spec.replace_requests.iter();
-        let tokens: BTreeSet<_> = requests.map(|it| it.token.clone()).collect();
+        let tokens: BTreeSet<_> = pool
+            .spec
+            .replace_requests
+            .iter()
+            .map(|it| it.token.clone())
+            .collect();
         if !tokens.is_subset(&self.tokens) {
             self.exhausted.clear();
         }
@@ -258,14 +271,14 @@ impl ExhaustedPlacements {
         memory.forget_refusals(pool, elapsed);
         let exhausted = &mut memory.exhausted;
         let mut messages = Vec::new();
-        let mut placed = vec![Vec::new(); placements.len()];
+        let mut members_by_placement = vec![Vec::new(); placements.len()];
         for member in members {
             if let Some(index) = index_of(pool, member) {
-                placed[index].push(&**member);
+                members_by_placement[index].push(&**member);
             }
         }
         let mut states = Vec::new();
-        for (placement, members) in placements.iter().zip(placed) {
+        for (placement, members) in placements.iter().zip(members_by_placement) {
             let instances = members.iter().filter(|it| uses_quota(it)).count();
             let cause = exhaustion(placement, &members, now);
             if let Some(cause) = &cause {
@@ -339,6 +352,7 @@ fn exhaustion(placement: &PoolPlacement, members: &[&Proxy], now: Timestamp) -> 
         .then(|| "preempts spot instances too often".into())
 }
 
+/// Names a placement for a message, such as `placement b (spot)`.
 pub(super) fn describe(placement: &PoolPlacement) -> String {
     describe_as("placement", placement)
 }

@@ -1,4 +1,9 @@
-//! Computes the condition `PlacementsMet`, which shows members that are not where `placements` would put them. Pure.
+//! Computes a pool's condition `PlacementsMet`, which shows members that are not where its
+//! `placements` would put them. It does no I/O.
+//!
+//! A *placement* is a place for machines, such as a zone. A pool either uses its placements in
+//! order of preference, or has a *spread*, which gives each placement a *share* of the members by
+//! its weight. Shares are pairs of a placement's index and its number of members.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +17,7 @@ use super::placement;
 use super::rollout::Rollout;
 use super::state::PoolState;
 
-/// Returns `None` if the members are where they belong.
+/// Computes the condition. Returns `None` if the members are where they belong.
 pub(super) fn compute_placements_met(
     state: &PoolState,
     rollout: &Rollout,
@@ -27,6 +32,7 @@ pub(super) fn compute_placements_met(
     Some(ConditionUpdate::new(c::PLACEMENTS_MET, false, reason, text))
 }
 
+/// The message, if members run in none of the pool's placements.
 fn describe_outside(state: &PoolState) -> Option<String> {
     let mut places: BTreeMap<&str, usize> = BTreeMap::new();
     for place in state.members.iter().filter_map(|it| it.outside.as_deref()) {
@@ -46,17 +52,17 @@ fn describe_outside(state: &PoolState) -> Option<String> {
 
 /// The reason and the message, if members run in later placements than the first one that is not paused.
 fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)> {
-    let index = state
+    let preferred_index = state
         .placements
         .iter()
         .position(|it| !it.placement.paused)?;
-    let preferred = &state.placements[index];
+    let preferred = &state.placements[preferred_index];
     let mut names: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let mut price = 0;
     let mut preferred_price = 0;
-    // Surplus members count too, because the pool takes them back before it tries the preferred placement.
+    // Members that the pool no longer needs count too, because it reuses them before it creates any.
     for member in state.live_members() {
-        let later = member.placement.filter(|own| *own > index);
+        let later = member.placement.filter(|index| *index > preferred_index);
         if let Some(later) = later.filter(|_| member.readiness != Readiness::NeverProvisioned) {
             names.entry(later).or_default().push(member.name.clone());
             price = limits::sum([price, member.price]);
@@ -114,10 +120,11 @@ fn advice_after_a_recent_refusal() -> String {
     )
 }
 
-/// A pool that grows, shrinks or rolls is uneven for a moment, which is not worth a condition.
+/// The message, if the placements of a spread do not have their shares. A pool that is growing,
+/// shrinking or replacing members gets none, because it is uneven only for a moment.
 fn describe_uneven(state: &PoolState, rollout: &Rollout) -> Option<String> {
-    let is_at_rest = rollout.outdated == 0 && state.members.len() == rollout.desired;
-    let spread = state.spread.as_ref().filter(|_| is_at_rest)?;
+    let is_settled = rollout.outdated == 0 && state.members.len() == rollout.desired;
+    let spread = state.spread.as_ref().filter(|_| is_settled)?;
     let counts = spread.count(&state.members);
     let shares = spread.shares_if_uneven(&counts)?;
     let parts: Vec<_> = shares
@@ -159,10 +166,10 @@ fn price_of_spread(state: &PoolState, spread: &[(usize, usize)]) -> Price {
 
 /// Tells the owner whether replacing members would even out the spread. Each replacement costs an IP address.
 fn describe_remedy(state: &PoolState, counts: &[usize], shares: &[(usize, usize)]) -> String {
-    let mut short = shares
+    let mut below_share = shares
         .iter()
         .filter(|(index, share)| counts[*index] < *share);
-    let is_avoided = short.any(|(index, _)| state.placements[*index].exhausted);
+    let is_avoided = below_share.any(|(index, _)| state.placements[*index].exhausted);
     if is_avoided {
         advice_after_a_recent_refusal()
     } else if state

@@ -1,6 +1,11 @@
-//! The action table of ProxyPool: decides which members one pass creates, changes or deletes. Pure.
+//! Decides what one *pass*, which is one reconciliation of a pool, does: the members that it
+//! creates, changes or deletes. It does no I/O.
 //!
-//! Each arm of the `match` in [`plan`] is a row of the table in docs/contributing/architecture.md.
+//! Each comment `row:` names a row of the action table in docs/contributing/architecture.md. There,
+//! a *roll* is a rolling update. A *placement* is a place for machines, such as a zone, and a
+//! *spread* divides the members among placements by weight. A member is *surplus* if the pool has
+//! shrunk and keeps it only until its leases have ended. A pool with a *list* of proxies has one
+//! member for each of its lines.
 
 use crawl_api::pool::PoolPlacement;
 use jiff::Timestamp;
@@ -30,7 +35,7 @@ pub(super) enum Action {
     Nothing,
     /// Become the owner of members, if they still have this resourceVersion.
     Adopt(Vec<(Member, Option<String>)>),
-    /// Create this number of members in this placement; `None`: that of the template.
+    /// Create this number of members in this placement, or with `None` in that of the template.
     Create(usize, Option<PoolPlacement>),
     /// Create members for lines of the list, each with this name.
     CreateListed(Vec<(String, ListedEndpoint)>),
@@ -104,6 +109,7 @@ enum Balance {
     Excess(usize),
 }
 
+/// Chooses the action of this pass, which is that of the first row that applies.
 #[expect(
     clippy::match_same_arms,
     reason = "each arm is a row of the action table"
@@ -122,23 +128,25 @@ pub(super) fn plan(state: &PoolState) -> Action {
     if let Some(list) = &state.list {
         return plan_list(state, list);
     }
+    match balance(state, &rollout) {
+        Balance::Missing(count) => return create(state, count), // row: too few
+        Balance::Excess(count) => return choose(state, Purpose::Shrink, count, shrink), // row: too many
+        Balance::Even => {},
+    }
     let relocated = members_to_relocate(state);
+    if !relocated.is_empty() {
+        return Action::Delete(DeletionReason::NoCapacity, relocated); // row: no capacity where they are
+    }
     let patched = members_to_patch(state);
-    match (
-        balance(state, &rollout),
-        relocated.is_empty(),
-        patched.is_empty(),
-        rollout.step,
-    ) {
-        (Balance::Missing(count), _, _, _) => create(state, count), // row: too few
-        (Balance::Excess(count), _, _, _) => choose(state, Purpose::Shrink, count, shrink), // row: too many
-        (Balance::Even, false, _, _) => Action::Delete(DeletionReason::NoCapacity, relocated), // row: no capacity where they are
-        (Balance::Even, true, false, _) => Action::Patch(patched), // row: changed in place
-        (Balance::Even, true, true, Step::Complete) => Action::Nothing, // row: as it should be
-        (Balance::Even, true, true, Step::Halt) => Action::Nothing, // row: roll, halted
-        (Balance::Even, true, true, Step::Wait) => Action::Nothing, // row: roll, waiting
-        (Balance::Even, true, true, Step::Create(count)) => create(state, count), // row: roll, surge
-        (Balance::Even, true, true, Step::Delete(count)) => {
+    if !patched.is_empty() {
+        return Action::Patch(patched); // row: changed in place
+    }
+    match rollout.step {
+        Step::Complete => Action::Nothing, // row: as it should be
+        Step::Halt => Action::Nothing,     // row: roll, halted
+        Step::Wait => Action::Nothing,     // row: roll, waiting
+        Step::Create(count) => create(state, count), // row: roll, surge
+        Step::Delete(count) => {
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
             choose(state, Purpose::Replace, count, delete)
         }, // row: roll, retire
@@ -177,7 +185,8 @@ fn plan_list(state: &PoolState, list: &ListState) -> Action {
     }
 }
 
-/// One pass creates members in one placement. In a spread, the next passes serve the others.
+/// Plans the creation of up to `count` members. One pass creates members in only one placement, so
+/// in a spread the next passes serve the others.
 fn create(state: &PoolState, count: usize) -> Action {
     let count = count.min(state.batch_size());
     let open = &state.headroom.placements;
@@ -199,7 +208,8 @@ fn create(state: &PoolState, count: usize) -> Action {
     })
 }
 
-/// Members that never had an address are deleted at once, before they get an instance. All others may have leases.
+/// Plans how these members leave a pool that shrinks. Those that never had an address are deleted
+/// at once, before they get an instance. All others may have leases, so they become surplus.
 fn shrink(members: Vec<Member>) -> Action {
     let (unused, others): (Vec<_>, Vec<_>) = members
         .into_iter()
@@ -219,14 +229,17 @@ fn choose(
     action: impl FnOnce(Vec<Member>) -> Action,
 ) -> Action {
     let choice = deletion_order::choose(state, purpose, count.min(state.batch_size()));
-    match (choice.depends_on_leases, &state.lease_counts) {
-        (true, LeaseCounts::NotRead) => Action::CountLeases,
-        (true, LeaseCounts::Awaited(_)) => Action::AwaitLeases,
-        (true, LeaseCounts::Known(_) | LeaseCounts::NoLeaseApi | LeaseCounts::Unavailable)
-        | (false, _) => action(choice.members.into_iter().cloned().collect()),
+    if choice.depends_on_leases {
+        match &state.lease_counts {
+            LeaseCounts::NotRead => return Action::CountLeases,
+            LeaseCounts::Awaited(_) => return Action::AwaitLeases,
+            LeaseCounts::Known(_) | LeaseCounts::NoLeaseApi | LeaseCounts::Unavailable => {},
+        }
     }
+    action(choice.members.into_iter().cloned().collect())
 }
 
+/// Compares the number of members with what `replicas`, the limits and a rolling update allow.
 fn balance(state: &PoolState, rollout: &Rollout) -> Balance {
     let present = state.members.len() + state.expected;
     let max = rollout.desired + rollout.surge;
@@ -268,14 +281,14 @@ fn members_to_relocate(state: &PoolState) -> Vec<Member> {
     }
     let is_stuck = |member: &&Member| moves_elsewhere(state, member);
     // These would keep the rollout halted after the owner has removed or paused their broken placement.
-    let is_closed = |member: &Member| {
+    let is_in_closed_placement = |member: &Member| {
         member
             .placement
             .is_none_or(|index| placements[index].placement.paused)
     };
     let failing = failing_successors(state)
         .into_iter()
-        .filter(|it| is_closed(it) && !is_stuck(it));
+        .filter(|it| is_in_closed_placement(it) && !is_stuck(it));
     members
         .iter()
         .filter(is_stuck)

@@ -1,4 +1,5 @@
-//! Decides whether a pool has reached its spec, for GitOps tools. Pure.
+//! Decides whether a pool has reached its spec, is on its way there, or is stuck until somebody
+//! acts. GitOps tools read the answer from the conditions `Reconciling` and `Stalled`.
 
 use crawl_api::conditions as c;
 use crawl_api::progress::Progress;
@@ -22,14 +23,15 @@ const NEEDS_ACTION: [&str; 10] = [
     c::REASON_SECRET_REF_NOT_PERMITTED,
 ];
 
-/// `conditions` are the other conditions of the pool, computed from the same state.
+/// Computes the pool's progress. `conditions` are its other conditions, computed from the same
+/// state.
 pub(super) fn compute_progress(
     conditions: &[Condition],
     state: &PoolState,
     rollout: &Rollout,
 ) -> Progress {
     let find = |type_| c::find(conditions, type_);
-    let any = |test: fn(&Member) -> bool| state.members.iter().any(test);
+    let any_member = |test: fn(&Member) -> bool| state.members.iter().any(test);
     let mut causes = [
         c::PROGRESSING,
         c::WITHHELD,
@@ -41,20 +43,20 @@ pub(super) fn compute_progress(
     if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
         return Progress::stalled(cause);
     }
-    // A new pool has no rollout that could halt.
+    // A new pool has no rolling update that could halt, so the reasons above miss its failures.
     if let Some(failure) = rollout.failures.first()
-        && !any(|member| member.readiness == Readiness::Ready)
+        && !any_member(|member| member.readiness == Readiness::Ready)
     {
         let message = format!("no member is ready, and members fail, such as {failure}");
         return Progress::Stalled(c::REASON_MEMBERS_NOT_READY.into(), message);
     }
-    let rolling = find(c::PROGRESSING)
-        .filter(|_| any(|member| member.outdated.is_some_and(Outdated::is_by_owner)));
-    let unread = find(c::LIST_VALID)
+    let update_by_owner = find(c::PROGRESSING)
+        .filter(|_| any_member(|member| member.outdated.is_some_and(Outdated::is_by_owner)));
+    let unusable_list = find(c::LIST_VALID)
         .filter(|list| list.status != "True" && list.reason != c::REASON_INVALID_LINES);
-    let unready = find(c::READY)
+    let not_ready = find(c::READY)
         .filter(|ready| ready.status != "True" && ready.reason != c::REASON_SCALED_TO_ZERO);
-    if let Some(cause) = rolling.or(unread).or(unready) {
+    if let Some(cause) = update_by_owner.or(unusable_list).or(not_ready) {
         return Progress::reconciling(cause);
     }
     let available = state.members.iter().filter(|member| member.available);

@@ -1,4 +1,5 @@
-//! Reads the members from the cache, and what the cache does not show yet.
+//! The first step of a *pass*, which is one reconciliation of a pool. It reads the members from the
+//! cache, the writes that the cache does not show yet, the pool's list of proxies, and the bans.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,13 +28,13 @@ pub(super) struct Observed {
     pub proxies: Vec<Arc<Proxy>>,
     /// Writes that the cache does not show yet.
     pub expected: Expected,
-    /// The pool's placements.
+    /// The state of each entry of the pool's `placements`.
     pub placements: Vec<PlacementState>,
-    /// A message for each placement that became exhausted in this pass.
+    /// A message for each placement that has just stopped giving members a machine.
     pub newly_exhausted: Vec<String>,
-    /// From [`read_list`].
+    /// The pool's list of proxies, if it has one. The caller sets this from [`read_list`].
     pub list: Option<Result<ListData, Unreadable>>,
-    /// The names of all Proxies in the namespace. Only with a list.
+    /// The names of all Proxies in the namespace. It is empty for a pool without a list.
     pub taken_names: HashSet<String>,
     /// Up to how many replicas an AutoScaler raises the pool for cooldowns.
     pub max_replicas_for_cooldowns: Option<usize>,
@@ -42,7 +43,7 @@ pub(super) struct Observed {
 /// Reads the list of endpoints, if the pool has one. Call this before [`read`]: the cache then shows the
 /// members that belong to the list, or later ones.
 ///
-/// Pending during the first download of a list.
+/// Returns `Poll::Pending` during the first download of a list.
 pub(super) async fn read_list(
     ctx: &Context,
     pool: &ProxyPool,
@@ -82,7 +83,8 @@ fn read_neighbours(pool: &ProxyPool, cache: &Store<Proxy>) -> Vec<Arc<Proxy>> {
     cache.state_filter(|proxy| proxy.metadata.namespace == pool.metadata.namespace)
 }
 
-/// The cache has no order. The members are sorted by name, so that the same ones lead to the same writes and messages.
+/// Picks the pool's members. They are sorted by name, because the cache has no order and the same
+/// members should lead to the same writes and messages.
 fn members_among(pool: &ProxyPool, mut proxies: Vec<Arc<Proxy>>) -> Vec<Arc<Proxy>> {
     proxies.retain(|proxy| membership::belongs_to(pool, proxy));
     proxies.sort_unstable_by(|a, b| a.metadata.name.cmp(&b.metadata.name));

@@ -1,7 +1,9 @@
-//! Shows how far a pool has come with its `replaceRequests`, and which of them have no effect. Pure.
+//! Computes the status of a pool's `replaceRequests`, with which its owner asks it to replace some
+//! or all members: how far each request has come, and which have no effect. It does no I/O.
 //!
-//! A request keeps its unknown fields. If Kubernetes pruned a mistyped selector, the request would mean all members. The
-//! price is that kubectl's strict validation no longer sees the typo, so the pool reports it.
+//! A request keeps its unknown fields. If Kubernetes pruned a mistyped selector, the request would
+//! mean all members. The price is that kubectl's strict validation no longer sees the typo, so the
+//! pool reports it.
 
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use super::state::PoolState;
 /// The length to which a message shortens the name of an unknown field.
 const MAX_FIELD_BYTES: usize = 63;
 
+/// The progress that the pool's status has for a request.
 fn stored<'a>(pool: &'a ProxyPool, request: &ReplaceRequest) -> Option<&'a RequestProgress> {
     pool.status
         .as_ref()?
@@ -83,9 +86,14 @@ pub(super) fn compute_requests_valid(
             .live_members()
             .any(|it| it.later_requests.contains(&index))
     };
-    let (_, unmatched) =
-        state.requests.iter().enumerate().find(|(index, it)| {
-            it.selected == 0 && it.since.is_some() && has_older_member(*index)
+    let (_, unmatched) = state
+        .requests
+        .iter()
+        .enumerate()
+        .find(|(index, progress)| {
+            // A request without `since` was finished by a release that did not count its members.
+            let has_selected_none = progress.selected == 0 && progress.since.is_some();
+            has_selected_none && has_older_member(*index)
         })?;
     let message = format!(
         "the request {:?} has selected no member. Compare its names, zone and provider with kubectl get proxies -o wide, and \

@@ -1,11 +1,15 @@
-//! Rolling updates: how many outdated members may be replaced now. Pure.
+//! The arithmetic of a pool's rolling update, or *rollout*: how many members may be created or
+//! deleted now. It does no I/O.
 //!
-//! The arithmetic is that of a Deployment: at most `replicas + maxSurge` members, at least
-//! `replicas - maxUnavailable` of them available. One difference: terminating members count until
-//! their instances are gone.
-//! They count because their instances still cost money and quota. Once a surge has found no capacity,
-//! `status.deleteFirst` remembers that until the rollout ends, because trying again for each member would cost a
-//! refused create and a wait.
+//! The rules are those of a Deployment: at most `replicas + maxSurge` members, and at least
+//! `replicas - maxUnavailable` of them available. Unlike there, terminating members count until
+//! their instances are gone, because these still cost money and quota.
+//!
+//! In this file, *old* members are those that have to be replaced, and *new* members are all
+//! others. *Successors* are the new members whose health shows whether the update works. A *surge*
+//! creates members beyond `replicas`. If the cloud or a limit has no room for that, the rollout
+//! *deletes first*. `status.deleteFirst` remembers this until the rollout ends, because trying
+//! again for each member would cost a refused create and a wait.
 
 use std::collections::BTreeSet;
 
@@ -32,6 +36,19 @@ pub(super) enum Step {
     Halt,
 }
 
+impl Step {
+    /// Creates members if any may be created, or else deletes some, or else waits.
+    fn create_or_delete(creatable: usize, deletable: usize) -> Self {
+        if creatable > 0 {
+            Self::Create(creatable)
+        } else if deletable > 0 {
+            Self::Delete(deletable)
+        } else {
+            Self::Wait
+        }
+    }
+}
+
 /// The state of a rollout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rollout {
@@ -51,6 +68,7 @@ pub(super) struct Rollout {
 }
 
 impl Rollout {
+    /// Computes the state of the rollout, and its next step.
     pub(super) fn of(state: &PoolState) -> Self {
         let PoolState {
             replicas,
@@ -108,6 +126,8 @@ impl Rollout {
         rollout
     }
 
+    /// Decides what the rollout does next. `room` is the number of further members that the limits
+    /// allow.
     fn next_step(
         &self,
         state: &PoolState,
@@ -134,40 +154,36 @@ impl Rollout {
             .min(room)
             .min(self.desired.saturating_sub(started));
         let deletable = self.deletable(state, old, new);
-        let (create, delete) = if successors.iter().any(|member| member.available) {
-            (creatable, deletable)
+        if successors.iter().any(|member| member.available) {
+            Step::create_or_delete(creatable, deletable)
         } else {
             self.first_step(state, successors, creatable, deletable)
-        };
-        match (create, delete) {
-            (0, 0) => Step::Wait,
-            (0, delete) => Step::Delete(delete),
-            (create, _) => Step::Create(create),
         }
     }
 
-    /// How many members to create and delete while no new one is available. The first new member is
-    /// a canary: until it is available, members are deleted only to make room for it.
+    /// The step while no successor is available. The first successor is a *canary*: until it is
+    /// available, members are deleted only to make room for it.
     fn first_step(
         &self,
         state: &PoolState,
         new: &[&Member],
         creatable: usize,
         deletable: usize,
-    ) -> (usize, usize) {
+    ) -> Step {
         let present = state.members.len() + state.expected;
         let has_canary = !new.is_empty() || state.expected > 0;
         // A canary without capacity waits for the instance of an old member.
         let lacks_capacity = state.expected == 0 && new.iter().all(|member| member.lacks_capacity);
-        if has_canary && !(self.delete_first && lacks_capacity) {
-            (0, 0)
+        let canary_needs_room = self.delete_first && lacks_capacity;
+        if has_canary && !canary_needs_room {
+            Step::Wait
         } else if self.surge > 0 {
             let excess = present.saturating_sub(self.desired);
-            (creatable.min(1), deletable.min(excess))
-        } else if present >= self.desired {
-            (0, deletable.min(1))
+            Step::create_or_delete(creatable.min(1), deletable.min(excess))
+        } else if present >= self.desired && deletable > 0 {
+            Step::Delete(1)
         } else {
-            (0, 0)
+            Step::Wait
         }
     }
 
@@ -188,11 +204,11 @@ impl Rollout {
     fn deletable(&self, state: &PoolState, old: &[&Member], new: &[&Member]) -> usize {
         let members = &state.members;
         let unavailable = new.iter().filter(|member| !member.available);
-        let excluded = unavailable
+        let never_available = unavailable
             .clone()
             .filter(|it| stays_unavailable(it, old))
             .count();
-        let starting = unavailable.count() - excluded;
+        let starting = unavailable.count() - never_available;
         let available = members.iter().filter(|member| member.available).count();
         let room = members.len().saturating_sub(self.min_available + starting);
         let ready = old
@@ -200,21 +216,28 @@ impl Rollout {
             .filter(|member| member.readiness == Readiness::Ready)
             .count();
         let not_ready = (old.len() - ready).min(room);
-        let spare = (available + excluded).saturating_sub(self.min_available);
-        not_ready + ready.min(room - not_ready).min(spare)
+        let above_minimum = (available + never_available).saturating_sub(self.min_available);
+        not_ready + ready.min(room - not_ready).min(above_minimum)
     }
 }
 
-/// Whether an updated member was drained or paused on purpose, or fails and is left out by the requests that the rollout serves. The
-/// rollout cannot make up for such a member, so it would wait for ever.
+/// Whether the rollout must not wait for a new member that is unavailable, because it would wait
+/// for ever. That is so if the member was drained or paused on purpose. It is also so if the member
+/// fails, and the rollout only serves `replaceRequests` that have left it out.
 fn stays_unavailable(member: &Member, old: &[&Member]) -> bool {
-    let is_requested_later = |old: &&Member| matches!(old.outdated, Some(Outdated::Requested(index)) if member.later_requests.contains(&index));
+    let is_requested_later = |leaving: &&Member| {
+        let Some(Outdated::Requested(index)) = leaving.outdated else {
+            return false;
+        };
+        member.later_requests.contains(&index)
+    };
     let is_set_aside = member.is_drained || member.is_paused;
     is_set_aside || (member.failure.is_some() && old.iter().all(is_requested_later))
 }
 
-/// The updated members that show whether the rollout works. Those that a request has left out show nothing. Neither do those
-/// that were running before a Secret changed, because members notice that one after the other.
+/// The new members that show whether the rollout works. Those that an entry of `replaceRequests`
+/// has left out show nothing. Neither do those that were running before a Secret changed, because
+/// members notice that one after the other.
 fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
     let mut last_drift = None;
     let mut requests = BTreeSet::new();
@@ -237,8 +260,9 @@ fn successors<'a>(old: &[&Member], new: &[&'a Member]) -> Vec<&'a Member> {
         .collect()
 }
 
-/// The failing successors of members that have a changed Secret or a request. Other rollouts may date from 0.5.0, and an
-/// upgrade must delete no machine.
+/// The successors that fail, if the rollout is due to a changed Secret or to `replaceRequests`. The
+/// pool may move them to another placement. Other rollouts get none, because an older release may
+/// have begun them, and an upgrade of the operator must delete no machine.
 pub(super) fn failing_successors(state: &PoolState) -> Vec<&Member> {
     let (old, new): (Vec<_>, Vec<_>) = state.members.iter().partition(|it| it.is_leaving());
     let may_relocate = old
@@ -262,7 +286,8 @@ pub(super) fn width(pool: &ProxyPool) -> usize {
     (surge + unavailable).max(1)
 }
 
-/// How many more members the limits allow. In a spread, money for a placement that has its share already is of no use.
+/// How many more members the limits allow. If the pool is spread over placements, it is 0 when the
+/// price limit pays only for placements that have their share already.
 fn room_for_successors(state: &PoolState) -> usize {
     let spread = state
         .spread

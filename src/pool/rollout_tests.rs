@@ -1,4 +1,9 @@
-//! Rollouts: a test for each rule of their arithmetic. `crate::simulation` has the random histories.
+//! Tests each rule of a pool's rolling update, or *rollout*, on a small model of a pool and its
+//! cloud. `crate::simulation` has the tests with random histories.
+//!
+//! A *pass* is one reconciliation of the pool. `settle` runs passes while the cloud stands still,
+//! and `tick` lets the cloud start and delete instances. A *surge* is the members that a rollout
+//! may create beyond `replicas`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::lease_counts::LeaseCounts;
 use super::limits::{self, Headroom};
 use super::member::{Member, Outdated, Readiness};
-use super::plan::{Action, DeletionReason, plan};
+use super::plan::{Action, DeletionReason, MIN_BATCH, plan};
 use super::rollout::{Rollout, Step};
 use super::state::PoolState;
 use super::tests::known_leases;
@@ -35,22 +40,33 @@ struct SimulatedMember {
     leases: i32,
 }
 
+#[derive(Clone, Copy)]
+struct MaxSurge(i32);
+
+#[derive(Clone, Copy)]
+struct MaxUnavailable(i32);
+
 /// A simulated pool and its provider.
 #[derive(Clone, Debug)]
 struct Simulation {
     replicas: usize,
+    /// `strategy.maxSurge`.
     surge: i32,
+    /// `strategy.maxUnavailable`.
     unavailable: i32,
-    /// The present template, and whether its members become available.
+    /// A number that identifies the present template.
     template: usize,
+    /// Whether the members of the present template become available.
     works: bool,
     /// How many instances the provider allows.
     quota: usize,
     /// `limits.replicas`.
     limit: Option<u32>,
     members: Vec<SimulatedMember>,
+    /// The IDs of the deleted members whose instances still exist.
     terminating: Vec<usize>,
     delete_first: bool,
+    /// How many members the pool has ever created.
     created: usize,
 }
 
@@ -313,7 +329,8 @@ impl Simulation {
     /// Runs passes until one changes nothing.
     fn settle(&mut self) {
         for _ in 0..200 {
-            if !self.pass() {
+            let has_changed = self.pass();
+            if !has_changed {
                 return;
             }
         }
@@ -347,10 +364,20 @@ impl Simulation {
         }
     }
 
-    /// A pool whose members are all available and up to date.
-    fn settled(replicas: usize, surge: i32, unavailable: i32) -> Self {
+    /// A pool whose members are all available and up to date, with `maxSurge: 1` and
+    /// `maxUnavailable: 0`.
+    fn settled(replicas: usize) -> Self {
+        Self::settled_with(replicas, MaxSurge(1), MaxUnavailable(0))
+    }
+
+    /// A pool with this strategy, whose members are all available and up to date.
+    fn settled_with(
+        replicas: usize,
+        MaxSurge(surge): MaxSurge,
+        MaxUnavailable(unavailable): MaxUnavailable,
+    ) -> Self {
         let mut pool = Self::new(replicas, surge, unavailable);
-        for _ in 0..=replicas.div_ceil(50) {
+        for _ in 0..=replicas.div_ceil(MIN_BATCH) {
             pool.settle();
             pool.tick();
         }
@@ -358,15 +385,21 @@ impl Simulation {
         pool
     }
 
-    fn change_template(&mut self, works: bool) {
+    fn change_to_working_template(&mut self) {
         self.template = self.created + 1;
-        self.works = works;
+        self.works = true;
+    }
+
+    fn change_to_broken_template(&mut self) {
+        self.template = self.created + 1;
+        self.works = false;
     }
 
     fn step(&self) -> Step {
         Rollout::of(&self.state()).step
     }
 
+    /// How many members have the present template.
     fn updated(&self) -> usize {
         let current = |model: &&SimulatedMember| model.template == self.template;
         self.members.iter().filter(current).count()
@@ -375,10 +408,11 @@ impl Simulation {
 
 #[test]
 fn the_rollout_waits_until_the_first_new_member_is_available() {
-    let mut pool = Simulation::settled(10, 3, 2);
-    pool.change_template(true);
+    let mut pool = Simulation::settled_with(10, MaxSurge(3), MaxUnavailable(2));
+    pool.change_to_working_template();
     pool.settle();
-    assert_eq!((pool.updated(), pool.members.len()), (1, 11));
+    assert_eq!(pool.updated(), 1);
+    assert_eq!(pool.members.len(), 11);
     assert_eq!(pool.step(), Step::Wait);
     pool.tick();
     pool.settle();
@@ -387,14 +421,15 @@ fn the_rollout_waits_until_the_first_new_member_is_available() {
 
 #[test]
 fn a_rollout_halts_when_the_new_member_fails_and_continues_with_a_corrected_template() {
-    let mut pool = Simulation::settled(5, 2, 0);
+    let mut pool = Simulation::settled_with(5, MaxSurge(2), MaxUnavailable(0));
     let good = pool.template;
-    pool.change_template(false);
+    pool.change_to_broken_template();
     for _ in 0..5 {
         pool.settle();
         pool.tick();
     }
-    assert_eq!((pool.updated(), pool.available()), (1, 5));
+    assert_eq!(pool.updated(), 1);
+    assert_eq!(pool.available(), 5);
     assert_eq!(pool.step(), Step::Halt);
 
     // With the old template again, the members that were not replaced are up to date.
@@ -402,30 +437,35 @@ fn a_rollout_halts_when_the_new_member_fails_and_continues_with_a_corrected_temp
     back.template = good;
     back.works = true;
     back.settle();
-    assert_eq!((back.updated(), back.members.len()), (5, 5));
+    assert_eq!(back.updated(), 5);
+    assert_eq!(back.members.len(), 5);
     assert_eq!(back.created, pool.created, "nothing is created for that");
 
-    pool.change_template(true);
+    pool.change_to_working_template();
     for _ in 0..20 {
         pool.settle();
         pool.tick();
     }
-    assert_eq!((pool.updated(), pool.members.len()), (5, 5));
+    assert_eq!(pool.updated(), 5);
+    assert_eq!(pool.members.len(), 5);
 }
 
 #[test]
 fn without_capacity_for_a_surge_members_are_deleted_first() {
-    let mut pool = Simulation::settled(3, 1, 0);
+    let mut pool = Simulation::settled(3);
     pool.quota = 3;
-    pool.change_template(true);
+    pool.change_to_working_template();
     pool.settle();
     assert_eq!(pool.members.len(), 4, "the pool tries a surge");
     pool.tick();
-    assert!(pool.pass(), "the member without capacity is deleted");
+    let has_changed = pool.pass();
+    assert!(has_changed, "the member without capacity is deleted");
     assert!(pool.delete_first);
-    assert_eq!((pool.members.len(), pool.available()), (3, 3));
+    assert_eq!(pool.members.len(), 3);
+    assert_eq!(pool.available(), 3);
     pool.settle();
-    assert_eq!((pool.members.len(), pool.available()), (2, 2));
+    assert_eq!(pool.members.len(), 2);
+    assert_eq!(pool.available(), 2);
     assert_eq!(
         pool.terminating.len(),
         2,
@@ -437,7 +477,8 @@ fn without_capacity_for_a_surge_members_are_deleted_first() {
         pool.settle();
         fewest = fewest.min(pool.available());
     }
-    assert_eq!((pool.updated(), pool.members.len()), (3, 3));
+    assert_eq!(pool.updated(), 3);
+    assert_eq!(pool.members.len(), 3);
     assert_eq!(fewest, 2, "one at a time");
     assert!(!pool.delete_first, "reset after the rollout");
 }
@@ -445,9 +486,9 @@ fn without_capacity_for_a_surge_members_are_deleted_first() {
 #[test]
 fn a_rollout_in_a_pool_above_its_limit_deletes_nothing() {
     for limit in [0, 2] {
-        let mut pool = Simulation::settled(5, 1, 0);
+        let mut pool = Simulation::settled(5);
         pool.limit = Some(limit);
-        pool.change_template(false);
+        pool.change_to_broken_template();
         for _ in 0..20 {
             pool.settle();
             pool.tick();
@@ -456,38 +497,40 @@ fn a_rollout_in_a_pool_above_its_limit_deletes_nothing() {
         assert_eq!(pool.step(), Step::Wait);
     }
     // At the limit, it deletes first and waits for the first new member.
-    let mut pool = Simulation::settled(5, 1, 0);
+    let mut pool = Simulation::settled(5);
     pool.limit = Some(5);
-    pool.change_template(false);
+    pool.change_to_broken_template();
     for _ in 0..20 {
         pool.settle();
         pool.tick();
     }
-    assert_eq!((pool.available(), pool.step()), (4, Step::Halt));
+    assert_eq!(pool.available(), 4);
+    assert_eq!(pool.step(), Step::Halt);
 }
 
 #[test]
 fn an_old_member_is_deleted_if_the_first_new_one_has_no_capacity() {
-    let mut pool = Simulation::settled(10, 1, 2);
+    let mut pool = Simulation::settled_with(10, MaxSurge(1), MaxUnavailable(2));
     pool.quota = 9;
     pool.members[0].health = Health::NoCapacity;
-    pool.change_template(true);
+    pool.change_to_working_template();
     let mut fewest = pool.available();
     for _ in 0..40 {
         pool.settle();
         fewest = fewest.min(pool.available());
         pool.tick();
     }
-    assert_eq!((pool.updated(), pool.available()), (10, 9));
+    assert_eq!(pool.updated(), 10);
+    assert_eq!(pool.available(), 9);
     assert_eq!(fewest, 8, "maxUnavailable is 2");
 }
 
 #[test]
 fn idle_members_are_deleted_before_leased_ones() {
-    let mut pool = Simulation::settled(3, 1, 0);
+    let mut pool = Simulation::settled(3);
     pool.members[0].leases = 2;
     pool.members[1].leases = 1;
-    pool.change_template(true);
+    pool.change_to_working_template();
     let mut gone = Vec::new();
     for _ in 0..10 {
         pool.settle();
@@ -499,12 +542,13 @@ fn idle_members_are_deleted_before_leased_ones() {
 
 #[test]
 fn terminating_members_count_against_the_surge() {
-    let mut pool = Simulation::settled(3, 1, 0);
-    pool.change_template(true);
+    let mut pool = Simulation::settled(3);
+    pool.change_to_working_template();
     pool.settle();
     pool.tick();
     pool.settle();
-    assert_eq!((pool.members.len(), pool.terminating.len()), (3, 1));
+    assert_eq!(pool.members.len(), 3);
+    assert_eq!(pool.terminating.len(), 1);
     pool.settle();
     assert_eq!(
         pool.updated(),
@@ -518,9 +562,9 @@ fn terminating_members_count_against_the_surge() {
 
 #[test]
 fn outdated_members_that_do_not_work_are_deleted_first() {
-    let mut pool = Simulation::settled(4, 1, 0);
+    let mut pool = Simulation::settled(4);
     pool.members[2].health = Health::Failing;
-    pool.change_template(true);
+    pool.change_to_working_template();
     pool.settle();
     pool.members.last_mut().unwrap().health = Health::Available;
     pool.settle();

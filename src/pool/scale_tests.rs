@@ -1,4 +1,6 @@
-//! What large pools cost, counted in requests and in the members that passes look at, and where their limits are.
+//! Tests of very large pools: the sizes that are refused or reported, and how much work the
+//! operator does for them. The work is counted in requests, and in the members that each *pass*
+//! (one reconciliation of the pool) looks at.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +46,7 @@ fn a_growing_pool_looks_at_each_member_about_ten_times() {
     }
     let members: Vec<_> = (0..700).map(|n| member(&format!("m{n}"), 0)).collect();
     let state = state_at(&pool(10_000), &members, &Expectations::default(), at(0), 0);
+    // One pass creates a tenth as many members as the pool has.
     assert_eq!(plan(&state), Action::Create(70, None));
 }
 
@@ -58,10 +61,12 @@ fn a_pool_above_the_limit_says_so_and_still_grows() {
     };
     assert_eq!(condition(10_000), None);
     let above = condition(10_001).unwrap();
-    assert_eq!((&*above.status, &*above.reason), ("False", "PoolTooLarge"));
+    assert_eq!(above.status, "False");
+    assert_eq!(above.reason, "PoolTooLarge");
     assert!(above.message.starts_with("spec.replicas asks for 10001"));
 }
 
+/// Parses a text as the download of a list of proxies.
 fn download(text: String) -> Result<ListData, Unreadable> {
     let file = File {
         content: text.into_bytes(),
@@ -112,6 +117,7 @@ fn a_pool_that_is_above_the_limit_already_keeps_following_its_list() {
 #[derive(Default)]
 struct Server {
     secrets: BTreeMap<String, Value>,
+    /// How many more Proxies it accepts.
     quota: usize,
     is_down: bool,
     /// The last part of the path of each request, without those for events.
@@ -186,13 +192,14 @@ async fn a_pass_reads_only_the_secrets_that_others_have_changed() {
     let api = Api::<Secret>::default_namespaced(client);
     let pool = pool(0);
     let cache = MemberSecrets::default();
-    let requests = || std::mem::take(&mut server.lock().requests);
+    let take_requests = || std::mem::take(&mut server.lock().requests);
     let read = async |now| cache.read(&api, &pool, now).await;
     for number in 0..600 {
         server.lock().write(&format!("s{number}"), 1);
     }
     assert_eq!(read(Duration::ZERO).await.unwrap().len(), 600);
-    assert_eq!(requests(), ["secrets"; 3]);
+    // The 600 Secrets are listed in three pages.
+    assert_eq!(take_requests(), ["secrets"; 3]);
 
     // The watch may report a write of the pool before its response arrives.
     let own = server.lock().write("own", 2);
@@ -200,18 +207,18 @@ async fn a_pass_reads_only_the_secrets_that_others_have_changed() {
     cache.record_write(&pool, "own", Some(&own));
     assert!(cache.record_change(&own.metadata).is_empty());
     assert_eq!(read(Duration::ZERO).await.unwrap().len(), 601);
-    assert!(requests().is_empty());
+    assert!(take_requests().is_empty());
 
     let changed = server.lock().write("s1", 3);
     assert_eq!(cache.record_change(&changed.metadata)[0].name, "eu");
     assert_eq!(read(Duration::ZERO).await.unwrap()["s1"].version, Some(3));
-    assert_eq!(requests(), ["s1"]);
+    assert_eq!(take_requests(), ["s1"]);
 
     let deleted = server.lock().write("s2", 4);
     server.lock().secrets.remove("s2");
     cache.record_change(&deleted.metadata);
     assert!(!read(Duration::ZERO).await.unwrap().contains_key("s2"));
-    assert_eq!(requests(), ["s2"]);
+    assert_eq!(take_requests(), ["s2"]);
 
     // Neither a write without a response nor a failed read loses a change.
     server.lock().write("s3", 5);
@@ -225,7 +232,8 @@ async fn a_pass_reads_only_the_secrets_that_others_have_changed() {
     assert!(read(RESYNC).await.unwrap().contains_key("unreported"));
 }
 
-/// Asks the pool to create 300 members while the cache has this state of it. Returns the number of requests.
+/// Lets a pool create 300 members, while the cache has `cached` as the pool's latest state and the
+/// API server accepts `quota` Proxies. Returns the number of requests.
 async fn count_creates(cached: ProxyPool, quota: usize) -> usize {
     let (client, server) = serve();
     server.lock().quota = quota;
@@ -234,7 +242,8 @@ async fn count_creates(cached: ProxyPool, quota: usize) -> usize {
     let (pools, mut writer) = reflector::store();
     writer.apply_watcher_event(&Event::Apply(cached));
     let leases = LeaseApi::new(client.clone());
-    let ctx = Context::new(client, reflector::store().0, leases, events, clock)
+    let (no_proxies, _) = reflector::store();
+    let ctx = Context::new(client, no_proxies, leases, events, clock)
         .with_interruptions(pools, CancellationToken::new());
     let result = Box::pin(act::act(&ctx, &pool(300), Action::Create(300, None))).await;
     assert_eq!(result.is_ok(), quota >= 300);
@@ -245,8 +254,12 @@ async fn count_creates(cached: ProxyPool, quota: usize) -> usize {
 async fn a_large_batch_ends_at_a_refusal_and_at_a_change_of_the_pool() {
     assert_eq!(count_creates(pool(300), 300).await, 300);
     assert_eq!(count_creates(pool(300), 0).await, 1);
-    assert!((101..=108).contains(&count_creates(pool(300), 100).await));
+    // Up to eight creates run at once, so a few more may have begun when one is refused.
+    let until_refusal = count_creates(pool(300), 100).await;
+    assert!((101..=108).contains(&until_refusal));
     let mut corrected = pool(3);
     corrected.metadata.generation = Some(4);
-    assert!((50..58).contains(&count_creates(corrected, 300).await));
+    // A changed pool interrupts a pass only after its first 50 writes.
+    let until_interruption = count_creates(corrected, 300).await;
+    assert!((50..58).contains(&until_interruption));
 }

@@ -1,7 +1,10 @@
-//! Spreads the members of a pool over its placements by their weights. Pure.
+//! Divides the members of a pool with `placementPolicy: Spread` among its *placements*, such as
+//! zones, by their weights. It does no I/O.
 //!
-//! The shares follow the Sainte-Laguë method, which assigns one member at a time. So a pool of any size can grow or shrink
-//! by one member without moving another.
+//! The shares follow the Sainte-Laguë method for seats in a parliament, which assigns one member at
+//! a time. So a pool of any size can grow or shrink by one member without moving another. A
+//! placement is identified by its index in the pool's `placements`, and `counts` always has the
+//! number of members for each index.
 
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 
@@ -14,7 +17,8 @@ use super::state::PoolState;
 /// from where it is highest.
 pub(super) type Load = u64;
 
-/// Keeps the division by a weight exact enough in whole numbers.
+/// The factor by which a load is multiplied, so that the division by a weight is exact enough in
+/// whole numbers.
 const PRECISION: u64 = 1 << 30;
 
 /// The weight of each placement. It is 0 if the placement gets no new members.
@@ -22,7 +26,7 @@ const PRECISION: u64 = 1 << 30;
 pub(super) struct Spread(Vec<u64>);
 
 impl Spread {
-    /// Returns `None` if the placements are an order of preference.
+    /// The spread of a pool, or `None` if its placements are an order of preference.
     pub(super) fn of(pool: &ProxyPool) -> Option<Self> {
         if pool.spec.placement_policy != Some(PlacementPolicy::Spread) {
             return None;
@@ -43,10 +47,10 @@ impl Spread {
         Some(Self(weights))
     }
 
-    /// The load of a placement with this number of members.
+    /// The load of a placement with this number of members, which is `(2 * members - 1) / weight`.
     fn load(&self, placement: usize, members: usize) -> Load {
-        let seats = u64::try_from((2 * members).saturating_sub(1)).unwrap_or(u64::MAX);
-        let load = seats
+        let odd_number = u64::try_from((2 * members).saturating_sub(1)).unwrap_or(u64::MAX);
+        let load = odd_number
             .saturating_mul(PRECISION)
             .checked_div(self.0[placement]);
         load.unwrap_or(Load::MAX)
@@ -61,7 +65,8 @@ impl Spread {
         counts
     }
 
-    /// Assigns new members to the `open` placements. Returns the placement of each, the most urgent first.
+    /// Assigns `new` further members to the `open` placements. Returns the placement of each, the
+    /// most urgent first.
     fn assign(&self, mut counts: Vec<usize>, open: &[usize], new: usize) -> Vec<usize> {
         let mut assigned = Vec::new();
         while assigned.len() < new {
@@ -122,8 +127,11 @@ impl Spread {
             // The size matters more than the spread, so the cheapest price is reserved for each member that comes later.
             let later = state.replicas - staying.len() - planned.len() - 1;
             let reserve = cheapest.saturating_mul(later.try_into().unwrap_or(Price::MAX));
-            let most = money.saturating_sub(reserve).max(cheapest).min(money);
-            let fitting = open.iter().copied().filter(|index| price(*index) <= most);
+            let highest_price = money.saturating_sub(reserve).max(cheapest).min(money);
+            let fitting = open
+                .iter()
+                .copied()
+                .filter(|index| price(*index) <= highest_price);
             let Some(index) = fitting.min_by_key(|index| self.load(*index, counts[*index] + 1))
             else {
                 break;
@@ -162,14 +170,19 @@ impl Spread {
         joining.iter().map(join).collect()
     }
 
-    /// If moving a member would improve the spread, returns each placement that has a weight with its share of the members.
+    /// Returns the right shares if moving a member would improve the spread. Each entry has the
+    /// index of a placement with a weight, and the number of members that it should have.
     pub(super) fn shares_if_uneven(&self, counts: &[usize]) -> Option<Vec<(usize, usize)>> {
         let open: Vec<_> = (0..self.0.len()).filter(|it| self.0[*it] > 0).collect();
-        let loads = |more: usize| {
-            open.iter()
-                .map(move |index| self.load(*index, counts[*index] + more))
-        };
-        if loads(0).max()? <= loads(1).min()? {
+        let highest_load = open
+            .iter()
+            .map(|index| self.load(*index, counts[*index]))
+            .max()?;
+        let lowest_load_with_one_more = open
+            .iter()
+            .map(|index| self.load(*index, counts[*index] + 1))
+            .min()?;
+        if highest_load <= lowest_load_with_one_more {
             return None;
         }
         let total = open.iter().map(|index| counts[*index]).sum();

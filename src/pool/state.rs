@@ -1,4 +1,9 @@
-//! A pool as `plan` and `status` see it. Pure.
+//! Summarises a pool and its members as a [`PoolState`], from which `plan` chooses the next action
+//! and `status` computes the conditions. It does no I/O.
+//!
+//! A *placement* is an entry of the pool's `placements`, such as a zone. It is *exhausted* if it
+//! has recently given a member no machine. A member is *surplus* if the pool has shrunk and no
+//! longer needs it. A pool with a *list* of proxies has one member for each of its lines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,26 +48,29 @@ pub(super) struct PoolState {
     pub expected: usize,
     /// How many members are being deleted. Their instances may still exist.
     pub terminating: usize,
-    /// The names of those among them that are paused, so that their deletion waits.
+    /// The names of the terminating members that are paused, so that their deletion waits.
     pub paused_terminating: Vec<String>,
-    /// How many of those are outdated.
+    /// How many of `paused_terminating` are outdated.
     pub outdated_paused_terminating: usize,
+    /// How far each entry of `replaceRequests` has come.
     pub requests: Vec<RequestProgress>,
     pub placements: Vec<PlacementState>,
-    /// `None` if the placements are an order of preference.
+    /// The weights of the placements, or `None` if these are an order of preference.
     pub spread: Option<Spread>,
     /// How many more members the limits allow.
     pub headroom: Headroom,
     /// How many members have no price, if the price is limited.
     pub unpriced: usize,
+    /// What the members cost together, if there are prices.
     pub price_per_hour: Option<String>,
+    /// The latest deletion that has wasted most of a paid hour.
     pub early_deletion: Option<EarlyDeletion>,
     pub strategy: PoolStrategy,
     /// The rollout has found no capacity for a surge, so it deletes members before it creates
     /// others.
     pub delete_first: bool,
     pub lease_counts: LeaseCounts,
-    /// `None` without `external.listFrom`.
+    /// The list compared with the members, or `None` without `external.listFrom`.
     pub list: Option<ListState>,
     /// The time until this state changes without an event.
     pub next_change: Option<Duration>,
@@ -80,25 +88,7 @@ impl PoolState {
             max_replicas_for_cooldowns,
         } = observed;
         let template = Template::of(pool);
-        let mut members: Vec<_> = proxies
-            .iter()
-            .zip(member::template_changes(proxies, now))
-            .filter(|(proxy, _)| proxy.metadata.deletion_timestamp.is_none())
-            .map(|(proxy, changed)| {
-                (
-                    Arc::clone(proxy),
-                    Member::new(pool, &template, proxy, changed, now),
-                )
-            })
-            .filter(|(_, member)| !expected.deleted.contains_key(&member.uid))
-            .map(|(proxy, mut member)| {
-                if expected.patched.contains_key(&member.uid) {
-                    member.patch = None;
-                    member.has_outdated_status = true;
-                }
-                (proxy, member)
-            })
-            .collect();
+        let mut members = undeleted_members(pool, &template, observed, now);
         let ownerless = members
             .iter()
             .filter(|(proxy, _)| proxy.pool().is_none())
@@ -195,7 +185,7 @@ impl PoolState {
         open.unwrap_or(usize::MAX)
     }
 
-    /// How many members this pass creates, changes or deletes at most.
+    /// How many members one reconciliation creates, changes or deletes at most.
     pub(super) fn batch_size(&self) -> usize {
         batch_size(self.members.len() + self.surplus.len() + self.terminating)
     }
@@ -203,6 +193,36 @@ impl PoolState {
     pub(super) fn first_batch<T: Clone>(&self, all: &[T]) -> Vec<T> {
         all.iter().take(self.batch_size()).cloned().collect()
     }
+}
+
+/// The members that are not being deleted, each with its Proxy. Deletes and patches that the cache
+/// does not show yet count as done.
+fn undeleted_members(
+    pool: &ProxyPool,
+    template: &Template,
+    observed: &Observed,
+    now: Timestamp,
+) -> Vec<(Arc<Proxy>, Member)> {
+    let Observed {
+        proxies, expected, ..
+    } = observed;
+    let template_changes = member::template_changes(proxies, now);
+    let mut members = Vec::new();
+    for (proxy, template_changed) in proxies.iter().zip(template_changes) {
+        if proxy.metadata.deletion_timestamp.is_some() {
+            continue;
+        }
+        let mut member = Member::new(pool, template, proxy, template_changed, now);
+        if expected.deleted.contains_key(&member.uid) {
+            continue;
+        }
+        if expected.patched.contains_key(&member.uid) {
+            member.patch = None;
+            member.has_outdated_status = true;
+        }
+        members.push((Arc::clone(proxy), member));
+    }
+    members
 }
 
 fn paused_terminating(members: &[Arc<Proxy>]) -> Vec<String> {

@@ -1,4 +1,8 @@
-//! Computes the status of a pool. Pure.
+//! Computes the status of a pool: the numbers of its members, and its conditions. It does no I/O.
+//!
+//! A *rollout* is a rolling update, which replaces the *outdated* members. It *deletes first* if
+//! there is no room to create a successor beforehand. The condition `Withheld` says what keeps the
+//! pool from acting, such as a limit or a paused member.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::names;
@@ -30,6 +34,8 @@ use crate::references;
 /// How many failing members a condition describes.
 const MAX_FAILURES: usize = 3;
 
+/// Computes the status, except the parts about bans and fallback pools. `failure` is the write that
+/// has just failed, if any.
 pub(super) fn compute_status(
     pool: &ProxyPool,
     state: &PoolState,
@@ -48,7 +54,7 @@ pub(super) fn compute_status(
     }
     set(ready(state, failure));
     set(progressing(state, &rollout));
-    let only_while_present = [
+    let optional_conditions = [
         (c::WITHHELD, withheld(state, &rollout)),
         (c::SIZE_SUPPORTED, too_large(state)),
         (c::PLACEMENTS_MET, compute_placements_met(state, &rollout)),
@@ -58,7 +64,7 @@ pub(super) fn compute_status(
             compute_overdue_passwords(state, &rollout, now),
         ),
     ];
-    for (type_, condition) in only_while_present {
+    for (type_, condition) in optional_conditions {
         match condition {
             Some(condition) => c::set(&mut conditions, condition, generation, now),
             None => c::remove(&mut conditions, type_),
@@ -90,7 +96,7 @@ pub(super) fn compute_status(
     compute_progress(&conditions, state, &rollout).set(&mut conditions, generation, now);
     let mut status = ProxyPoolStatus {
         desired_replicas: i32::try_from(state.replicas).unwrap_or(i32::MAX),
-        // A stopped rollout drops this: there may be capacity for a surge when it continues.
+        // A stopped rollout drops this, because there may be room for more members when it continues.
         delete_first: rollout.delete_first
             && rollout.failures.is_empty()
             && !rollout.is_blocked_by_limit(state),
@@ -122,7 +128,8 @@ fn set_counts(status: &mut ProxyPoolStatus, state: &PoolState) {
     status.price_per_hour.clone_from(&state.price_per_hour);
 }
 
-/// The stored status, and why the pool does not act.
+/// The status of a pool that does nothing because one of its members cannot be decoded. It is the
+/// stored status, with conditions that name the problem.
 pub(super) fn with_unreadable_member(
     pool: &ProxyPool,
     problem: &str,
@@ -167,11 +174,12 @@ pub(super) fn of_deleted_pool(
     status
 }
 
-/// `1 member is`, `2 members are`.
+/// Writes `1 member is` or `2 members are`.
 fn members_are(number: usize) -> String {
     count_with(number, "member is", "members are")
 }
 
+/// The condition `ListValid` of a pool that gets its members from a list of proxies.
 fn list_valid(list: &ListState) -> ConditionUpdate {
     if let Some((reason, message)) = &list.problem {
         return ConditionUpdate::new(c::LIST_VALID, false, reason, message.as_str());
@@ -183,6 +191,7 @@ fn list_valid(list: &ListState) -> ConditionUpdate {
     ConditionUpdate::new(c::LIST_VALID, true, c::REASON_LIST_READ, message)
 }
 
+/// The condition `SizeSupported`, if the pool asks for more members than pools are tested with.
 fn too_large(state: &PoolState) -> Option<ConditionUpdate> {
     let (field, size) = match &state.list {
         Some(list) => ("spec.external.listFrom", list.lines),
@@ -197,6 +206,7 @@ fn too_large(state: &PoolState) -> Option<ConditionUpdate> {
     })
 }
 
+/// The condition `Ready`.
 fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {
     let condition =
         |status, reason, message: String| ConditionUpdate::new(c::READY, status, reason, message);
@@ -240,6 +250,7 @@ fn ready(state: &PoolState, failure: Option<&Error>) -> ConditionUpdate {
     }
 }
 
+/// The condition `Progressing`, which says how far the rollout has come.
 fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
     let condition =
         |status, reason, message| ConditionUpdate::new(c::PROGRESSING, status, reason, message);
@@ -311,7 +322,8 @@ fn progressing(state: &PoolState, rollout: &Rollout) -> ConditionUpdate {
     condition(true, c::REASON_ROLLING_OUT, message)
 }
 
-/// Why the pool has fewer members than `replicas`, or keeps outdated ones.
+/// The condition `Withheld`, which says why the pool has fewer members than `replicas`, or keeps
+/// members that should go.
 fn withheld(state: &PoolState, rollout: &Rollout) -> Option<ConditionUpdate> {
     if let LeaseCounts::Awaited(error) = &state.lease_counts
         && plan(state) == Action::AwaitLeases

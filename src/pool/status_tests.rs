@@ -1,4 +1,4 @@
-//! The numbers in the status of a pool, and the words that go with them.
+//! Tests the numbers of members in a pool's status, and the wording of its conditions.
 
 use crawl_api::conditions as c;
 use crawl_api::names;
@@ -83,6 +83,7 @@ fn a_pool_that_is_being_deleted_counts_its_members_down() {
     let mut pool = pool(2);
     pool.status = Some(status_of(&pool, &[ready_member("a"), ready_member("b")]));
     pool.metadata.deletion_timestamp = Some(Time(at(5)));
+    // Returns the desired, present, updated and ready replicas.
     let columns = |members: &[Proxy]| {
         let status = status::of_deleted_pool(&pool, &state_of(&pool, members), at(1_000));
         assert_eq!(

@@ -1,9 +1,12 @@
-//! Decides what happens to the members that a pool no longer needs. Pure.
+//! Decides what happens to the members that a pool no longer needs. It does no I/O.
 //!
 //! A pool that shrinks marks members as *surplus* instead of deleting them, because a deletion cannot be taken back and
 //! ends leases after `drainTimeoutSeconds`. The mark is an annotation, so it outlasts a restart of the operator. A surplus
 //! member gets no new leases. The pool deletes it when it is idle, or uses it again if it grows first. With `usePaidTime`, an
 //! idle one also stays while it is paid for.
+//!
+//! A *rollout* is a rolling update, which replaces *outdated* members. Each comment `row:` names a
+//! row of the action table in docs/contributing/architecture.md.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -25,8 +28,10 @@ use super::state::PoolState;
 /// How long before the deadline the holders of leases learn of it. An earlier notice would make them leave exits that they may keep.
 const NOTICE: SignedDuration = SignedDuration::from_mins(5);
 
-/// No event reports the end of a lease, so the pool asks the lease API: at first often, later rarely.
+/// The shortest time between two questions to the lease API. The pool has to ask, because no event
+/// reports the end of a lease.
 const MIN_POLL: Duration = Duration::from_secs(1);
+/// The longest time between two questions. The time grows while a member stays surplus.
 const MAX_POLL: Duration = Duration::from_secs(15);
 
 /// A member that goes when its leases have ended.
@@ -39,7 +44,9 @@ pub(super) struct SurplusMember {
     deadline: Option<Timestamp>,
     /// The deadline that the holders of its leases should know by now.
     deadline_to_announce: Option<Timestamp>,
+    /// The deadline that the member's annotation has now.
     announced_deadline: Option<Timestamp>,
+    /// The `deadline` has passed.
     is_overdue: bool,
     has_address: bool,
     /// It would get leases if it were not surplus.
@@ -142,7 +149,7 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
         .members
         .iter()
         .any(|member| member.is_leaving() && member.outdated.is_some_and(Outdated::is_by_owner));
-    let is_due = |surplus: &SurplusMember| {
+    let is_due_for_replacement = |surplus: &SurplusMember| {
         let outdated = surplus.member.outdated;
         outdated == Some(Outdated::Age)
             || (is_rolled_out && outdated.is_some_and(Outdated::is_by_owner))
@@ -150,7 +157,21 @@ pub(super) fn plan_surplus(state: &PoolState, rollout: &Rollout) -> Option<Actio
     delete(DeletionReason::Idle, &|it| it.is_idle(&state.lease_counts)) // row: surplus, idle
         .or_else(|| announce_deadlines(state)) // row: surplus, deadline near
         .or_else(|| delete(DeletionReason::Overdue, &|it| it.is_overdue)) // row: surplus, overdue
-        .or_else(|| delete(DeletionReason::Outdated, &is_due)) // row: surplus, outdated
+        .or_else(|| delete(DeletionReason::Outdated, &is_due_for_replacement)) // row: surplus, outdated
+}
+
+/// The order in which surplus members are used again. The lowest comes first, and the fields are
+/// compared in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReuseOrder {
+    is_unusable: bool,
+    is_outdated: bool,
+    /// The position of the member's zone or machine type in the pool's order of preference.
+    placement_position: usize,
+    paid_until: Reverse<Option<Timestamp>>,
+    /// The member that has been surplus longest has the nearest deadline.
+    surplus_for: Reverse<Option<Duration>>,
+    name: String,
 }
 
 /// The surplus members that save the pool a new instance.
@@ -160,29 +181,27 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
         // The marks are from before the pool had a list, which alone decides about its members now.
         return candidates.iter().map(|it| it.member.clone()).collect();
     }
-    // The owner has retired these.
+    // The pool's owner has drained these on purpose, so they are not used again.
     candidates.retain(|surplus| !surplus.member.is_drained);
-    // Among equals, the preferred placement comes first, then the most paid time, and then the nearest deadline.
-    candidates.sort_by_cached_key(|surplus| {
-        let Member { outdated, name, .. } = &surplus.member;
-        (
-            !surplus.is_usable,
-            outdated.is_some(),
-            state.preference(&surplus.member),
-            Reverse(surplus.member.paid_until),
-            Reverse(surplus.age),
-            name.clone(),
-        )
+    candidates.sort_by_cached_key(|surplus| ReuseOrder {
+        is_unusable: !surplus.is_usable,
+        is_outdated: surplus.member.outdated.is_some(),
+        placement_position: state.preference(&surplus.member),
+        paid_until: Reverse(surplus.member.paid_until),
+        surplus_for: Reverse(surplus.age),
+        name: surplus.member.name.clone(),
     });
     if let Some(spread) = &state.spread {
         let members: Vec<_> = candidates.iter().map(|it| &it.member).collect();
         let loads = spread.loads_after_joining(&state.members, &members);
         let mut ranked: Vec<_> = candidates.into_iter().zip(loads).collect();
+        // Among members that are equally useful, those in the emptiest placement come first.
         ranked.sort_by_key(|(it, load)| (!it.is_usable, it.member.outdated.is_some(), *load));
         candidates = ranked.into_iter().map(|(surplus, _)| surplus).collect();
     }
     let present = state.members.len() + state.expected;
     let missing = state.replicas.saturating_sub(present);
+    // The number of members that could be replaced now: by the rollout, or because they fail.
     let substitutes = match rollout.step {
         Step::Create(surge) => surge,
         Step::Complete | Step::Delete(_) | Step::Wait | Step::Halt => state
@@ -208,7 +227,8 @@ fn members_to_reuse(state: &PoolState, rollout: &Rollout) -> Vec<Member> {
     reused
 }
 
-/// Also takes a deadline back if `surplusTimeoutSeconds` was raised or removed.
+/// Plans to write the deadlines that the holders of leases should know by now. This also takes a
+/// deadline back if `surplusTimeoutSeconds` was raised or removed.
 fn announce_deadlines(state: &PoolState) -> Option<Action> {
     let changed: Vec<_> = state
         .surplus
@@ -219,7 +239,7 @@ fn announce_deadlines(state: &PoolState) -> Option<Action> {
     (!changed.is_empty()).then(|| Action::SetDeadlines(state.first_batch(&changed)))
 }
 
-/// The condition that says what the surplus members wait for, or `None` if their leases were not read in this pass.
+/// The condition that says what the surplus members wait for, or `None` if their leases were not read.
 pub(super) fn compute_shrinking(state: &PoolState) -> Option<ConditionUpdate> {
     let (reason, cause) = match &state.lease_counts {
         LeaseCounts::NotRead => return None,
@@ -264,6 +284,7 @@ fn compute_using_paid_time(state: &PoolState) -> Option<ConditionUpdate> {
     Some(ConditionUpdate::new(c::SHRINKING, true, reason, message))
 }
 
+/// Names the first few of these members with their leases. Returns `None` if there are no members.
 fn describe_leases(mut busy: Vec<&Member>, leases: &LeaseCounts) -> Option<String> {
     busy.sort_by_key(|member| &member.name);
     let describe = |member: &&Member| match leases.of(member) {

@@ -1,4 +1,9 @@
-//! A pool that shrinks while its members have leases: a test for each rule, and random events.
+//! Tests of a pool that shrinks while its members have leases: one for each rule, and one with
+//! random events. The pool and the lease API are played in memory.
+//!
+//! Such a pool marks members as *surplus*. They get no new leases, and are deleted when they are
+//! idle, unless the pool grows again first. `World::members` shows them in brackets, as in `m0
+//! (m1)`. A *pass* is one reconciliation of the pool.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +15,7 @@ use crawl_api::names::{ANNOTATION_SURPLUS_DEADLINE, ANNOTATION_SURPLUS_SINCE};
 use crawl_api::pool::{PoolLimits, ProxyPool, ProxyPoolStatus};
 use crawl_api::progress::RECONCILING;
 use crawl_api::proxy::{Billing, Phase, Proxy, WholeHours};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -30,19 +36,24 @@ struct World {
     leases: BTreeMap<String, i32>,
     /// The members as the lease API has seen them. It grants leases by these.
     seen: BTreeMap<String, Proxy>,
+    /// While this is set, the lease API sees no changes of the members.
     api_lags: bool,
     api_is_down: bool,
     /// How the cloud bills new machines.
     whole_hours: Option<WholeHours>,
+    /// The present time, in seconds.
     second: i64,
+    /// The last resourceVersion that a member has got.
     version: u64,
+    /// How many members the pool has ever created.
     created: usize,
     /// Why members were deleted that had leases, or could still get some.
     revoked: Vec<DeletionReason>,
 }
 
 impl World {
-    /// The members m0, m1 and so on have these numbers of leases.
+    /// A pool with one member for each number. The members m0, m1 and so on have that number of
+    /// leases.
     fn new(leases: &[i32]) -> Self {
         let mut world = Self {
             pool: pool(leases.len().try_into().unwrap()),
@@ -102,10 +113,10 @@ impl World {
         status::compute_status(&self.pool, &self.state(), None, at(self.second))
     }
 
-    fn shrinking(&self) -> (String, String) {
+    /// The pool's condition `Shrinking`.
+    fn shrinking(&self) -> Condition {
         let conditions = self.status().conditions;
-        let condition = c::find(&conditions, c::SHRINKING).unwrap();
-        (condition.reason.clone(), condition.message.clone())
+        c::find(&conditions, c::SHRINKING).unwrap().clone()
     }
 
     fn scale(&mut self, replicas: i32) {
@@ -113,11 +124,13 @@ impl World {
         self.settle();
     }
 
+    /// Advances the time, and lets the pool react.
     fn wait(&mut self, seconds: i64) {
         self.second += seconds;
         self.settle();
     }
 
+    /// Runs passes until there is nothing to do.
     fn settle(&mut self) {
         for _ in 0..200 {
             if !self.api_lags {
@@ -153,8 +166,8 @@ impl World {
         } else if let Action::Delete(reason, members) = action {
             for member in members {
                 self.proxies.remove(&member.name);
-                let has_leases = self.leases.remove(&member.name).unwrap_or(0) > 0;
-                if has_leases || self.grants(&member.name) {
+                let leases = self.leases.remove(&member.name).unwrap_or(0);
+                if leases > 0 || self.grants(&member.name) {
                     self.revoked.push(reason);
                 }
             }
@@ -163,6 +176,7 @@ impl World {
         }
     }
 
+    /// Whether the lease API would grant a lease on this member.
     fn grants(&self, name: &str) -> bool {
         let seen = self.seen.get(name);
         seen.is_some_and(|proxy| proxy.accepts_leases().is_ok())
@@ -185,6 +199,7 @@ impl World {
         self.set_healthy(&name, true);
     }
 
+    /// Changes a member, and gives it a new resourceVersion.
     fn change(&mut self, name: &str, change: impl FnOnce(&mut Proxy)) {
         self.version += 1;
         let proxy = self.proxies.get_mut(name).unwrap();
@@ -231,11 +246,14 @@ fn a_surplus_member_stays_for_as_long_as_it_has_leases() {
     world.wait(1_000_000);
     assert_eq!(world.members(), "m0 (m1)");
     let status = world.status();
-    assert_eq!((status.replicas, status.ready_replicas), (1, 1));
+    assert_eq!(status.replicas, 1);
+    assert_eq!(status.ready_replicas, 1);
     assert_eq!(status.surplus_replicas, Some(1));
     // Otherwise Flux and `helm --wait` would wait for the lease too.
     assert!(!c::is_true(&status.conditions, RECONCILING));
-    let (reason, message) = world.shrinking();
+    let Condition {
+        reason, message, ..
+    } = world.shrinking();
     assert_eq!(reason, "WaitingForLeases");
     assert!(message.contains("m1 has 1 lease."), "{message}");
     assert_eq!(world.state().next_change, Some(Duration::from_secs(15)));
@@ -243,7 +261,8 @@ fn a_surplus_member_stays_for_as_long_as_it_has_leases() {
     world.pool.status = Some(status);
     world.leases.clear();
     world.settle();
-    assert_eq!((world.members().as_str(), world.revoked.len()), ("m0", 0));
+    assert_eq!(world.members(), "m0");
+    assert_eq!(world.revoked, []);
     assert!(c::find(&world.status().conditions, c::SHRINKING).is_none());
 }
 
@@ -272,7 +291,7 @@ fn a_lease_that_is_granted_before_the_lease_api_has_seen_the_mark_keeps_its_memb
     world.api_lags = true;
     world.scale(0);
     assert!(world.grants("m0"));
-    assert!(world.shrinking().1.contains("has not confirmed"));
+    assert!(world.shrinking().message.contains("has not confirmed"));
     world.leases.insert("m0".into(), 1);
     world.api_lags = false;
     world.settle();
@@ -285,7 +304,7 @@ fn without_an_answer_of_the_lease_api_surplus_members_stay_and_can_be_used_again
     world.api_is_down = true;
     world.scale(0);
     world.wait(1_000_000);
-    assert_eq!(world.shrinking().0, "LeaseAPIUnavailable");
+    assert_eq!(world.shrinking().reason, "LeaseAPIUnavailable");
     let mut state = world.state();
     state.lease_counts = LeaseCounts::Awaited("503".into());
     let status = status::compute_status(&world.pool, &state, None, at(0));
@@ -301,7 +320,12 @@ fn a_deadline_is_announced_five_minutes_ahead_and_can_be_taken_back() {
     let mut world = World::new(&[1]);
     world.pool.spec.surplus_timeout_seconds = Some(3_600);
     world.scale(0);
-    assert!(world.shrinking().1.contains("at 1970-01-01T01:00:00Z"));
+    assert!(
+        world
+            .shrinking()
+            .message
+            .contains("at 1970-01-01T01:00:00Z")
+    );
     let announced = |world: &World| world.proxies["m0"].surplus_deadline();
     world.wait(3_299);
     assert_eq!(announced(&world), None);
@@ -365,6 +389,7 @@ fn the_maximum_age_also_applies_to_surplus_members() {
 #[test]
 fn a_pass_over_an_outdated_cache_marks_no_second_member_and_deletes_no_reused_one() {
     let mut world = World::new(&[0, 0]);
+    // Plans after the pool has set or removed the mark of m0, which the cache does not show yet.
     let plan_after = |world: &World, is_surplus| {
         let expectations = Expectations::default();
         expectations.expect_surplus(&world.pool, "uid-m0", is_surplus, Duration::ZERO);
@@ -427,7 +452,9 @@ fn a_pool_grows_for_cooldowns_only_while_an_autoscaler_can_add_members_for_them(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Each event is a kind and a number, which is the replicas or chooses a member.
+    /// Each event has a kind and a number. The kinds 0 and 1 scale the pool to that number, 2 lets the
+    /// lease API lag or catch up, and 3 stops or starts it. For the others the number chooses a member,
+    /// which gets a lease (4 and 5), loses its leases (6), or gets a probe result (7).
     #[test]
     fn scaling_revokes_no_lease_buys_no_needless_member_and_leaves_no_idle_surplus(
         events in prop::collection::vec((0..8, 0..5_u8), 1..40),
@@ -467,7 +494,9 @@ fn an_idle_member_stays_until_shortly_before_its_paid_hour_ends() {
     let mut world = World::with_paid_time(2);
     world.wait(65 * MINUTE);
     world.scale(0);
-    let (reason, message) = world.shrinking();
+    let Condition {
+        reason, message, ..
+    } = world.shrinking();
     assert_eq!(reason, "UsingPaidTime");
     let end = format!("m0 is paid until {}", at(120 * MINUTE));
     assert!(message.contains(&end), "{message}");

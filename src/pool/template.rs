@@ -1,4 +1,9 @@
-//! Compares members with the pool's template. Pure.
+//! Compares a member with its pool's template, and finds out whether it has to be replaced or can
+//! be patched. It does no I/O.
+//!
+//! Each member records its template in two annotations. One has a hash of the fields that need
+//! another instance if they change. The other has all remaining fields as JSON, so that a change of
+//! these can be patched into the member.
 
 use crawl_api::names;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
@@ -12,12 +17,13 @@ use crate::spec_hash::{self, Drift};
 
 /// A pool's template, in the forms in which members record it.
 pub(super) struct Template {
+    /// The name of the pool.
     pool: String,
-    /// [`names::ANNOTATION_TEMPLATE_HASH`].
+    /// The hash of the fields that need another instance, for [`names::ANNOTATION_TEMPLATE_HASH`].
     revision: String,
     /// The fields that can change without another instance.
     mutable: Value,
-    /// The same as text: [`names::ANNOTATION_APPLIED_TEMPLATE`].
+    /// `mutable` as JSON text, for [`names::ANNOTATION_APPLIED_TEMPLATE`].
     last_applied: String,
 }
 
@@ -30,7 +36,7 @@ pub(super) struct MemberPatch {
     pub last_applied: String,
     /// Whether it writes only missing labels and annotations. They are missing if somebody removed
     /// them or an older release created the member.
-    pub adopts: bool,
+    pub only_restores_metadata: bool,
 }
 
 /// What a member needs to match the template.
@@ -67,20 +73,18 @@ impl Template {
         ]
     }
 
-    /// `placement` is the one of the pool's placements that the member is in.
+    /// Finds out what a member needs to match the template. `placement` is the entry of the pool's
+    /// `placements` that the member is in.
     pub(super) fn compare(&self, member: &Proxy, placement: Option<&PoolPlacement>) -> Difference {
         let annotation = |key: &str| member.annotations().get(key).map(String::as_str);
-        let (replace, patch) =
-            match spec_hash::compare(annotation(names::ANNOTATION_TEMPLATE_HASH), &self.revision) {
-                Drift::Changed => (true, None),
-                Drift::Unknown => (false, Some(self.adopt())),
-                Drift::Same => (
-                    false,
-                    self.update(annotation(names::ANNOTATION_APPLIED_TEMPLATE)),
-                ),
-            };
+        let drift = spec_hash::compare(annotation(names::ANNOTATION_TEMPLATE_HASH), &self.revision);
+        let patch = match drift {
+            Drift::Changed => None,
+            Drift::Unknown => Some(self.restore_record()),
+            Drift::Same => self.update(annotation(names::ANNOTATION_APPLIED_TEMPLATE)),
+        };
         Difference {
-            replace,
+            replace: matches!(drift, Drift::Changed),
             patch: self.with_own_metadata(member, placement, patch),
         }
     }
@@ -92,7 +96,7 @@ impl Template {
         }
         // Without a readable record, the difference is unknown.
         let Some(before) = last_applied.and_then(|text| serde_json::from_str(text).ok()) else {
-            return Some(self.adopt());
+            return Some(self.restore_record());
         };
         let mut patch = last_applied::merge_patch(&before, &self.mutable)?;
         let key = names::ANNOTATION_APPLIED_TEMPLATE;
@@ -100,12 +104,12 @@ impl Template {
         Some(MemberPatch {
             patch,
             last_applied: self.last_applied.clone(),
-            adopts: false,
+            only_restores_metadata: false,
         })
     }
 
     /// A patch that writes only the record of the template.
-    fn adopt(&self) -> MemberPatch {
+    fn restore_record(&self) -> MemberPatch {
         let annotations: Map<_, _> = self
             .annotations()
             .map(|(key, value)| (key, Value::String(value)))
@@ -114,7 +118,7 @@ impl Template {
         MemberPatch {
             patch: json!({"metadata": {"annotations": annotations}}),
             last_applied: self.last_applied.clone(),
-            adopts: true,
+            only_restores_metadata: true,
         }
     }
 
@@ -130,10 +134,10 @@ impl Template {
         let recorded_price = member.annotations().get(names::ANNOTATION_PRICE_PER_HOUR);
         let price = placement.map(|it| it.price_per_hour.as_ref());
         let new_price = price.filter(|price| *price != recorded_price);
-        let weak_owner = member
+        let non_blocking_owner = member
             .pool()
             .filter(|it| it.block_owner_deletion != Some(true));
-        if !lacks_label && new_price.is_none() && weak_owner.is_none() {
+        if !lacks_label && new_price.is_none() && non_blocking_owner.is_none() {
             return patch;
         }
         let mut patch = patch.unwrap_or_else(|| {
@@ -141,7 +145,7 @@ impl Template {
             MemberPatch {
                 patch: json!({}),
                 last_applied: last_applied.cloned().unwrap_or_default(),
-                adopts: true,
+                only_restores_metadata: true,
             }
         });
         let metadata = &mut patch.patch["metadata"];
@@ -151,7 +155,7 @@ impl Template {
         if let Some(price) = new_price {
             metadata["annotations"][names::ANNOTATION_PRICE_PER_HOUR] = json!(price);
         }
-        if let Some(pool) = weak_owner {
+        if let Some(pool) = non_blocking_owner {
             let mut owners = member.owner_references().to_vec();
             for owner in owners.iter_mut().filter(|it| it.uid == pool.uid) {
                 owner.block_owner_deletion = Some(true);

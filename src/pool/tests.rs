@@ -1,4 +1,9 @@
-//! Membership, scale-up and scale-down order, and the status of a pool.
+//! Tests of the pool controller's basic decisions: which Proxies are members, in which order they
+//! leave, which placement gets a new one, and what the status says. The other tests of pools use
+//! the helpers at the top of this file.
+//!
+//! A *placement* is an entry of the pool's `placements`, such as a zone. A *pass* is one
+//! reconciliation of the pool.
 
 use std::time::Duration;
 
@@ -34,10 +39,12 @@ pub(super) fn known_leases(leases: impl IntoIterator<Item = (String, i32)>) -> L
     LeaseCounts::Known(views.collect())
 }
 
+/// The time that is this number of seconds after the Unix epoch.
 pub(super) fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
+/// The pool `fleet/eu`, whose members are managed by the provider `local`.
 pub(super) fn pool(replicas: i32) -> ProxyPool {
     let labels = [("geo".to_owned(), "eu".to_owned())].into();
     let metadata = TemplateMetadata {
@@ -60,6 +67,7 @@ pub(super) fn pool(replicas: i32) -> ProxyPool {
     pool
 }
 
+/// A member of [`pool`] without a status, which was created at the second `created`.
 pub(super) fn member(name: &str, created: i64) -> Proxy {
     let mut proxy = act::build_member(&pool(1), None);
     proxy.metadata.name = Some(name.into());
@@ -68,6 +76,7 @@ pub(super) fn member(name: &str, created: i64) -> Proxy {
     proxy
 }
 
+/// Gives a member an instance, and this phase.
 pub(super) fn provisioned(mut proxy: Proxy, phase: Phase) -> Proxy {
     proxy.metadata.finalizers = Some(vec![names::FINALIZER_INSTANCE.into()]);
     let mut status = ProxyStatus {
@@ -83,6 +92,7 @@ pub(super) fn provisioned(mut proxy: Proxy, phase: Phase) -> Proxy {
     proxy
 }
 
+/// The state of a pool at second 0, when the monotonic clock shows `elapsed` seconds.
 fn state_of(
     pool: &ProxyPool,
     proxies: &[Proxy],
@@ -92,6 +102,7 @@ fn state_of(
     state_at(pool, proxies, expectations, at(0), elapsed)
 }
 
+/// The state of a pool at the time `now`, when the monotonic clock shows `elapsed` seconds.
 pub(super) fn state_at(
     pool: &ProxyPool,
     proxies: &[Proxy],
@@ -220,33 +231,32 @@ fn names(action: Action) -> Vec<String> {
 #[test]
 fn a_pass_over_an_outdated_cache_creates_and_deletes_nothing_twice() {
     let expectations = Expectations::default();
-    let pool_of = |replicas| pool(replicas);
-    expectations.expect_create(&pool_of(1), "a", Duration::ZERO);
+    expectations.expect_create(&pool(1), "a", Duration::ZERO);
     assert_eq!(
-        plan(&state_of(&pool_of(1), &[], &expectations, 1)),
+        plan(&state_of(&pool(1), &[], &expectations, 1)),
         Action::Nothing
     );
     assert!(
         expectations
-            .next_expiry(&pool_of(1), Duration::from_secs(1))
+            .next_expiry(&pool(1), Duration::from_secs(1))
             .is_some()
     );
     assert_eq!(
-        plan(&state_of(&pool_of(1), &[member("a", 1)], &expectations, 2)),
+        plan(&state_of(&pool(1), &[member("a", 1)], &expectations, 2)),
         Action::Nothing
     );
     assert_eq!(
-        expectations.next_expiry(&pool_of(1), Duration::from_secs(2)),
+        expectations.next_expiry(&pool(1), Duration::from_secs(2)),
         None
     );
 
-    expectations.expect_delete(&pool_of(0), "uid-a", Duration::from_secs(3));
+    expectations.expect_delete(&pool(0), "uid-a", Duration::from_secs(3));
     assert_eq!(
-        plan(&state_of(&pool_of(0), &[member("a", 1)], &expectations, 4)),
+        plan(&state_of(&pool(0), &[member("a", 1)], &expectations, 4)),
         Action::Nothing
     );
     assert_eq!(
-        plan(&state_of(&pool_of(0), &[], &expectations, 5)),
+        plan(&state_of(&pool(0), &[], &expectations, 5)),
         Action::Nothing
     );
 }
@@ -272,7 +282,8 @@ fn a_member_has_the_template_the_label_and_a_unique_name() {
     assert_eq!(built.labels()["geo"], "eu");
     assert_eq!(built.spec, ProxySpec::managed("local"));
     let name = built.name_any();
-    assert!(name.starts_with("eu-") && name.len() == 8, "{name}");
+    assert!(name.starts_with("eu-"), "{name}");
+    assert_eq!(name.len(), 8, "{name}");
     assert_ne!(name, act::build_member(&pool(1), None).name_any());
 }
 
@@ -284,8 +295,10 @@ fn a_ready_pool_is_reconciling_until_it_has_shrunk_and_its_members_have_seen_the
         conditions::is_true(&status.conditions, crawl_api::progress::RECONCILING)
     };
     let mut proxies = ["a", "b"].map(|name| provisioned(member(name, 1), Phase::Ready));
-    assert!(!is_reconciling(2, &proxies) && !is_reconciling(0, &[]));
-    assert!(is_reconciling(1, &proxies) && is_reconciling(0, &proxies));
+    assert!(!is_reconciling(2, &proxies));
+    assert!(!is_reconciling(0, &[]));
+    assert!(is_reconciling(1, &proxies));
+    assert!(is_reconciling(0, &proxies));
     proxies[0].metadata.generation = Some(2);
     assert!(is_reconciling(2, &proxies));
 }
@@ -295,17 +308,16 @@ fn the_status_has_the_number_of_members_and_why_the_pool_is_not_ready() {
     let proxies = [provisioned(member("a", 1), Phase::Ready), member("b", 2)];
     let state = state_of(&pool(2), &proxies, &Expectations::default(), 0);
     let status = status::compute_status(&pool(2), &state, None, at(10));
-    assert_eq!((status.replicas, status.ready_replicas), (2, 1));
+    assert_eq!(status.replicas, 2);
+    assert_eq!(status.ready_replicas, 1);
     assert_eq!(
         status.selector.as_deref(),
         Some("crawl.example.com/pool=eu")
     );
     assert_eq!(status.observed_generation, Some(3));
     let ready = conditions::find(&status.conditions, conditions::READY).unwrap();
-    assert_eq!(
-        (ready.status.as_str(), ready.reason.as_str()),
-        ("False", "MembersNotReady")
-    );
+    assert_eq!(ready.status, "False");
+    assert_eq!(ready.reason, "MembersNotReady");
 
     let full = state_of(&pool(1), &proxies[..1], &Expectations::default(), 0);
     let status = status::compute_status(&pool(1), &full, None, at(10));
@@ -382,7 +394,7 @@ fn a_member_at_another_provider_gets_nothing_of_the_placement_of_the_template() 
     let mut pool = ProxyPool::new("eu", ProxyPoolSpec::of(ProxyTemplate::of(spec)));
     let at = |provider: &str| PoolPlacement {
         provider: Some(provider.into()),
-        ..placement("a", false)
+        ..on_demand_in("a")
     };
     pool.spec.placements = vec![at("aws"), at("ocean")];
     for (index, provider, machine_type) in [(0, "aws", Some("t4g.nano")), (1, "ocean", None)] {
@@ -394,13 +406,20 @@ fn a_member_at_another_provider_gets_nothing_of_the_placement_of_the_template() 
     }
 }
 
-fn placement(zone: &str, spot: bool) -> PoolPlacement {
+fn spot_in(zone: &str) -> PoolPlacement {
+    PoolPlacement {
+        spot: true,
+        ..on_demand_in(zone)
+    }
+}
+
+fn on_demand_in(zone: &str) -> PoolPlacement {
     PoolPlacement {
         weight: None,
         provider: None,
         zone: Some(zone.into()),
         machine_type: None,
-        spot,
+        spot: false,
         paused: false,
         price_per_hour: None,
     }
@@ -409,14 +428,11 @@ fn placement(zone: &str, spot: bool) -> PoolPlacement {
 /// A pool with spot in zone a, then spot in b, then on demand in b.
 fn placed(replicas: i32) -> ProxyPool {
     let mut pool = pool(replicas);
-    pool.spec.placements = vec![
-        placement("a", true),
-        placement("b", true),
-        placement("b", false),
-    ];
+    pool.spec.placements = vec![spot_in("a"), spot_in("b"), on_demand_in("b")];
     pool
 }
 
+/// A member without a status, in the pool's placement with this index.
 pub(super) fn member_at(pool: &ProxyPool, name: &str, index: usize) -> Proxy {
     let mut proxy = act::build_member(pool, Some(&pool.spec.placements[index]));
     proxy.metadata.name = Some(name.into());
@@ -430,7 +446,8 @@ pub(super) fn set_not_provisioned(proxy: &mut Proxy, reason: &str) {
     conditions::set(list, update, None, at(0));
 }
 
-/// The state at the given minute, and the messages about exhausted placements.
+/// The state at the given minute, and a message for each placement that has just run out of
+/// machines. `exhausted` remembers those placements for later calls.
 pub(super) fn state_with_placements(
     pool: &ProxyPool,
     proxies: &[Proxy],
@@ -447,6 +464,16 @@ pub(super) fn state_with_placements(
     )
 }
 
+fn plan_at_minute(
+    pool: &ProxyPool,
+    proxies: &[Proxy],
+    exhausted: &ExhaustedPlacements,
+    minute: u64,
+) -> Action {
+    let (state, _) = state_with_placements(pool, proxies, exhausted, minute);
+    plan(&state)
+}
+
 #[test]
 fn new_members_go_to_the_first_placement_that_is_not_paused() {
     let mut pool = placed(1);
@@ -457,9 +484,9 @@ fn new_members_go_to_the_first_placement_that_is_not_paused() {
         };
         chosen
     };
-    assert_eq!(chosen(&pool), Some(placement("a", true)));
+    assert_eq!(chosen(&pool), Some(spot_in("a")));
     pool.spec.placements[0].paused = true;
-    assert_eq!(chosen(&pool), Some(placement("b", true)));
+    assert_eq!(chosen(&pool), Some(spot_in("b")));
     for placement in &mut pool.spec.placements {
         placement.paused = true;
     }
@@ -478,13 +505,14 @@ fn a_placement_overrides_zone_and_spot_of_the_template_and_nothing_else() {
     template.zone = Some("template".into());
     let anywhere = PoolPlacement {
         zone: None,
-        ..placement("", true)
+        ..spot_in("")
     };
-    let at_b = act::build_member(&pool, Some(&placement("b", true)))
+    let at_b = act::build_member(&pool, Some(&spot_in("b")))
         .spec
         .placement
         .unwrap();
-    assert_eq!((at_b.zone.as_deref(), at_b.spot), (Some("b"), true));
+    assert_eq!(at_b.zone.as_deref(), Some("b"));
+    assert!(at_b.spot);
     assert_eq!(at_b.machine_type.as_deref(), Some("small"));
     let inherits = act::build_member(&pool, Some(&anywhere))
         .spec
@@ -512,10 +540,10 @@ fn a_member_without_capacity_is_replaced_in_another_placement_for_15_minutes() {
     // It is avoided even when no member lacks capacity any more.
     let next = |minute| {
         let members = std::slice::from_ref(&fine);
-        plan(&state_with_placements(&pool, members, &exhausted, minute).0)
+        plan_at_minute(&pool, members, &exhausted, minute)
     };
-    assert_eq!(next(1), Action::Create(1, Some(placement("b", true))));
-    assert_eq!(next(15), Action::Create(1, Some(placement("a", true))));
+    assert_eq!(next(1), Action::Create(1, Some(spot_in("b"))));
+    assert_eq!(next(15), Action::Create(1, Some(spot_in("a"))));
     let (_, messages) = state_with_placements(&pool, &members, &exhausted, 16);
     assert_eq!(messages.len(), 1);
 }
@@ -531,7 +559,7 @@ fn correcting_a_placement_replaces_only_the_members_that_failed_in_it() {
         provisioned(member_at(&pool, "fine", 0), Phase::Ready),
     ];
     let exhausted = ExhaustedPlacements::default();
-    let next = |pool: &ProxyPool| plan(&state_with_placements(pool, &members, &exhausted, 0).0);
+    let next = |pool: &ProxyPool| plan_at_minute(pool, &members, &exhausted, 0);
     assert_eq!(next(&pool), Action::Nothing);
     pool.spec.placements[0].zone = Some("corrected".into());
     assert_eq!(names(next(&pool)), ["refused"]);
@@ -549,7 +577,7 @@ fn without_another_placement_a_member_waits_for_capacity() {
     let (gone, _) = state_with_placements(&pool, &[], &exhausted, 1);
     assert_eq!(
         plan(&gone),
-        Action::Create(1, Some(placement("a", true))),
+        Action::Create(1, Some(spot_in("a"))),
         "better than nothing"
     );
 }
@@ -558,7 +586,7 @@ fn without_another_placement_a_member_waits_for_capacity() {
 fn members_that_are_preempted_too_often_are_replaced_on_demand() {
     let mut pool = placed(1);
     pool.spec.placements.remove(0);
-    let taken = |count: i64| {
+    let preempted_times = |count: i64| {
         let mut proxy = provisioned(member_at(&pool, "taken", 0), Phase::Replacing);
         set_not_provisioned(&mut proxy, conditions::REASON_PREEMPTED);
         let failure = |index| InstanceFailure {
@@ -572,7 +600,7 @@ fn members_that_are_preempted_too_often_are_replaced_on_demand() {
     };
     let after = |count, minute| {
         let exhausted = ExhaustedPlacements::default();
-        plan(&state_with_placements(&pool, &[taken(count)], &exhausted, minute).0)
+        plan_at_minute(&pool, &[preempted_times(count)], &exhausted, minute)
     };
     assert_eq!(
         after(3, 1),
@@ -590,12 +618,12 @@ fn members_that_are_preempted_too_often_are_replaced_on_demand() {
     );
 
     let exhausted = ExhaustedPlacements::default();
-    state_with_placements(&pool, &[taken(4)], &exhausted, 1);
-    let next = plan(&state_with_placements(&pool, &[], &exhausted, 2).0);
-    assert_eq!(next, Action::Create(1, Some(placement("b", false))));
+    state_with_placements(&pool, &[preempted_times(4)], &exhausted, 1);
+    let next = plan_at_minute(&pool, &[], &exhausted, 2);
+    assert_eq!(next, Action::Create(1, Some(on_demand_in("b"))));
 }
 
-/// Each at an age between nine tenths of `maxAgeSeconds` and `maxAgeSeconds`.
+/// Each member is replaced at an age between nine tenths of `maxAgeSeconds` and `maxAgeSeconds`.
 #[test]
 fn members_that_are_too_old_are_replaced_each_at_a_different_age() {
     const MAX_AGE: i64 = 36_000;
@@ -612,12 +640,14 @@ fn members_that_are_too_old_are_replaced_each_at_a_different_age() {
     };
 
     let young = after(MAX_AGE * 9 / 10 - 1);
-    assert_eq!((outdated(&young), plan(&young)), (0, Action::Nothing));
+    assert_eq!(outdated(&young), 0);
+    assert_eq!(plan(&young), Action::Nothing);
     let first = young.next_change.expect("a later pass is scheduled");
     assert!(first <= Duration::from_secs(3_601), "{first:?}");
 
-    let due = MAX_AGE * 9 / 10 - 1 + i64::try_from(first.as_secs()).unwrap() + 1;
+    let due = MAX_AGE * 9 / 10 + i64::try_from(first.as_secs()).unwrap();
     let one = after(due);
-    assert_eq!((outdated(&one), plan(&one)), (1, Action::Create(1, None)));
+    assert_eq!(outdated(&one), 1);
+    assert_eq!(plan(&one), Action::Create(1, None));
     assert_eq!(outdated(&after(MAX_AGE)), 2);
 }

@@ -1,4 +1,4 @@
-//! Sends the writes of one action, several at a time, and collects their results.
+//! Creates, changes or deletes many members of a pool, several at a time, and collects the results.
 
 use crawl_api::pool::ProxyPool;
 use futures::future::join_all;
@@ -51,7 +51,8 @@ impl Writes<'_> {
     }
 }
 
-/// Changes or deletes members. A failure does not stop the other writes, unless very many fail.
+/// Changes or deletes members. A failure does not stop the other writes, until [`MIN_BATCH`] of
+/// them have failed.
 pub(super) async fn write_all<'a, T: HasMember, F: Future<Output = Result<(), Error>>>(
     ctx: &Context,
     pool: &ProxyPool,
@@ -92,6 +93,7 @@ pub(super) async fn create_all<'a, T, F: Future<Output = Result<(), Error>>>(
     (created, results.into_iter().collect())
 }
 
+/// Writes each item, until `max_failures` writes have failed or the reconciliation is interrupted.
 /// Returns the results of the writes that have begun, in the order of `items`.
 ///
 /// The first writes run alone, so that a quota or a policy that refuses all of them costs a single request.
@@ -105,14 +107,17 @@ async fn run<'a, T, F: Future<Output = Result<(), Error>>>(
     let mut results = Vec::new();
     let mut failures = 0;
     while results.len() < items.len() && failures < max_failures {
-        let done = results.len();
-        if done >= MIN_BATCH && ctx.is_interrupted(pool) {
+        let finished = results.len();
+        if finished >= MIN_BATCH && ctx.is_interrupted(pool) {
             break;
         }
-        let concurrency = (done / 4).clamp(1, MAX_CONCURRENCY);
-        let writes = join_all(items[done..].iter().take(concurrency).map(&write));
+        // One more write may run at once for every four that have finished.
+        let concurrency = (finished / 4).clamp(1, MAX_CONCURRENCY);
+        let writes = join_all(items[finished..].iter().take(concurrency).map(&write));
         for result in writes.await {
-            failures += usize::from(result.is_err());
+            if result.is_err() {
+                failures += 1;
+            }
             results.push(result);
         }
     }

@@ -1,4 +1,8 @@
-//! What a downloaded list may do to a pool that works.
+//! Tests that a bad download of a pool's list of proxies cannot take its working members away.
+//!
+//! The pool has one member for each line of the list, and here the lines differ only in their port.
+//! While the pool does not trust a download, its condition `ListValid` has the reason
+//! `ListUnconfirmed`. Otherwise the reason is `ListRead`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +10,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::{Cluster, reason};
+use super::{Cluster, list_valid};
 use crate::pool::kept_members::History;
 
 fn line(port: u8) -> String {
@@ -30,14 +34,17 @@ impl Cluster {
         self.download_text(&lines.join("\n"))
     }
 
+    /// Downloads this text, five seconds after the last list. Returns the reason of `ListValid`.
     fn download_text(&mut self, text: &str) -> String {
         let download = self.download.get_or_insert_default();
         download.ended += Duration::from_secs(5);
         download.passwords_failed = false;
         self.probe();
-        reason(&self.run(text)).0
+        let state = self.run(text);
+        list_valid(&state).reason
     }
 
+    /// The ports of the members, in ascending order.
     fn ports(&self) -> Vec<u16> {
         let endpoints = self.proxies.values().flat_map(|proxy| &proxy.spec.endpoint);
         let ports: BTreeSet<_> = endpoints.map(|endpoint| endpoint.port).collect();
@@ -69,6 +76,7 @@ fn errors_remove_nothing_however_long_they_last() {
     assert_eq!(cluster.download(&[1]), "ListUnconfirmed");
     assert_eq!(cluster.ports(), [1, 2, 3, 4]);
     assert_eq!(cluster.download(&[1, 2, 3, 4]), "ListRead");
+    // These are the first four members, and one for each of the twenty wrong lists.
     assert_eq!(cluster.created, 24);
 }
 
@@ -77,7 +85,8 @@ fn each_successor_that_works_replaces_one_member() {
     let mut cluster = working_pool();
     for _ in 0..5 {
         assert_eq!(cluster.download(&[5, 10, 11, 12]), "ListUnconfirmed");
-        assert_eq!((cluster.working_members(), cluster.ports().len()), (4, 7));
+        assert_eq!(cluster.working_members(), 4);
+        assert_eq!(cluster.ports().len(), 7);
     }
     assert_eq!(cluster.download(&[5, 6, 7, 8]), "ListRead");
     assert_eq!(cluster.ports(), [5, 6, 7, 8]);
@@ -120,7 +129,7 @@ fn a_new_password_is_used_if_it_works_or_the_old_one_fails() {
         .collect::<Vec<_>>()
         .join("\n")
         .replace("secret", "new");
-    let changed = |cluster: &Cluster| {
+    let count_new_passwords = |cluster: &Cluster| {
         cluster
             .members()
             .keys()
@@ -128,11 +137,12 @@ fn a_new_password_is_used_if_it_works_or_the_old_one_fails() {
             .count()
     };
     assert_eq!(cluster.download_text(&list), "ListUnconfirmed");
-    assert_eq!(changed(&cluster), 0);
+    assert_eq!(count_new_passwords(&cluster), 0);
     cluster.working.push(line(1).replace("secret", "new"));
     cluster.working.retain(|working| *working != line(2));
     assert_eq!(cluster.download_text(&list), "ListUnconfirmed");
-    assert_eq!((changed(&cluster), cluster.created), (2, 4));
+    assert_eq!(count_new_passwords(&cluster), 2);
+    assert_eq!(cluster.created, 4);
 }
 
 #[test]
@@ -147,7 +157,7 @@ fn the_list_is_downloaded_early_when_half_of_its_members_have_failed() {
             needs_download
         );
     }
-    // A list that is half broken all the time is no reason.
+    // A list that is half broken all the time is no reason to download it early.
     cluster.download(&[1, 2, 3, 4]);
     assert!(!cluster.run(&list).list.unwrap().needs_download);
 }
@@ -160,9 +170,9 @@ fn the_condition_stays_the_same_while_new_passwords_are_tried_again() {
         .collect::<Vec<_>>()
         .join("\n")
         .replace("secret", "wrong");
-    let before_the_probes = reason(&cluster.state(Ok(&list)));
-    assert_eq!(before_the_probes.0, "ListUnconfirmed");
-    assert_eq!(reason(&cluster.run(&list)), before_the_probes);
+    let before_the_probes = list_valid(&cluster.state(Ok(&list)));
+    assert_eq!(before_the_probes.reason, "ListUnconfirmed");
+    assert_eq!(list_valid(&cluster.run(&list)), before_the_probes);
 }
 
 proptest! {
