@@ -1,11 +1,14 @@
-//! Carries out the planned action, if the budgets allow it.
+//! Carries out the action that was planned for a Proxy in one *pass*, which is one reconciliation.
+//! Creating or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+//! If that is used up, the action is *withheld*, and a harmless one takes its place.
 //!
 //! Every write names the resourceVersion that the action was planned for. If the object has changed
 //! since, the API server refuses the write, and the pass is repeated.
 //!
-//! A new Proxy gets its hash together with its finalizer, and no status before the create, which saves two writes. The
-//! annotation with its original UID tells it from a restored Proxy. A pool does not add the finalizer itself, because a
-//! member with an unknown provider could then not be deleted.
+//! The *hash* is that of the request with which the instance was created, and shows later whether
+//! the instance still matches the spec. A new Proxy gets its hash together with its finalizer, and
+//! no status before the create, which saves two writes. A pool does not add the finalizer itself,
+//! because a member with an unknown provider could then not be deleted.
 
 use std::collections::BTreeMap;
 
@@ -50,19 +53,19 @@ pub(super) struct ActionResult {
     pub action: Action,
     pub withheld: Option<Withheld>,
     pub effect: Effect,
-    /// The attempt of a create that this action has sent.
+    /// The record of a create that this action has sent, for `status.createAttempt`.
     pub attempt: Option<CreateAttempt>,
     /// Why the action failed, or why the instance that is gone never ran.
     pub failure: Option<ProvisioningFailure>,
-    /// To be recorded in the budgets after the status was written. Before that, the pass may be
-    /// repeated and would count it twice.
+    /// A failed create that the caller records in the budgets after it has written the status.
+    /// Before that, the pass may be repeated and would count it twice.
     pub create_failure: Option<CreateFailure>,
     /// The resourceVersion of the object after the action.
     pub resource_version: Option<String>,
 }
 
 impl ActionResult {
-    /// No action was planned, because something could not be read.
+    /// The result of a pass that has planned no action, because something could not be read.
     pub(super) fn read_failed(proxy: &Proxy, failure: ProvisioningFailure) -> Self {
         Self {
             action: Action::Wait,
@@ -144,16 +147,16 @@ fn reserve_budget(
     }
     // If a probe target is down, all proxies are unhealthy at once. Those that have worked before probably still do.
     let correlated = proxy.condition(conditions::CORRELATED);
-    let target_failed = correlated.is_some_and(|condition| {
+    let is_probe_target_down = correlated.is_some_and(|condition| {
         condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
     });
     let status = proxy.status.as_ref();
     let has_worked = status.is_some_and(|status| status.latency_milliseconds.is_some());
-    let works = proxy.is_healthy() || (target_failed && has_worked);
+    let works = proxy.is_healthy() || (is_probe_target_down && has_worked);
     let budget = plan::required_budget(state, planned, replacing, works);
-    let removes = matches!(planned, Action::Delete(_))
+    let removes_instance = matches!(planned, Action::Delete(_))
         || matches!(planned, Action::Drain(cause) if cause != TerminationCause::ObjectDeleted);
-    if ctx.settings.dry_run && (removes || budget.is_some()) {
+    if ctx.settings.dry_run && (removes_instance || budget.is_some()) {
         return Err(dry_run::withhold(proxy, observed, planned));
     }
     let Some(budget) = budget else { return Ok(()) };
@@ -233,6 +236,7 @@ impl Executor<'_> {
         annotations
     }
 
+    /// Writes the annotations for this hash that the Proxy lacks.
     async fn write_hash(&mut self, hash: &str) -> Result<(), Error> {
         let mut missing = self.hash_annotations(hash);
         missing.retain(|key, value| self.proxy.annotations().get(*key) != Some(value));
@@ -242,7 +246,8 @@ impl Executor<'_> {
         self.patch_metadata(json!({"annotations": missing})).await
     }
 
-    /// Writes what is needed to keep the instance in use after a change of its Secrets, unless its create has written that.
+    /// Writes what is needed to keep the instance in use after a change of its Secrets: a copy of
+    /// its credentials, and its hashes. Nothing is written that the create has written already.
     async fn record_instance(&mut self) -> Result<Effect, Error> {
         self.keep_credentials().await;
         if instance::has_hash_of_request(self.proxy, self.observed) {
@@ -260,7 +265,8 @@ impl Executor<'_> {
     async fn add_finalizer(&mut self) -> Result<Effect, Error> {
         let finalizers = own_metadata::finalizers_with_ours(self.proxy);
         let mut changes = json!({"finalizers": finalizers});
-        // This saves the create a write. It stores another hash only if its request differs.
+        // Writing the hash now saves the create a write, unless its request turns out to differ.
+        // The original UID later tells this Proxy from one that was restored from a backup.
         if !self
             .proxy
             .annotations()
@@ -292,8 +298,9 @@ impl Executor<'_> {
         Ok(Effect::Nothing)
     }
 
-    /// Writes the metadata that the Secret lacks, unless the instance may be outdated. The status of such a Proxy keeps
-    /// naming the present version of the Secret.
+    /// Writes the metadata that the Secret with the credentials lacks. It does not if the instance
+    /// may be outdated, because the status of such a Proxy has to keep naming the present version
+    /// of the Secret.
     async fn mark_secret(&self) {
         if !instance::may_be_outdated(self.proxy, self.observed) {
             secrets::write_missing_marks(&self.ctx.client, self.proxy, &self.observed.auth).await;
@@ -307,10 +314,12 @@ impl Executor<'_> {
             return Ok(Effect::Nothing);
         };
         let uid = self.proxy.uid().unwrap_or_default();
-        // The turn is checked before the attempt is stored, or each Proxy that waits would write its status again and again.
+        // Creates queue for the provider's rate limit. Whether it is this Proxy's turn is checked
+        // first, or each Proxy that waits would store an attempt in its status again and again.
         let turn = provider.check_turn_to_create(&uid, self.observed.has_searched);
         // The credentials are copied before the create, because the Secret may change while the operator is down.
-        if let (Ok(()), Some(credentials)) = (&turn, InstanceCredentials::of_request(self.observed))
+        if turn.is_ok()
+            && let Some(credentials) = InstanceCredentials::of_request(self.observed)
         {
             instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
         }
@@ -358,7 +367,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Sends a create. Unless it is refused, the shared list is no longer enough to look for the instance.
+    /// Sends a create. Unless the provider refuses it for a quota or a rate limit, later passes
+    /// assume that it may have made an instance, and search for that with a call of their own.
     async fn send_create(
         &self,
         provider: &dyn Provider,
@@ -374,14 +384,16 @@ impl Executor<'_> {
         created
     }
 
-    /// Stores the attempt, and then sends the create. Returns the provider's answer.
+    /// Stores the attempt in the status, and then sends the create. The outer error comes from the
+    /// API server, and the inner result is the provider's answer.
     async fn create_with_attempt(
         &mut self,
         provider: &dyn Provider,
         mut request: InstanceRequest,
     ) -> Result<Result<Created, providers::Error>, Error> {
         let mut attempt = attempt::next(self.proxy, self.ctx.clock.now());
-        if !self.write_attempt(&attempt).await? {
+        let is_stored = self.write_attempt(&attempt).await?;
+        if !is_stored {
             let message = "the API server drops status.createAttempt, without which an instance could \
                            be created twice: apply the CustomResourceDefinitions of this version";
             return Ok(Err(providers::Error::new(ErrorClass::Invalid, message)));
@@ -395,7 +407,7 @@ impl Executor<'_> {
         Ok(created)
     }
 
-    /// Returns whether the API server has kept the attempt.
+    /// Writes `status.createAttempt`, and returns whether the API server has kept the field.
     async fn write_attempt(&mut self, attempt: &CreateAttempt) -> Result<bool, Error> {
         let mut changed = self.proxy.clone();
         changed.metadata.managed_fields = None;
@@ -409,6 +421,7 @@ impl Executor<'_> {
         Ok(attempt::is_pending(&written))
     }
 
+    /// Takes over an instance that was found by its tags.
     async fn store_id(&mut self) -> Result<Effect, Error> {
         let Some(instance) = &self.observed.instance else {
             return Ok(Effect::Nothing);
@@ -430,6 +443,7 @@ impl Executor<'_> {
         Ok(Effect::Nothing)
     }
 
+    /// Deletes the instance, unless the provider has just accepted such a request.
     async fn delete(&mut self) -> Effect {
         let in_memory = &self.ctx.in_memory;
         let clock = &self.ctx.clock;
@@ -449,12 +463,14 @@ impl Executor<'_> {
         Effect::Nothing
     }
 
+    /// Handles an instance that is gone. It finds out whether somebody else has deleted it or its
+    /// create has failed, because the budgets count both.
     async fn clear_id(&mut self) -> Effect {
         let cause = object::termination_cause(self.proxy);
         let provisioned = self.proxy.condition(conditions::PROVISIONED);
-        let ran = provisioned.is_some_and(|condition| condition.status == "True");
+        let has_run = provisioned.is_some_and(|condition| condition.status == "True");
         let reclaimed = self.observed.gone == Some(GoneCause::Reclaimed);
-        if (ran && !reclaimed) || cause == Some(TerminationCause::InstanceLost) {
+        if (has_run && !reclaimed) || cause == Some(TerminationCause::InstanceLost) {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
@@ -476,7 +492,8 @@ impl Executor<'_> {
         Effect::InstanceGone
     }
 
-    /// Some providers accept a create, and report a lack of quota or stock in its operation.
+    /// Reads why the create has failed after all. Some providers accept a create, and report a lack
+    /// of quota or stock only in its operation.
     async fn read_operation_error(&self) -> Option<ProvisioningFailure> {
         let operation = self.proxy.status.as_ref()?.operation.as_deref()?;
         match self

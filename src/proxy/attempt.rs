@@ -1,12 +1,12 @@
-//! Prevents a second instance at providers whose names are not unique. Pure.
+//! Prevents a second instance for one Proxy at providers whose instance names are not unique.
 //!
 //! Such a provider may create another instance for a repeated request, and its lists may not show
-//! the first one yet. So each create is stored in `status.createAttempt` before it is sent. If it
-//! gets no response, the operator looks for its instance until the provider would show it, and only
-//! then sends it again.
+//! the first one yet. So each create is stored as an *attempt* in `status.createAttempt` before it
+//! is sent. If it gets no response, the operator looks for its instance until the provider would
+//! show it, and only then sends it again.
 //!
-//! DigitalOcean and EC2 need this. The former has no idempotency token, that of the latter is valid for only one zone, and
-//! both show new instances late.
+//! DigitalOcean and EC2 need this. DigitalOcean has no idempotency token, EC2's is valid for only
+//! one zone, and both show new instances late.
 
 use std::time::Duration;
 
@@ -34,9 +34,11 @@ pub(super) fn is_recent(proxy: &Proxy, delay: Duration, now: Timestamp) -> bool 
 /// The attempt to store before a create. A pending one keeps its number, so that a provider with
 /// idempotency tokens recognises the repeat.
 pub(super) fn next(proxy: &Proxy, now: Timestamp) -> CreateAttempt {
-    let number = last(proxy).map_or(1, |last| {
-        last.number.saturating_add(u32::from(!last.pending))
-    });
+    let number = match last(proxy) {
+        None => 1,
+        Some(previous) if previous.pending => previous.number,
+        Some(previous) => previous.number.saturating_add(1),
+    };
     CreateAttempt::new(number, api_time(now))
 }
 

@@ -1,5 +1,8 @@
-//! Real passes against a cloud that creates an instance for every request, shows it late, and keeps
-//! showing it after it has ended.
+//! Tests that a Proxy never gets two instances at a cloud whose instance names are not unique.
+//!
+//! The fake cloud creates an instance for every request, shows it late, and keeps showing it after
+//! it has ended. The operator defends itself by storing each create as a numbered *attempt* in the
+//! Proxy's status. The tests run its real *passes*, which are reconciliations of one Proxy.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,6 +24,7 @@ use crate::providers::{
 use crate::proxy::steady_tests::{Server, new_proxy, serve, start_on, wrap};
 use crate::proxy::{Context, reconcile};
 
+/// The time after which the cloud's reads are sure to show a new instance.
 const DELAY: Duration = Duration::from_mins(1);
 
 /// What happens to one create.
@@ -38,8 +42,9 @@ struct Cloud {
     clock: SteppedClock,
     server: Arc<Server>,
     instances: Mutex<Vec<Instance>>,
-    /// The attempts of all creates that have arrived.
+    /// The attempt numbers of all creates that have arrived.
     attempts: Mutex<Vec<u32>>,
+    /// What happens to the next creates, in their order.
     faults: Mutex<VecDeque<Fault>>,
     /// An instance that lists show as running, although it has ended.
     stale: Mutex<Option<Instance>>,
@@ -59,7 +64,7 @@ impl Cloud {
     }
 
     fn end_all(&self, cause: GoneCause) {
-        // With this second, the shared list is out of date at the next step.
+        // This second makes the operator's cached list of instances expire before the next step.
         self.clock.advance(Duration::from_secs(1));
         for instance in &mut *self.instances.lock() {
             instance.state = InstanceState::Gone(cause);
@@ -72,7 +77,8 @@ impl Provider for Cloud {
     async fn create(&self, request: &InstanceRequest) -> Result<Created, Error> {
         let stored = self.server.read(&request.tags[names::TAG_NAME]);
         let stored = super::last(&stored).unwrap();
-        assert_eq!((stored.number, stored.pending), (request.attempt(), true));
+        assert_eq!(stored.number, request.attempt());
+        assert!(stored.pending);
         self.attempts.lock().push(request.attempt());
         let fault = self.faults.lock().pop_front();
         if let Some(Fault::Fails(class)) = fault {
@@ -143,6 +149,7 @@ impl Provider for Cloud {
     }
 }
 
+/// An operator with a fake cloud, a fake API server, and Proxies with these `names`.
 struct Test {
     cloud: Arc<Cloud>,
     client: Client,
@@ -183,6 +190,7 @@ impl Test {
         self.ctx = start(&self.client, &self.cloud, &self.cache);
     }
 
+    /// The first Proxy, as the API server has it.
     fn proxy(&self) -> Arc<Proxy> {
         self.cloud.server.read(self.names[0])
     }
@@ -212,6 +220,7 @@ impl Test {
         panic!("{:#?}", self.proxy().status);
     }
 
+    /// Whether every Proxy has an address.
     fn all_run(&self) -> bool {
         let runs = |name: &&str| self.cloud.server.read(name).endpoint().is_some();
         self.names.iter().all(runs)
@@ -224,7 +233,7 @@ fn start(
     cache: &reflector::store::Writer<Proxy>,
 ) -> Arc<Context> {
     let limiter = cloud.limiter.lock().clone();
-    let pools = reflector::store().0;
+    let (pools, _) = reflector::store();
     let provider = wrap(Arc::<Cloud>::clone(cloud), &cloud.clock, limiter);
     start_on(client, &cloud.clock, provider, cache.as_reader(), pools)
 }
@@ -257,9 +266,9 @@ async fn a_create_that_never_arrived_is_repeated_with_its_number_and_waited_for_
 async fn after_a_refusal_the_next_attempt_follows_without_the_delay() {
     let mut test = Test::new(&["p"], &[Fault::Fails(ErrorClass::AlreadyExists)]).await;
     test.run_until(|test| test.attempts() == [1]).await;
-    let refused = test.cloud.clock.elapsed();
+    let refused_at = test.cloud.clock.elapsed();
     test.run_until(|test| test.attempts() == [1, 2]).await;
-    assert!(test.cloud.clock.elapsed() < refused + DELAY);
+    assert!(test.cloud.clock.elapsed() < refused_at + DELAY);
 }
 
 #[tokio::test]

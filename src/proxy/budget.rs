@@ -1,11 +1,12 @@
-//! Decides whether an instance may be created or replaced now. The members of a pool share these
-//! budgets, and so do the proxies of a namespace that are in no pool. Pure.
+//! The rules that decide whether the instance of a Proxy may be created or replaced now. Each such
+//! limit is a *budget*, and is shared by a *fleet*: the members of a pool, or the proxies of a
+//! namespace that are in no pool. To *remediate* is to replace an instance that does not work.
 //!
-//! [`budget_state`](super::budget_state) provides the input.
+//! The functions here do no I/O, and [`budget_state`](super::budget_state) provides their input.
 //!
-//! What a budget holds back has its own condition, `Withheld`, because a reason of Provisioned or Healthy would hide
-//! why the instance is in its state. A mass deletion is acknowledged with a time and not with a switch, which somebody
-//! would leave on.
+//! An action that a budget holds back is shown in its own condition, `Withheld`, because a reason
+//! in `Provisioned` or `Healthy` would hide why the instance is in its state. `kubectl px resume`
+//! acknowledges a mass deletion with a time and not with a switch, which somebody would leave on.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -16,12 +17,14 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use runtime_kit::plural::count;
 
-/// One in 10 working proxies may be unavailable at a time, and at least one.
+/// Of this number of proxies, one may be unavailable while working instances are replaced. Even a
+/// smaller fleet may have one.
 const DISRUPTION_SHARE: usize = 10;
-/// Unhealthy instances are replaced while at most one in 5 proxies fails, or a single one.
+/// Of this number of proxies, one may fail before unhealthy instances are no longer replaced. Even
+/// a smaller fleet may have one.
 const REMEDIATION_SHARE: usize = 5;
-/// Lost instances are created again while at most one in 5 proxies has lost its instance within
-/// [`LOSS_WINDOW`].
+/// Of this number of proxies, one may lose its instance within [`LOSS_WINDOW`] before lost
+/// instances are no longer created again.
 const LOSS_SHARE: usize = 5;
 /// The smallest number of losses that can stop new creates.
 const LOSS_MINIMUM: usize = 3;
@@ -47,7 +50,8 @@ pub(super) enum Budget {
 pub(super) struct Withheld {
     /// The reason of the condition Withheld.
     pub reason: &'static str,
-    /// The same in each pass, because each change would write the status.
+    /// The message of that condition. It must not vary between reconciliations, because each change
+    /// would write the status.
     pub message: String,
     /// When to try again, if that is known.
     pub retry_after: Option<Duration>,
@@ -202,7 +206,8 @@ pub(super) fn check_remediation(
     check_backoff(failures, now)
 }
 
-/// The k-th replacement within an hour waits 2^k minutes after the one before.
+/// Checks the pause between the replacements for one proxy. The second one within an hour waits 4
+/// minutes after the first, and each further one waits twice as long, up to 64 minutes.
 fn check_backoff(failures: &[InstanceFailure], now: Timestamp) -> Result<(), Withheld> {
     let failed =
         recent_failures(failures, now).filter(|failure| failure.reason != c::REASON_PREEMPTED);

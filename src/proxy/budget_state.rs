@@ -1,8 +1,10 @@
-//! Reserves budgets, and records the recent creates, replacements and losses that the objects do
-//! not show.
+//! Keeps account of the *budgets*, which limit how many instances may be created or replaced. A
+//! budget is shared by a *fleet*: the members of a pool, or the proxies of a namespace that are in
+//! no pool. An action whose budget is used up is *withheld*. [`budget`] has the rules.
 //!
-//! The records are only in memory. After a restart, one more replacement per fleet may begin, and
-//! `createsPerHour` counts from zero.
+//! This module reserves budgets, and records the recent creates, replacements and losses that the
+//! objects do not show. The records are only in memory. After a restart, one more replacement per
+//! fleet may begin, and `createsPerHour` counts from zero.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -23,11 +25,12 @@ use super::failed_creates::{CreateFailure, FailedCreates, Place};
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size up to which a fleet's members are counted again for each one that waits. In a larger fleet that would take too
-/// long, so a refusal because of the other members applies to all for [`REFUSAL_LASTS`], or until the pool changes.
+/// The size up to which a fleet's members are counted again for each one that waits. In a larger
+/// fleet that would take too long, so the result is reused.
 const SMALL_FLEET: usize = 100;
-const REFUSAL_LASTS: Duration = Duration::from_secs(1);
-/// The reasons that depend on the state of the other members.
+/// How long a large fleet reuses the result that a budget is used up, unless its pool changes.
+const DENIAL_LASTS: Duration = Duration::from_secs(1);
+/// The reasons of the condition `Withheld` that depend on the state of the other members.
 const BECAUSE_OF_OTHERS: [&str; 3] = [
     c::REASON_DISRUPTION_BUDGET,
     c::REASON_REMEDIATION_PAUSED,
@@ -55,23 +58,24 @@ struct FleetKey {
 struct BudgetState {
     /// Reserved replacements that the objects do not show yet.
     replacing: BTreeMap<String, Duration>,
-    /// Lost instances. The wall-clock time is compared with [`names::ANNOTATION_RESUME`].
+    /// Lost instances, each with the monotonic and the wall-clock time of the loss. The latter is
+    /// compared with [`names::ANNOTATION_RESUME`].
     lost: BTreeMap<String, (Duration, Timestamp)>,
     /// Reserved creates whose instance is not known yet.
     creating: BTreeMap<String, Duration>,
-    /// Creates that succeeded, by the time of the request.
+    /// Creates that succeeded, each with the time of the request and the UID of the proxy.
     created: Vec<(Duration, String)>,
-    /// Only the places that have failed lately.
+    /// The recent failed creates, by the place where they failed.
     failed: HashMap<Place, FailedCreates>,
-    /// The last refusal of each budget in a large fleet.
-    refusals: Vec<FleetRefusal>,
+    /// The last denial of each budget in a large fleet.
+    denials: Vec<FleetDenial>,
     /// The generation and the last `kubectl px resume` of the pool when all its waiting members were last woken.
     woken_for: Option<(Option<i64>, Option<String>)>,
 }
 
-/// A budget that was refused because of the other members of a large fleet.
+/// A budget that was denied because of the other members of a large fleet.
 #[derive(Debug)]
-struct FleetRefusal {
+struct FleetDenial {
     budget: Budget,
     at: Duration,
     /// The resourceVersion of the pool.
@@ -88,7 +92,7 @@ impl Budgets {
         }
     }
 
-    /// Reserves a place in a budget. Two passes cannot reserve the same place. `cloud_init_failed`
+    /// Reserves room in a budget, so that no other proxy can get the same room. `cloud_init_failed`
     /// says whether cloud-init failed on the instance that would be replaced.
     ///
     /// # Errors
@@ -141,7 +145,7 @@ impl Budgets {
                     budget::check_create_limit(&key.without_members(pool), limit, &ages)?;
                 }
                 if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
-                    failed.take_turn(&uid, elapsed)?;
+                    failed.begin_create(&uid, elapsed)?;
                 }
                 state.creating.insert(uid, elapsed);
                 return Ok(());
@@ -151,7 +155,8 @@ impl Budgets {
         Ok(())
     }
 
-    /// Runs a check that needs all members, unless a large fleet has just been refused.
+    /// Runs a check that needs all members. A large fleet that has just been denied this budget
+    /// gets the same answer again.
     fn check_fleet(
         &self,
         state: &mut BudgetState,
@@ -162,11 +167,11 @@ impl Budgets {
         check: impl FnOnce(&Fleet, &BudgetState) -> Result<(), Withheld>,
     ) -> Result<(), Withheld> {
         let pool_version = pool.and_then(ResourceExt::resource_version);
-        let applies = |last: &FleetRefusal| {
-            last.pool_version == pool_version && elapsed < last.at + REFUSAL_LASTS
+        let applies = |last: &FleetDenial| {
+            last.pool_version == pool_version && elapsed < last.at + DENIAL_LASTS
         };
-        state.refusals.retain(applies);
-        if let Some(last) = state.refusals.iter().find(|last| last.budget == budget) {
+        state.denials.retain(applies);
+        if let Some(last) = state.denials.iter().find(|last| last.budget == budget) {
             return Err(last.withheld.clone());
         }
         let fleet = self.fleet(key, pool);
@@ -175,7 +180,7 @@ impl Budgets {
             && fleet.members.len() > SMALL_FLEET
             && BECAUSE_OF_OTHERS.contains(&withheld.reason)
         {
-            state.refusals.push(FleetRefusal {
+            state.denials.push(FleetDenial {
                 budget,
                 at: elapsed,
                 pool_version,
@@ -185,8 +190,10 @@ impl Budgets {
         result
     }
 
-    /// The waiting members that may go on after a change of their pool. A new status matters only to those that wait for
-    /// other members, and makes room for few of them. The others try again at their next poll.
+    /// The withheld members that should be reconciled after a change of their pool. After a new
+    /// spec or `kubectl px resume`, these are all. A new status matters only to those that wait for
+    /// other members, and makes room for few, so a large pool wakes only some. The others try again
+    /// at their next poll.
     pub(super) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
         let key = FleetKey {
             namespace: pool.namespace(),
@@ -227,8 +234,9 @@ impl Budgets {
             if let Some(failed) = state.failed.get_mut(&Place::of(proxy)) {
                 failed.record_found(&uid);
             }
-            if let Some(at) = state.creating.remove(&uid) {
-                state.created.push((at, uid));
+            let reservation = state.creating.remove(&uid);
+            if let Some(reserved_at) = reservation {
+                state.created.push((reserved_at, uid));
             }
         });
     }
@@ -290,6 +298,7 @@ impl Budgets {
         change(state, proxy.uid().unwrap_or_default());
     }
 
+    /// Collects the members of a fleet from the cache.
     fn fleet(&self, key: &FleetKey, pool: Option<&ProxyPool>) -> Fleet {
         let proxies = self.proxies.state();
         let members = proxies
@@ -336,6 +345,7 @@ impl FleetKey {
         }
     }
 
+    /// The fleet with only its name, for a check that does not need the members.
     fn without_members(&self, pool: Option<&ProxyPool>) -> Fleet {
         let namespace = self.namespace.as_deref().unwrap_or_default();
         let name = match pool {
@@ -356,7 +366,7 @@ impl BudgetState {
             .retain(|_, (at, _)| within(*at, budget::LOSS_WINDOW));
         self.creating
             .retain(|_, at| within(*at, budget::CREATES_WINDOW));
-        // The first is about the oldest, and looking at all of them for each create would take too long.
+        // The first entry is about the oldest. Checking all of them each time would take too long.
         let is_recent = |(at, _): &(Duration, String)| within(*at, budget::CREATES_WINDOW);
         if !self.created.first().is_none_or(is_recent) {
             self.created.retain(is_recent);

@@ -1,4 +1,6 @@
-//! Reservations, recorded creates and losses, and what `kubectl px resume` changes.
+//! Tests the accounting of *budgets*, which limit how many instances the proxies of a pool or a
+//! namespace may create or replace. An action whose budget is used up is *withheld* with a reason.
+//! The tests cover reservations, recorded creates and losses, and what `kubectl px resume` changes.
 
 use crawl_api::conditions::ConditionUpdate;
 use crawl_api::pool::{PoolLimits, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
@@ -10,6 +12,7 @@ use runtime_kit::SteppedClock;
 
 use super::*;
 
+/// The pool `eu`, with this value of `limits.createsPerHour`.
 fn pool(limit: Option<u32>) -> ProxyPool {
     let mut pool = ProxyPool::new(
         "eu",
@@ -29,7 +32,7 @@ fn pool(limit: Option<u32>) -> ProxyPool {
     pool
 }
 
-fn state(proxy: &mut Proxy, type_: &'static str, status: bool, reason: &str) {
+fn set_condition(proxy: &mut Proxy, type_: &'static str, status: bool, reason: &str) {
     let update = ConditionUpdate::new(type_, status, reason, "");
     let list = &mut proxy.status.get_or_insert_default().conditions;
     c::set(list, update, None, Timestamp::from_second(100).unwrap());
@@ -44,13 +47,14 @@ fn member(name: &str) -> Proxy {
         .controller_owner_ref(&())
         .map(|owner| vec![owner]);
     proxy.status = Some(ProxyStatus::default());
-    state(&mut proxy, c::READY, true, c::REASON_READY);
+    set_condition(&mut proxy, c::READY, true, c::REASON_READY);
     proxy
 }
 
+/// A member whose instance somebody else has deleted at second 100.
 fn lost(name: &str) -> Proxy {
     let mut proxy = member(name);
-    state(&mut proxy, c::READY, false, c::REASON_PENDING);
+    set_condition(&mut proxy, c::READY, false, c::REASON_PENDING);
     proxy.status.get_or_insert_default().termination = Some(Termination {
         cause: TerminationCause::InstanceLost,
         since: Time(Timestamp::from_second(100).unwrap()),
@@ -72,6 +76,17 @@ fn reason(verdict: Result<(), Withheld>) -> Option<&'static str> {
     verdict.err().map(|withheld| withheld.reason)
 }
 
+/// Tries to reserve a budget for a proxy. Returns the reason for which it is withheld, if it is.
+fn try_reserve(
+    budgets: &Budgets,
+    proxy: &Proxy,
+    budget: Budget,
+    clock: &SteppedClock,
+) -> Option<&'static str> {
+    let cloud_init_failed = false;
+    reason(budgets.try_reserve(proxy, budget, cloud_init_failed, clock))
+}
+
 fn clock() -> SteppedClock {
     SteppedClock::new(Timestamp::from_second(200).unwrap())
 }
@@ -81,16 +96,15 @@ fn two_passes_cannot_reserve_the_same_place_and_a_reservation_expires() {
     let members = ["a", "b", "c"].map(member);
     let budgets = budgets(&pool(None), &members);
     let clock = clock();
-    let ask =
-        |index: usize| reason(budgets.try_reserve(&members[index], Budget::Replace, false, &clock));
-    assert_eq!(ask(0), None);
-    assert_eq!(ask(1), Some("DisruptionBudget"));
-    assert_eq!(ask(0), None, "the same one may ask again");
+    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Replace, &clock);
+    assert_eq!(reserve(0), None);
+    assert_eq!(reserve(1), Some("DisruptionBudget"));
+    assert_eq!(reserve(0), None, "the same one may ask again");
     clock.advance(RESERVATION_TIMEOUT);
-    assert_eq!(ask(1), None);
+    assert_eq!(reserve(1), None);
     // From now on, only the object in the store counts.
     budgets.confirm_replacement(&members[1]);
-    assert_eq!(ask(2), None);
+    assert_eq!(reserve(2), None);
 }
 
 #[test]
@@ -104,8 +118,8 @@ fn a_pool_shares_a_budget_and_so_do_the_other_proxies_of_a_namespace() {
     let all = [member("a"), single, elsewhere];
     let budgets = budgets(&pool(None), &all);
     for proxy in &all {
-        let verdict = budgets.try_reserve(proxy, Budget::Replace, false, &clock());
-        assert_eq!(reason(verdict), None, "{}", proxy.name_any());
+        let withheld = try_reserve(&budgets, proxy, Budget::Replace, &clock());
+        assert_eq!(withheld, None, "{}", proxy.name_any());
     }
 }
 
@@ -113,15 +127,13 @@ fn a_pool_shares_a_budget_and_so_do_the_other_proxies_of_a_namespace() {
 fn a_mass_deletion_stops_creates_until_the_pool_is_resumed() {
     let members = ["a", "b", "c", "d"].map(lost);
     let stopped = budgets(&pool(None), &members);
-    let ask = |budgets: &Budgets| {
-        reason(budgets.try_reserve(&members[0], Budget::Create, false, &clock()))
-    };
-    assert_eq!(ask(&stopped), Some("MassExternalDeletion"));
+    let reserve = |budgets: &Budgets| try_reserve(budgets, &members[0], Budget::Create, &clock());
+    assert_eq!(reserve(&stopped), Some("MassExternalDeletion"));
     let resumed = |text: &str| {
         let mut pool = pool(None);
         let annotations = pool.annotations_mut();
         annotations.insert(names::ANNOTATION_RESUME.into(), text.into());
-        ask(&budgets(&pool, &members))
+        reserve(&budgets(&pool, &members))
     };
     assert_eq!(resumed("1970-01-01T00:01:40Z"), None);
     assert_eq!(
@@ -137,13 +149,13 @@ fn a_loss_counts_for_ten_minutes_after_a_new_instance_was_created() {
     let members = [lost("a"), member("b"), member("c"), member("d")];
     let budgets = budgets(&pool(None), &members);
     let clock = clock();
-    let ask = || reason(budgets.try_reserve(&members[0], Budget::Create, false, &clock));
-    assert_eq!(ask(), None);
+    let reserve = || try_reserve(&budgets, &members[0], Budget::Create, &clock);
+    assert_eq!(reserve(), None);
     budgets.record_lost(&members[1], &clock);
     budgets.record_lost(&members[2], &clock);
-    assert_eq!(ask(), Some("MassExternalDeletion"));
+    assert_eq!(reserve(), Some("MassExternalDeletion"));
     clock.advance(budget::LOSS_WINDOW);
-    assert_eq!(ask(), None);
+    assert_eq!(reserve(), None);
 }
 
 #[test]
@@ -152,8 +164,8 @@ fn a_new_member_is_created_after_a_mass_deletion() {
     all.push(member("new"));
     let budgets = budgets(&pool(None), &all);
     assert_eq!(
-        budgets.try_reserve(&all[4], Budget::Create, false, &clock()),
-        Ok(())
+        try_reserve(&budgets, &all[4], Budget::Create, &clock()),
+        None
     );
 }
 
@@ -162,11 +174,12 @@ fn creates_of_a_pool_are_counted_against_its_limit() {
     let members = ["a", "b", "c"].map(member);
     let budgets = budgets(&pool(Some(2)), &members);
     let clock = clock();
-    let ask =
-        |index: usize| reason(budgets.try_reserve(&members[index], Budget::Create, false, &clock));
-    assert_eq!([ask(0), ask(1), ask(2)], [None, None, Some("CreateLimit")]);
+    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
+    assert_eq!(reserve(0), None);
+    assert_eq!(reserve(1), None);
+    assert_eq!(reserve(2), Some("CreateLimit"));
     clock.advance(budget::CREATES_WINDOW);
-    assert_eq!(ask(2), None);
+    assert_eq!(reserve(2), None);
 }
 
 /// Some providers accept a create and refuse it later.
@@ -175,52 +188,54 @@ fn a_refused_create_does_not_count() {
     let members = ["a", "b"].map(member);
     let budgets = budgets(&pool(Some(1)), &members);
     let clock = clock();
-    let ask =
-        |index: usize| reason(budgets.try_reserve(&members[index], Budget::Create, false, &clock));
+    let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
     let fail = |failure| budgets.record_create_failure(&members[0], failure, clock.elapsed());
-    assert_eq!([ask(0), ask(1)], [None, Some("CreateLimit")]);
+    assert_eq!(reserve(0), None);
+    assert_eq!(reserve(1), Some("CreateLimit"));
     fail(CreateFailure::Refused);
-    assert_eq!(ask(0), None);
+    assert_eq!(reserve(0), None);
     budgets.record_created(&members[0]);
-    assert_eq!(ask(1), Some("CreateLimit"));
+    assert_eq!(reserve(1), Some("CreateLimit"));
     fail(CreateFailure::Refused);
-    assert_eq!(ask(0), None);
+    assert_eq!(reserve(0), None);
     fail(CreateFailure::NoResponse);
     fail(CreateFailure::NotSent);
-    assert_eq!(ask(1), Some("CreateLimit"), "the instance may exist");
+    assert_eq!(reserve(1), Some("CreateLimit"), "the instance may exist");
 }
 
 #[test]
 fn failed_creates_delay_those_of_a_placement_or_of_a_single_proxy() {
-    let slowed = |single: bool| {
-        let members = ["a", "b"].map(|name| {
-            let mut proxy = member(name);
-            if single {
-                proxy.metadata.owner_references = None;
-            }
-            proxy
-        });
+    // Four creates of the first proxy fail. Then both proxies ask, at once and five minutes later.
+    let ask_after_failures = |members: [Proxy; 2]| {
         let budgets = budgets(&pool(None), &members);
         let clock = clock();
         for _ in 0..4 {
             budgets.record_create_failure(&members[0], CreateFailure::Refused, clock.elapsed());
         }
-        let ask = |index: usize| {
-            reason(budgets.try_reserve(&members[index], Budget::Create, false, &clock))
-        };
-        let at_once = [ask(0), ask(1)];
+        let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Create, &clock);
+        let at_once = [reserve(0), reserve(1)];
         clock.advance(Duration::from_mins(5));
-        (at_once, [ask(0), ask(1)])
+        (at_once, [reserve(0), reserve(1)])
     };
     let failing = Some("CreatesFailing");
-    assert_eq!(slowed(false), ([failing, failing], [None, failing]));
-    assert_eq!(slowed(true), ([failing, None], [None, None]));
+    let (at_once, later) = ask_after_failures(["a", "b"].map(member));
+    assert_eq!(at_once, [failing, failing]);
+    assert_eq!(later, [None, failing]);
+
+    let without_pool = |name: &str| {
+        let mut proxy = member(name);
+        proxy.metadata.owner_references = None;
+        proxy
+    };
+    let (at_once, later) = ask_after_failures(["a", "b"].map(without_pool));
+    assert_eq!(at_once, [failing, None]);
+    assert_eq!(later, [None, None]);
 }
 
 #[test]
 fn only_members_of_the_pool_with_a_withheld_action_are_found() {
     let mut waiting = member("waiting");
-    state(&mut waiting, c::WITHHELD, true, c::REASON_DISRUPTION_BUDGET);
+    set_condition(&mut waiting, c::WITHHELD, true, c::REASON_DISRUPTION_BUDGET);
     let mut foreign = waiting.clone();
     foreign.metadata.name = Some("foreign".into());
     foreign.metadata.owner_references = None;
@@ -237,8 +252,8 @@ fn only_members_of_the_pool_with_a_withheld_action_are_found() {
 fn waiting_members(reason: &str) -> Vec<Proxy> {
     let waiting = |index: usize| {
         let mut proxy = member(&index.to_string());
-        state(&mut proxy, c::READY, false, c::REASON_PENDING);
-        state(&mut proxy, c::WITHHELD, true, reason);
+        set_condition(&mut proxy, c::READY, false, c::REASON_PENDING);
+        set_condition(&mut proxy, c::WITHHELD, true, reason);
         proxy
     };
     (0..3 * SMALL_FLEET).map(waiting).collect()
@@ -271,7 +286,8 @@ fn the_members_of_a_large_fleet_are_counted_once_for_many_refusals() {
     let budgets = budgets(&pool, &members);
     let key = FleetKey::of(&members[0]);
     let mut state = BudgetState::default();
-    let mut counts = |pool: &ProxyPool, elapsed| {
+    // Lets each member ask, and returns how often the members were counted for that.
+    let mut times_counted = |pool: &ProxyPool, elapsed| {
         let mut counts = 0;
         for _ in &members {
             let refused = budgets.check_fleet(
@@ -289,8 +305,8 @@ fn the_members_of_a_large_fleet_are_counted_once_for_many_refusals() {
         }
         counts
     };
-    assert_eq!(counts(&pool, Duration::ZERO), 1);
-    assert_eq!(counts(&pool, REFUSAL_LASTS), 1);
+    assert_eq!(times_counted(&pool, Duration::ZERO), 1);
+    assert_eq!(times_counted(&pool, DENIAL_LASTS), 1);
     pool.metadata.resource_version = Some("2".into());
-    assert_eq!(counts(&pool, REFUSAL_LASTS), 1);
+    assert_eq!(times_counted(&pool, DENIAL_LASTS), 1);
 }

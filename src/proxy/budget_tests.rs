@@ -1,4 +1,6 @@
-//! Each budget at its limit, from both sides.
+//! Tests each *budget* just below and just above its limit. Budgets limit how many instances a
+//! *fleet*, such as the members of a pool, may create or replace. To *remediate* is to replace an
+//! instance that does not work.
 
 use crawl_api::proxy::{ProxySpec, ProxyStatus, Termination};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,7 +25,8 @@ fn fleet(count: usize) -> Fleet {
     }
 }
 
-fn with(count: usize, changed: usize, change: impl Fn(&mut FleetMember)) -> Fleet {
+/// A fleet of `count` members, of which `change` has edited the last `changed` ones.
+fn fleet_with(count: usize, changed: usize, change: impl Fn(&mut FleetMember)) -> Fleet {
     let mut fleet = fleet(count);
     for member in fleet.members.iter_mut().rev().take(changed) {
         change(member);
@@ -31,10 +34,12 @@ fn with(count: usize, changed: usize, change: impl Fn(&mut FleetMember)) -> Flee
     fleet
 }
 
+/// The reason for which a check withholds the action, or `None` if it allows it.
 fn reason(verdict: Result<(), Withheld>) -> Option<&'static str> {
     verdict.err().map(|withheld| withheld.reason)
 }
 
+/// Failures of earlier instances at these seconds, all in generation 4 of the spec.
 fn instance_failures(times: &[i64], reason: &str) -> Vec<InstanceFailure> {
     let failure = |second: &i64| InstanceFailure {
         time: Time(at(*second)),
@@ -47,8 +52,9 @@ fn instance_failures(times: &[i64], reason: &str) -> Vec<InstanceFailure> {
 
 #[test]
 fn a_tenth_and_at_least_one_may_be_unavailable() {
+    // The arguments are the size of the fleet, and how many other members are unavailable.
     let unavailable = |count, changed| {
-        let fleet = with(count, changed, |member| member.available = false);
+        let fleet = fleet_with(count, changed, |member| member.available = false);
         reason(check_disruption(&fleet, "m0", &[]))
     };
     assert_eq!(unavailable(1, 0), None);
@@ -66,7 +72,7 @@ fn replacements_count_before_the_objects_show_them() {
         Some("DisruptionBudget")
     );
     assert_eq!(reason(check_disruption(&fleet(20), "m0", &begun)), None);
-    let both = with(20, 1, |member| member.available = false);
+    let both = fleet_with(20, 1, |member| member.available = false);
     let same = [both.members[19].uid.clone()];
     assert_eq!(
         reason(check_disruption(&both, "m0", &same)),
@@ -77,8 +83,9 @@ fn replacements_count_before_the_objects_show_them() {
 
 #[test]
 fn remediation_stops_when_more_than_a_fifth_and_more_than_one_fail() {
+    // The arguments are the size of the fleet, and how many of its last members fail. m0 fails too.
     let failing = |count, changed| {
-        let mut fleet = with(count, changed, |member| member.failing = true);
+        let mut fleet = fleet_with(count, changed, |member| member.failing = true);
         fleet.members[0].failing = true;
         reason(check_remediation(&fleet, "m0", &[], &[], at(0)))
     };
@@ -91,6 +98,7 @@ fn remediation_stops_when_more_than_a_fifth_and_more_than_one_fail() {
 
 #[test]
 fn the_kth_replacement_within_an_hour_waits_two_to_the_k_minutes() {
+    // The arguments are the seconds of the earlier failures, and the present second.
     let verdict = |times: &[i64], now| {
         let list = instance_failures(times, "UnhealthyTimedOut");
         check_remediation(&fleet(10), "m0", &[], &list, at(now))
@@ -106,7 +114,7 @@ fn the_kth_replacement_within_an_hour_waits_two_to_the_k_minutes() {
     assert_eq!(reason(verdict(&[0], 4 * minute)), None);
     assert!(verdict(&[0, 4 * minute], 12 * minute - 1).is_err());
     assert!(verdict(&[0, 4 * minute], 12 * minute).is_ok());
-    assert!(verdict(&[0, 240, 720], 720 + 16 * minute - 1).is_err());
+    assert!(verdict(&[0, 4 * minute, 12 * minute], 28 * minute - 1).is_err());
     assert!(verdict(&[0], 3600).is_ok(), "an hour later nothing counts");
 }
 
@@ -149,15 +157,16 @@ fn preemptions_do_not_delay_a_replacement() {
 
 #[test]
 fn creates_stop_when_three_and_more_than_a_fifth_are_lost() {
+    // The arguments are the size of the fleet, and how many members have lost their instance.
     let lost = |count, changed| {
-        let fleet = with(count, changed, |member| member.lost = true);
+        let fleet = fleet_with(count, changed, |member| member.lost = true);
         reason(check_recreation(&fleet, &[]))
     };
     assert_eq!(lost(2, 2), None, "two may be a coincidence");
     assert_eq!(lost(3, 3), Some("MassExternalDeletion"));
     assert_eq!(lost(15, 3), None);
     assert_eq!(lost(14, 3), Some("MassExternalDeletion"));
-    let some = with(10, 2, |member| member.lost = true);
+    let some = fleet_with(10, 2, |member| member.lost = true);
     let message = check_recreation(&some, &["m0".into()]).unwrap_err().message;
     assert!(message.contains("pool eu"), "{message}");
     assert!(message.contains("kubectl px resume"), "{message}");

@@ -1,5 +1,10 @@
-//! What a new member of a pool costs in calls of the cloud and in writes, and when it still searches for its instance.
-//! These tests run real passes, far more often than the controller would.
+//! Tests how many calls of the cloud and how many writes a new member of a pool costs. The tests
+//! run real *passes*, which are reconciliations of one Proxy, far more often than the controller
+//! would.
+//!
+//! A Proxy can look for its instance in two ways. The *shared list* has all instances of the
+//! cluster, and one call serves all Proxies. A *search* is a call for one Proxy alone, and is
+//! needed only if a create may have made an instance that the list lacks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +32,9 @@ use crate::providers::{
     Provider, Rate, RateLimiter, RequestMetrics, Tags,
 };
 
+/// The time between two rounds of passes.
 const STEP: Duration = Duration::from_secs(20);
+/// The time that an instance needs to start.
 const BOOT: Duration = Duration::from_mins(4);
 /// The time for which reads do not show a new instance.
 const LAG: Duration = Duration::from_secs(4);
@@ -40,7 +47,8 @@ struct Calls {
     shared_lists: usize,
 }
 
-/// Makes another instance for each create, as Compute Engine does for a name in another zone.
+/// A fake cloud that makes another instance for each create, as Compute Engine does for a name in
+/// another zone.
 struct Cloud {
     clock: SteppedClock,
     has_unique_names: bool,
@@ -199,7 +207,7 @@ impl Test {
         }
     }
 
-    /// Runs a pass over each member that has no address. Returns how many they were.
+    /// Runs a pass over each member that has no address, and returns their number.
     async fn pass(&self, ctx: &Arc<Context>) -> usize {
         let members = self.names.iter().map(|name| self.server.read(name));
         let starting: Vec<_> = members.filter(|proxy| proxy.endpoint().is_none()).collect();
@@ -209,13 +217,15 @@ impl Test {
         starting.len()
     }
 
-    /// Returns how many steps it took until all members had their addresses.
+    /// Runs passes and advances the time by `step` until all members have their addresses. Returns
+    /// the number of steps.
     async fn finish(&self, ctx: &Arc<Context>, step: Duration) -> usize {
         for steps in 1..500 {
-            if self.pass(ctx).await == 0 {
+            let starting = self.pass(ctx).await;
+            if starting == 0 {
                 return steps;
             }
-            // The pass that a write starts.
+            // In a cluster, the writes of that pass would start another one at once.
             self.pass(ctx).await;
             self.cloud.clock.advance(step);
         }
@@ -225,37 +235,45 @@ impl Test {
     /// Checks that the members have made no calls but their creates.
     fn assert_only_creates(&self, creates: usize, steps: usize) {
         let calls = self.cloud.calls.lock().clone();
-        assert_eq!((calls.creates, calls.gets, calls.searches), (creates, 0, 0));
+        assert_eq!(calls.creates, creates);
+        assert_eq!(calls.gets, 0);
+        assert_eq!(calls.searches, 0);
         assert!(calls.shared_lists <= steps, "{calls:?}");
     }
 }
 
-fn managed(generates_credentials: bool) -> ProxySpec {
-    let mut spec = ProxySpec::managed("local");
-    if generates_credentials {
-        spec.auth.get_or_insert_default().generate = true;
-    }
+/// Values for `has_unique_names`, which says whether the cloud refuses a second instance of a name.
+const UNIQUE_NAMES: bool = true;
+const REPEATABLE_NAMES: bool = false;
+
+fn without_credentials() -> ProxySpec {
+    ProxySpec::managed("local")
+}
+
+fn with_generated_credentials() -> ProxySpec {
+    let mut spec = without_credentials();
+    spec.auth.get_or_insert_default().generate = true;
     spec
 }
 
 #[tokio::test]
 async fn a_member_that_waits_for_a_rate_limit_and_boots_slowly_costs_only_its_create() {
     let rate = Rate::new(40, Duration::from_mins(5), u32::MAX);
-    for (has_unique_names, calls, creates) in [(true, None, rate), (false, rate, None)] {
+    for (has_unique_names, calls, creates) in
+        [(UNIQUE_NAMES, None, rate), (REPEATABLE_NAMES, rate, None)]
+    {
         let mut test = Test::new(has_unique_names, Limits { calls, creates }, pool(None)).await;
-        test.add_members(20, &managed(false));
+        test.add_members(20, &without_credentials());
         let steps = test.finish(&test.start(), STEP).await;
         test.assert_only_creates(20, steps);
         let instances = test.cloud.instances.lock();
         let waited = instances[19].created.duration_since(instances[0].created);
         assert!(waited.as_secs() >= 100, "{waited}");
-        // The finalizer, the reason for waiting, the id and the address. Where names repeat, also the attempt.
-        let writes = 20 * (4 + usize::from(!has_unique_names));
-        assert!(
-            test.server.counts().0 <= writes,
-            "{:?}",
-            test.server.counts()
-        );
+        // Each member gets its finalizer, the reason for waiting, the id and the address. Where names
+        // repeat, it also gets `status.createAttempt`.
+        let writes_per_member = if has_unique_names { 4 } else { 5 };
+        let counts = test.server.counts();
+        assert!(counts.writes <= 20 * writes_per_member, "{counts:?}");
     }
 }
 
@@ -264,7 +282,7 @@ async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() 
     for has_unique_names in [true, false] {
         let mut test = Test::new(has_unique_names, Limits::default(), pool(Some(2))).await;
         *test.cloud.fault.lock() = Some(ErrorClass::Quota);
-        test.add_members(3, &managed(true));
+        test.add_members(3, &with_generated_credentials());
         let steps = test.finish(&test.start(), Duration::from_mins(2)).await;
         assert!(steps > 30, "{steps}");
         test.assert_only_creates(4, steps);
@@ -273,29 +291,33 @@ async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() 
 
 #[tokio::test]
 async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() {
-    for generates_credentials in [false, true] {
-        let mut test = Test::new(true, Limits::default(), pool(None)).await;
-        test.add_members(1, &managed(generates_credentials));
+    // Generated credentials cost two more writes, for their Secret and for its copy.
+    for (spec, secret_writes) in [
+        (without_credentials(), 0),
+        (with_generated_credentials(), 2),
+    ] {
+        let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(None)).await;
+        test.add_members(1, &spec);
         let steps = test.finish(&test.start(), STEP).await;
         test.assert_only_creates(1, steps);
-        // The generated credentials, and their copy.
-        let secrets = 2 * usize::from(generates_credentials);
-        assert_eq!(test.server.counts(), (3 + secrets, 0));
+        assert_eq!(test.server.counts().writes, 3 + secret_writes);
+        assert_eq!(test.server.counts().events, 0);
     }
 }
 
 #[tokio::test]
 async fn an_external_member_is_written_once_with_the_result_of_its_first_probe() {
-    let mut test = Test::new(true, Limits::default(), pool(None)).await;
+    let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(None)).await;
     let endpoint: Endpoint =
         serde_json::from_str(r#"{"host": "127.1.2.3", "port": 3128}"#).unwrap();
     test.add_members(1, &ProxySpec::external(endpoint.clone()));
     let ctx = test.start();
     test.pass(&ctx).await;
     test.pass(&ctx).await;
-    assert_eq!(test.server.counts(), (0, 0));
+    assert_eq!(test.server.counts().writes, 0);
+    assert_eq!(test.server.counts().events, 0);
 
-    // The engine does not run here, so it is given the verdict as after a restart.
+    // No probes run here, so the health engine gets its result from a status, as after a restart.
     let mut probed = Proxy::clone(&test.server.read("eu-0"));
     assert!(ctx.health.verdict("uid-eu-0").is_some());
     ctx.health.remove("uid-eu-0");
@@ -319,7 +341,8 @@ async fn an_external_member_is_written_once_with_the_result_of_its_first_probe()
         pass.await.unwrap();
     }
     assert_eq!(test.server.read("eu-0").phase(), Phase::Ready);
-    assert_eq!(test.server.counts(), (1, 0));
+    assert_eq!(test.server.counts().writes, 1);
+    assert_eq!(test.server.counts().events, 0);
 }
 
 /// The shared list is from before the instance became visible, and lacks it.
@@ -328,7 +351,7 @@ async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed(
     for has_unique_names in [true, false] {
         for (restarts, is_deleted) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut test = Test::new(has_unique_names, Limits::default(), pool(None)).await;
-            test.add_members(1, &managed(false));
+            test.add_members(1, &without_credentials());
             let mut ctx = test.start();
             test.pass(&ctx).await;
             // The id is not stored. Where names repeat, a conflict would hit the attempt instead.
@@ -346,11 +369,11 @@ async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed(
             }
             let cluster = Tags::from([(names::TAG_CLUSTER.into(), "cluster".into())]);
             let provider = ctx.providers.get("local").unwrap();
-            assert!(
-                provider
-                    .shared_list_lacks("uid-eu-0", false, &cluster, STEP)
-                    .await
-            );
+            let is_inherited = false;
+            let is_lacking = provider
+                .shared_list_lacks("uid-eu-0", is_inherited, &cluster, STEP)
+                .await;
+            assert!(is_lacking);
             test.cloud.clock.advance(LAG);
             if is_deleted {
                 let mut proxy = Proxy::clone(&test.server.read("eu-0"));
@@ -365,11 +388,11 @@ async fn after_a_create_whose_result_is_unknown_the_shared_list_is_not_believed(
     }
 }
 
-/// As after a restore of etcd, which keeps the UID and forgets the finalizer and the status.
+/// A restore of etcd causes this, because it keeps the UID and forgets the finalizer and the status.
 #[tokio::test]
 async fn a_proxy_that_looks_new_finds_its_instance_in_the_shared_list() {
-    let mut test = Test::new(false, Limits::default(), pool(None)).await;
-    test.add_members(1, &managed(false));
+    let mut test = Test::new(REPEATABLE_NAMES, Limits::default(), pool(None)).await;
+    test.add_members(1, &without_credentials());
     let new = test.server.read("eu-0");
     test.finish(&test.start(), STEP).await;
     test.server.put(&new);
@@ -379,8 +402,8 @@ async fn a_proxy_that_looks_new_finds_its_instance_in_the_shared_list() {
 
 #[tokio::test]
 async fn members_that_wait_across_a_change_of_leader_stop_searching() {
-    let mut test = Test::new(true, Limits::default(), pool(Some(1))).await;
-    test.add_members(5, &managed(false));
+    let mut test = Test::new(UNIQUE_NAMES, Limits::default(), pool(Some(1))).await;
+    test.add_members(5, &without_credentials());
     test.pass(&test.start()).await;
     let ctx = test.start();
     for _ in 0..10 {
@@ -388,5 +411,6 @@ async fn members_that_wait_across_a_change_of_leader_stop_searching() {
         test.cloud.clock.advance(STEP);
     }
     let calls = test.cloud.calls.lock();
-    assert_eq!((calls.creates, calls.searches), (1, 5));
+    assert_eq!(calls.creates, 1);
+    assert_eq!(calls.searches, 5);
 }

@@ -1,9 +1,10 @@
-//! Fills in the placeholders of a cloud-init: credentials, port, client networks. Pure.
+//! Fills in the placeholders of a cloud-init template, such as `{{proxy.port}}`, with the
+//! credentials, the port and the client networks of a Proxy. `docs/fleet/credentials.md` lists the
+//! placeholders.
 //!
-//! The hash of the create request covers the result, so a changed value replaces the instance. For
-//! the placeholders, see `docs/fleet/credentials.md`.
-//!
-//! Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in the configuration of a proxy.
+//! The hash of the instance's create request covers the result, so a changed value replaces the
+//! instance. Credentials are inserted in base64, which needs no quoting in YAML, in a shell or in
+//! the configuration of a proxy.
 
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::Auth;
@@ -18,7 +19,7 @@ pub struct Values<'a> {
     pub credentials: Option<&'a Credentials>,
     /// The key with which the proxy checks the logins of leases.
     pub lease_key: Option<&'a SigningKey>,
-    /// The networks from which clients may connect; empty: all.
+    /// The networks from which clients may connect. An empty list allows all.
     pub allowed_cidrs: &'a [String],
 }
 
@@ -69,7 +70,7 @@ pub enum TemplateError {
     NotPlain(&'static str),
 }
 
-/// For the message of [`TemplateError::Unknown`].
+/// The names of all placeholders, for the message of [`TemplateError::Unknown`].
 const PLACEHOLDERS: &str = "port, allowedCIDRs, usernameBase64, passwordBase64, usernamePlain, passwordPlain, leaseKeyBase64";
 
 const OPEN: &str = "{{proxy.";
@@ -124,6 +125,7 @@ pub fn render(template: &str, values: &Values<'_>) -> Result<String, TemplateErr
     Ok(out)
 }
 
+/// The text that replaces the placeholder with this name.
 fn value(name: &str, values: &Values<'_>) -> Result<String, TemplateError> {
     let credentials = |placeholder| {
         let found = values
@@ -163,17 +165,17 @@ fn check_networks(networks: &[String]) -> Result<(), TemplateError> {
 /// section 2), and empty ones.
 fn check_credentials(credentials: &Credentials) -> Result<(), TemplateError> {
     let Credentials { username, password } = credentials;
-    let control = |text: &str| text.chars().any(char::is_control);
+    let has_control = |text: &str| text.chars().any(char::is_control);
     if username.is_empty() {
         Err(TemplateError::Unusable("username", "is empty"))
     } else if password.is_empty() {
         Err(TemplateError::Unusable("password", "is empty"))
-    } else if control(username) {
+    } else if has_control(username) {
         Err(TemplateError::Unusable(
             "username",
             "has control characters",
         ))
-    } else if control(password) {
+    } else if has_control(password) {
         Err(TemplateError::Unusable(
             "password",
             "has control characters (a line break at its end, perhaps)",
@@ -189,6 +191,7 @@ fn base64(text: &str) -> String {
     data_encoding::BASE64.encode(text.as_bytes())
 }
 
+/// Returns a user name or a password unchanged, if it needs no quoting anywhere.
 fn plain(what: &'static str, text: &str) -> Result<String, TemplateError> {
     let fits = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     // Programs read a word that begins with a dash as an option.

@@ -1,4 +1,4 @@
-//! Finds the error of cloud-init in the console output of an instance. Pure.
+//! Finds the error of cloud-init in the console output of an instance.
 //!
 //! Returns only the line with the error, because scripts may have printed secrets in other lines.
 
@@ -32,8 +32,8 @@ pub(super) fn strip(message: &str) -> &str {
     message.split(SEPARATOR).next().unwrap_or_default()
 }
 
-/// For example `… - util.py[WARNING]: Failed running /var/lib/cloud/instance/scripts/runcmd [1]`.
-/// Most other warnings are harmless.
+/// Whether cloud-init itself reports a failure in this line, as in `… - util.py[WARNING]: Failed
+/// running /var/lib/cloud/instance/scripts/runcmd [1]`. Most other warnings are harmless.
 fn is_cloud_init_error(line: &str) -> bool {
     let after = |level: &str| line.split_once(level).map(|(_, text)| text);
     if after(".py[ERROR]: ").is_some() || after(".py[CRITICAL]: ").is_some() {
@@ -42,13 +42,14 @@ fn is_cloud_init_error(line: &str) -> bool {
     after(".py[WARNING]: ").is_some_and(|text| {
         // Every instance without a cloud-init logs this.
         let harmless = text.contains("empty cloud config");
+        // Without their first letter, these words match in upper and in lower case.
         let failed = text.contains("ailed") || text.contains("ailure");
         failed && !harmless && !is_input_warning(line)
     })
 }
 
-/// cloud-init does not understand a part of its input, and continues. That part may come from the image, so the
-/// warning counts only if nothing has failed.
+/// Whether this line warns that cloud-init does not understand a part of its input, and continues.
+/// That part may come from the image, so the warning counts only if nothing has failed.
 fn is_input_warning(line: &str) -> bool {
     line.split_once(".py[WARNING]: ").is_some_and(|(_, text)| {
         text.starts_with("Unhandled ")
@@ -57,7 +58,8 @@ fn is_input_warning(line: &str) -> bool {
     })
 }
 
-/// For example `[FAILED] Failed to start cloud-final.service - Cloud-init: Final Stage.`
+/// Whether systemd reports in this line that a stage of cloud-init has failed, as in `[FAILED]
+/// Failed to start cloud-final.service - Cloud-init: Final Stage.`
 fn is_systemd_error(line: &str) -> bool {
     line.split_once("Failed to start ")
         .is_some_and(|(_, unit)| unit.to_ascii_lowercase().contains("cloud"))

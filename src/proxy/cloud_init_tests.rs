@@ -1,5 +1,6 @@
-//! Every password in a Secret reaches the proxy server unchanged, through YAML and a shell or
-//! Python.
+//! Tests how the placeholders of cloud-init templates are filled in, with the templates and samples
+//! in `config`. Above all, every password in a Secret must reach the proxy server unchanged,
+//! through YAML and a shell or Python.
 
 use std::process::Command;
 
@@ -44,6 +45,8 @@ struct File {
     content: String,
 }
 
+/// The content of the first file that a cloud-init writes. In most templates, that is the setup
+/// script.
 fn script(text: &str) -> String {
     let config: CloudConfig = serde_saphyr::from_str(text).unwrap();
     config.write_files.into_iter().next().unwrap().content
@@ -68,16 +71,16 @@ const PER_LEASE: &str = "squid-per-lease";
 fn every_template_has_known_placeholders_and_requires_credentials() {
     for name in TEMPLATES {
         let text = template(name);
-        let done = rendered(&text, &credentials("user", "secret")).unwrap();
-        assert!(!done.contains("{{"), "{name}");
-        assert!(script(&done).contains("8128"), "{name}");
-        let nobody = Values {
+        let filled_in = rendered(&text, &credentials("user", "secret")).unwrap();
+        assert!(!filled_in.contains("{{"), "{name}");
+        assert!(script(&filled_in).contains("8128"), "{name}");
+        let without_credentials = Values {
             port: 1,
             lease_key: None,
             credentials: None,
             allowed_cidrs: &[],
         };
-        let refused = render(&text, &nobody).unwrap_err();
+        let refused = render(&text, &without_credentials).unwrap_err();
         assert!(matches!(refused, TemplateError::NoCredentials(_)), "{name}");
         assert!(
             refused.to_string().contains("set auth.generate"),
@@ -113,9 +116,10 @@ fn only_the_template_that_checks_logins_fits_a_login_for_each_lease() {
         lease_key: Some(&key),
         allowed_cidrs: &[],
     };
-    let done = render(&text, &values).unwrap();
+    let filled_in = render(&text, &values).unwrap();
+    // "a2tr" is "kkk" in base64.
     assert_eq!(
-        script(&done),
+        script(&filled_in),
         "a2tr".repeat(11),
         "the first file is the key"
     );
@@ -149,9 +153,9 @@ fn a_template_without_a_password_requires_allowed_networks() {
             let refused = render(credentials, networks).unwrap_err().to_string();
             assert!(refused.contains(says), "{refused}");
         }
-        let done = render(credentials, &["198.51.100.0/24", "2001:db8::/32"]).unwrap();
-        assert!(script(&done).contains("acl clients src 198.51.100.0/24 2001:db8::/32\n"));
-        assert!(!done.contains("{{"));
+        let filled_in = render(credentials, &["198.51.100.0/24", "2001:db8::/32"]).unwrap();
+        assert!(script(&filled_in).contains("acl clients src 198.51.100.0/24 2001:db8::/32\n"));
+        assert!(!filled_in.contains("{{"));
     }
 }
 
@@ -324,9 +328,10 @@ fn no_sample_creates_an_open_proxy() {
         if source.name == ALLOWLIST {
             assert!(check_networks(&auth.allowed_cidrs).is_ok(), "{sample}");
         } else {
-            let asks = TEMPLATES.contains(&source.name.as_str());
-            let has = auth.generate || auth.secret_ref.is_some();
-            assert!(asks && has, "{sample}");
+            let asks_for_credentials = TEMPLATES.contains(&source.name.as_str());
+            assert!(asks_for_credentials, "{sample}");
+            let has_credentials = auth.generate || auth.secret_ref.is_some();
+            assert!(has_credentials, "{sample}");
         }
         managed.push(source.name);
     }

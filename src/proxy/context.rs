@@ -1,4 +1,5 @@
-//! What all passes share: clients, settings, and state that is only in memory.
+//! The state that all reconciliations of Proxies share: clients, settings, and what the controller
+//! remembers in memory. One reconciliation of one Proxy is called a *pass*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +21,16 @@ use crate::metrics::Replacements;
 use crate::object_state::ObjectStates;
 use crate::providers::{Middleware, Providers};
 
-/// The time between two passes over a Proxy that does not change.
+/// The times between two passes over a Proxy that does not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PollIntervals {
-    /// While an instance starts.
+    /// The interval while an instance starts.
     pub provisioning: Duration,
-    /// While an instance is drained or deleted.
+    /// The interval while an instance is drained or deleted.
     pub deletion: Duration,
-    /// While an instance runs.
+    /// The interval while an instance runs.
     pub drift: Duration,
-    /// After the provider refused a call for lack of quota, capacity or permissions.
+    /// The interval after the provider refused a call for lack of quota, capacity or permissions.
     pub quota: Duration,
 }
 
@@ -45,19 +46,26 @@ pub struct Settings {
     pub polls: PollIntervals,
 }
 
+/// The shared state of the Proxy controller.
 pub struct Context {
     pub(super) client: Client,
+    /// The record of instances that were left at their provider on purpose.
     pub(super) abandoned: AbandonedInstances,
     pub(super) proxies: Store<Proxy>,
+    /// The limits on creating and replacing instances that several Proxies share.
     pub(super) budgets: Budgets,
     pub(super) providers: Providers,
+    /// The engine that probes the proxies.
     pub(super) health: Engine,
     pub(super) leases: LeaseApi,
     pub(super) events: Events,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) settings: Settings,
+    /// What this controller remembers about each Proxy and its instance.
     pub(super) in_memory: InMemoryStates,
+    /// The failed passes and the last write of each Proxy.
     pub(super) states: ObjectStates,
+    /// The metrics that count replacements.
     pub(crate) replacements: Replacements,
 }
 

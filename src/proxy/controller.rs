@@ -1,4 +1,6 @@
-//! Runs the steps of a pass in order, writes the status, and schedules the next pass.
+//! The entry point of the Proxy controller. A *pass* is one reconciliation of a Proxy: it reads the
+//! instance and its Secrets, plans one action, carries it out, writes the status, and schedules the
+//! next pass. After a failed call, a *backoff* keeps passes from calling the provider for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,12 +64,16 @@ pub fn error_policy(proxy: Arc<Proxy>, error: &Error, ctx: Arc<Context>) -> Next
     Next::requeue(delay)
 }
 
-/// The pause after a pass that found an outdated cache. The change that the cache lacks starts a
-/// pass too.
+/// The time until the next pass if this one found an outdated cache. The change that the cache
+/// lacks starts a pass too.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// The number of failed passes in a row at which the log gets a warning.
 const FAILURES_UNTIL_WARNING: u32 = 3;
+
+/// The time until the next pass after an action whose write normally starts one by itself. It
+/// matters only if that write has changed nothing.
+const AFTER_WRITE: Duration = Duration::from_millis(100);
 
 async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
     if ctx.states.is_outdated(proxy) {
@@ -97,11 +103,11 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         ctx.health.remove(&proxy.uid().unwrap_or_default());
         return Ok(Next::await_change());
     }
-    let prepares = matches!(
+    let prepares_create = matches!(
         outcome.action,
         Action::AddFinalizer | Action::GenerateCredentials
     );
-    if prepares && outcome.failure.is_none() && !proxy.has_status() {
+    if prepares_create && outcome.failure.is_none() && !proxy.has_status() {
         // The next pass follows at once, and writes the first status.
         return Ok(next);
     }
@@ -121,8 +127,8 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         now,
     };
     let mut status = status::compute_status(&pass);
-    let wait = first_probe::await_verdict(ctx, &pass, &mut status);
-    if wait.is_none() && proxy.status.as_ref() != Some(&status) {
+    let wait_for_probes = first_probe::await_verdict(ctx, &pass, &mut status);
+    if wait_for_probes.is_none() && proxy.status.as_ref() != Some(&status) {
         write_status(ctx, proxy, &status, outcome.resource_version).await?;
         ctx.in_memory.forget_unpublished(proxy);
     }
@@ -135,9 +141,10 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         // It was deleted during the pass.
         ctx.forget(&proxy.uid().unwrap_or_default());
     }
-    Ok(wait.map_or(next, Next::requeue))
+    Ok(wait_for_probes.map_or(next, Next::requeue))
 }
 
+/// Writes the status, and publishes events for what has changed.
 async fn write_status(
     ctx: &Context,
     proxy: &Proxy,
@@ -192,7 +199,7 @@ fn schedule_next(
     now: Timestamp,
 ) -> Next {
     if observed.mode != ReconcileMode::BackingOff {
-        // This pass has read the Secrets.
+        // This pass could read the Secrets, so a backoff because of them ends.
         let _ended = ctx
             .in_memory
             .end_backoff_if(proxy, |failure| failure.source == Source::Secret);
@@ -218,7 +225,7 @@ fn schedule_next(
     let delay = match outcome.action {
         Action::Create | Action::AwaitInstance | Action::StoreId => polls.provisioning,
         Action::AwaitRunning => {
-            // An earlier pass would see the same list again.
+            // Before the provider's instances are listed again, a pass would see nothing new.
             let next_list = ctx.provider_of(proxy).map(Middleware::time_to_next_list);
             polls.provisioning.max(next_list.unwrap_or_default())
         },
@@ -233,18 +240,16 @@ fn schedule_next(
             let waits = [retry_after, timeout.filter(|left| !left.is_zero())];
             waits.into_iter().flatten().fold(next_poll, Duration::min)
         },
-        // The write of this pass starts the next one. The delay is for a write that changed
-        // nothing.
         Action::AddFinalizer
         | Action::GenerateCredentials
         | Action::StoreHash
         | Action::ClearId
-        | Action::RemoveFinalizer => Duration::from_millis(100),
+        | Action::RemoveFinalizer => AFTER_WRITE,
         Action::Wait if observed.mode == ReconcileMode::BackingOff => {
             let backoff = ctx.in_memory.backoff(proxy, ctx.clock.elapsed());
             backoff.map_or(polls.provisioning, |(left, _)| left)
         },
-        // The password of a paused member falls due without an event.
+        // No event reports that the password of a paused member has become too old.
         Action::Wait if proxy.spec.paused && proxy.pool().is_some() => next_poll,
         Action::Wait => return Next::await_change(),
     };

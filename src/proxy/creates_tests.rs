@@ -1,5 +1,6 @@
-//! Many new members of one pool, at a cloud that does not create them all at the first attempt.
-//! These tests run real passes.
+//! Tests that the new members of a pool get their instances at a cloud that does not create them
+//! all at the first attempt, and that `limits.createsPerHour` counts each instance once. The tests
+//! run real *passes*, which are reconciliations of one Proxy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +25,20 @@ use crate::providers::{
     Middleware, Provider, Rate, RateLimiter, RequestMetrics, Tags,
 };
 
-/// Creates every instance. May lose its responses.
+/// A fake cloud that creates every instance, but may lose its responses.
 struct Cloud {
     clock: SteppedClock,
     instances: Mutex<BTreeMap<String, Instance>>,
     /// How many of the next responses to creates are lost.
     responses_to_lose: Mutex<usize>,
-    /// Whether lists contain the instances.
-    lists: bool,
+    lists: Lists,
+}
+
+/// What the cloud answers when it is asked for its instances.
+#[derive(Clone, Copy, PartialEq)]
+enum Lists {
+    Complete,
+    Empty,
 }
 
 #[async_trait]
@@ -74,8 +81,10 @@ impl Provider for Cloud {
 
     async fn list_all_zones(&self, tags: &Tags) -> Result<Listing, ProviderError> {
         let fits = |instance: &&Instance| {
-            let mut tags = tags.iter();
-            self.lists && tags.all(|(key, value)| instance.tags.get(key) == Some(value))
+            let has_tags = tags
+                .iter()
+                .all(|(key, value)| instance.tags.get(key) == Some(value));
+            self.lists == Lists::Complete && has_tags
         };
         Ok(Listing {
             instances: self
@@ -114,14 +123,26 @@ pub(super) fn pool(creates_per_hour: Option<u32>) -> ProxyPool {
     pool
 }
 
-/// Creates members and returns how many have a running instance after two minutes.
-async fn running_after_two_minutes(
+/// The size and the limit of a pool, and how its cloud behaves.
+struct Scenario {
     members: usize,
-    pool: &ProxyPool,
+    creates_per_hour: Option<u32>,
+    /// The rate limits of the cloud account.
     limits: Limits,
     responses_to_lose: usize,
-    lists: bool,
-) -> usize {
+    lists: Lists,
+}
+
+/// Creates the members and returns how many have a running instance after two minutes.
+async fn running_after_two_minutes(scenario: Scenario) -> usize {
+    let Scenario {
+        members,
+        creates_per_hour,
+        limits,
+        responses_to_lose,
+        lists,
+    } = scenario;
+    let pool = pool(creates_per_hour);
     let clock = SteppedClock::default();
     let server = Arc::new(Server::default());
     let client = serve(Arc::clone(&server)).await;
@@ -174,23 +195,45 @@ async fn creates_that_the_rate_limit_refused_do_not_count_for_creates_per_hour()
         calls: None,
         creates: Rate::new(30, Duration::from_mins(1), u32::MAX),
     };
-    let running = running_after_two_minutes(20, &pool(Some(60)), limits, 0, true).await;
+    let running = running_after_two_minutes(Scenario {
+        members: 20,
+        creates_per_hour: Some(60),
+        limits,
+        responses_to_lose: 0,
+        lists: Lists::Complete,
+    })
+    .await;
     assert_eq!(running, 20);
 }
 
 #[tokio::test]
 async fn a_create_whose_response_was_lost_does_not_count_as_failed() {
-    let running = running_after_two_minutes(29, &pool(None), Limits::default(), 7, true).await;
+    let running = running_after_two_minutes(Scenario {
+        members: 29,
+        creates_per_hour: None,
+        limits: Limits::default(),
+        responses_to_lose: 7,
+        lists: Lists::Complete,
+    })
+    .await;
     assert_eq!(running, 29);
 }
 
 #[tokio::test]
 async fn a_create_that_is_repeated_after_a_lost_response_counts_once() {
-    let running = running_after_two_minutes(5, &pool(Some(5)), Limits::default(), 3, false).await;
+    let running = running_after_two_minutes(Scenario {
+        members: 5,
+        creates_per_hour: Some(5),
+        limits: Limits::default(),
+        responses_to_lose: 3,
+        lists: Lists::Empty,
+    })
+    .await;
     assert_eq!(running, 5);
 }
 
-/// Accepts creates, makes no instance, and reports the lack of quota in the operation.
+/// A fake cloud that has made no instance for an accepted create, and reports the lack of quota in
+/// the create's operation.
 struct CloudWithoutQuota;
 
 #[async_trait]
@@ -220,7 +263,7 @@ impl Provider for CloudWithoutQuota {
     }
 }
 
-/// Otherwise the repeated pass would subtract an earlier create too.
+/// A failed create does not count for `createsPerHour`. If the repeated pass subtracted it again, an earlier create would not count either.
 #[tokio::test]
 async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once() {
     let clock = SteppedClock::default();
@@ -248,10 +291,12 @@ async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once()
     let provider = wrap(Arc::new(CloudWithoutQuota), &clock, None);
     let ctx = start_on(&client, &clock, provider, proxies, pools);
 
+    // Returns the reason for which a create is withheld, if it is.
     let reserve = |proxy: &Proxy| {
+        let cloud_init_failed = false;
         let reserved = ctx
             .budgets
-            .try_reserve(proxy, Budget::Create, false, &clock);
+            .try_reserve(proxy, Budget::Create, cloud_init_failed, &clock);
         reserved.err().map(|withheld| withheld.reason)
     };
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Decides whether a drain has ended, so that the instance may be deleted. Pure.
+//! Decides whether a drain has ended, so that the instance may be deleted.
 //!
 //! "No active lease" is not enough: the lease API may not have seen the request to drain yet, and
 //! grant another lease. So the operator waits until the lease API reports three things: it has seen
@@ -43,6 +43,7 @@ pub(super) fn needs_lease_view(proxy: &Proxy) -> bool {
         && drained.is_none_or(|condition| condition.status != "True")
 }
 
+/// Computes the progress of a drain. `leases` is what the lease API reports, if it was asked.
 pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Timestamp) -> Drain {
     let drained = proxy.condition(conditions::DRAINED);
     if let Some(condition) = drained
@@ -58,7 +59,7 @@ pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Time
         let message = "the proxy has no address, so nobody can hold a lease on it";
         return Drain::Done(conditions::REASON_NO_LEASES, message.into());
     }
-    let Some(mark) = drain_version(proxy) else {
+    let Some(version) = drain_version(proxy) else {
         return Drain::NotRequested;
     };
     let progress = match leases {
@@ -66,11 +67,11 @@ pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Time
             let message = "the cluster has no lease API, so there are no leases to wait for";
             return Drain::Done(conditions::REASON_NO_LEASE_API, message.into());
         },
-        Some(view) if view.is_idle_since(mark) => {
+        Some(view) if view.is_idle_since(version) => {
             let message = "no lease is active, and no new one is granted";
             return Drain::Done(conditions::REASON_NO_LEASES, message.into());
         },
-        Some(view @ LeaseView::Endpoint { active, .. }) if view.has_seen(mark) => {
+        Some(view @ LeaseView::Endpoint { active, .. }) if view.has_seen(version) => {
             let leases = count_with(*active, "lease has", "leases have");
             Drain::Waiting(format!("{leases} not ended yet"))
         },
@@ -91,6 +92,7 @@ pub(super) fn compute_drain(proxy: &Proxy, leases: Option<&LeaseView>, now: Time
     progress
 }
 
+/// The reasons with which a drain can end.
 const DONE_REASONS: [&str; 3] = [
     conditions::REASON_NO_LEASES,
     conditions::REASON_DRAIN_TIMED_OUT,
@@ -116,11 +118,15 @@ mod tests {
 
     use super::*;
 
+    const ACCEPTING: bool = true;
+    const NOT_ACCEPTING: bool = false;
+
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Deleted at second 100. The resourceVersion is 50, and the drain was requested in 40.
+    /// A Proxy that was deleted at second 100. Its resourceVersion is 50, and the drain was
+    /// requested in version 40.
     fn deleted() -> Proxy {
         let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
         proxy.metadata.resource_version = Some("50".into());
@@ -137,6 +143,8 @@ mod tests {
         proxy
     }
 
+    /// What the lease API reports: the resourceVersion of the Proxy that it has seen, whether it
+    /// still grants leases, and how many are active.
     fn seen(observed: &str, accepting: bool, active: i32) -> LeaseView {
         LeaseView::Endpoint {
             observed: observed.into(),
@@ -155,17 +163,17 @@ mod tests {
     #[test]
     fn a_drain_ends_when_the_request_was_seen_no_lease_is_granted_and_none_is_active() {
         let end_reason = |view| reason(&compute_drain(&deleted(), Some(&view), at(101)));
-        assert_eq!(end_reason(seen("40", false, 0)), Some("NoLeases"));
-        assert_eq!(end_reason(seen("41", false, 0)), Some("NoLeases"));
-        assert_eq!(end_reason(seen("39", false, 0)), None);
+        assert_eq!(end_reason(seen("40", NOT_ACCEPTING, 0)), Some("NoLeases"));
+        assert_eq!(end_reason(seen("41", NOT_ACCEPTING, 0)), Some("NoLeases"));
+        assert_eq!(end_reason(seen("39", NOT_ACCEPTING, 0)), None);
         assert_eq!(
-            end_reason(seen("9", false, 0)),
+            end_reason(seen("9", NOT_ACCEPTING, 0)),
             None,
             "versions are numbers, not text"
         );
-        assert_eq!(end_reason(seen("40", true, 0)), None);
-        assert_eq!(end_reason(seen("40", false, 1)), None);
-        assert_eq!(end_reason(seen("", false, 0)), None);
+        assert_eq!(end_reason(seen("40", ACCEPTING, 0)), None);
+        assert_eq!(end_reason(seen("40", NOT_ACCEPTING, 1)), None);
+        assert_eq!(end_reason(seen("", NOT_ACCEPTING, 0)), None);
         assert_eq!(end_reason(LeaseView::NoEndpoint), None);
     }
 
@@ -174,11 +182,19 @@ mod tests {
         let mut proxy = deleted();
         proxy.status.as_mut().unwrap().drain_version = None;
         assert_eq!(
-            reason(&compute_drain(&proxy, Some(&seen("49", false, 0)), at(101))),
+            reason(&compute_drain(
+                &proxy,
+                Some(&seen("49", NOT_ACCEPTING, 0)),
+                at(101)
+            )),
             None
         );
         assert_eq!(
-            reason(&compute_drain(&proxy, Some(&seen("50", false, 0)), at(101))),
+            reason(&compute_drain(
+                &proxy,
+                Some(&seen("50", NOT_ACCEPTING, 0)),
+                at(101)
+            )),
             Some("NoLeases")
         );
     }
@@ -186,6 +202,7 @@ mod tests {
     #[test]
     fn an_unreachable_lease_api_delays_a_drain_until_its_deadline() {
         let down = LeaseView::Unavailable("503".into());
+        // The default of `drainTimeoutSeconds` is 900.
         let before = compute_drain(&deleted(), Some(&down), at(100 + 899));
         assert!(matches!(before, Drain::LeaseApiUnavailable(_)));
         assert_eq!(
@@ -195,7 +212,7 @@ mod tests {
         assert_eq!(
             reason(&compute_drain(
                 &deleted(),
-                Some(&seen("40", false, 3)),
+                Some(&seen("40", NOT_ACCEPTING, 3)),
                 at(1_000)
             )),
             Some("DrainTimedOut")
@@ -213,7 +230,7 @@ mod tests {
         let mut proxy = deleted();
         proxy.metadata.deletion_timestamp = None;
         assert_eq!(
-            compute_drain(&proxy, Some(&seen("99", false, 0)), at(101)),
+            compute_drain(&proxy, Some(&seen("99", NOT_ACCEPTING, 0)), at(101)),
             Drain::NotRequested
         );
         proxy.status.as_mut().unwrap().endpoint = None;

@@ -1,4 +1,8 @@
-//! Who replaces an outdated instance, and what the status shows until then.
+//! Tests who replaces an instance that no longer matches its spec or its Secrets, which is called
+//! *drift*, and what the status shows until then.
+//!
+//! A member of a pool normally *asks its pool* by setting the condition `Drifted`, and stays in
+//! use. A Proxy that was edited, or has no pool, replaces its own instance.
 
 use crawl_api::names;
 use crawl_api::pool::{ProxyPool, ProxyPoolSpec, ProxyTemplate, TemplateMetadata};
@@ -8,10 +12,13 @@ use kube::{Resource, ResourceExt};
 use super::super::plan::plan;
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::super::state::ProxyState;
-use super::tests::{NOW, after, at, ready_proxy, request, seen, set_created_with, with_effect};
+use super::tests::{
+    NOW, at, ready_proxy, request, seen_healthy, set_created_with, status_after, with_effect,
+};
 use super::*;
 use crate::spec_hash;
 
+/// The action with which a Proxy begins to replace its own instance.
 const REPLACES_ITSELF: Action = Action::Drain(TerminationCause::SpecChanged);
 
 /// A ready member whose instance was created with the cloud-init `old`.
@@ -35,18 +42,20 @@ fn annotate_with_spec(proxy: &mut Proxy, key: &str) {
     proxy.annotations_mut().insert(key.into(), hash);
 }
 
-/// `cloud_init` is the content of the Secret, or `None` if that cannot be used.
+/// What the operator reads if the instance is healthy and the Secret has this cloud-init. With
+/// `None`, the Secret cannot be used.
 fn with_secret(cloud_init: Option<&str>) -> Observed {
     Observed {
         request: cloud_init.map(|cloud_init| request(cloud_init, 3128)),
-        ..seen(Some(true))
+        ..seen_healthy()
     }
 }
 
-/// Runs the pure steps of a pass.
+/// Reconciles the Proxy once without any I/O. It updates the status, and returns the planned
+/// action.
 fn pass(proxy: &mut Proxy, observed: &Observed) -> Action {
     let action = plan(ProxyState::new(proxy, observed, at(NOW)));
-    proxy.status = Some(after(proxy, observed, action));
+    proxy.status = Some(status_after(proxy, observed, action));
     action
 }
 
@@ -122,7 +131,7 @@ fn a_change_in_place_is_not_an_edit() {
 fn a_replacement_that_has_begun_is_finished() {
     let mut proxy = member();
     let observed = with_secret(Some("new"));
-    proxy.status = Some(after(&proxy, &observed, REPLACES_ITSELF));
+    proxy.status = Some(status_after(&proxy, &observed, REPLACES_ITSELF));
     assert_eq!(pass(&mut proxy, &observed), REPLACES_ITSELF);
 }
 

@@ -1,4 +1,5 @@
-//! `--dry-run`: logs the create or delete that is not sent, and shows it in the condition Withheld.
+//! Implements `--dry-run`: it logs the create or delete that is not sent, and shows it in the
+//! Proxy's condition `Withheld`.
 
 use crawl_api::conditions;
 use crawl_api::proxy::Proxy;

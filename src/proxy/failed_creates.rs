@@ -1,5 +1,8 @@
-//! Slows down the creates in a placement that keeps failing. Each placement of a pool has a record of its own, so it holds back
-//! no other. A Proxy without a pool counts as a placement by itself.
+//! Slows down the creation of instances in a [`Place`] where it keeps failing, such as a zone that
+//! is sold out. Each place of a pool has a record of its own, so it holds back no other. A Proxy
+//! without a pool counts as a place by itself.
+//!
+//! In this file, `elapsed` is always the present monotonic time.
 
 use std::time::Duration;
 
@@ -13,9 +16,10 @@ use super::budget::Withheld;
 const WINDOW: Duration = Duration::from_mins(15);
 /// The number of failed creates that a place may have. With more, only one create is tried in each [`PAUSE`].
 const MAX_FAILURES: usize = 3;
+/// The time between two creates in a place that keeps failing.
 const PAUSE: Duration = Duration::from_mins(5);
 
-/// The proxies of a fleet that share a record.
+/// Where instances are created. The members of a pool that have the same place share a record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Place {
     Placement {
@@ -74,15 +78,15 @@ pub(super) struct FailedCreates {
 }
 
 impl FailedCreates {
-    /// Returns whether any failure still counts.
+    /// Forgets the failures that are older than [`WINDOW`]. Returns whether any is left.
     pub(super) fn remove_expired(&mut self, elapsed: Duration) -> bool {
         self.failures.retain(|it| elapsed < it.at + WINDOW);
         !self.failures.is_empty()
     }
 
-    /// Lets this Proxy try, unless the place keeps failing and has been tried lately.
-    pub(super) fn take_turn(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
-        // A pass that is repeated before it has sent its create keeps its turn.
+    /// Lets this Proxy send a create, unless the place keeps failing and has been tried lately.
+    pub(super) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
+        // The Proxy's own last try does not count, because it may have been stopped before its create.
         let others_try = self
             .last_try
             .iter()
@@ -106,6 +110,7 @@ impl FailedCreates {
         })
     }
 
+    /// Records a failed create. One that was never sent does not count, and lets another Proxy try.
     pub(super) fn record(&mut self, uid: &str, kind: CreateFailure, elapsed: Duration) {
         if kind == CreateFailure::NotSent {
             self.last_try.take_if(|(_, by)| by == uid);
@@ -152,15 +157,15 @@ mod tests {
         let minute = Duration::from_mins;
         let mut place = FailedCreates::default();
         for at in 1..=4 {
-            assert_eq!(place.take_turn("a", minute(at)), Ok(()));
+            assert_eq!(place.begin_create("a", minute(at)), Ok(()));
             place.record("a", CreateFailure::Refused, minute(at));
         }
-        let spaced = place.take_turn("b", minute(8)).unwrap_err();
-        assert_eq!(spaced.reason, "CreatesFailing");
-        assert_eq!(spaced.retry_after, Some(minute(1)));
-        assert_eq!(place.take_turn("b", minute(9)), Ok(()));
-        assert!(place.take_turn("c", minute(9)).is_err());
+        let withheld = place.begin_create("b", minute(8)).unwrap_err();
+        assert_eq!(withheld.reason, "CreatesFailing");
+        assert_eq!(withheld.retry_after, Some(minute(1)));
+        assert_eq!(place.begin_create("b", minute(9)), Ok(()));
+        assert!(place.begin_create("c", minute(9)).is_err());
         place.record_running();
-        assert_eq!(place.take_turn("c", minute(9)), Ok(()));
+        assert_eq!(place.begin_create("c", minute(9)), Ok(()));
     }
 }

@@ -1,5 +1,5 @@
-//! The two kinds of errors of a pass: after an [`Error`] the pass is repeated, a [`ProvisioningFailure`] is
-//! shown in the status.
+//! The two kinds of errors of a *pass*, which is one reconciliation of a Proxy. After an [`Error`]
+//! the pass is repeated, whereas a [`ProvisioningFailure`] is shown in the status.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ pub(super) struct ProvisioningFailure {
     pub retry_after: Option<Duration>,
 }
 
+/// What has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Provider,

@@ -1,5 +1,7 @@
 //! Delays the status of a pool's new member until its first probes have a result, so that one write has both its address and
 //! its health. Nobody can lease the member before that result anyway.
+//!
+//! A *pass* is one reconciliation of the Proxy, and the *verdict* is the result of its probes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Decides whom the Secret of `auth.generate` belongs to. Pure.
+//! Decides whom the Secret of `auth.generate` belongs to.
 //!
 //! A restore from a backup removes ownerReferences and gives the Proxy another UID. Whoever may create Proxies can
 //! imitate a restored one. So a Proxy takes over the Secret of its predecessor, but never gets its content.
@@ -16,7 +16,8 @@ use super::secret_permission::is_controlled_by;
 pub(super) enum Origin {
     /// They were generated for this Proxy.
     Own,
-    /// The same, but the Secret lacks its ownerReference or its annotation.
+    /// They were generated for this Proxy, but the Secret lacks its ownerReference or the
+    /// annotation with the Proxy's UID.
     OwnUnmarked,
     /// They were generated for an earlier Proxy of this name, and have to be overwritten.
     Predecessor,
@@ -24,7 +25,8 @@ pub(super) enum Origin {
     Foreign,
 }
 
-/// `secret` is the one that [`Proxy::credentials_secret`] names.
+/// Finds out where the credentials in a Secret come from. `secret` is the one that
+/// [`Proxy::credentials_secret`] names.
 pub(super) fn origin(proxy: &Proxy, secret: &Secret) -> Origin {
     let auth = proxy.spec.auth.as_ref();
     let generates =
@@ -37,13 +39,17 @@ pub(super) fn origin(proxy: &Proxy, secret: &Secret) -> Origin {
         return Origin::Foreign;
     }
     let generated_for = annotations.get(names::ANNOTATION_GENERATED_FOR);
-    let names_proxy = generated_for.map(|uid| Some(uid) == proxy.metadata.uid.as_ref());
-    match (names_proxy, is_controller) {
-        (Some(true), true) => Origin::Own,
-        (Some(true), false) | (None, true) => Origin::OwnUnmarked,
-        // With the ownerReference: a restore has overwritten the Secret that this Proxy had by then.
-        (Some(false), _) => Origin::Predecessor,
-        (None, false) => Origin::Foreign,
+    if generated_for.is_some_and(|uid| Some(uid) != proxy.metadata.uid.as_ref()) {
+        // This Proxy may even own the Secret, if a restore has overwritten the one that it had.
+        return Origin::Predecessor;
+    }
+    let names_proxy = generated_for.is_some();
+    if names_proxy && is_controller {
+        Origin::Own
+    } else if names_proxy || is_controller {
+        Origin::OwnUnmarked
+    } else {
+        Origin::Foreign
     }
 }
 
@@ -76,6 +82,7 @@ mod tests {
         proxy
     }
 
+    /// A Secret with these UIDs in its annotation and in its ownerReference.
     fn secret(generated_for: Option<&str>, owner: Option<&str>) -> Secret {
         let marks = |uid| marks(&proxy(uid), &Secret::default());
         let mut secret = Secret::default();

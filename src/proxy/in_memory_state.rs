@@ -1,5 +1,7 @@
-//! What the operator keeps in memory about each Proxy between passes, by UID. After a restart it
-//! repeats a call or a read.
+//! What the operator remembers about each Proxy from one *pass* (one reconciliation) to the next.
+//! All of it is lost at a restart, which only makes the operator repeat a call or a read.
+//!
+//! In this file, times are monotonic, and `elapsed` is the present time.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use super::object;
 /// The time for which an accepted delete is not repeated. Some clouds show the instance unchanged until it is gone.
 const DELETE_PAUSE: Duration = Duration::from_mins(1);
 
+/// The states of all Proxies, by their UID.
 #[derive(Debug, Default)]
 pub(super) struct InMemoryStates(Mutex<HashMap<String, InMemoryState>>);
 
@@ -34,6 +37,7 @@ struct InMemoryState {
     creates: Creates,
     /// The address that is probed before the status has it.
     unpublished: Option<Box<Unpublished>>,
+    /// The last delete that the provider has accepted.
     delete: Option<Box<AcceptedDelete>>,
 }
 
@@ -76,8 +80,8 @@ pub(super) enum ConsoleResult {
     NoError,
 }
 
-/// No calls to the provider until a time. The delay of the requeue is not enough, because writing
-/// the failure into the status starts another pass immediately.
+/// A time in which the provider is not called for this Proxy. The delay of the requeue is not
+/// enough, because writing the failure into the status starts another pass immediately.
 #[derive(Debug)]
 struct Backoff {
     /// A changed spec ends the backoff, and so does a deletion: both change the generation.
@@ -151,8 +155,8 @@ impl InMemoryStates {
     /// What the console of this instance says, if it was read.
     pub(super) fn console(&self, proxy: &Proxy, id: &str) -> Option<ConsoleResult> {
         let states = self.0.lock();
-        let (of, result) = states.get(&proxy.uid()?)?.console.as_ref()?;
-        (of == id).then(|| result.clone())
+        let (read_id, result) = states.get(&proxy.uid()?)?.console.as_ref()?;
+        (read_id == id).then(|| result.clone())
     }
 
     pub(super) fn record_console(&self, proxy: &Proxy, id: &str, result: ConsoleResult) {
@@ -168,7 +172,7 @@ impl InMemoryStates {
         let id = status.and_then(|status| status.provider_id.clone());
         self.edit(proxy, |state| {
             let since = match &state.not_found {
-                Some((of, since)) if *of == id => *since,
+                Some((missing_id, since)) if *missing_id == id => *since,
                 Some(_) | None => elapsed,
             };
             state.not_found = Some((id, since));
@@ -203,6 +207,8 @@ impl InMemoryStates {
         })
     }
 
+    /// What is known about the creates for a Proxy. Seeing it without a finalizer proves that there
+    /// was none, so this also records that.
     pub(super) fn creates(&self, proxy: &Proxy) -> Creates {
         self.edit(proxy, |state| {
             if state.creates == Creates::Inherited && !object::has_finalizer(proxy) {
@@ -212,7 +218,7 @@ impl InMemoryStates {
         })
     }
 
-    /// Returns what was known before.
+    /// Records what is known about the creates for a Proxy, and returns what was known before.
     pub(super) fn set_creates(&self, proxy: &Proxy, creates: Creates) -> Creates {
         self.edit(proxy, |state| {
             std::mem::replace(&mut state.creates, creates)
@@ -247,14 +253,16 @@ impl InMemoryStates {
         self.edit(proxy, |state| state.unpublished = None);
     }
 
-    /// For how long this process has reconciled the Proxy without a pause.
+    /// For how long this process has reconciled the Proxy without `spec.paused`. The first such
+    /// call starts that time, and a call for a paused Proxy resets it.
     pub(super) fn unpaused_for(&self, proxy: &Proxy, elapsed: Duration) -> Duration {
         self.edit(proxy, |state| {
             if proxy.spec.paused {
                 state.unpaused_since = None;
                 return Duration::ZERO;
             }
-            elapsed.saturating_sub(*state.unpaused_since.get_or_insert(elapsed))
+            let since = *state.unpaused_since.get_or_insert(elapsed);
+            elapsed.saturating_sub(since)
         })
     }
 

@@ -1,4 +1,8 @@
-//! Compares the instance with its Proxy. Pure.
+//! Compares the instance that a provider shows with its Proxy. It does no I/O.
+//!
+//! It answers two questions: in which state the instance is, and whether it has *drifted*, which
+//! means that the spec or a Secret now asks for another instance. Drift is found by comparing the
+//! hash of the instance's create request with that of the request that would be sent now.
 
 use std::time::Duration;
 
@@ -24,11 +28,11 @@ pub(super) enum ObservedInstance {
     PerhapsCreated,
     /// It boots, or runs without an address.
     Starting {
-        /// For longer than `provisioningTimeoutSeconds`.
+        /// It has been starting for longer than `provisioningTimeoutSeconds`.
         overdue: bool,
     },
     Running {
-        /// Unhealthy for longer than `unhealthyTimeoutSeconds`, and a new instance may help.
+        /// It has been unhealthy for longer than `unhealthyTimeoutSeconds`, and a new instance may help.
         failing: bool,
     },
     /// It runs and is not in use, and its address is that of an instance that failed shortly
@@ -48,7 +52,8 @@ pub(super) enum InstanceDrift {
     Changed,
     /// The instance is outdated, but nobody has edited this member, so its pool replaces the whole member.
     LeftToPool,
-    /// Another version stored the hash, or there is none.
+    /// There is no stored hash, or a version of the operator stored it that computes hashes
+    /// differently.
     Unknown,
 }
 
@@ -102,8 +107,9 @@ pub(super) fn has_hash_of_request(proxy: &Proxy, observed: &Observed) -> bool {
     stored.is_some() && stored == wanted.as_ref()
 }
 
-/// Whether the instance may have been created with another port, scheme or password than the spec has now. Also true without a
-/// request to compare, such as while a Secret cannot be used.
+/// Whether the instance may have been created with another port, scheme or password than the spec
+/// has now. That is also assumed if there is no request to compare, such as while a Secret cannot
+/// be used.
 pub(super) fn may_be_outdated(proxy: &Proxy, observed: &Observed) -> bool {
     let is_outdated = matches!(
         compute_drift(proxy, observed),
@@ -118,6 +124,7 @@ pub(super) fn tagged_hash(instance: &Instance) -> Option<String> {
     Some(spec_hash::from_tag(tag))
 }
 
+/// Classifies the instance that was read from the provider, or its absence.
 pub(super) fn observe_instance(
     proxy: &Proxy,
     observed: &Observed,
@@ -180,7 +187,7 @@ pub(super) fn is_expected(
         ObservedInstance::Running { failing } if !provisioned && ip.is_none() => {
             drift == InstanceDrift::Same && !failing
         },
-        // Also if it has to be replaced: that may be withheld for hours, and each call uses the provider's rate limit.
+        // This includes an instance that has to be replaced, because it may have to wait for hours.
         ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == ip,
         ObservedInstance::Starting { overdue: false } => !provisioned && ip.is_none(),
         ObservedInstance::Starting { overdue: true }

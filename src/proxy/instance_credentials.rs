@@ -77,6 +77,7 @@ impl InstanceCredentials {
     }
 }
 
+/// Finds the credentials that the instance accepts, in their Secret, in memory or in their copy.
 /// Returns `None` if there is no instance, if it needs no credentials, or if they are unknown.
 pub(super) async fn read(
     ctx: &Context,
@@ -109,8 +110,8 @@ pub(super) async fn read(
     choose(kept, current, shown)
 }
 
-/// Chooses the credentials of an outdated instance. `current` has the present content of the Secret, and `shown` is
-/// `status.credentialsSecret`.
+/// Chooses the credentials of an outdated instance. `kept` comes from memory or from the copy,
+/// `current` has the present content of the Secret, and `shown` is `status.credentialsSecret`.
 fn choose(
     kept: Option<InstanceCredentials>,
     current: Option<InstanceCredentials>,
@@ -133,7 +134,7 @@ enum CopyError {
 }
 
 /// Remembers the credentials, and writes their copy unless it is up to date. After a failure the proxy goes on, and its
-/// next pass tries again.
+/// next reconciliation tries again.
 pub(super) async fn keep(
     ctx: &Context,
     proxy: &Proxy,
@@ -141,9 +142,10 @@ pub(super) async fn keep(
     credentials: InstanceCredentials,
 ) {
     let before = ctx.in_memory.credentials(proxy);
+    // This is `None` for credentials that are new, and `Some(false)` after a failed write.
     let was_copied =
         before.and_then(|(kept, is_copied)| (kept == credentials).then_some(is_copied));
-    // While the original has them too, nobody reads the copy, and checking it in each pass would only cost requests.
+    // While the original has them too, nobody reads the copy, and checking it each time would only cost requests.
     if was_copied == Some(true) && observed.auth.secret() == Some(&credentials.secret) {
         return;
     }

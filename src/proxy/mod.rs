@@ -1,11 +1,11 @@
-//! The controller of Proxy. Each pass goes through these steps, in this order:
+//! The controller of Proxies. Each *pass*, which is one reconciliation, takes these steps:
 //!
 //! | step | does | kind |
 //! |---|---|---|
 //! | `read` | reads Secrets, the instance, leases and health | I/O, changes nothing |
 //! | `state` | reduces the result to the columns of the action table | pure |
 //! | `plan` | chooses the action: the action table of `docs/contributing/architecture.md` | pure |
-//! | `act` | carries out that one action, if the budgets allow it | I/O |
+//! | `act` | carries out that one action, if the limits on creates and replacements allow it | I/O |
 //! | `status` | computes `status` | pure |
 //!
 //! `controller` runs them, writes the status and schedules the next pass. A step uses only earlier

@@ -20,7 +20,7 @@ pub(crate) fn identity_tags(cluster_id: &str, proxy: &Proxy) -> Tags {
     ])
 }
 
-/// Characters of the digest in a name: 80 bits.
+/// The number of characters of the digest in a name. They hold 80 bits.
 const DIGEST_CHARACTERS: usize = 16;
 
 /// The name of the instance of a Proxy: the prefix and 16 characters of the SHA-256 of its UID in
@@ -33,6 +33,9 @@ pub(super) fn instance_name(prefix: &str, uid: &str) -> String {
     format!("{prefix}{digest}")
 }
 
+/// The longest value of a tag that every provider accepts.
+const MAX_TAG_LENGTH: usize = 63;
+
 /// Makes a Kubernetes name valid as a tag of every provider: lower-case letters, digits and inner
 /// dashes, at most 63 characters.
 pub(crate) fn tag_value(text: &str) -> String {
@@ -43,7 +46,7 @@ pub(crate) fn tag_value(text: &str) -> String {
             '-'
         }
     };
-    let value: String = text.chars().take(63).map(safe).collect();
+    let value: String = text.chars().take(MAX_TAG_LENGTH).map(safe).collect();
     value.trim_end_matches('-').to_owned()
 }
 

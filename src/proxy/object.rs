@@ -1,4 +1,4 @@
-//! Questions about a Proxy object that several steps ask. Pure.
+//! Small questions about a Proxy object that several parts of its controller ask.
 
 use std::time::Duration;
 
@@ -61,7 +61,8 @@ pub(super) fn is_unhealthy_too_long(proxy: &Proxy, now: Timestamp) -> bool {
     unhealthy_time_left(proxy, now) == Some(Duration::ZERO)
 }
 
-/// The rest of `unhealthyTimeoutSeconds`. `None` unless probes fail for a reason that a new instance may remove.
+/// How much of `unhealthyTimeoutSeconds` is left. It is `None` unless probes fail for a reason that
+/// a new instance may remove.
 pub(super) fn unhealthy_time_left(proxy: &Proxy, now: Timestamp) -> Option<Duration> {
     let timeout = SignedDuration::from_secs(i64::from(proxy.spec.unhealthy_timeout_seconds));
     let unhealthy = proxy.condition(conditions::HEALTHY).filter(|condition| {

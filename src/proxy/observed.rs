@@ -1,4 +1,5 @@
-//! The result of the step `read`: plain data, the input of every later step.
+//! What the controller has read about a Proxy at the start of a *pass*, which is one
+//! reconciliation. It is plain data, and the input of every later step.
 
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ pub(super) struct Observed {
     /// The line on the instance's console in which cloud-init reports a failure.
     pub cloud_init_error: Option<String>,
     pub drain: Drain,
-    /// The result of the probes. `None`: the health engine has none.
+    /// The result of the probes, if the health engine has one.
     pub verdict: Option<HealthVerdict>,
     /// Whether the health engine knows the proxy. After a restart it does not, until the credentials could be read.
     pub is_monitored: bool,
@@ -66,7 +67,7 @@ pub(super) struct Observed {
 }
 
 impl Observed {
-    /// Has only the mode.
+    /// The state before anything was read.
     pub(super) fn empty(mode: ReconcileMode) -> Self {
         Self {
             mode,
@@ -91,6 +92,7 @@ impl Observed {
     }
 }
 
+/// Decides whether the operator may act on the instance.
 pub(super) fn choose_mode(proxy: &Proxy, provider_known: bool, backing_off: bool) -> ReconcileMode {
     if !proxy.is_managed() {
         ReconcileMode::External

@@ -1,7 +1,10 @@
-//! Writes the operator's own metadata of a Proxy, and restores its finalizer and its hash after a PUT has removed them.
+//! Writes the operator's own metadata of a Proxy, and restores it after somebody has replaced the
+//! object with a PUT. That metadata is the finalizer, and the hash of the request with which the
+//! instance was created.
 //!
-//! Without the finalizer, a deletion would neither drain the proxy nor respect its `deletionPolicy`. Without the hash, nobody
-//! would know whether its instance is outdated. So this comes before everything else, and also happens while the Proxy is paused.
+//! Without the finalizer, a deletion would neither drain the proxy nor respect its
+//! `deletionPolicy`. Without the hash, nobody would know whether its instance is outdated. So
+//! restoring them comes before everything else, and also happens while the Proxy is paused.
 
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
@@ -22,7 +25,8 @@ pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
         && !object::has_finalizer(proxy)
 }
 
-/// Returns whether it has written anything. The finalizer has a write of its own, because it must not wait for the provider.
+/// Restores a lost finalizer, or else a lost hash, and returns whether it has written anything. The
+/// finalizer has a write of its own, because it must not wait for the provider.
 pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error> {
     let metadata = if has_lost_finalizer(proxy) {
         let annotations = json!({names::ANNOTATION_ORIGINAL_UID: proxy.uid()});
@@ -36,7 +40,7 @@ pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error>
     Ok(true)
 }
 
-/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a later pass tries again.
+/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a later reconciliation tries again.
 async fn read_lost_hash(ctx: &Context, proxy: &Proxy) -> Option<String> {
     let id = object::provider_id(proxy)?;
     let has_hash = proxy

@@ -1,7 +1,11 @@
-//! The action table of Proxy: chooses what one pass does. Pure.
+//! Chooses the one action of a *pass*, which is one reconciliation of a Proxy. It does no I/O.
 //!
-//! The rows are those of the table in `docs/contributing/architecture.md`, in the same order. The first that
-//! matches applies.
+//! The arms of the `match` in [`plan`] are the rows of the action table in
+//! `docs/contributing/architecture.md`, in the same order. The first that matches applies.
+//!
+//! Creating or replacing an instance needs a *budget*, a limit that the Proxy shares with others.
+//! While that is used up, the action is *withheld*. The *hash* is that of the request with which
+//! the instance was created, and `drift` says whether it still matches the spec.
 
 use crawl_api::proxy::TerminationCause;
 
@@ -41,6 +45,7 @@ pub(super) enum Action {
     RemoveFinalizer,
 }
 
+/// Chooses the action for a state, regardless of budgets.
 #[expect(
     clippy::match_same_arms,
     reason = "each arm is a row of the action table"
@@ -73,7 +78,7 @@ pub(super) fn plan(state: ProxyState) -> Action {
         drained,
     } = state;
     let create = || match missing_prerequisite {
-        Some(Prerequisite::Need) => Wait,
+        Some(Prerequisite::NeededByPool) => Wait,
         Some(Prerequisite::Finalizer) => Action::AddFinalizer,
         Some(Prerequisite::GeneratedCredentials) => Action::GenerateCredentials,
         None => Action::Create,

@@ -1,4 +1,6 @@
-//! One test per row of the action table, and properties over all states.
+//! Tests which action the controller chooses for each state of a Proxy. There is one test for each
+//! row of the action table in `docs/contributing/architecture.md`, and some properties hold for all
+//! states. A *budget* is a limit on creates or replacements that several Proxies share.
 
 use std::collections::BTreeSet;
 
@@ -26,39 +28,49 @@ fn running() -> ProxyState {
     }
 }
 
-fn with(change: impl FnOnce(&mut ProxyState)) -> Action {
+/// Values for [`ProxyState::drained`].
+const DRAINED: bool = true;
+const NOT_DRAINED: bool = false;
+
+/// The action for the state [`running`] after this change.
+fn plan_with(change: impl FnOnce(&mut ProxyState)) -> Action {
     let mut state = running();
     change(&mut state);
     plan(state)
 }
 
-/// What a pass does for a healthy proxy while all budgets are used up.
+/// The action for a healthy proxy while all budgets are used up.
 fn withheld(state: ProxyState) -> Action {
     let action = plan(state);
-    match required_budget(state, action, false, true) {
+    let replacing = false;
+    let healthy = true;
+    match required_budget(state, action, replacing, healthy) {
         Some(_) => fallback(action),
         None => action,
     }
 }
 
+/// The action for a Proxy whose status has no id of an instance.
 fn without_id(instance: ObservedInstance, missing: Option<Prerequisite>) -> Action {
-    with(|s| {
-        s.id = NoId;
-        s.drift = InstanceDrift::Unknown;
-        s.instance = instance;
-        s.missing_prerequisite = missing;
+    plan_with(|state| {
+        state.id = NoId;
+        state.drift = InstanceDrift::Unknown;
+        state.instance = instance;
+        state.missing_prerequisite = missing;
     })
 }
 
+/// The action for a Proxy that is being deleted.
 fn deleting(id: ProviderId, instance: ObservedInstance, drained: bool) -> Action {
-    with(|s| {
-        s.lifecycle = Lifecycle::Deleting;
-        s.id = id;
-        s.instance = instance;
-        s.drained = drained;
+    plan_with(|state| {
+        state.lifecycle = Lifecycle::Deleting;
+        state.id = id;
+        state.instance = instance;
+        state.drained = drained;
     })
 }
 
+/// The states of an instance that exists.
 const PRESENT: [ObservedInstance; 7] = [
     Starting { overdue: false },
     Starting { overdue: true },
@@ -71,7 +83,7 @@ const PRESENT: [ObservedInstance; 7] = [
 
 #[test]
 fn the_endpoint_of_an_external_proxy_is_always_published() {
-    let action = with(|s| s.mode = ReconcileMode::External);
+    let action = plan_with(|state| state.mode = ReconcileMode::External);
     assert_eq!(action, Action::PublishEndpoint);
 }
 
@@ -82,10 +94,10 @@ fn a_paused_or_backing_off_proxy_and_one_of_an_unknown_provider_wait() {
         ReconcileMode::BackingOff,
         ReconcileMode::UnknownProvider,
     ] {
-        assert_eq!(with(|s| s.mode = mode), Action::Wait);
-        let deleted = with(|s| {
-            s.mode = mode;
-            s.lifecycle = Lifecycle::Deleting;
+        assert_eq!(plan_with(|state| state.mode = mode), Action::Wait);
+        let deleted = plan_with(|state| {
+            state.mode = mode;
+            state.lifecycle = Lifecycle::Deleting;
         });
         assert_eq!(deleted, Action::Wait);
     }
@@ -118,16 +130,16 @@ fn a_create_waits_for_its_budget() {
 fn the_id_of_an_instance_found_by_its_tags_is_stored_and_no_other_is_created() {
     for instance in PRESENT {
         assert_eq!(without_id(instance, None), Action::StoreId);
-        assert_eq!(deleting(NoId, instance, true), Action::StoreId);
+        assert_eq!(deleting(NoId, instance, DRAINED), Action::StoreId);
     }
 }
 
 #[test]
 fn a_hash_of_another_version_is_stored_anew_and_replaces_nothing() {
     for instance in PRESENT.into_iter().chain([Missing]) {
-        let action = with(|s| {
-            s.drift = InstanceDrift::Unknown;
-            s.instance = instance;
+        let action = plan_with(|state| {
+            state.drift = InstanceDrift::Unknown;
+            state.instance = instance;
         });
         assert_eq!(action, Action::StoreHash);
     }
@@ -135,33 +147,31 @@ fn a_hash_of_another_version_is_stored_anew_and_replaces_nothing() {
 
 #[test]
 fn an_instance_that_does_not_run_in_time_is_replaced() {
-    let starting = |overdue, drained| ProxyState {
-        instance: Starting { overdue },
+    let in_time = plan_with(|state| state.instance = Starting { overdue: false });
+    assert_eq!(in_time, Action::AwaitRunning);
+    let overdue = |drained| ProxyState {
+        instance: Starting { overdue: true },
         drained,
         ..running()
     };
-    assert_eq!(plan(starting(false, false)), Action::AwaitRunning);
+    assert_eq!(plan(overdue(DRAINED)), Action::Delete(ProvisioningTimedOut));
     assert_eq!(
-        plan(starting(true, true)),
-        Action::Delete(ProvisioningTimedOut)
-    );
-    assert_eq!(
-        plan(starting(true, false)),
+        plan(overdue(NOT_DRAINED)),
         Action::Drain(ProvisioningTimedOut)
     );
-    assert_eq!(withheld(starting(true, true)), Action::AwaitRunning);
+    assert_eq!(withheld(overdue(DRAINED)), Action::AwaitRunning);
 }
 
 #[test]
 fn an_instance_that_is_unhealthy_for_too_long_is_drained_then_deleted() {
-    assert_eq!(with(|_| ()), Action::PublishEndpoint);
+    assert_eq!(plan_with(|_| ()), Action::PublishEndpoint);
     let failing = |drained| ProxyState {
         instance: Running { failing: true },
         drained,
         ..running()
     };
-    assert_eq!(plan(failing(false)), Action::Drain(UnhealthyTimedOut));
-    assert_eq!(plan(failing(true)), Action::Delete(UnhealthyTimedOut));
+    assert_eq!(plan(failing(NOT_DRAINED)), Action::Drain(UnhealthyTimedOut));
+    assert_eq!(plan(failing(DRAINED)), Action::Delete(UnhealthyTimedOut));
     for drained in [false, true] {
         assert_eq!(withheld(failing(drained)), Action::PublishEndpoint);
     }
@@ -170,21 +180,24 @@ fn an_instance_that_is_unhealthy_for_too_long_is_drained_then_deleted() {
 #[test]
 fn a_stopped_instance_is_deleted_without_waiting_for_leases() {
     for drift in [InstanceDrift::Same, InstanceDrift::Changed] {
-        let action = with(|s| {
-            s.instance = Stopped;
-            s.drift = drift;
+        let action = plan_with(|state| {
+            state.instance = Stopped;
+            state.drift = drift;
         });
         assert_eq!(action, Action::Delete(Preempted));
     }
-    assert_eq!(deleting(HasId, Stopped, false), Action::Delete(Preempted));
+    assert_eq!(
+        deleting(HasId, Stopped, NOT_DRAINED),
+        Action::Delete(Preempted)
+    );
 }
 
 #[test]
 fn the_id_of_an_instance_that_is_gone_is_cleared() {
     for drift in [InstanceDrift::Same, InstanceDrift::Changed] {
-        let action = with(|s| {
-            s.drift = drift;
-            s.instance = Missing;
+        let action = plan_with(|state| {
+            state.drift = drift;
+            state.instance = Missing;
         });
         assert_eq!(action, Action::ClearId);
     }
@@ -194,10 +207,10 @@ fn the_id_of_an_instance_that_is_gone_is_cleared() {
 #[test]
 fn an_instance_that_is_not_visible_yet_keeps_its_id_until_it_is_deleted() {
     let invisible = |drift| {
-        with(|s| {
-            s.drift = drift;
-            s.instance = NotVisibleYet;
-            s.drained = true;
+        plan_with(|state| {
+            state.drift = drift;
+            state.instance = NotVisibleYet;
+            state.drained = true;
         })
     };
     assert_eq!(invisible(InstanceDrift::Same), Action::AwaitRunning);
@@ -207,11 +220,14 @@ fn an_instance_that_is_not_visible_yet_keeps_its_id_until_it_is_deleted() {
     );
     assert_eq!(invisible(InstanceDrift::Unknown), Action::StoreHash);
     assert_eq!(
-        deleting(HasId, NotVisibleYet, true),
+        deleting(HasId, NotVisibleYet, DRAINED),
         Action::Delete(ObjectDeleted),
         "by its id, which needs no read"
     );
-    assert_eq!(deleting(NoId, NotVisibleYet, true), Action::AwaitDeletion);
+    assert_eq!(
+        deleting(NoId, NotVisibleYet, DRAINED),
+        Action::AwaitDeletion
+    );
     assert_eq!(
         without_id(NotVisibleYet, None),
         Action::Create,
@@ -222,16 +238,19 @@ fn an_instance_that_is_not_visible_yet_keeps_its_id_until_it_is_deleted() {
 #[test]
 fn a_create_without_a_response_is_not_repeated_while_its_instance_may_appear() {
     assert_eq!(without_id(PerhapsCreated, None), Action::AwaitInstance);
-    assert_eq!(deleting(NoId, PerhapsCreated, true), Action::AwaitDeletion);
+    assert_eq!(
+        deleting(NoId, PerhapsCreated, DRAINED),
+        Action::AwaitDeletion
+    );
 }
 
 /// It is not in use, so there are no leases to wait for.
 #[test]
 fn an_instance_with_a_reissued_address_is_replaced_before_it_is_used() {
     let reused = |drift| {
-        with(|s| {
-            s.drift = drift;
-            s.instance = ReissuedAddress;
+        plan_with(|state| {
+            state.drift = drift;
+            state.instance = ReissuedAddress;
         })
     };
     assert_eq!(reused(InstanceDrift::Same), Action::Delete(AddressReissued));
@@ -241,10 +260,10 @@ fn an_instance_with_a_reissued_address_is_replaced_before_it_is_used() {
 #[test]
 fn a_changed_spec_drains_deletes_and_waits_until_the_instance_is_gone() {
     let changed = |instance, drained| {
-        with(|s| {
-            s.drift = InstanceDrift::Changed;
-            s.instance = instance;
-            s.drained = drained;
+        plan_with(|state| {
+            state.drift = InstanceDrift::Changed;
+            state.instance = instance;
+            state.drained = drained;
         })
     };
     for instance in [
@@ -253,10 +272,10 @@ fn a_changed_spec_drains_deletes_and_waits_until_the_instance_is_gone() {
         Running { failing: false },
         Running { failing: true },
     ] {
-        assert_eq!(changed(instance, false), Action::Drain(SpecChanged));
-        assert_eq!(changed(instance, true), Action::Delete(SpecChanged));
+        assert_eq!(changed(instance, NOT_DRAINED), Action::Drain(SpecChanged));
+        assert_eq!(changed(instance, DRAINED), Action::Delete(SpecChanged));
     }
-    assert_eq!(changed(Stopping, true), Action::AwaitDeletion);
+    assert_eq!(changed(Stopping, DRAINED), Action::AwaitDeletion);
 }
 
 #[test]
@@ -273,13 +292,16 @@ fn a_changed_spec_waits_for_its_budget_while_the_instance_works() {
 
 #[test]
 fn a_replacement_waits_until_the_instance_is_gone() {
-    assert_eq!(with(|s| s.instance = Stopping), Action::AwaitDeletion);
+    assert_eq!(
+        plan_with(|state| state.instance = Stopping),
+        Action::AwaitDeletion
+    );
 }
 
 #[test]
 fn a_deleted_proxy_loses_its_finalizer_when_no_instance_is_found() {
     for id in [NoId, HasId] {
-        assert_eq!(deleting(id, Missing, false), Action::RemoveFinalizer);
+        assert_eq!(deleting(id, Missing, NOT_DRAINED), Action::RemoveFinalizer);
     }
 }
 
@@ -292,15 +314,15 @@ fn a_deleted_proxy_drains_then_deletes_its_instance_then_waits() {
         Running { failing: true },
     ] {
         assert_eq!(
-            deleting(HasId, instance, false),
+            deleting(HasId, instance, NOT_DRAINED),
             Action::Drain(ObjectDeleted)
         );
         assert_eq!(
-            deleting(HasId, instance, true),
+            deleting(HasId, instance, DRAINED),
             Action::Delete(ObjectDeleted)
         );
     }
-    assert_eq!(deleting(HasId, Stopping, true), Action::AwaitDeletion);
+    assert_eq!(deleting(HasId, Stopping, DRAINED), Action::AwaitDeletion);
 }
 
 #[test]
@@ -312,20 +334,20 @@ fn an_abandoned_instance_is_drained_and_not_deleted_in_every_mode() {
     ] {
         for instance in PRESENT.into_iter().chain([Missing]) {
             let abandoned = |drained| {
-                with(|s| {
-                    s.mode = mode;
-                    s.lifecycle = Lifecycle::Abandoning;
-                    s.instance = instance;
-                    s.drained = drained;
+                plan_with(|state| {
+                    state.mode = mode;
+                    state.lifecycle = Lifecycle::Abandoning;
+                    state.instance = instance;
+                    state.drained = drained;
                 })
             };
-            assert_eq!(abandoned(false), Action::Drain(ObjectDeleted));
-            assert_eq!(abandoned(true), Action::RemoveFinalizer);
+            assert_eq!(abandoned(NOT_DRAINED), Action::Drain(ObjectDeleted));
+            assert_eq!(abandoned(DRAINED), Action::RemoveFinalizer);
         }
     }
-    let paused = with(|s| {
-        s.mode = ReconcileMode::Paused;
-        s.lifecycle = Lifecycle::Abandoning;
+    let paused = plan_with(|state| {
+        state.mode = ReconcileMode::Paused;
+        state.lifecycle = Lifecycle::Abandoning;
     });
     assert_eq!(paused, Action::Wait, "a deletion waits too");
 }
@@ -436,12 +458,12 @@ proptest! {
     fn nothing_is_replaced_without_its_budget(mut state in any_state()) {
         state.lifecycle = Lifecycle::Live;
         if let Action::Delete(cause) | Action::Drain(cause) = withheld(state) {
-            // Neither an instance that stopped nor one that never ran or served works.
+            // Only an instance that has stopped, or was never in use, is replaced without a budget.
             let starts = matches!(state.instance, NotVisibleYet | Starting { .. });
             let reused = state.instance == ReissuedAddress;
-            let allowed = cause == Preempted
-                || reused && cause == AddressReissued
-                || (starts || reused) && cause == SpecChanged;
+            let has_bad_address = reused && cause == AddressReissued;
+            let is_changed_before_use = (starts || reused) && cause == SpecChanged;
+            let allowed = cause == Preempted || has_bad_address || is_changed_before_use;
             prop_assert!(allowed, "{:?}", state);
         }
     }

@@ -1,4 +1,5 @@
-//! Registers the proxy at the health engine, after the status was written.
+//! Tells the health engine, which probes all proxies in the background, what to probe for a Proxy
+//! and with which credentials. The engine's *verdict* is the result of its probes.
 
 use std::time::Duration;
 
@@ -78,8 +79,8 @@ fn login_settings(proxy: &Proxy, key: &SigningKey) -> LoginSettings {
     }
 }
 
-/// After this time without a success, the reason is ProbeNeverSucceeded. It points to a problem
-/// with the first boot, which an External proxy does not have.
+/// The time without a successful probe after which the reason becomes `ProbeNeverSucceeded`. That
+/// points to a problem with the first boot, which an External proxy does not have.
 fn first_success_timeout(proxy: &Proxy) -> Duration {
     if proxy.is_managed() {
         Duration::from_secs(u64::from(proxy.spec.provisioning_timeout_seconds))
@@ -88,7 +89,9 @@ fn first_success_timeout(proxy: &Proxy) -> Duration {
     }
 }
 
-/// With a short timeout, the frequent probes of a new instance must not reach `failureThreshold` sooner than ordinary ones would.
+/// The time that a new instance has to start, during which it is probed frequently. Even with a
+/// short timeout, it lasts as long as `failureThreshold` ordinary probes, so that the instance does
+/// not count as unhealthy sooner.
 fn start_period(proxy: &Proxy) -> Duration {
     if !proxy.is_managed() {
         return Duration::ZERO;
@@ -103,7 +106,7 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
     // Healthy is already Unknown while there is no instance. That time must not shorten the start period.
     let provisioned = conditions::find(&status.conditions, conditions::PROVISIONED)
         .filter(|_| healthy.status == "Unknown");
-    let addressed = provisioned.unwrap_or(healthy).last_transition_time.0;
+    let has_address_since = provisioned.unwrap_or(healthy).last_transition_time.0;
     Some(HealthVerdict {
         healthy: match healthy.status.as_str() {
             "True" => Some(true),
@@ -141,7 +144,7 @@ fn verdict_in(status: &ProxyStatus) -> Option<HealthVerdict> {
             .and_then(|latency| u64::try_from(latency).ok())
             .map(Duration::from_millis),
         probe_bytes: status.probe_bytes.and_then(|bytes| bytes.try_into().ok()),
-        since: healthy.last_transition_time.0.max(addressed),
+        since: healthy.last_transition_time.0.max(has_address_since),
         last_probe: status.last_health_check_time.as_ref().map(|time| time.0),
     })
 }

@@ -1,4 +1,4 @@
-//! Decides from the conditions of a Proxy whether it has reached its spec, for GitOps tools. Pure.
+//! Decides from the conditions of a Proxy whether it has reached its spec, for GitOps tools.
 
 use crawl_api::conditions as c;
 use crawl_api::progress::Progress;
@@ -20,14 +20,15 @@ const NEEDS_ACTION: [&str; 12] = [
     c::REASON_ADDRESS_NOT_ALLOWED,
 ];
 
-/// Reasons of Provisioned after a pass without a failure. With any other one, an instance that runs may have an earlier spec.
+/// The reasons of `Provisioned` that show that nothing has failed. With any other one, an instance
+/// that runs may have an earlier spec.
 const AS_SPECIFIED: [&str; 3] = [
     c::REASON_CREATED,
     c::REASON_EXTERNAL_ENDPOINT,
     c::REASON_ADDRESS_REISSUED,
 ];
 
-/// `wants_drain` is `spec.drain`.
+/// Computes the progress of a Proxy from its other conditions. `wants_drain` is `spec.drain`.
 pub(super) fn compute_progress(conditions: &[Condition], wants_drain: bool) -> Progress {
     let find = |type_| c::find(conditions, type_);
     let withheld = find(c::WITHHELD);
@@ -40,12 +41,12 @@ pub(super) fn compute_progress(conditions: &[Condition], wants_drain: bool) -> P
     if let Some(cause) = causes.find(|cause| NEEDS_ACTION.contains(&cause.reason.as_str())) {
         return Progress::stalled(cause);
     }
-    let unsure =
+    let maybe_earlier_spec =
         find(c::PROVISIONED).filter(|found| !AS_SPECIFIED.contains(&found.reason.as_str()));
     let is_drained_on_request = wants_drain && c::is_true(conditions, c::DRAINED);
     let unready = find(c::READY).filter(|ready| ready.status != "True" && !is_drained_on_request);
     withheld
-        .or(unsure)
+        .or(maybe_earlier_spec)
         .or(unready)
         .or_else(|| find(c::DRIFTED))
         .map_or(Progress::Done, Progress::reconciling)
@@ -58,7 +59,11 @@ mod tests {
 
     use super::*;
 
-    /// The progress of a ready proxy with these further conditions.
+    /// Values for `wants_drain`.
+    const DRAIN: bool = true;
+    const NO_DRAIN: bool = false;
+
+    /// The progress of a ready proxy with these further conditions, each a type, a status and a reason.
     fn progress(changes: &[(&'static str, bool, &str)], wants_drain: bool) -> Progress {
         let ready = [
             (c::PROVISIONED, true, c::REASON_CREATED),
@@ -74,18 +79,21 @@ mod tests {
 
     #[test]
     fn a_ready_proxy_is_not_done_while_its_instance_may_have_an_earlier_spec() {
-        assert_eq!(progress(&[], false), Progress::Done);
+        assert_eq!(progress(&[], NO_DRAIN), Progress::Done);
         for (type_, reason) in [
             (c::WITHHELD, c::REASON_DISRUPTION_BUDGET),
             (c::PROVISIONED, c::REASON_SECRET_NOT_FOUND),
             (c::DRIFTED, c::REASON_SECRET_CHANGED),
         ] {
             let expected = Progress::Reconciling(reason.into(), String::new());
-            assert_eq!(progress(&[(type_, true, reason)], false), expected);
+            assert_eq!(progress(&[(type_, true, reason)], NO_DRAIN), expected);
         }
         let reason = c::REASON_UNKNOWN_PROVIDER;
         let expected = Progress::Stalled(reason.into(), String::new());
-        assert_eq!(progress(&[(c::PROVISIONED, true, reason)], false), expected);
+        assert_eq!(
+            progress(&[(c::PROVISIONED, true, reason)], NO_DRAIN),
+            expected
+        );
     }
 
     #[test]
@@ -94,9 +102,9 @@ mod tests {
             (c::DRAINED, true, c::REASON_NO_LEASES),
             (c::READY, false, c::REASON_NO_LEASES),
         ];
-        assert_eq!(progress(&drained, true), Progress::Done);
+        assert_eq!(progress(&drained, DRAIN), Progress::Done);
         assert!(matches!(
-            progress(&drained, false),
+            progress(&drained, NO_DRAIN),
             Progress::Reconciling(..)
         ));
     }

@@ -1,5 +1,8 @@
-//! Reads everything that one pass needs: Secrets, leases, the instance and its health. Changes only
-//! the state in memory.
+//! The first step of a *pass*, which is one reconciliation of a Proxy. It reads Secrets, leases,
+//! the instance and its health, and changes only the state in memory.
+//!
+//! To save calls, an instance is looked up in the *shared list* where possible. That is a cached
+//! list of all instances of this cluster at one provider.
 
 use std::time::Duration;
 
@@ -34,9 +37,10 @@ async fn read_drain(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Drain {
     drain::compute_drain(proxy, leases.as_ref(), now)
 }
 
+/// Reads everything that a pass needs. A failure is returned in [`Observed::read_failure`].
 pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observed {
     let drain = read_drain(ctx, proxy, now).await;
-    match Box::pin(read_rest(ctx, proxy, drain.clone(), now)).await {
+    match Box::pin(read_except_drain(ctx, proxy, drain.clone(), now)).await {
         Ok(observed) => observed,
         Err(failure) => Observed {
             drain,
@@ -50,7 +54,7 @@ pub(super) async fn read(ctx: &Context, proxy: &Proxy, now: Timestamp) -> Observ
 ///
 /// # Errors
 /// A Secret that this pass needs cannot be used.
-async fn read_rest(
+async fn read_except_drain(
     ctx: &Context,
     proxy: &Proxy,
     drain: Drain,
@@ -93,7 +97,10 @@ async fn read_rest(
     if compares_instance && can_build_request && !deleting {
         observed.request = build_request(ctx, proxy, cloud_init, &observed.auth);
     }
-    if let (ReconcileMode::Managed, Some(provider), false) = (mode, provider, abandoning) {
+    if let Some(provider) = provider
+        && mode == ReconcileMode::Managed
+        && !abandoning
+    {
         let result = read_provider(ctx, proxy, provider, &mut observed, now).await;
         if let Err(failure) = result {
             observed.mode = ReconcileMode::BackingOff;
@@ -142,27 +149,30 @@ async fn read_provider(
     }
     // While a cloud deletes an instance, it may show it as running or as stopped. Neither is news.
     let is_terminating = proxy.endpoint().is_none() && object::termination_cause(proxy).is_some();
+    let is_visible = observed.instance.is_some();
     if let Some(instance) = &mut observed.instance
         && is_terminating
-        && ctx.in_memory.awaits_deletion(proxy, true, asked_at)
+        && ctx.in_memory.awaits_deletion(proxy, is_visible, asked_at)
     {
         instance.state = InstanceState::Stopping;
     }
     Ok(())
 }
 
-/// Such a Proxy compares its instance with its Secrets even while it is paused or its provider fails, because its pool must know
-/// whether it is outdated.
+/// Whether a Proxy belongs to a pool and has an instance. Such a Proxy compares its instance with
+/// its Secrets even while it is paused or its provider fails, because its pool must know whether it
+/// is outdated.
 fn is_member_with_instance(proxy: &Proxy) -> bool {
     proxy.pool().is_some() && object::provider_id(proxy).is_some()
 }
 
+/// Reads the credentials that the spec asks for. A Proxy that is being deleted usually needs none.
 async fn read_auth(
     ctx: &Context,
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
-    // An existing VM must learn that its logins end. The key of an instance is in its copy.
+    // An external VM with a login for each lease must learn that these end, which needs its key.
     let needs_key = !proxy.is_managed() && proxy.present_login_kind() == LoginKind::PerLease;
     if object::is_deleting(proxy) && !needs_key {
         return Ok(ProxyAuth::NoCredentials);
@@ -170,7 +180,8 @@ async fn read_auth(
     secrets::read_auth(&ctx.client, proxy, now).await
 }
 
-/// `None` if no instance may be created.
+/// Reads the cloud-init and fills in its placeholders. Returns `None` if the spec has none, or if
+/// no instance may be created.
 async fn read_cloud_init(
     ctx: &Context,
     proxy: &Proxy,
@@ -186,6 +197,7 @@ async fn read_cloud_init(
     secrets::read_cloud_init(&ctx.client, proxy, auth).await
 }
 
+/// Builds the create request that the spec asks for, or `None` for an external Proxy.
 fn build_request(
     ctx: &Context,
     proxy: &Proxy,
@@ -295,6 +307,7 @@ async fn search(
         .min_by_key(|instance| (instance.created, instance.id.clone())))
 }
 
+/// The greatest age of a shared list, however rarely Proxies are polled.
 const MAX_CACHE_AGE: Duration = Duration::from_secs(5);
 
 /// The greatest age of a shared list that a pass accepts. It is shorter than the time between two passes, so that no
@@ -346,7 +359,7 @@ async fn read_cloud_init_error(
     }
 }
 
-/// Returns `None` if the next pass has to try again.
+/// Reads the console of an instance. Returns `None` if the next pass has to try again.
 async fn read_console(
     provider: &Middleware,
     id: &str,

@@ -1,4 +1,7 @@
-//! The status of a Proxy whose instance fails or is replaced.
+//! Tests the status of a Proxy whose instance fails or is replaced.
+//!
+//! The helpers come from `status_tests.rs`. `seen_healthy` and its siblings say what the controller
+//! has read about a running instance, and `status_after` computes the status after an action.
 
 use crawl_api::endpoint::Scheme;
 use crawl_api::proxy::{Auth, Phase};
@@ -8,8 +11,8 @@ use runtime_kit::ErrorClass;
 use super::super::budget::FleetMember;
 use super::super::secrets::{ProxyAuth, secret_credentials};
 use super::tests::{
-    NOW, after, at, failed, instance, new_proxy, ready_proxy, request, seen, set_created_with,
-    status_and_reason, with_effect,
+    NOW, at, failed, instance, new_proxy, ready_proxy, request, seen_healthy, seen_unhealthy,
+    seen_unprobed, set_created_with, status_after, status_and_reason, with_effect,
 };
 use super::*;
 use crate::providers::InstanceRequest;
@@ -23,7 +26,7 @@ fn a_replaced_instance_has_its_cause_from_the_drain_on_and_counts_once() {
         Action::Delete(TerminationCause::UnhealthyTimedOut),
         Action::AwaitDeletion,
     ] {
-        let status = after(&proxy, &seen(Some(false)), action);
+        let status = status_after(&proxy, &seen_unhealthy(), action);
         assert_eq!(
             status_and_reason(&status, c::PROVISIONED),
             ("False", "UnhealthyTimedOut")
@@ -39,12 +42,13 @@ fn a_replaced_instance_has_its_cause_from_the_drain_on_and_counts_once() {
     assert!(c::find(&status.conditions, c::DRAINED).is_none());
 }
 
+/// A line with which cloud-init reports an error on the console.
 const LINE: &str =
     "x - util.py[WARNING]: Failed running /var/lib/cloud/instance/scripts/runcmd [100]";
 
 /// An instance that was never healthy and has an error of cloud-init on its console.
 fn with_cloud_init_error() -> Observed {
-    let mut seen = seen(Some(false));
+    let mut seen = seen_unhealthy();
     let verdict = seen.verdict.as_mut().unwrap();
     verdict.reason = c::REASON_PROBE_NEVER_SUCCEEDED.into();
     verdict.message = "no probe has succeeded in 600 seconds".into();
@@ -55,8 +59,12 @@ fn with_cloud_init_error() -> Observed {
 #[test]
 fn a_cloud_init_error_is_in_healthy_provisioned_and_instance_failures() {
     let mut proxy = new_proxy();
-    proxy.status = Some(after(&proxy, &seen(None), Action::PublishEndpoint));
-    let status = after(&proxy, &with_cloud_init_error(), Action::PublishEndpoint);
+    proxy.status = Some(status_after(
+        &proxy,
+        &seen_unprobed(),
+        Action::PublishEndpoint,
+    ));
+    let status = status_after(&proxy, &with_cloud_init_error(), Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&status, c::HEALTHY),
         ("False", "BootstrapFailed")
@@ -70,7 +78,7 @@ fn a_cloud_init_error_is_in_healthy_provisioned_and_instance_failures() {
     proxy.status = Some(status);
 
     let gone = Action::Delete(TerminationCause::UnhealthyTimedOut);
-    let status = after(&proxy, &with_cloud_init_error(), gone);
+    let status = status_after(&proxy, &with_cloud_init_error(), gone);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("False", "UnhealthyTimedOut")
@@ -92,7 +100,7 @@ fn a_reissued_address_is_reported() {
         Action::Create,
         Action::Delete(TerminationCause::AddressReissued),
     ] {
-        proxy.status = Some(after(&proxy, &seen(None), action));
+        proxy.status = Some(status_after(&proxy, &seen_unprobed(), action));
     }
     let status = proxy.status.clone().unwrap();
     assert_eq!(
@@ -111,10 +119,10 @@ fn a_reissued_address_is_reported() {
             ("AddressReissued", Some("127.1.2.3")),
         ]
     );
-    proxy.status = Some(after(&proxy, &seen(None), Action::Create));
-    let mut seen = seen(None);
+    proxy.status = Some(status_after(&proxy, &seen_unprobed(), Action::Create));
+    let mut seen = seen_unprobed();
     seen.instance.as_mut().unwrap().created = at(NOW);
-    let status = after(&proxy, &seen, Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen, Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("True", "AddressReissued")
@@ -129,25 +137,29 @@ fn a_proxy_counts_as_failing_until_its_next_instance_is_healthy() {
     let cause = TerminationCause::UnhealthyTimedOut;
     let gone = Observed {
         instance: None,
-        ..seen(None)
+        ..seen_unprobed()
     };
     let created = Effect::InstanceFound {
         instance: Box::new(instance()),
         operation: None,
     };
     for (observed, action, effect) in [
-        (seen(Some(false)), Action::Drain(cause), Effect::Nothing),
-        (seen(Some(false)), Action::Delete(cause), Effect::Nothing),
+        (seen_unhealthy(), Action::Drain(cause), Effect::Nothing),
+        (seen_unhealthy(), Action::Delete(cause), Effect::Nothing),
         (gone.clone(), Action::ClearId, Effect::InstanceGone),
         (gone, Action::Create, created),
-        (seen(None), Action::AwaitRunning, Effect::Nothing),
-        (seen(None), Action::PublishEndpoint, Effect::Nothing),
+        (seen_unprobed(), Action::AwaitRunning, Effect::Nothing),
+        (seen_unprobed(), Action::PublishEndpoint, Effect::Nothing),
     ] {
         let status = with_effect(&proxy, &observed, action, &effect, None);
         proxy.status = Some(status);
         assert!(FleetMember::new(&proxy, None).failing, "{action:?}");
     }
-    proxy.status = Some(after(&proxy, &seen(Some(true)), Action::PublishEndpoint));
+    proxy.status = Some(status_after(
+        &proxy,
+        &seen_healthy(),
+        Action::PublishEndpoint,
+    ));
     assert!(!FleetMember::new(&proxy, None).failing);
 }
 
@@ -155,8 +167,8 @@ fn a_proxy_counts_as_failing_until_its_next_instance_is_healthy() {
 fn an_instance_that_recovers_while_it_drains_is_kept() {
     let mut proxy = ready_proxy();
     let drain = Action::Drain(TerminationCause::UnhealthyTimedOut);
-    proxy.status = Some(after(&proxy, &seen(Some(false)), drain));
-    let status = after(&proxy, &seen(Some(true)), Action::PublishEndpoint);
+    proxy.status = Some(status_after(&proxy, &seen_unhealthy(), drain));
+    let status = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
     assert!(c::find(&status.conditions, c::DRAINED).is_none());
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
@@ -177,19 +189,19 @@ fn a_new_instance_failure_removes_those_older_than_an_hour() {
     let old = (0..30).map(|index| failure(NOW - 3_600 - index));
     let recent = (0..30).map(|index| failure(NOW - 30 + index));
     proxy.status.as_mut().unwrap().instance_failures = old.chain(recent).collect();
-    let status = after(
+    let status = status_after(
         &proxy,
-        &seen(Some(true)),
+        &seen_healthy(),
         Action::Delete(TerminationCause::Preempted),
     );
-    assert_eq!(status.instance_failures.len(), 8);
+    assert_eq!(status.instance_failures.len(), MAX_INSTANCE_FAILURES);
     assert!(
         status
             .instance_failures
             .iter()
             .all(|failure| failure.time.0 > at(NOW - 60))
     );
-    assert_eq!(status.instance_failures[7].time.0, at(NOW));
+    assert_eq!(status.instance_failures.last().unwrap().time.0, at(NOW));
 }
 
 #[test]
@@ -199,7 +211,7 @@ fn preempted_stays_the_reason_while_the_delete_fails() {
     for action in [Action::Delete(TerminationCause::Preempted), Action::Wait] {
         let status = with_effect(
             &proxy,
-            &seen(Some(true)),
+            &seen_healthy(),
             action,
             &Effect::Nothing,
             Some(&down),
@@ -218,10 +230,10 @@ fn preempted_stays_the_reason_while_the_delete_fails() {
 #[test]
 fn an_instance_keeps_its_endpoint_while_it_may_be_outdated() {
     let pass = |proxy: &Proxy, request: Option<InstanceRequest>| {
-        let mut seen = seen(Some(true));
+        let mut seen = seen_healthy();
         seen.instance.as_mut().unwrap().port = None;
         seen.request = request;
-        after(proxy, &seen, Action::PublishEndpoint)
+        status_after(proxy, &seen, Action::PublishEndpoint)
     };
     let mut proxy = ready_proxy();
     set_created_with(&mut proxy, &request("c", 3128));
@@ -249,16 +261,17 @@ fn an_instance_keeps_its_credentials_while_it_may_be_outdated() {
     });
     set_created_with(&mut proxy, &request("old", 3128));
     let seen = |version: Option<&str>, cloud_init: Option<&str>| {
-        let mut seen = seen(Some(true));
+        let mut seen = seen_healthy();
         seen.auth = version.map_or(ProxyAuth::NoCredentials, |version| {
             ProxyAuth::Credentials(secret_credentials(version))
         });
         seen.request = cloud_init.map(|cloud_init| request(cloud_init, 3128));
         seen
     };
+    // Reads this version of the Secret and this cloud-init, and returns the version in the status.
     let mut shown = |version, cloud_init| {
         let seen = seen(version, cloud_init);
-        proxy.status = Some(after(&proxy, &seen, Action::PublishEndpoint));
+        proxy.status = Some(status_after(&proxy, &seen, Action::PublishEndpoint));
         let secret = proxy.status.as_ref().unwrap().credentials_secret.clone();
         secret.map(|secret| secret.resource_version)
     };
@@ -269,6 +282,6 @@ fn an_instance_keeps_its_credentials_while_it_may_be_outdated() {
     assert_eq!(shown(Some("2"), Some("old")).as_deref(), Some("2"));
     proxy.spec.auth = None;
     let seen = seen(None, Some("old"));
-    let status = after(&proxy, &seen, Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen, Action::PublishEndpoint);
     assert_eq!(status.credentials_secret, None);
 }

@@ -1,4 +1,4 @@
-//! Checks whether a Secret may be used by a Proxy. Pure.
+//! Checks whether a Secret may be used by a Proxy.
 //!
 //! Everybody who may create a Proxy can refer to any Secret of the namespace, and chooses where its
 //! content is sent. So the Secret itself must name the hosts that may receive its credentials, or
@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use runtime_kit::shell;
 
-/// Matches every host.
+/// The pattern that matches every host.
 const ANY: &str = "*";
 
 /// The Secret does not allow this use. The message has the command that allows it.

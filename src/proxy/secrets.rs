@@ -1,4 +1,8 @@
 //! Reads the Secrets that a Proxy refers to, and writes the one with generated credentials.
+//!
+//! The *marks* of such a Secret are the metadata that tie it to its Proxy, such as an
+//! ownerReference. They can get lost in a restore from a backup, and the operator then writes them
+//! again.
 
 use crawl_api::logins::{LoginKind, SigningKey};
 use crawl_api::proxy::{CloudInit, Proxy, SecretVersion};
@@ -30,8 +34,8 @@ pub(super) enum ProxyAuth {
     RotationDue(SecretCredentials),
     /// `auth.generate` is set, and the Secret does not exist.
     NotGenerated,
-    /// `auth.generate` is set, and the Secret is that of an earlier Proxy, or was generated before `auth.perLease` changed.
-    /// With the metadata that takes it over.
+    /// `auth.generate` is set, but the Secret is that of an earlier Proxy, or was generated before
+    /// `auth.perLease` changed. The value is the metadata with which this Proxy takes it over.
     Unusable(Box<ObjectMeta>),
 }
 
@@ -177,7 +181,7 @@ pub(super) async fn read_cloud_init(
     if let Some(template) = &template {
         cloud_init::check_logins(template, proxy.spec.login_kind()).map_err(invalid)?;
     }
-    // A later pass fills in the placeholders, after the credentials were generated.
+    // A later reconciliation fills in the placeholders, after the credentials were generated.
     if matches!(auth, ProxyAuth::NotGenerated | ProxyAuth::Unusable(_)) {
         return Ok(template);
     }
@@ -208,7 +212,8 @@ pub(super) fn check_key_delivery(
     Ok(())
 }
 
-/// `field` is the field of the Proxy from which the name comes.
+/// Reads a Secret, or returns `None` if it does not exist. `field` is the field of the Proxy from
+/// which the name comes.
 async fn read_secret(
     client: &Client,
     proxy: &Proxy,
@@ -269,7 +274,7 @@ pub(super) async fn write_generated(
     }
 }
 
-/// Writes the metadata that a Secret of the operator lacks. After a failure the proxy goes on, and its next pass tries
+/// Writes the metadata that a Secret of the operator lacks. After a failure the proxy goes on, and its next reconciliation tries
 /// again.
 pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &ProxyAuth) {
     let Some(SecretCredentials {
@@ -294,23 +299,27 @@ pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &P
     }
 }
 
+/// Generates a random key for the logins of leases, or else a user name and a password.
 fn generate_credentials(kind: LoginKind) -> ProxySecret {
-    let text = |alphabet: &[u8], length| -> String {
+    const KEY_LENGTH: usize = 48;
+    const USERNAME_LENGTH: usize = 12;
+    const PASSWORD_LENGTH: usize = 32;
+    let random_text = |alphabet: &[u8], length| -> String {
         let mut rng = rand::rng();
         let characters = (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())]);
         characters.map(char::from).collect()
     };
-    // Only letters: some proxy servers create a system user of this name.
+    // A user name has only letters, because some proxy servers create a system user of this name.
     let letters = b"abcdefghijkmnpqrstuvwxyz";
     let all = b"abcdefghijkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ23456789";
     if kind == LoginKind::PerLease {
         #[expect(clippy::expect_used, reason = "the text is longer than a key must be")]
-        let key = SigningKey::new(&text(all, 48)).expect("a long key");
+        let key = SigningKey::new(&random_text(all, KEY_LENGTH)).expect("a long key");
         return ProxySecret::Key(key);
     }
     ProxySecret::Password(Credentials {
-        username: text(letters, 12),
-        password: text(all, 32),
+        username: random_text(letters, USERNAME_LENGTH),
+        password: random_text(all, PASSWORD_LENGTH),
     })
 }
 
@@ -321,7 +330,7 @@ pub(super) fn data_patch(credentials: &ProxySecret) -> serde_json::Value {
     entries.into_iter().collect()
 }
 
-/// The API server refused access to a Secret, or did not answer.
+/// The failure for a Secret to which the API server has refused access, or has not answered.
 pub(super) fn access_failure(
     proxy: &Proxy,
     name: &str,
@@ -336,7 +345,8 @@ fn not_found(message: String) -> ProvisioningFailure {
     failure(conditions::REASON_SECRET_NOT_FOUND, message)
 }
 
-/// The class is Transient, so that the pass is repeated: no watch reports a changed permission.
+/// A failure because of a Secret. Its class is `Transient`, so that the Secret is read again,
+/// because no watch reports a changed permission.
 fn failure(reason: &'static str, message: String) -> ProvisioningFailure {
     ProvisioningFailure {
         source: Source::Secret,

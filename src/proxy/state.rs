@@ -1,4 +1,6 @@
-//! Reduces a Proxy and what was read to the columns of the action table. Pure.
+//! Reduces a Proxy and what was read about it to a [`ProxyState`], which has only the few facts by
+//! which `plan` chooses the next action. They are the columns of the action table in
+//! `docs/contributing/architecture.md`.
 
 use crawl_api::proxy::{DeletionPolicy, Proxy};
 use jiff::Timestamp;
@@ -8,6 +10,7 @@ use super::instance::{InstanceDrift, ObservedInstance, compute_drift, observe_in
 use super::object::{has_finalizer, is_deleting, provider_id};
 use super::observed::{Observed, ReconcileMode};
 
+/// Whether the Proxy object is being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Lifecycle {
     Live,
@@ -26,8 +29,9 @@ pub(super) enum ProviderId {
 /// What has to exist before an instance is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Prerequisite {
-    /// Its pool needs it. A surplus member that loses its instance is deleted, and gets no other.
-    Need,
+    /// Its pool must need it. If a pool has shrunk, a member that it no longer needs gets no new
+    /// instance.
+    NeededByPool,
     Finalizer,
     GeneratedCredentials,
 }
@@ -64,9 +68,9 @@ impl ProxyState {
             drift: compute_drift(proxy, observed),
             instance: observe_instance(proxy, observed, now),
             missing_prerequisite: if proxy.is_surplus() {
-                Some(Prerequisite::Need)
+                Some(Prerequisite::NeededByPool)
             } else if observed.auth.must_be_generated() {
-                // The credentials come before the finalizer, because the hash that is written with it depends on them.
+                // These come first, because the finalizer is written with a hash that depends on them.
                 Some(Prerequisite::GeneratedCredentials)
             } else if !has_finalizer(proxy) {
                 Some(Prerequisite::Finalizer)

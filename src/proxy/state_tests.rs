@@ -1,4 +1,9 @@
-//! What the action table sees of a Proxy and its instance.
+//! Tests how a Proxy and its instance are reduced to the [`ProxyState`] from which the controller
+//! chooses its action. Times are in seconds, and the timeouts have their defaults: 600 for
+//! starting, and 300 for being unhealthy.
+//!
+//! *Drift* means that the spec asks for another instance, which the hash of the create request
+//! shows. A *budget* is a limit on creates or replacements that several Proxies share.
 
 use std::time::Duration;
 
@@ -21,6 +26,11 @@ use crate::health::{CorrelatedFailure, HealthVerdict};
 use crate::providers::{Instance, InstanceRequest, InstanceState, Tags};
 use crate::spec_hash;
 
+/// A running instance that stays.
+const KEPT: ObservedInstance = ObservedInstance::Running { failing: false };
+/// A running instance that has been unhealthy for too long.
+const FAILING: ObservedInstance = ObservedInstance::Running { failing: true };
+
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
@@ -36,7 +46,7 @@ fn request() -> InstanceRequest {
     }
 }
 
-/// An instance that was created at 1000.
+/// What the controller has read about an instance that was created at second 1,000.
 fn observed(state: InstanceState, ip: Option<&str>) -> Observed {
     let instance = Instance {
         id: "mock://a/1".into(),
@@ -63,6 +73,7 @@ fn proxy() -> Proxy {
     proxy
 }
 
+/// How the controller classifies the instance at the second `now`.
 fn instance(proxy: &Proxy, observed: &Observed, now: i64) -> ObservedInstance {
     ProxyState::new(proxy, observed, at(now)).instance
 }
@@ -97,22 +108,17 @@ fn an_instance_without_an_address_is_starting_and_overdue_after_the_timeout() {
 #[test]
 fn an_unhealthy_instance_is_failing_after_the_timeout_if_a_new_one_may_help() {
     let running = observed(InstanceState::Running, Some("127.1.1.1"));
-    let failing = |failing| ObservedInstance::Running { failing };
     let mut unhealthy = proxy();
-    assert_eq!(instance(&unhealthy, &running, 9_999), failing(false));
+    assert_eq!(instance(&unhealthy, &running, 9_999), KEPT);
     unhealthy_since(&mut unhealthy, 2_000, conditions::REASON_CONNECT_FAILED);
-    assert_eq!(instance(&unhealthy, &running, 2_299), failing(false));
-    assert_eq!(instance(&unhealthy, &running, 2_300), failing(true));
+    assert_eq!(instance(&unhealthy, &running, 2_299), KEPT);
+    assert_eq!(instance(&unhealthy, &running, 2_300), FAILING);
     for reason in [
         conditions::REASON_PROXY_AUTH_FAILED,
         conditions::REASON_INVALID_HEALTH_CHECK,
     ] {
         unhealthy_since(&mut unhealthy, 2_000, reason);
-        assert_eq!(
-            instance(&unhealthy, &running, 9_999),
-            failing(false),
-            "{reason}"
-        );
+        assert_eq!(instance(&unhealthy, &running, 9_999), KEPT, "{reason}");
     }
 }
 
@@ -122,15 +128,14 @@ fn the_unhealthy_timeout_starts_again_with_the_process_and_after_a_pause() {
     unhealthy_since(&mut unhealthy, 2_000, conditions::REASON_CONNECT_FAILED);
     let mut running = observed(InstanceState::Running, Some("127.1.1.1"));
     running.unpaused_for = Duration::from_secs(299);
-    let failing = |failing| ObservedInstance::Running { failing };
-    assert_eq!(instance(&unhealthy, &running, 9_999), failing(false));
+    assert_eq!(instance(&unhealthy, &running, 9_999), KEPT);
     running.unpaused_for = Duration::from_mins(5);
-    assert_eq!(instance(&unhealthy, &running, 9_999), failing(true));
+    assert_eq!(instance(&unhealthy, &running, 9_999), FAILING);
     running.unpaused_for = Duration::ZERO;
     terminate(&mut unhealthy, TerminationCause::UnhealthyTimedOut);
     assert_eq!(
         instance(&unhealthy, &running, 9_999),
-        failing(true),
+        FAILING,
         "a replacement that has begun continues"
     );
 }
@@ -147,13 +152,12 @@ fn a_correlated_failure_replaces_nothing() {
         }),
         ..HealthVerdict::default()
     });
-    let failing = |failing| ObservedInstance::Running { failing };
-    assert_eq!(instance(&unhealthy, &running, 9_999), failing(false));
+    assert_eq!(instance(&unhealthy, &running, 9_999), KEPT);
     running.verdict = Some(HealthVerdict::default());
-    assert_eq!(instance(&unhealthy, &running, 9_999), failing(true));
+    assert_eq!(instance(&unhealthy, &running, 9_999), FAILING);
 }
 
-/// A Proxy with an instance, and the hash of [`request`] or another in the annotation.
+/// A Proxy with an instance. Its annotation has this hash, or with `None` that of [`request`].
 fn created(hash: Option<&str>) -> Proxy {
     let mut proxy = proxy();
     proxy.status.as_mut().unwrap().provider_id = Some("mock://a/1".into());
@@ -265,7 +269,9 @@ fn an_unhealthy_instance_whose_delete_was_sent_is_not_used_again() {
     assert_eq!(state.instance, ObservedInstance::Running { failing: true });
     let action = Action::Drain(TerminationCause::UnhealthyTimedOut);
     assert_eq!(plan::plan(state), action);
-    let budget = plan::required_budget(state, action, true, false);
+    let replacing = true;
+    let healthy = false;
+    let budget = plan::required_budget(state, action, replacing, healthy);
     assert_eq!(budget, None, "it has begun");
 }
 
@@ -287,7 +293,9 @@ fn only_an_instance_that_was_never_seen_may_become_visible() {
         status.provider_id = id.map(Into::into);
         status.operation = operation.map(Into::into);
     };
-    let may_become_visible = |proxy: &Proxy| may_become_visible(proxy, true, Duration::ZERO, at(0));
+    let has_unique_names = true;
+    let may_become_visible =
+        |proxy: &Proxy| may_become_visible(proxy, has_unique_names, Duration::ZERO, at(0));
     assert!(!may_become_visible(&proxy), "its create is repeated");
     status(&mut proxy, Some("id"), Some("operation"));
     assert!(may_become_visible(&proxy));
@@ -329,7 +337,7 @@ fn the_stored_hash_is_the_annotation_or_else_the_tag_of_the_instance() {
     assert_eq!(compute_drift(&proxy, &seen), InstanceDrift::Changed);
 }
 
-/// Otherwise each of them would cost a call to the provider in each pass.
+/// Otherwise each of them would cost a call to the provider in each reconciliation.
 #[test]
 fn a_cached_list_is_enough_for_instances_whose_replacement_is_withheld() {
     let running = observed(InstanceState::Running, Some("127.1.1.1"));
@@ -373,13 +381,15 @@ fn lifecycle_and_id_come_from_the_object_and_drained_from_the_drain() {
     let mut seen = Observed::empty(ReconcileMode::Managed);
     let live = ProxyState::new(&object, &seen, at(0));
     assert_eq!(live.lifecycle, Lifecycle::Live);
-    assert_eq!((live.id, live.drained), (ProviderId::NoId, false));
+    assert_eq!(live.id, ProviderId::NoId);
+    assert!(!live.drained);
     object.metadata.deletion_timestamp = Some(Time(at(0)));
     object.status.as_mut().unwrap().provider_id = Some("x".into());
     seen.drain = Drain::Done(conditions::REASON_NO_LEASES, String::new());
     let deleting = ProxyState::new(&object, &seen, at(0));
     assert_eq!(deleting.lifecycle, Lifecycle::Deleting);
-    assert_eq!((deleting.id, deleting.drained), (ProviderId::HasId, true));
+    assert_eq!(deleting.id, ProviderId::HasId);
+    assert!(deleting.drained);
     object.spec.deletion_policy = DeletionPolicy::Abandon;
     let abandoning = ProxyState::new(&object, &seen, at(0));
     assert_eq!(abandoning.lifecycle, Lifecycle::Abandoning);

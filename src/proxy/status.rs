@@ -1,4 +1,7 @@
-//! Computes the status of a Proxy after a pass. Pure.
+//! Computes the status of a Proxy after a *pass*, which is one reconciliation. It does no I/O.
+//!
+//! This file has the order of the steps and most conditions. The submodules have the phase, the
+//! results of the probes, and the condition `Provisioned`.
 
 mod health;
 mod phase;
@@ -26,12 +29,13 @@ use crate::references;
 /// The largest number of entries in `status.instanceFailures`. The pauses between replacements let fewer fit into an hour.
 const MAX_INSTANCE_FAILURES: usize = 8;
 
-/// A pass: its input and its result.
+/// What a pass has read and done.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pass<'a> {
     pub proxy: &'a Proxy,
     pub observed: &'a Observed,
     pub action: Action,
+    /// Why the planned action had to wait, for example for a limit on replacements.
     pub withheld: Option<&'a Withheld>,
     pub effect: &'a Effect,
     /// The attempt of a create that this pass has sent.
@@ -129,8 +133,8 @@ impl Builder<'_> {
         }
     }
 
-    /// The type is recorded only for a new instance, because the provider's default may have changed since an older one was
-    /// created.
+    /// Sets the machine type when the instance changes. It is recorded only for a new instance,
+    /// because the provider's default may have changed since an older one was created.
     fn set_machine_type(&mut self) {
         let Pass {
             proxy, observed, ..
@@ -202,7 +206,9 @@ impl Builder<'_> {
         };
         let recent = budget::recent_failures(&self.status.instance_failures, now);
         let mut failures: Vec<_> = recent.cloned().collect();
-        failures.drain(..failures.len().saturating_sub(MAX_INSTANCE_FAILURES - 1));
+        // The oldest entries make room for the new one.
+        let too_many = failures.len().saturating_sub(MAX_INSTANCE_FAILURES - 1);
+        failures.drain(..too_many);
         failures.push(InstanceFailure {
             time: c::api_time(now),
             reason: reason.into(),
@@ -212,6 +218,7 @@ impl Builder<'_> {
         self.status.instance_failures = failures;
     }
 
+    /// Sets the condition Withheld, which says what keeps the operator from acting on the instance.
     fn set_withheld(&mut self) {
         let Pass {
             proxy,
@@ -267,7 +274,7 @@ impl Builder<'_> {
         self.set(ConditionUpdate::new(c::DRIFTED, true, reason, message));
     }
 
-    /// Sets the condition Drained and the drain mark.
+    /// Sets the condition Drained and `drainVersion`.
     fn set_drained(&mut self) {
         let Pass {
             proxy,

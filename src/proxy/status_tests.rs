@@ -1,4 +1,7 @@
-//! The status of a Proxy after each kind of pass.
+//! Tests the status that a Proxy gets after each kind of *pass*, which is one reconciliation.
+//!
+//! A test says what the controller has read (`seen_healthy` and its siblings) and what it has done
+//! (an `Action`), and `status_after` computes the status. A *verdict* is the result of the probes.
 
 use crawl_api::endpoint::{Endpoint, Scheme};
 use crawl_api::logins::LoginKind;
@@ -60,13 +63,36 @@ pub(super) fn new_proxy() -> Proxy {
 /// A Proxy whose instance is healthy.
 pub(super) fn ready_proxy() -> Proxy {
     let mut proxy = new_proxy();
-    proxy.status = Some(after(&proxy, &seen(None), Action::PublishEndpoint));
-    proxy.status = Some(after(&proxy, &seen(Some(true)), Action::PublishEndpoint));
+    proxy.status = Some(status_after(
+        &proxy,
+        &seen_unprobed(),
+        Action::PublishEndpoint,
+    ));
+    proxy.status = Some(status_after(
+        &proxy,
+        &seen_healthy(),
+        Action::PublishEndpoint,
+    ));
     assert_eq!(proxy.phase(), Phase::Ready);
     proxy
 }
 
-pub(super) fn seen(healthy: Option<bool>) -> Observed {
+/// A running instance whose probes succeed.
+pub(super) fn seen_healthy() -> Observed {
+    seen_with_probes(Some(true))
+}
+
+/// A running instance whose probes fail.
+pub(super) fn seen_unhealthy() -> Observed {
+    seen_with_probes(Some(false))
+}
+
+/// A running instance whose probes have no result yet.
+pub(super) fn seen_unprobed() -> Observed {
+    seen_with_probes(None)
+}
+
+fn seen_with_probes(healthy: Option<bool>) -> Observed {
     Observed {
         instance: Some(instance()),
         verdict: healthy.map(verdict),
@@ -85,16 +111,18 @@ pub(super) fn request(cloud_init: &str, port: u16) -> InstanceRequest {
     }
 }
 
-/// The instance of the Proxy was created with this request.
+/// Records that the instance of the Proxy was created with this request.
 pub(super) fn set_created_with(proxy: &mut Proxy, request: &InstanceRequest) {
     let hash = spec_hash::of_request(request);
     proxy.metadata.annotations = Some([(names::ANNOTATION_SPEC_HASH.into(), hash)].into());
 }
 
-pub(super) fn after(proxy: &Proxy, observed: &Observed, action: Action) -> ProxyStatus {
+/// The status after an action that has neither failed nor changed the instance.
+pub(super) fn status_after(proxy: &Proxy, observed: &Observed, action: Action) -> ProxyStatus {
     with_effect(proxy, observed, action, &Effect::Nothing, None)
 }
 
+/// The status after an action that had this effect on the instance, and perhaps this failure.
 pub(super) fn with_effect(
     proxy: &Proxy,
     observed: &Observed,
@@ -135,7 +163,7 @@ pub(super) fn status_and_reason<'a>(
 
 #[test]
 fn a_served_instance_has_its_own_port_and_waits_for_a_verdict() {
-    let status = after(&new_proxy(), &seen(None), Action::PublishEndpoint);
+    let status = status_after(&new_proxy(), &seen_unprobed(), Action::PublishEndpoint);
     let endpoint = Endpoint {
         scheme: Scheme::Http,
         host: "127.1.2.3".into(),
@@ -164,9 +192,9 @@ fn a_changed_scheme_changes_the_endpoint_and_drops_the_verdict() {
     let mut proxy = ready_proxy();
     proxy.spec.scheme = Some(Scheme::Socks5);
     set_created_with(&mut proxy, &request("c", 3128));
-    let mut seen = seen(Some(true));
+    let mut seen = seen_healthy();
     seen.request = Some(request("c", 3128));
-    let status = after(&proxy, &seen, Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen, Action::PublishEndpoint);
     assert_eq!(
         status.endpoint.unwrap().to_string(),
         "socks5://127.1.2.3:8080"
@@ -187,7 +215,7 @@ fn a_verdict_is_copied_and_decides_between_ready_and_unhealthy() {
     assert_eq!(ready.last_health_check_time, Some(Time(at(990))));
     assert_eq!(status_and_reason(&ready, c::READY), ("True", "Ready"));
 
-    let sick = after(&ready_proxy(), &seen(Some(false)), Action::PublishEndpoint);
+    let sick = status_after(&ready_proxy(), &seen_unhealthy(), Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&sick, c::HEALTHY),
         ("False", "ConnectFailed")
@@ -201,13 +229,13 @@ fn a_verdict_is_copied_and_decides_between_ready_and_unhealthy() {
 
 #[test]
 fn an_open_proxy_has_a_condition_and_stays_ready() {
-    let mut open = seen(None);
+    let mut open = seen_unprobed();
     open.verdict = Some(HealthVerdict {
         is_open: true,
         ..verdict(true)
     });
     let mut proxy = ready_proxy();
-    let status = after(&proxy, &open, Action::PublishEndpoint);
+    let status = status_after(&proxy, &open, Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&status, c::OPEN),
         ("True", "NoPasswordNeeded")
@@ -216,7 +244,7 @@ fn an_open_proxy_has_a_condition_and_stays_ready() {
 
     proxy.status = Some(status);
     open.verdict = Some(verdict(true));
-    let status = after(&proxy, &open, Action::PublishEndpoint);
+    let status = status_after(&proxy, &open, Action::PublishEndpoint);
     assert_eq!(c::find(&status.conditions, c::OPEN), None);
 }
 
@@ -228,7 +256,7 @@ fn a_machine_with_a_key_that_refuses_the_probe_is_said_to_have_another_key() {
     refused.reason = c::REASON_PROXY_AUTH_FAILED.into();
     let mut observed = Observed::empty(ReconcileMode::BackingOff);
     observed.verdict = Some(refused);
-    let status = after(&proxy, &observed, Action::Wait);
+    let status = status_after(&proxy, &observed, Action::Wait);
     let healthy = c::find(&status.conditions, c::HEALTHY).unwrap();
     assert!(healthy.message.contains("another key"), "{healthy:?}");
 }
@@ -260,7 +288,7 @@ fn logins_are_outdated_if_the_key_cannot_be_read_after_a_restart() {
 
 #[test]
 fn flapping_and_correlated_failures_have_conditions_while_they_last() {
-    let mut odd = seen(None);
+    let mut odd = seen_unprobed();
     odd.verdict = Some(HealthVerdict {
         location: ExitLocation {
             country: Some("DE".into()),
@@ -274,9 +302,9 @@ fn flapping_and_correlated_failures_have_conditions_while_they_last() {
         ..verdict(false)
     });
     let mut proxy = ready_proxy();
-    let status = after(&proxy, &odd, Action::PublishEndpoint);
-    let place = (status.country.as_deref(), status.asn);
-    assert_eq!(place, (Some("DE"), Some(64_500)));
+    let status = status_after(&proxy, &odd, Action::PublishEndpoint);
+    assert_eq!(status.country.as_deref(), Some("DE"));
+    assert_eq!(status.asn, Some(64_500));
     assert_eq!(
         status_and_reason(&status, c::FLAPPING),
         ("True", "FrequentTransitions")
@@ -286,7 +314,7 @@ fn flapping_and_correlated_failures_have_conditions_while_they_last() {
         ("True", "VendorFailing")
     );
     proxy.status = Some(status);
-    let calm = after(&proxy, &seen(Some(true)), Action::PublishEndpoint);
+    let calm = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
     assert!(c::find(&calm.conditions, c::FLAPPING).is_none());
     assert!(c::find(&calm.conditions, c::CORRELATED).is_none());
 }
@@ -295,31 +323,43 @@ fn flapping_and_correlated_failures_have_conditions_while_they_last() {
 fn the_same_observation_twice_changes_nothing() {
     let proxy = ready_proxy();
     assert_eq!(
-        Some(after(&proxy, &seen(Some(true)), Action::PublishEndpoint)),
+        Some(status_after(
+            &proxy,
+            &seen_healthy(),
+            Action::PublishEndpoint
+        )),
         proxy.status
     );
     // A health engine that has just started has no verdict, so the one in the status stays.
     assert_eq!(
-        Some(after(&proxy, &seen(None), Action::PublishEndpoint)),
+        Some(status_after(
+            &proxy,
+            &seen_unprobed(),
+            Action::PublishEndpoint
+        )),
         proxy.status
     );
-    let held = Observed {
+    let backing_off = Observed {
         verdict: Some(verdict(true)),
         ..Observed::empty(ReconcileMode::BackingOff)
     };
-    assert_eq!(Some(after(&proxy, &held, Action::Wait)), proxy.status);
+    assert_eq!(
+        Some(status_after(&proxy, &backing_off, Action::Wait)),
+        proxy.status
+    );
 }
 
 #[test]
 fn a_new_address_clears_the_probe_results() {
-    let mut observed = seen(Some(true));
+    let mut observed = seen_healthy();
     observed.instance.as_mut().unwrap().ip = Some("127.9.9.9".into());
-    let status = after(&ready_proxy(), &observed, Action::PublishEndpoint);
+    let status = status_after(&ready_proxy(), &observed, Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&status, c::HEALTHY),
         ("Unknown", "ProbePending")
     );
-    assert_eq!((status.exit_ip, status.latency_milliseconds), (None, None));
+    assert_eq!(status.exit_ip, None);
+    assert_eq!(status.latency_milliseconds, None);
 }
 
 #[test]
@@ -372,13 +412,13 @@ fn an_instance_keeps_the_machine_type_that_it_was_first_seen_with() {
 
 #[test]
 fn a_create_stores_the_id_and_clear_id_removes_it() {
-    let holds = Effect::InstanceFound {
+    let found = Effect::InstanceFound {
         instance: Box::new(instance()),
         operation: Some("op-1".into()),
     };
     let mut proxy = new_proxy();
     let nothing = Observed::empty(ReconcileMode::Managed);
-    let created = with_effect(&proxy, &nothing, Action::Create, &holds, None);
+    let created = with_effect(&proxy, &nothing, Action::Create, &found, None);
     assert_eq!(created.provider_id.as_deref(), Some("mock://a/1"));
     assert_eq!(created.operation.as_deref(), Some("op-1"));
     assert_eq!(
@@ -400,10 +440,9 @@ fn a_create_stores_the_id_and_clear_id_removes_it() {
         &Effect::InstanceGone,
         Some(&failure),
     );
-    assert_eq!(
-        (lost.provider_id, lost.operation, lost.zone),
-        (None, None, None)
-    );
+    assert_eq!(lost.provider_id, None);
+    assert_eq!(lost.operation, None);
+    assert_eq!(lost.zone, None);
     assert_eq!(lost.phase, Phase::Pending);
 
     let lost = with_effect(
@@ -417,7 +456,8 @@ fn a_create_stores_the_id_and_clear_id_removes_it() {
         status_and_reason(&lost, c::PROVISIONED),
         ("False", "InstanceLost")
     );
-    assert_eq!((&lost.endpoint, &lost.ip), (&None, &None));
+    assert_eq!(lost.endpoint, None);
+    assert_eq!(lost.ip, None);
 }
 
 #[test]
@@ -448,11 +488,11 @@ fn a_failure_changes_the_reason_and_only_a_refusal_changes_the_status() {
         ),
     ] {
         let failure = failed(class, reason);
-        let held = Observed::empty(ReconcileMode::BackingOff);
+        let backing_off = Observed::empty(ReconcileMode::BackingOff);
         let proxy = ready_proxy();
         let status = with_effect(
             &proxy,
-            &held,
+            &backing_off,
             Action::Wait,
             &Effect::Nothing,
             Some(&failure),
@@ -482,8 +522,12 @@ fn an_external_proxy_whose_secret_does_not_allow_its_endpoint_is_neither_probed_
         verdict: healthy.map(verdict),
         ..Observed::empty(ReconcileMode::External)
     };
-    proxy.status = Some(after(&proxy, &external(None), Action::PublishEndpoint));
-    proxy.status = Some(after(
+    proxy.status = Some(status_after(
+        &proxy,
+        &external(None),
+        Action::PublishEndpoint,
+    ));
+    proxy.status = Some(status_after(
         &proxy,
         &external(Some(true)),
         Action::PublishEndpoint,
@@ -491,31 +535,31 @@ fn an_external_proxy_whose_secret_does_not_allow_its_endpoint_is_neither_probed_
     assert_eq!(proxy.phase(), Phase::Ready);
 
     let failure = failed(ErrorClass::Forbidden, c::REASON_SECRET_REF_NOT_PERMITTED);
-    let held = Observed::empty(ReconcileMode::BackingOff);
+    let backing_off = Observed::empty(ReconcileMode::BackingOff);
     let nothing = Effect::Nothing;
-    let status = with_effect(&proxy, &held, Action::Wait, &nothing, Some(&failure));
-    assert_eq!((&status.endpoint, status.phase), (&None, Phase::Pending));
+    let status = with_effect(&proxy, &backing_off, Action::Wait, &nothing, Some(&failure));
+    assert_eq!(status.endpoint, None);
+    assert_eq!(status.phase, Phase::Pending);
     let refused = ("False", c::REASON_SECRET_REF_NOT_PERMITTED);
     assert_eq!(status_and_reason(&status, c::PROVISIONED), refused);
-    assert_eq!(status_and_reason(&status, c::READY).0, "False");
+    let (ready, _) = status_and_reason(&status, c::READY);
+    assert_eq!(ready, "False");
 }
 
 #[test]
 fn the_message_about_an_unknown_provider_has_the_known_ones() {
     let unknown = Observed::empty(ReconcileMode::UnknownProvider);
-    let status = after(&new_proxy(), &unknown, Action::Wait);
+    let status = status_after(&new_proxy(), &unknown, Action::Wait);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("False", "UnknownProvider")
     );
     let message = &c::find(&status.conditions, c::PROVISIONED).unwrap().message;
-    assert!(
-        message.contains("\"local\"") && message.contains("hetzner, local"),
-        "{message}"
-    );
+    assert!(message.contains("\"local\""), "{message}");
+    assert!(message.contains("hetzner, local"), "{message}");
     assert_eq!(status.phase, Phase::Pending);
 
-    let status = after(&ready_proxy(), &unknown, Action::Wait);
+    let status = status_after(&ready_proxy(), &unknown, Action::Wait);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("True", "UnknownProvider"),
@@ -529,9 +573,9 @@ fn a_deletion_drains_with_the_address_kept_then_deletes_with_it_cleared() {
     proxy.metadata.deletion_timestamp = Some(Time(at(NOW)));
     let waiting = Observed {
         drain: Drain::Waiting("1 leases".into()),
-        ..seen(Some(true))
+        ..seen_healthy()
     };
-    let status = after(
+    let status = status_after(
         &proxy,
         &waiting,
         Action::Drain(TerminationCause::SpecChanged),
@@ -550,9 +594,9 @@ fn a_deletion_drains_with_the_address_kept_then_deletes_with_it_cleared() {
     let done = Drain::Done(c::REASON_NO_LEASES, "none left".into());
     let drained = Observed {
         drain: done,
-        ..seen(Some(true))
+        ..seen_healthy()
     };
-    let status = after(
+    let status = status_after(
         &proxy,
         &drained,
         Action::Delete(TerminationCause::ObjectDeleted),
@@ -567,7 +611,8 @@ fn a_deletion_drains_with_the_address_kept_then_deletes_with_it_cleared() {
         status_and_reason(&status, c::PROVISIONED),
         ("False", "Deleting")
     );
-    assert_eq!((&status.endpoint, &status.ip), (&None, &None));
+    assert_eq!(status.endpoint, None);
+    assert_eq!(status.ip, None);
     assert_eq!(status.phase, Phase::Deleting);
 }
 
@@ -577,9 +622,9 @@ fn spec_drain_adds_the_condition_drained_and_unsetting_it_removes_the_condition(
     proxy.spec.drain = true;
     let unavailable = Observed {
         drain: Drain::LeaseApiUnavailable("503".into()),
-        ..seen(Some(true))
+        ..seen_healthy()
     };
-    let status = after(&proxy, &unavailable, Action::PublishEndpoint);
+    let status = status_after(&proxy, &unavailable, Action::PublishEndpoint);
     assert_eq!(
         status_and_reason(&status, c::DRAINED),
         ("False", "LeaseAPIUnavailable")
@@ -589,9 +634,10 @@ fn spec_drain_adds_the_condition_drained_and_unsetting_it_removes_the_condition(
 
     proxy.status = Some(status);
     proxy.spec.drain = false;
-    let status = after(&proxy, &seen(Some(true)), Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
     assert!(c::find(&status.conditions, c::DRAINED).is_none());
-    assert_eq!((status.drain_version, status.phase), (None, Phase::Ready));
+    assert_eq!(status.drain_version, None);
+    assert_eq!(status.phase, Phase::Ready);
 }
 
 #[test]
@@ -603,12 +649,12 @@ fn a_paused_proxy_can_be_drained_and_used_again() {
         drain: Drain::Done(c::REASON_NO_LEASES, "none left".into()),
         ..Observed::empty(ReconcileMode::Paused)
     };
-    let status = after(&proxy, &paused, Action::Wait);
+    let status = status_after(&proxy, &paused, Action::Wait);
     assert_eq!(status_and_reason(&status, c::DRAINED), ("True", "NoLeases"));
     assert_eq!(status.phase, Phase::Drained);
     proxy.status = Some(status);
     proxy.spec.drain = false;
-    let status = after(&proxy, &paused, Action::Wait);
+    let status = status_after(&proxy, &paused, Action::Wait);
     assert!(c::find(&status.conditions, c::DRAINED).is_none());
     assert_eq!(status.phase, Phase::Ready);
 }
@@ -619,9 +665,9 @@ fn a_proxy_is_drained_when_no_lease_is_left() {
     proxy.spec.drain = true;
     let drained = Observed {
         drain: Drain::Done(c::REASON_NO_LEASES, "none left".into()),
-        ..seen(Some(true))
+        ..seen_healthy()
     };
-    let status = after(&proxy, &drained, Action::PublishEndpoint);
+    let status = status_after(&proxy, &drained, Action::PublishEndpoint);
     assert_eq!(status.phase, Phase::Drained);
     assert_eq!(status_and_reason(&status, c::READY), ("False", "NoLeases"));
 }
@@ -633,7 +679,7 @@ fn a_cordoned_proxy_is_shown_as_cordoned_whether_it_works_or_not() {
     proxy.spec.cordoned = true;
     let down = failed(ErrorClass::Transient, c::REASON_PROVIDER_ERROR);
     for (action, failure) in [(Action::PublishEndpoint, None), (Action::Wait, Some(&down))] {
-        let status = with_effect(&proxy, &seen(Some(true)), action, &Effect::Nothing, failure);
+        let status = with_effect(&proxy, &seen_healthy(), action, &Effect::Nothing, failure);
         assert_eq!(status.phase, Phase::Cordoned, "{action:?}");
         assert_eq!(
             status_and_reason(&status, c::READY),
@@ -641,7 +687,7 @@ fn a_cordoned_proxy_is_shown_as_cordoned_whether_it_works_or_not() {
             "{action:?}"
         );
     }
-    let sick = after(&proxy, &seen(Some(false)), Action::PublishEndpoint);
+    let sick = status_after(&proxy, &seen_unhealthy(), Action::PublishEndpoint);
     assert_eq!(sick.phase, Phase::Cordoned);
     assert_eq!(
         status_and_reason(&sick, c::READY),
@@ -650,7 +696,7 @@ fn a_cordoned_proxy_is_shown_as_cordoned_whether_it_works_or_not() {
 
     proxy.status = Some(sick);
     proxy.spec.cordoned = false;
-    let status = after(&proxy, &seen(Some(false)), Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen_unhealthy(), Action::PublishEndpoint);
     assert_eq!(status.phase, Phase::Unhealthy);
 }
 
@@ -664,9 +710,15 @@ fn an_external_proxy_without_its_secret_shows_its_host_and_the_reason() {
     };
     let proxy = Proxy::new("p", ProxySpec::external(endpoint.clone()));
     let forbidden = failed(ErrorClass::Transient, c::REASON_SECRET_FORBIDDEN);
-    let held = Observed::empty(ReconcileMode::BackingOff);
+    let backing_off = Observed::empty(ReconcileMode::BackingOff);
     let nothing = Effect::Nothing;
-    let status = with_effect(&proxy, &held, Action::Wait, &nothing, Some(&forbidden));
+    let status = with_effect(
+        &proxy,
+        &backing_off,
+        Action::Wait,
+        &nothing,
+        Some(&forbidden),
+    );
     assert_eq!(status.endpoint, Some(endpoint));
     assert_eq!(
         status_and_reason(&status, c::HEALTHY),
@@ -692,20 +744,20 @@ fn each_cause_of_a_delete_has_its_reason_until_the_instance_is_gone() {
         (TerminationCause::SpecChanged, "Replacing"),
     ] {
         let mut proxy = ready_proxy();
-        let status = after(&proxy, &seen(Some(true)), Action::Delete(cause));
+        let status = status_after(&proxy, &seen_healthy(), Action::Delete(cause));
         assert_eq!(
             status_and_reason(&status, c::PROVISIONED),
             ("False", reason)
         );
         assert_eq!(status.phase, Phase::Replacing);
         proxy.status = Some(status);
-        let status = after(&proxy, &seen(Some(true)), Action::AwaitDeletion);
+        let status = status_after(&proxy, &seen_healthy(), Action::AwaitDeletion);
         assert_eq!(
             status_and_reason(&status, c::PROVISIONED),
             ("False", reason)
         );
     }
-    let taken = after(&ready_proxy(), &seen(Some(true)), Action::AwaitDeletion);
+    let taken = status_after(&ready_proxy(), &seen_healthy(), Action::AwaitDeletion);
     assert_eq!(
         status_and_reason(&taken, c::PROVISIONED),
         ("False", "InstanceLost"),
@@ -714,7 +766,7 @@ fn each_cause_of_a_delete_has_its_reason_until_the_instance_is_gone() {
     // The operator was killed between the delete and the status write.
     let mut going = ready_proxy();
     going.metadata.deletion_timestamp = Some(Time(at(0)));
-    let status = after(&going, &seen(Some(true)), Action::AwaitDeletion);
+    let status = status_after(&going, &seen_healthy(), Action::AwaitDeletion);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("False", "Deleting")
@@ -745,7 +797,7 @@ fn a_pause_changes_provisioned_only_if_there_was_no_instance() {
     let paused = Observed::empty(ReconcileMode::Paused);
     let mut proxy = new_proxy();
     proxy.spec.paused = true;
-    let status = after(&proxy, &paused, Action::Wait);
+    let status = status_after(&proxy, &paused, Action::Wait);
     let provisioned = c::find(&status.conditions, c::PROVISIONED).unwrap();
     assert_eq!(
         (provisioned.status.as_str(), provisioned.reason.as_str()),
@@ -753,10 +805,12 @@ fn a_pause_changes_provisioned_only_if_there_was_no_instance() {
     );
     let mut proxy = ready_proxy();
     proxy.spec.paused = true;
-    let status = after(&proxy, &paused, Action::Wait);
+    let status = status_after(&proxy, &paused, Action::Wait);
     assert!(c::is_true(&status.conditions, c::PROVISIONED));
 }
 
+/// The status after a pass whose planned action had to wait for this reason, and that did `action`
+/// instead.
 fn after_withheld(
     proxy: &Proxy,
     observed: &Observed,
@@ -784,7 +838,7 @@ fn after_withheld(
 fn withheld_leaves_the_other_conditions_unchanged_and_is_removed_later() {
     let mut proxy = ready_proxy();
     let reason = c::REASON_DISRUPTION_BUDGET;
-    let status = after_withheld(&proxy, &seen(Some(true)), Action::PublishEndpoint, reason);
+    let status = after_withheld(&proxy, &seen_healthy(), Action::PublishEndpoint, reason);
     assert_eq!(
         status_and_reason(&status, c::WITHHELD),
         ("True", "DisruptionBudget")
@@ -797,13 +851,13 @@ fn withheld_leaves_the_other_conditions_unchanged_and_is_removed_later() {
     proxy.status = Some(status);
 
     // A pass during a backoff does not check the budgets, so it removes nothing.
-    let held = Observed::empty(ReconcileMode::BackingOff);
-    let status = after(&proxy, &held, Action::Wait);
+    let backing_off = Observed::empty(ReconcileMode::BackingOff);
+    let status = status_after(&proxy, &backing_off, Action::Wait);
     assert_eq!(
         status_and_reason(&status, c::WITHHELD),
         ("True", "DisruptionBudget")
     );
-    let status = after(&proxy, &seen(Some(true)), Action::PublishEndpoint);
+    let status = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
     assert!(c::find(&status.conditions, c::WITHHELD).is_none());
 }
 
@@ -817,7 +871,7 @@ fn a_withheld_create_keeps_the_reason_of_provisioned() {
     proxy.status = Some(lost(&proxy));
     let none = Observed {
         instance: None,
-        ..seen(Some(true))
+        ..seen_healthy()
     };
     let withheld = |proxy: &Proxy| {
         let reason = c::REASON_MASS_EXTERNAL_DELETION;
@@ -846,7 +900,7 @@ fn a_paused_proxy_has_the_condition_withheld() {
     let paused = Observed::empty(ReconcileMode::Paused);
     let mut proxy = ready_proxy();
     proxy.spec.paused = true;
-    proxy.status = Some(after(&proxy, &paused, Action::Wait));
+    proxy.status = Some(status_after(&proxy, &paused, Action::Wait));
     let status = proxy.status.as_ref().unwrap();
     assert_eq!(status_and_reason(status, c::WITHHELD), ("True", "Paused"));
     assert_eq!(
@@ -854,7 +908,7 @@ fn a_paused_proxy_has_the_condition_withheld() {
         ("True", "Created")
     );
     proxy.metadata.deletion_timestamp = Some(Time(at(0)));
-    let status = after(&proxy, &paused, Action::Wait);
+    let status = status_after(&proxy, &paused, Action::Wait);
     let withheld = c::find(&status.conditions, c::WITHHELD).unwrap();
     assert!(withheld.message.contains("deleted when it is unset"));
 }

@@ -1,5 +1,8 @@
-//! While nothing changes, the operator writes nothing: neither to the cloud nor to the API server.
-//! These tests run real passes against fakes that count requests.
+//! Tests that the operator writes nothing while nothing changes, neither to the cloud nor to the
+//! API server, and that it reads little. The tests run real *passes*, which are reconciliations of
+//! one Proxy, against fakes that count requests. Other tests of the controller use these fakes too.
+//!
+//! The *shared list* is a cached list of all instances, which saves a call for each Proxy.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -109,13 +112,23 @@ impl Server {
         Arc::new(serde_json::from_value(self.proxies.lock()[name].clone()).unwrap())
     }
 
-    /// The number of writes, and that of events.
-    pub(super) fn counts(&self) -> (usize, usize) {
-        let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
-        (count(&self.writes), count(&self.events))
+    pub(super) fn counts(&self) -> Counts {
+        Counts {
+            writes: self.writes.load(Ordering::Relaxed),
+            events: self.events.load(Ordering::Relaxed),
+        }
     }
 }
 
+/// What a [`Server`] has received so far.
+#[derive(Debug, PartialEq)]
+pub(super) struct Counts {
+    /// The writes of Proxies and Secrets.
+    pub writes: usize,
+    pub events: usize,
+}
+
+/// Serves the fake API server on loopback, and returns a client for it.
 pub(super) async fn serve(server: Arc<Server>) -> Client {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -147,6 +160,7 @@ pub(super) async fn serve(server: Arc<Server>) -> Client {
 struct Cloud {
     clock: SteppedClock,
     instance: Mutex<Option<Instance>>,
+    /// The number of creates and deletes.
     mutations: AtomicUsize,
     reads: AtomicUsize,
 }
@@ -200,7 +214,8 @@ impl Provider for Cloud {
     }
 }
 
-const DRIFT: Duration = Duration::from_mins(1);
+/// The time between two passes over a Proxy whose instance runs.
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The context of an operator that has just started.
 fn start(client: &Client, cloud: &Arc<Cloud>, server: &Server) -> Arc<Context> {
@@ -240,6 +255,7 @@ where
     reader
 }
 
+/// The context of an operator that has just started with this provider and these caches.
 pub(super) fn start_on(
     client: &Client,
     clock: &SteppedClock,
@@ -271,7 +287,7 @@ pub(super) fn start_on(
             polls: PollIntervals {
                 provisioning: poll,
                 deletion: poll,
-                drift: DRIFT,
+                drift: POLL_INTERVAL,
                 quota: poll,
             },
         },
@@ -302,7 +318,7 @@ async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
 
     let first = start(&client, &cloud, &server);
     while server.read("p").endpoint().is_none() {
-        cloud.clock.advance(DRIFT);
+        cloud.clock.advance(POLL_INTERVAL);
         reconcile(server.read("p"), Arc::clone(&first))
             .await
             .unwrap();
@@ -326,30 +342,32 @@ async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
 #[tokio::test]
 async fn an_hour_without_changes_causes_no_writes() {
     let (_client, server, cloud, second) = settled().await;
-    let before = (server.counts(), cloud.mutations.load(Ordering::Relaxed));
+    let before = server.counts();
+    let mutations = cloud.mutations.load(Ordering::Relaxed);
     let reads = cloud.reads.load(Ordering::Relaxed);
     for _ in 0..60 {
-        cloud.clock.advance(DRIFT);
+        cloud.clock.advance(POLL_INTERVAL);
         let next = reconcile(server.read("p"), Arc::clone(&second))
             .await
             .unwrap();
-        assert_eq!(next, Next::requeue(DRIFT));
+        assert_eq!(next, Next::requeue(POLL_INTERVAL));
     }
-    let after = (server.counts(), cloud.mutations.load(Ordering::Relaxed));
-    assert_eq!(after, before);
+    assert_eq!(server.counts(), before);
+    assert_eq!(cloud.mutations.load(Ordering::Relaxed), mutations);
     assert_eq!(
         cloud.reads.load(Ordering::Relaxed),
         reads + 60,
         "each pass has read the instance"
     );
-    assert_eq!(before.1, 1);
+    assert_eq!(mutations, 1, "the create of the instance");
     // The counters work: a changed spec causes a write and an event.
     let mut changed = Proxy::clone(&server.read("p"));
     changed.spec.port = 3200;
     changed.metadata.generation = Some(2);
     server.put(&changed);
     reconcile(server.read("p"), second).await.unwrap();
-    assert!(server.counts().0 > before.0.0 && server.counts().1 > before.0.1);
+    assert!(server.counts().writes > before.writes);
+    assert!(server.counts().events > before.events);
 }
 
 /// Further failed probes change nothing, so no event starts a pass at the timeout.
@@ -380,7 +398,7 @@ struct Region {
     requests: AtomicUsize,
 }
 
-/// Instances on a page of a list.
+/// The number of instances on one page of a list.
 const PAGE: usize = 500;
 
 impl Region {
@@ -468,14 +486,14 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
         calls: providers::Rate::new(3_600, Duration::from_hours(1), u32::MAX),
         creates: None,
     };
-    let allowance = providers::RateLimiter::new("region", limits, Arc::clone(&clock));
+    let limiter = providers::RateLimiter::new("region", limits, Arc::clone(&clock));
     let region = Arc::new(Region {
         instances,
         requests: AtomicUsize::new(0),
     });
     let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
     let inner: Arc<dyn Provider> = Arc::<Region>::clone(&region);
-    let metered = providers::Middleware::new("local".into(), inner, requests, clock, allowance);
+    let metered = providers::Middleware::new("local".into(), inner, requests, clock, limiter);
     let ctx = start_on(
         &client,
         &cloud.clock,
@@ -487,12 +505,12 @@ async fn a_thousand_proxies_cost_one_list_a_minute() {
     let before = server.counts();
     let polls = 10;
     for _ in 0..polls {
-        cloud.clock.advance(DRIFT);
+        cloud.clock.advance(POLL_INTERVAL);
         for proxy in &objects {
             let next = reconcile(Arc::clone(proxy), Arc::clone(&ctx))
                 .await
                 .unwrap();
-            assert_eq!(next, Next::requeue(DRIFT));
+            assert_eq!(next, Next::requeue(POLL_INTERVAL));
         }
     }
     assert_eq!(server.counts(), before, "nothing was written");
@@ -517,6 +535,7 @@ async fn the_shared_list_serves_all_instances_while_only_reserved_calls_are_left
             creates: None,
         };
         let limiter = providers::RateLimiter::new("team", limits, Arc::clone(&clock));
+        // This uses up all calls except the reserve, which calls of low priority cannot take.
         while limiter.take(providers::Priority::Low, None).is_ok() {}
         let requests = providers::RequestMetrics::register(&Registry::new()).unwrap();
         let inner: Arc<dyn Provider> = Arc::<Cloud>::clone(&cloud);

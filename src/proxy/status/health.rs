@@ -1,4 +1,6 @@
-//! The part of a Proxy's status that comes from the health engine. Pure.
+//! The part of a Proxy's status that comes from the health engine, which probes all proxies in the
+//! background. Its *verdict* is the result of these probes. `self.pass` is the present
+//! reconciliation.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::logins::LoginKind;

@@ -1,4 +1,4 @@
-//! Computes `status.phase`, which sums up the conditions of a Proxy in one word. Pure.
+//! Computes `status.phase`, which sums up the conditions of a Proxy in one word.
 
 use crawl_api::conditions as c;
 use crawl_api::proxy::{Phase, TerminationCause};
@@ -10,6 +10,7 @@ use crate::proxy::observed::ReconcileMode;
 use crate::proxy::plan::Action;
 
 impl Builder<'_> {
+    /// The phase after this reconciliation. A failure can decide it, and otherwise the action does.
     pub(super) fn phase(&self) -> Phase {
         let Pass {
             proxy,
@@ -79,9 +80,9 @@ impl Builder<'_> {
 
     fn phase_by_health(&self) -> Phase {
         let healthy = c::find(&self.status.conditions, c::HEALTHY);
-        let is_closed = self.pass.proxy.spec.cordoned || self.pass.proxy.is_surplus();
+        let gets_no_leases = self.pass.proxy.spec.cordoned || self.pass.proxy.is_surplus();
         match healthy.map(|healthy| healthy.status.as_str()) {
-            Some("True" | "False") if is_closed => Phase::Cordoned,
+            Some("True" | "False") if gets_no_leases => Phase::Cordoned,
             Some("True") => Phase::Ready,
             Some("False") => Phase::Unhealthy,
             Some(_) | None if self.pass.proxy.is_managed() => Phase::Provisioning,
@@ -89,6 +90,7 @@ impl Builder<'_> {
         }
     }
 
+    /// The phase after a reconciliation that could do nothing.
     fn waiting_phase(&self) -> Phase {
         let has_endpoint = self.status.endpoint.is_some();
         let stays = !object::is_deleting(self.pass.proxy) && self.status.termination.is_none();

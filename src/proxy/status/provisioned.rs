@@ -1,8 +1,9 @@
-//! The part of a Proxy's status that says whether it has an instance: its address, its termination, and the condition
-//! Provisioned. Pure.
+//! The part of a Proxy's status that says whether it has an instance: its address, the condition
+//! `Provisioned`, and `termination`, which says why the instance is being removed. `self.pass` is
+//! the present reconciliation.
 //!
-//! The reason `Preempted` stays until the instance is deleted, even while the provider refuses the delete, because
-//! lease-apiserver revokes leases by this reason.
+//! The reason `Preempted` stays until the instance is deleted, even while the provider refuses the
+//! delete, because lease-apiserver revokes leases by this reason.
 
 use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::endpoint::Endpoint;
@@ -82,6 +83,7 @@ impl Builder<'_> {
         }
     }
 
+    /// Shows why the operator can do nothing, if the provider is unknown or the Proxy is paused.
     fn set_waiting(&mut self) {
         let Pass {
             proxy, observed, ..
@@ -113,6 +115,8 @@ impl Builder<'_> {
         }
     }
 
+    /// Writes the address of a running instance into the status, so that it can be probed and
+    /// leased.
     fn publish_instance(&mut self, instance: &Instance) {
         let Pass {
             proxy,
@@ -123,7 +127,9 @@ impl Builder<'_> {
         let Some(ip) = &instance.ip else { return };
         let known = self.status.endpoint.as_ref();
         let is_known = known.is_some_and(|known| known.host == *ip);
-        if !(is_known && instance::may_be_outdated(proxy, observed)) {
+        // An outdated instance still has its old scheme and port.
+        let keeps_endpoint = is_known && instance::may_be_outdated(proxy, observed);
+        if !keeps_endpoint {
             self.set_endpoint(Endpoint {
                 scheme: proxy.spec.instance_scheme(),
                 host: ip.clone(),
@@ -166,14 +172,14 @@ impl Builder<'_> {
         self.status.ip = None;
     }
 
-    /// There is no instance yet, or it does not run yet.
+    /// Shows that there is no instance yet, or that it does not run yet.
     fn set_requested(&mut self, reason: &str, message: &str) {
         self.clear_address();
         self.status.termination = None;
         self.set(ConditionUpdate::new(c::PROVISIONED, false, reason, message));
     }
 
-    /// The instance is being drained or deleted.
+    /// Shows that the instance is being drained or deleted.
     fn set_terminating(&mut self, cause: TerminationCause) {
         let since = match &self.status.termination {
             Some(termination) if termination.cause == cause => termination.since.clone(),
