@@ -195,11 +195,8 @@ mod tests {
             Args::try_parse_from(["proxy-operator", "--providers-config", "p.yaml"]).unwrap();
         let operator = args.operator;
         assert_eq!(operator.providers_config, Some("p.yaml".into()));
-        let echo = Args::try_parse_from(["proxy-operator", "echo"]).map(|args| args.command);
-        assert!(
-            matches!(echo, Ok(Some(Command::Echo(_))) | Err(_)),
-            "{echo:?}"
-        );
+        let echo = Args::try_parse_from(["proxy-operator", "echo", "--self-signed-dir=d"]).unwrap();
+        assert!(matches!(echo.command, Some(Command::Echo(_))), "{echo:?}");
         assert_eq!(operator.max_concurrent_reconciles, 8);
         assert!(operator.namespaces.is_empty());
         assert_eq!(operator.quota_retry, Duration::from_mins(5));
