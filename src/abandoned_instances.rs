@@ -1,5 +1,5 @@
-//! Instances whose Proxy was deleted with `deletionPolicy: Abandon`. A ConfigMap has the UIDs of these Proxies, so that the
-//! garbage collector keeps the instances.
+//! Records the instances whose Proxy was deleted with `deletionPolicy: Abandon`. A ConfigMap has
+//! the UIDs of these Proxies, so that the operator's garbage collector keeps the instances.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +17,13 @@ const NAME: &str = "proxy-operator-abandoned-instances";
 pub struct AbandonedInstances(Api<ConfigMap>);
 
 impl AbandonedInstances {
-    /// `namespace` is that of the operator.
+    /// Keeps the record in `namespace`, which is that of the operator.
     pub fn new(client: Client, namespace: &str) -> Self {
         Self(Api::namespaced(client, namespace))
     }
 
-    /// Must be called before the Proxy is gone. `instance` is for people who read the ConfigMap.
+    /// Records an abandoned instance. Call this before the Proxy is gone. `instance` describes it
+    /// for people who read the ConfigMap.
     pub async fn add(&self, proxy_uid: &str, instance: &str) -> Result<(), kube::Error> {
         let data = BTreeMap::from([(proxy_uid.to_owned(), instance.to_owned())]);
         let new = ConfigMap {
@@ -42,7 +43,7 @@ impl AbandonedInstances {
         }
     }
 
-    /// The UIDs of the Proxies.
+    /// The UIDs of all Proxies whose instance was abandoned.
     pub async fn proxy_uids(&self) -> Result<Vec<String>, kube::Error> {
         let found = self.0.get_opt(NAME).await?;
         let data = found.and_then(|found| found.data).unwrap_or_default();

@@ -81,7 +81,7 @@ async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
     let supervisor = Supervisor::new();
     let tasks = supervisor.spawner();
     let grace = args.shutdown_grace;
-    let (lost, mut leadership_lost) = mpsc::channel(1);
+    let (report_lost_leadership, mut leadership_lost) = mpsc::channel(1);
     let startup = Startup {
         connected: health.ready_flag("kube-apiserver", "not connected yet"),
         listed: health.ready_flag("objects", "the objects are not listed yet"),
@@ -91,7 +91,7 @@ async fn run_operator(args: OperatorArgs) -> anyhow::Result<()> {
         providers: providers.clone(),
         cluster,
         tasks: tasks.clone(),
-        lost,
+        report_lost_leadership,
     };
     let admin = AdminServer::bind(startup.args.bind_address, health, registry)
         .await?
@@ -120,8 +120,8 @@ struct Startup {
     connected: ReadyFlag,
     listed: ReadyFlag,
     tasks: Spawner,
-    /// Ends the process.
-    lost: mpsc::Sender<Lost>,
+    /// A message on this channel ends the process.
+    report_lost_leadership: mpsc::Sender<Lost>,
 }
 
 impl Startup {
@@ -212,6 +212,8 @@ impl Startup {
         Ok(())
     }
 
+    /// Builds the parts for Proxies and ProxyPools, and starts their watches, but not their
+    /// controllers.
     fn build_fleet(
         &self,
         client: &Client,
@@ -302,7 +304,7 @@ impl Startup {
         })
     }
 
-    /// Waits until this replica is the leader. Returns `false` if the process stops before that.
+    /// Waits until this replica is the leader, and keeps it so. Returns `false` if the process stops before that.
     async fn lead(&self, client: Client, namespace: String) -> bool {
         let Self { args, tasks, .. } = self;
         if args.no_leader_elect {
@@ -313,13 +315,13 @@ impl Startup {
         let Some(leadership) = candidate.campaign(&tasks.shutdown()).await else {
             return false;
         };
-        let lost = self.lost.clone();
+        let report = self.report_lost_leadership.clone();
         let closing = tasks.closing();
         tasks.spawn_closing("leadership", async move {
             let Err(error) = leadership.hold(closing).await else {
                 return;
             };
-            let reported = lost.send(error).await;
+            let reported = report.send(error).await;
             if reported.is_ok() {
                 // The receiver ends the process with this error, so the task must not end first.
                 std::future::pending::<()>().await;
@@ -429,6 +431,7 @@ async fn build_providers(
     Ok(Providers::build(&accounts, &requests, clock).await?)
 }
 
+/// The settings of the Proxy controller, from the flags.
 pub(crate) fn settings(args: &OperatorArgs, cluster_id: String) -> Settings {
     Settings {
         cluster_id,
@@ -443,6 +446,7 @@ pub(crate) fn settings(args: &OperatorArgs, cluster_id: String) -> Settings {
     }
 }
 
+/// The pause after a failed attempt to read the ID of the cluster.
 const CLUSTER_ID_RETRY: Duration = Duration::from_secs(5);
 
 /// Reads the UID of the namespace `kube-system`. It never changes, and each cluster has another

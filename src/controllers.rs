@@ -1,6 +1,6 @@
 //! Runs the controllers, and defines what starts their passes.
 //!
-//! A pass is one call of `reconcile` for one object. `proxy`, `pool` and `autoscale` have what it does.
+//! A pass is one call of `reconcile` for one object. The modules `proxy`, `pool` and `autoscale` implement it.
 
 use std::fmt::Debug;
 use std::future::ready;
@@ -26,6 +26,9 @@ use crate::metrics::ReconcileMetrics;
 use crate::watch::{Change, SharedWatch};
 use crate::{autoscale, pool, proxy};
 
+/// The concurrency that lets any number of passes run at once.
+const UNLIMITED: u16 = 0;
+
 /// What all controllers share.
 pub struct Controllers {
     pub metrics: ReconcileMetrics,
@@ -36,8 +39,8 @@ pub struct Controllers {
 
 impl Controllers {
     /// Runs the controller of Proxies. A pass over a Proxy starts when it changes and when
-    /// `triggers` has it. While an action for it is withheld, a pass also starts when its pool
-    /// changes.
+    /// `triggers` names it. While it waits for a limit of its pool, a pass also starts when the
+    /// pool changes.
     pub fn run_proxies<S>(
         &self,
         proxies: &SharedWatch<Proxy>,
@@ -52,10 +55,10 @@ impl Controllers {
             let ctx = Arc::clone(&ctx);
             move |proxy: &Proxy| ctx.forget(&proxy.uid().unwrap_or_default())
         };
-        let members = Arc::clone(&ctx);
+        let context = Arc::clone(&ctx);
         self.controller(proxies, self.concurrency, forget)
             .watches_shared_stream(pools.touched_objects(), move |pool| {
-                members.members_to_wake(&pool)
+                context.members_to_wake(&pool)
             })
             .reconcile_on(triggers)
             .run(
@@ -119,7 +122,7 @@ impl Controllers {
         let of_binding = scalers.store();
         let of_hpa = scalers.store();
         // Without a limit, metric sources that hang delay only the AutoScalers that use them.
-        self.controller(scalers, 0, forget)
+        self.controller(scalers, UNLIMITED, forget)
             .watches_shared_stream(bindings.touched_objects(), move |binding| {
                 autoscale::scalers_of_binding(&of_binding, &binding)
             })
@@ -139,7 +142,7 @@ impl Controllers {
     }
 
     /// A controller that reconciles each object that is created or changed, and forgets each one
-    /// that is deleted. The concurrency 0 means no limit.
+    /// that is deleted.
     fn controller<K>(
         &self,
         watch: &SharedWatch<K>,
@@ -182,7 +185,8 @@ where
     }
 }
 
-/// Wraps `reconcile` so that it never acts on a part of an object, nor writes one back.
+/// Wraps `reconcile` so that it skips objects that could be decoded only in part. Writing one back
+/// would lose the other part.
 fn skip_unreadable<K, C, E>(
     watch: SharedWatch<K>,
     reconcile: impl Fn(Arc<K>, Arc<C>) -> BoxFuture<'static, Result<Action, E>>,

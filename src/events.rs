@@ -32,7 +32,7 @@ pub struct Events {
     annotations: Option<BTreeMap<String, String>>,
 }
 
-/// Events with the same key are counted as one.
+/// What identifies an event. Events with the same key are counted as one.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     uid: Option<String>,
@@ -52,7 +52,7 @@ struct Published {
 const COUNT_WITHIN: SignedDuration = SignedDuration::from_mins(6);
 
 impl Events {
-    /// `reporting_instance` is the name of this replica.
+    /// Builds a publisher. `reporting_instance` is the name of this replica.
     pub fn new(client: Client, reporting_instance: String, clock: Arc<dyn Clock>) -> Self {
         Self {
             client,
@@ -88,7 +88,8 @@ impl Events {
             .await;
     }
 
-    /// The same for a member of a pool with its first instance. The steps of a start without a problem have no events.
+    /// Publishes an event for each changed condition of a pool's member that has its first
+    /// instance. The steps of a start without a problem get none.
     pub(crate) async fn publish_new_member_transitions(
         &self,
         object: &impl Resource<DynamicType = ()>,
@@ -150,6 +151,7 @@ impl Events {
         }
     }
 
+    /// Creates an event, or raises the count of the same one if that was published recently.
     async fn write(&self, event: Event, regarding: &ObjectReference) -> Result<(), kube::Error> {
         let Event {
             type_,
@@ -277,7 +279,7 @@ const WARNING_IF_TRUE: [&str; 8] = [
     c::REASON_CREATES_FAILING,
 ];
 
-/// Whether a condition follows the one before it as in a start without a problem.
+/// Whether a condition has moved forward through the usual stages of a start, without any problem.
 fn is_step_of_start(before: &[Condition], condition: &Condition) -> bool {
     const STEPS: [&str; 7] = [
         c::REASON_PENDING,
@@ -356,12 +358,15 @@ mod tests {
         list
     }
 
-    /// The reasons of the events, and whether they are warnings.
-    fn events(before: &[Condition], after: &[Condition]) -> Vec<(String, bool)> {
-        let warning = |event: &Event| matches!(event.type_, EventType::Warning);
+    /// The type and the reason of each event for this change of conditions.
+    fn events(before: &[Condition], after: &[Condition]) -> Vec<String> {
+        let describe = |event: &Event| match event.type_ {
+            EventType::Normal => format!("Normal {}", event.reason),
+            EventType::Warning => format!("Warning {}", event.reason),
+        };
         build_transitions(before, after, |condition| condition.type_ != c::READY)
             .iter()
-            .map(|event| (event.reason.clone(), warning(event)))
+            .map(describe)
             .collect()
     }
 
@@ -380,18 +385,15 @@ mod tests {
     #[test]
     fn each_new_reason_has_one_event() {
         let pending = list(&[(c::PROVISIONED, Some(false), c::REASON_PENDING)]);
-        assert_eq!(events(&[], &pending), []);
+        assert!(events(&[], &pending).is_empty());
         let created = list(&[
             (c::PROVISIONED, Some(true), c::REASON_CREATED),
             (c::READY, Some(false), c::REASON_PROBE_PENDING),
         ]);
-        assert_eq!(events(&pending, &created), [("Created".to_owned(), false)]);
-        assert_eq!(events(&created, &created), []);
+        assert_eq!(events(&pending, &created), ["Normal Created"]);
+        assert!(events(&created, &created).is_empty());
         let failed = list(&[(c::HEALTHY, Some(false), c::REASON_CONNECT_FAILED)]);
-        assert_eq!(
-            events(&created, &failed),
-            [("ConnectFailed".to_owned(), true)]
-        );
+        assert_eq!(events(&created, &failed), ["Warning ConnectFailed"]);
     }
 
     type Requests = Arc<Mutex<Vec<(Method, Value)>>>;
@@ -427,6 +429,7 @@ mod tests {
                 .await;
         }
         let sent = sent.lock();
+        // Returns the method, the note and the count of a request.
         let request = |index: usize| {
             let (method, event) = &sent[index];
             (
@@ -449,25 +452,24 @@ mod tests {
             .publish_warning(&pool(), "Place", "Failed", note)
             .await;
         let sent = sent.lock();
-        let note = sent[0].1["note"].as_str().unwrap();
-        assert!(note.len() <= 1_024 && note.ends_with('…'), "{}", note.len());
+        let (_, event) = &sent[0];
+        let note = event["note"].as_str().unwrap();
+        assert!(note.len() <= 1_024, "{}", note.len());
+        assert!(note.ends_with('…'), "{note}");
     }
 
     #[test]
     fn a_drain_that_timed_out_is_a_warning_and_a_finished_one_is_not() {
         let timed_out = list(&[(c::DRAINED, Some(true), c::REASON_DRAIN_TIMED_OUT)]);
-        assert_eq!(
-            events(&[], &timed_out),
-            [("DrainTimedOut".to_owned(), true)]
-        );
+        assert_eq!(events(&[], &timed_out), ["Warning DrainTimedOut"]);
         let drained = list(&[(c::DRAINED, Some(true), c::REASON_NO_LEASES)]);
-        assert_eq!(events(&[], &drained), [("NoLeases".to_owned(), false)]);
+        assert_eq!(events(&[], &drained), ["Normal NoLeases"]);
     }
 
     #[test]
     fn the_end_of_a_drain_has_one_event() {
         let drained = list(&[(c::DRAINED, Some(true), c::REASON_NO_LEASES)]);
-        assert_eq!(events(&drained, &[]), [("DrainEnded".to_owned(), false)]);
-        assert_eq!(events(&[], &[]), []);
+        assert_eq!(events(&drained, &[]), ["Normal DrainEnded"]);
+        assert!(events(&[], &[]).is_empty());
     }
 }

@@ -53,7 +53,10 @@ impl LeaseView {
             return false;
         };
         let number = |version: &str| version.parse::<u64>().ok();
-        matches!((number(observed), number(version)), (Some(observed), Some(version)) if observed >= version)
+        let (Some(observed), Some(version)) = (number(observed), number(version)) else {
+            return false;
+        };
+        observed >= version
     }
 
     /// Whether the proxy has no leases and gets no new ones, in this resourceVersion or a later one.
@@ -162,7 +165,8 @@ impl LeaseApi {
         namespace: &str,
         label: &str,
     ) -> Result<Option<BTreeMap<String, LeaseView>>, kube::Error> {
-        if !self.is_installed().await? {
+        let is_installed = self.is_installed().await?;
+        if !is_installed {
             return Ok(None);
         }
         let endpoints: Api<ProxyEndpoint> = Api::namespaced(self.client.clone(), namespace);
@@ -179,7 +183,8 @@ impl LeaseApi {
     }
 
     async fn read_endpoint(&self, proxy: &Proxy) -> Result<LeaseView, kube::Error> {
-        if !self.is_installed().await? {
+        let is_installed = self.is_installed().await?;
+        if !is_installed {
             return Ok(LeaseView::NotInstalled);
         }
         let uid = proxy.uid().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! What a controller keeps in memory about each object between passes: the number of failed passes
-//! in a row, and the resourceVersion after its own last write.
+//! What a controller keeps in memory about each object from one *pass* (one reconciliation) to the
+//! next: the number of failed passes in a row, and the resourceVersion after its own last write.
 //!
-//! Both controllers use it. After a restart, a failing object is retried immediately, and one write
-//! may be refused because the cache is outdated.
+//! The controllers of Proxies and of pools use it. After a restart, a failing object is retried
+//! immediately, and one write may be refused because the cache is outdated.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -47,7 +47,8 @@ pub async fn run(
                 continue;
             }
             for proxy in ctx.end_backoff_for_credentials(provider) {
-                if retry.send(proxy).is_err() {
+                let sent = retry.send(proxy);
+                if sent.is_err() {
                     return;
                 }
             }

@@ -18,7 +18,7 @@ pub(crate) fn describe_error(
     let account =
         runtime_kit::refused_service_account(&text).unwrap_or("proxy-operator:proxy-operator");
     // lease-apiserver reads the same Secrets later, and a namespace that lacks one binding usually lacks both.
-    let home = account.split_once(':').map_or(account, |(home, _)| home);
+    let operator_namespace = account.split_once(':').map_or(account, |(first, _)| first);
     let bind = |program: &str, account: &str| {
         format!(
             "kubectl create rolebinding {program}-secrets -n {namespace} --clusterrole={program}-secrets \
@@ -29,7 +29,10 @@ pub(crate) fn describe_error(
     let message = format!(
         "the operator may not use Secret {name}: {text}; allow it with: {} && {}",
         bind("proxy-operator", account),
-        bind("lease-apiserver", &format!("{home}:lease-apiserver"))
+        bind(
+            "lease-apiserver",
+            &format!("{operator_namespace}:lease-apiserver")
+        )
     );
     (conditions::REASON_SECRET_FORBIDDEN, message)
 }

@@ -1,7 +1,7 @@
 //! Finds the Proxies and ProxyPools whose Secrets have changed.
 //!
 //! It watches only metadata, and only in namespaces whose objects refer to Secrets. If the operator
-//! may not watch Secrets, a changed one takes effect in the next regular pass.
+//! may not watch Secrets, a changed one takes effect at the next regular reconciliation.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
@@ -73,7 +73,8 @@ where
     objects_with_changed_secrets_and(client, objects, |_| Vec::new())
 }
 
-/// Like [`objects_with_changed_secrets`], but `also` sees each changed Secret, and returns further objects.
+/// Returns the objects that refer to each changed Secret, and the further ones that `also` returns
+/// for that Secret.
 pub(crate) fn objects_with_changed_secrets_and<K, F>(
     client: Client,
     objects: &SharedWatch<K>,
@@ -89,7 +90,7 @@ where
     let mut references = References::default();
     let mut secrets = SelectAll::new();
     let found = stream::poll_fn(move |context| {
-        // All changes of objects come first, so that no change of a Secret misses an object whose pass has read it.
+        // All changes of objects come first, so that no change of a Secret misses an object that already uses it.
         while let Poll::Ready(Some(change)) = unconstrained(changes.next()).poll_unpin(context) {
             let new_namespace = references.apply(&change);
             if let Some(namespace) = new_namespace {
@@ -112,7 +113,8 @@ where
 struct References(HashMap<String, BTreeSet<(String, String)>>);
 
 impl References {
-    /// Returns the object's namespace if this is the first reference in it.
+    /// Adds or removes the references of an object. Returns its namespace if this is the first
+    /// reference in it.
     fn apply<K: Resource + RefersToSecrets>(&mut self, change: &Change<K>) -> Option<String> {
         let (Change::Applied(object) | Change::Deleted(object)) = change;
         let secrets = object.secrets();
@@ -150,7 +152,8 @@ impl References {
             .collect();
         let mut found = Vec::new();
         for pair in candidates {
-            let reference = ObjectRef::new(&pair.1).within(namespace);
+            let (_, object_name) = &pair;
+            let reference = ObjectRef::new(object_name).within(namespace);
             if store
                 .get(&reference)
                 .is_some_and(|object| object.secrets().contains(secret))

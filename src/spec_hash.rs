@@ -1,10 +1,12 @@
-//! Hashes of create requests and templates. If the hash changes, the instance has to be replaced.
+//! Computes the hashes that show whether an instance still matches its spec. One covers the request
+//! that creates an instance, and the other a pool's template. If a hash changes, which is called
+//! *drift*, the instance has to be replaced.
 //!
 //! Each hash has a version. A release that hashes other fields uses another version, and stores its
 //! own hash instead of replacing the existing instances.
 //!
-//! `spec.scheme` is not hashed, because `cloudInit` decides what an instance speaks. It has no default either, which
-//! could contradict `endpoint.scheme` of an External proxy.
+//! `spec.scheme` is not hashed, because `cloudInit` decides what an instance speaks. It has no
+//! default either, which could contradict `endpoint.scheme` of an External proxy.
 
 use crawl_api::logins::LoginKind;
 use crawl_api::proxy::{Placement, ProxySpec};
@@ -156,15 +158,15 @@ mod tests {
     #[test]
     fn each_field_that_needs_another_instance_changes_the_hash() {
         let changes: [fn(&mut InstanceRequest); 9] = [
-            |r| r.placement.zone = Some("x".into()),
-            |r| r.placement.machine_type = Some("x".into()),
-            |r| r.placement.image = Some("x".into()),
-            |r| r.placement.network = Some("x".into()),
-            |r| r.placement.subnetwork = Some("x".into()),
-            |r| r.placement.spot = true,
-            |r| r.cloud_init = Some("x".into()),
-            |r| r.port = 8080,
-            |r| r.auth = Some(auth("p")),
+            |request| request.placement.zone = Some("x".into()),
+            |request| request.placement.machine_type = Some("x".into()),
+            |request| request.placement.image = Some("x".into()),
+            |request| request.placement.network = Some("x".into()),
+            |request| request.placement.subnetwork = Some("x".into()),
+            |request| request.placement.spot = true,
+            |request| request.cloud_init = Some("x".into()),
+            |request| request.port = 8080,
+            |request| request.auth = Some(auth("p")),
         ];
         let mut hashes = vec![of_request(&request())];
         for change in changes {

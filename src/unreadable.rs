@@ -1,4 +1,5 @@
-//! The objects of a kind that the operator cannot read, and events about them.
+//! Keeps track of the objects of one kind that the operator cannot decode, and publishes a warning
+//! event about each.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +19,8 @@ const REPEAT_EVENTS: Duration = Duration::from_mins(30);
 
 type ByName<K> = HashMap<ObjectRef<K>, Arc<Unreadable<K>>>;
 
-/// A [`SharedWatch`](crate::watch::SharedWatch) keeps it up to date. Clones share it.
+/// The unreadable objects of one kind. A [`SharedWatch`](crate::watch::SharedWatch) keeps them up
+/// to date, and clones share them.
 #[derive(Clone)]
 pub(crate) struct UnreadableObjects<K: Resource<DynamicType = ()>>(watch::Sender<ByName<K>>);
 

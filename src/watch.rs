@@ -73,7 +73,7 @@ where
         Self::start_without(&[], client, namespaces, tasks)
     }
 
-    /// Like [`Self::start`], but these top-level fields are not decoded.
+    /// Starts a watch of these namespaces that does not decode the top-level fields in `unneeded`.
     pub(crate) fn start_without(
         unneeded: &'static [&'static str],
         client: &Client,
@@ -87,7 +87,8 @@ where
         Self::start_selected(all, unneeded, client, namespaces, tasks)
     }
 
-    /// Like [`Self::start_without`], for the objects that `config` selects.
+    /// Starts a watch of the objects that `config` selects, which does not decode the top-level
+    /// fields in `unneeded`.
     pub(crate) fn start_selected(
         config: watcher::Config,
         unneeded: &'static [&'static str],
@@ -211,6 +212,13 @@ async fn run<K>(
     }
 }
 
+/// How much of an object could be decoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Decoding {
+    Whole,
+    Partial,
+}
+
 /// The writing side of a [`SharedWatch`]. It merges the watches of several namespaces.
 ///
 /// kube's `Writer` replaces its whole content when a list is complete, which would drop the objects
@@ -240,7 +248,7 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
             Event::Init => self.lists.start(scope),
             Event::InitApply(object) | Event::Apply(object) => self.insert(scope, object),
             Event::InitDone => self.finish_list(scope),
-            Event::Delete(Ok(object)) => self.write(Event::Delete(object), false),
+            Event::Delete(Ok(object)) => self.write(Event::Delete(object), Decoding::Whole),
             Event::Delete(Err(object)) => self.remove(&reference(&object.identity)),
         }
     }
@@ -255,13 +263,13 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
         }
         self.lists.add(scope, reference.clone());
         match object {
-            Ok(object) => self.write(Event::Apply(object), false),
+            Ok(object) => self.write(Event::Apply(object), Decoding::Whole),
             Err(object) => {
                 let part = object.readable_part.clone();
                 // Before the cache has the part, so that nobody takes it for the whole object.
                 self.shared.unreadable.insert(reference, object.into());
                 if let Some(part) = part {
-                    self.write(Event::Apply(part), true);
+                    self.write(Event::Apply(part), Decoding::Partial);
                 }
             },
         }
@@ -269,11 +277,12 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
 
     fn remove(&mut self, reference: &ObjectRef<K>) {
         match self.shared.store.get(reference) {
-            Some(cached) => self.write(Event::Delete(K::clone(&cached)), false),
+            Some(cached) => self.write(Event::Delete(K::clone(&cached)), Decoding::Whole),
             None => self.shared.unreadable.remove(reference),
         }
     }
 
+    /// Ends the list of one scope, and removes the objects that the list did not have.
     fn finish_list(&mut self, scope: &Scope) {
         let Some(list) = self.lists.finish(scope) else {
             return;
@@ -296,10 +305,12 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
     }
 
     /// Applies a single change and sends it to the subscribers.
-    fn write(&mut self, event: Event<K>, is_unreadable: bool) {
+    fn write(&mut self, event: Event<K>, decoding: Decoding) {
         let mut subscribers = self.shared.subscribers.lock();
         self.writer.apply_watcher_event(&event);
-        if !is_unreadable && let Event::Apply(object) | Event::Delete(object) = &event {
+        if decoding == Decoding::Whole
+            && let Event::Apply(object) | Event::Delete(object) = &event
+        {
             self.shared.unreadable.remove(&reference(object.meta()));
         }
         let change = match event {
@@ -314,8 +325,9 @@ impl<K: Resource<DynamicType = ()> + Clone + 'static> Cache<K> {
         subscribers.retain(|subscriber| subscriber.send(change.clone()).is_ok());
     }
 
-    /// kube's `Writer` makes its store ready only after a complete list, so this repeats the
-    /// objects as one. It moves them one by one, because a copy of all would double the memory at each start.
+    /// Marks the cache as ready. kube's `Writer` does that only after a complete list, so this
+    /// replays the cached objects as one. It moves them one by one, because a copy of all would
+    /// double the memory at each start.
     fn set_ready(&mut self) {
         // A new subscriber would miss the objects that are being moved.
         let _subscribers = self.shared.subscribers.lock();

@@ -1,4 +1,5 @@
-//! Answers the requests to an echo server.
+//! Answers the requests to the echo server, a probe target that reports from which address a
+//! request came.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ pub(super) struct Handler {
 }
 
 impl Handler {
-    /// `peer` is the address of the connection. Headers like X-Forwarded-For are ignored, because a
-    /// proxy could forge them.
+    /// Builds the response to a request. `peer` is the address of the connection. Headers like
+    /// X-Forwarded-For are ignored, because a proxy could forge them.
     pub(super) fn respond<B>(
         &self,
         request: &Request<B>,

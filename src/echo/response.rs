@@ -1,7 +1,8 @@
-//! The signed response of an echo target: created by the echo server, verified by the health engine.
+//! The signed response of the echo server, a probe target that reports from which address a request
+//! came. The operator's health engine verifies it.
 //!
-//! The signature covers the nonce of the request, so a proxy cannot replay a cached response. Only the
-//! echo server and the operator know the key, so a proxy cannot forge one.
+//! The signature covers the nonce of the request, so a proxy cannot replay a cached response. Only
+//! the echo server and the operator know the key, so a proxy cannot forge one.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -42,7 +43,8 @@ impl fmt::Debug for EchoKey {
 }
 
 impl EchoKey {
-    /// Ignores white space at the end, such as the line break of a file.
+    /// Makes a key of these bytes. It ignores white space at the end, such as the line break of a
+    /// file.
     pub fn new(bytes: &[u8]) -> Result<Self, EchoKeyError> {
         let bytes = bytes.trim_ascii_end();
         let length = bytes.len();
@@ -113,12 +115,13 @@ impl EchoResponse {
     }
 }
 
-/// A nonce contains no line breaks, so two different responses never have the same text.
+/// The text that the signature covers. A nonce contains no line breaks, so two different responses
+/// never have the same text.
 fn signed_text(nonce: &str, ip: IpAddr, time: Timestamp) -> String {
     format!("{SIGNATURE_CONTEXT}\n{nonce}\n{ip}\n{time}")
 }
 
-/// A nonce has 16 to 128 letters, digits, dashes and underscores.
+/// Whether a text is a nonce, which has 16 to 128 letters, digits, dashes and underscores.
 pub(super) fn is_valid_nonce(text: &str) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     (16..=128).contains(&text.len()) && text.bytes().all(fits)

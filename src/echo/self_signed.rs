@@ -1,7 +1,8 @@
-//! Creates a self-signed certificate and an echo key for tests and demos.
+//! Creates the files that the echo server, a probe target, needs in tests and demos: a self-signed
+//! certificate, and the key with which it signs its responses.
 //!
-//! Clients trust `ca.crt`; the health engine needs `echo.key` too. The private key of the authority is
-//! not stored.
+//! Clients trust `ca.crt`, and the operator needs `echo.key` too. The private key of the authority
+//! is not stored.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -129,15 +130,14 @@ fn write(path: &Path, mode: u32, text: &str) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    fn contents(files: &Files) -> Vec<Vec<u8>> {
+    /// The contents of the CA, the certificate, its key and the echo key, in this order.
+    fn contents(files: &Files) -> [Vec<u8>; 4] {
         let Files {
             ca,
             serving,
             echo_key,
         } = files;
-        [ca, &serving.certificate, &serving.key, echo_key]
-            .map(|path| std::fs::read(path).unwrap())
-            .to_vec()
+        [ca, &serving.certificate, &serving.key, echo_key].map(|path| std::fs::read(path).unwrap())
     }
 
     #[test]
@@ -148,8 +148,10 @@ mod tests {
         let again = contents(&create_files(directory.path(), &names(&["localhost"])).unwrap());
         assert_eq!(first, again);
         let other = contents(&create_files(directory.path(), &names(&["127.0.0.1"])).unwrap());
-        assert_ne!(first[1], other[1]);
-        assert_eq!(first[3], other[3]);
+        let [_, first_certificate, _, first_echo_key] = first;
+        let [_, other_certificate, _, other_echo_key] = other;
+        assert_ne!(first_certificate, other_certificate);
+        assert_eq!(first_echo_key, other_echo_key);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Accepts TLS connections and passes their requests to [`super::handler`].
+//! The echo server, a probe target that reports from which address a request came. It accepts TLS
+//! connections and passes their requests to [`super::handler`].
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

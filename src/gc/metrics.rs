@@ -1,4 +1,4 @@
-//! The metrics of the garbage collector.
+//! The metrics of the garbage collector, which deletes *orphans*: instances that no Proxy owns.
 
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
 
@@ -13,7 +13,7 @@ pub(super) struct Metrics {
 }
 
 impl Metrics {
-    /// All series begin with 0, so that Prometheus sees the first increase.
+    /// Registers the metrics. All series begin with 0, so that Prometheus sees the first increase.
     pub(super) fn register(
         registry: &Registry,
         providers: &Providers,

@@ -64,6 +64,7 @@ pub struct Args {
     pub previous_clusters: Vec<String>,
 }
 
+/// Accepts a UUID, which has five groups of hexadecimal digits.
 fn parse_cluster_id(text: &str) -> Result<String, &'static str> {
     let id = text.trim().to_ascii_lowercase();
     let is_uuid = id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
@@ -100,7 +101,7 @@ enum RunResult {
 }
 
 impl Collector {
-    /// `namespaces` limits the collector to these namespaces, unless it is empty.
+    /// Builds the collector. `namespaces` limits it to these namespaces, unless it is empty.
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts of the program, each named by its type"
@@ -153,6 +154,7 @@ impl Collector {
         shutdown.run_until_cancelled(collections).await;
     }
 
+    /// Searches once for orphans and for their tags, and deletes them.
     async fn collect(&self) -> RunResult {
         let (instances, errors) = self.list_instances().await;
         for error in &errors {
@@ -190,10 +192,11 @@ impl Collector {
         }
         let mut all_deleted = true;
         for orphan in &orphans {
-            all_deleted &= self.delete(orphan).await;
+            let is_deleted = self.delete(orphan).await;
+            all_deleted &= is_deleted;
         }
-        all_deleted &= self.delete_tags(unused_tags, &owned).await;
-        if all_listed && all_deleted {
+        let all_tags_deleted = self.delete_tags(unused_tags, &owned).await;
+        if all_listed && all_deleted && all_tags_deleted {
             RunResult::Done
         } else {
             RunResult::Partial

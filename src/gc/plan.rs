@@ -1,4 +1,5 @@
-//! Decides which instances are orphans. Pure.
+//! Decides which instances are *orphans*, which no Proxy owns, and whether there are too many of
+//! them to delete safely. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +9,9 @@ use jiff::{SignedDuration, Timestamp};
 use super::successors::Successors;
 use crate::providers::{Instance, InstanceState};
 
-/// The number of instances for which one may be an orphan. A single orphan is always allowed. If there are more, the
-/// cause is probably another problem, and none is deleted. Orphans that a restore explains do not count.
+/// Of this number of instances, one may be an orphan, and a single orphan is always allowed. If
+/// there are more, the cause is probably another problem, and none is deleted. Orphans that a
+/// restore from a backup explains do not count.
 const INSTANCES_PER_ORPHAN: usize = 10;
 
 /// An instance and the name of its provider.
@@ -25,8 +27,9 @@ pub(super) struct OwnedInstances {
     /// The id of each Proxy's instance, if it has one, by the Proxy's UID. It includes Proxies that
     /// are being deleted, and those that were deleted without their instance.
     pub by_proxy: BTreeMap<String, Option<String>>,
-    /// The namespaces of these Proxies; `None`: all.
+    /// The namespaces whose Proxies were listed, or `None` for all.
     pub namespaces: Option<BTreeSet<String>>,
+    /// The Proxies and pools that may have been created again after their instances.
     pub successors: Successors,
     /// The IDs of the clusters that this one replaces.
     pub previous_clusters: Vec<String>,
@@ -87,6 +90,8 @@ pub(super) fn find_orphans(
     }
 }
 
+/// Whether the Proxy in an instance's tags is gone, or has another instance. `ids` has all
+/// instances that exist.
 fn lacks_owner(instance: &Instance, owned: &OwnedInstances, ids: &BTreeSet<&str>) -> bool {
     let Some(uid) = instance.proxy_uid() else {
         return false;
@@ -148,6 +153,7 @@ mod tests {
         }
     }
 
+    /// Returns 1 if this instance is an orphan at the second `now`, and otherwise 0.
     fn orphans(instance: Instance, owned: &OwnedInstances, now: i64) -> usize {
         find_orphans(&[found(instance)], owned, "here", MIN_AGE, at(now))
             .orphans
@@ -167,6 +173,7 @@ mod tests {
         let mut second = instance("u");
         second.id = "mock://b/2".into();
         let both = [found(instance("u")), found(second)];
+        // Returns the orphans if the Proxy has recorded this id.
         let with = |id: Option<&str>, found: &[ProviderInstance], now| {
             let owned = OwnedInstances {
                 by_proxy: [("u".to_owned(), id.map(str::to_owned))].into(),
@@ -231,6 +238,7 @@ mod tests {
 
     #[test]
     fn more_than_a_tenth_are_too_many_but_one_is_always_allowed() {
+        // The arguments are the number of instances, and how many of their Proxies are gone.
         let refused = |total: usize, gone: usize| {
             let all: Vec<_> = (0..total)
                 .map(|index| found(instance(&index.to_string())))
@@ -272,6 +280,7 @@ mod tests {
 
     #[test]
     fn many_orphans_are_deleted_only_if_their_pool_was_created_again() {
+        // The pool `eu` was created at the second `created`, and both instances at second 100.
         let are_deleted = |namespace: &str, created: i64, policy: &str, names: [&str; 2]| {
             let pool = serde_json::json!({
                 "metadata": {"name": "eu", "namespace": namespace, "creationTimestamp": at(created).to_string()},

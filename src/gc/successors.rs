@@ -1,4 +1,6 @@
-//! Recognises instances whose Proxy or pool was created again, for example by a restore from a backup. Pure.
+//! Recognises instances whose Proxy or pool was created again, for example by a restore from a
+//! backup. Such a newer object of the same name is a *successor*, and explains why the instance has
+//! no owner.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +16,7 @@ use crate::proxy::tag_value;
 /// When objects were created, by namespace and name as the tags of instances have them.
 type CreationTimes = BTreeMap<(String, String), Timestamp>;
 
+/// The creation times of the managed Proxies and pools that could be successors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Successors {
     proxies: CreationTimes,

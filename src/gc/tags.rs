@@ -29,8 +29,8 @@ impl Collector {
         (found, all_listed)
     }
 
-    /// `owned` must have been listed after the tags, so that it has the Proxy of each new tag. Returns whether all
-    /// obsolete tags were deleted.
+    /// Deletes the obsolete tags, and returns whether that has succeeded for all. `owned` must have
+    /// been listed after the tags, so that it has the Proxy of each new tag.
     pub(super) async fn delete_tags(&self, unused: UnusedTags<'_>, owned: &OwnedInstances) -> bool {
         let mut all_deleted = true;
         for (provider, tags) in unused {
@@ -88,7 +88,7 @@ mod tests {
             previous_clusters: vec!["before".into()],
             ..OwnedInstances::default()
         };
-        for (cluster, namespace, uid, is_superseded, wanted) in [
+        for (cluster, namespace, uid, is_superseded, expects_obsolete) in [
             ("here", "fleet", "gone", false, true),
             ("before", "fleet", "gone", false, true),
             ("here", "fleet", "exists", true, true),
@@ -105,7 +105,11 @@ mod tests {
                 ]),
                 is_superseded,
             };
-            assert_eq!(is_obsolete(&tag, &owned, "here"), wanted, "{tag:?}");
+            assert_eq!(
+                is_obsolete(&tag, &owned, "here"),
+                expects_obsolete,
+                "{tag:?}"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The members of each pool and their price, by the placement in which they run. Each scrape reads them from the watch caches.
+//! Metrics for the number and the price of each pool's members, by their *placement*: the provider,
+//! zone and machine type in which they run. Each scrape reads them from the watch caches.
 
 use std::collections::BTreeMap;
 

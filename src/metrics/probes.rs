@@ -14,14 +14,16 @@ const BUCKETS: [f64; 8] = [0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 /// The probes of a proxy or of a pool.
 #[derive(Clone, Default)]
 pub(crate) struct ProbeCounts {
-    /// Only the results that have occurred.
+    /// The number of probes for each result that has occurred.
     by_result: Vec<(&'static str, u64)>,
     /// How many successful probes took at most the time in [`BUCKETS`].
     within: [u64; BUCKETS.len()],
     successes: u64,
+    /// The time that all successful probes took together.
     seconds: f64,
 }
 
+/// The values of the series of one proxy.
 #[derive(Clone)]
 pub(crate) struct ProxySeries {
     pub(crate) namespace: String,
@@ -30,11 +32,14 @@ pub(crate) struct ProxySeries {
     pub(crate) last_probe: Option<Timestamp>,
 }
 
+/// The values of the series of one pool.
 pub(crate) struct PoolSeries {
     pub(crate) namespace: String,
     pub(crate) pool: String,
     pub(crate) counts: ProbeCounts,
+    /// How many of its proxies have recently refused their credentials.
     pub(crate) refusing: usize,
+    /// How many of its proxies have not been probed for too long.
     pub(crate) unprobed: usize,
 }
 
@@ -62,7 +67,9 @@ impl ProbeCounts {
             self.successes += 1;
             self.seconds += seconds;
             for (count, bound) in self.within.iter_mut().zip(BUCKETS) {
-                *count += u64::from(seconds <= bound);
+                if seconds <= bound {
+                    *count += 1;
+                }
             }
         }
     }
@@ -154,7 +161,7 @@ impl ProbeFamilies {
         ]
     }
 
-    /// A proxy has series from its first probe on, and a histogram from its first success on.
+    /// Builds all series for one scrape. A proxy has series from its first probe on, and a histogram from its first success on.
     pub(crate) fn build<'a>(
         &self,
         pools: &[PoolSeries],

@@ -1,4 +1,4 @@
-//! The number of Proxies by pool and phase, and the conditions of proxies and pools. Each scrape reads them from the watch caches.
+//! Metrics for the number of Proxies by pool and phase, and for conditions. Each scrape reads them from the watch caches.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use prometheus::{IntGaugeVec, Opts, Registry};
 /// A gauge that has only the series that `fill` sets at each scrape.
 struct Snapshot<F> {
     gauge: IntGaugeVec,
-    /// There is one scrape at a time, because each one resets the gauge.
+    /// Sets the series. The lock allows one scrape at a time, because each one resets the gauge.
     fill: Mutex<F>,
 }
 
@@ -76,7 +76,10 @@ pub(crate) fn register_proxy_warnings(
             let (namespace, pool) = pool_labels(&proxy);
             for condition in WARNING_CONDITIONS {
                 let count = gauge.with_label_values(&[&namespace, &pool, condition]);
-                count.add(proxy.condition(condition).is_some().into());
+                // The series exists even if no proxy has the condition.
+                if proxy.condition(condition).is_some() {
+                    count.inc();
+                }
             }
         }
     });

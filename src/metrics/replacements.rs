@@ -1,4 +1,4 @@
-//! The number of replaced instances by pool and cause.
+//! The metric that counts replaced instances by pool and cause.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,15 +27,15 @@ const CAUSES: [TerminationCause; 6] = [
 /// The cause for a member that its pool replaces because of a ban.
 const BANNED: &str = "Banned";
 
-/// By namespace and pool, and then by cause.
+/// The numbers of replacements by namespace and pool, and then by cause.
 type Counts = HashMap<(String, String), HashMap<String, u64>>;
 
-/// Clones share the counts.
+/// Counts replacements. Clones share the counts.
 #[derive(Clone, Default)]
 pub(crate) struct Replacements(Arc<Mutex<Counts>>);
 
-/// A pool has all its series from its first Managed member on, so that `increase()` notices the first replacement. It has
-/// none after its last.
+/// Builds the series at each scrape. A pool has all of them while it has a managed member, even
+/// before its first replacement, so that `increase()` notices that one.
 struct Series {
     counts: Replacements,
     proxies: Store<Proxy>,
@@ -93,10 +93,11 @@ impl Collector for Series {
         self.counter.reset();
         let causes = CAUSES.map(|cause| format!("{cause:?}"));
         for pool in &pools {
+            let (namespace, name) = pool;
             for cause in causes.iter().map(String::as_str).chain([BANNED]) {
                 let count = counts.get(pool).and_then(|counts| counts.get(cause));
                 self.counter
-                    .with_label_values(&[pool.0.as_str(), pool.1.as_str(), cause])
+                    .with_label_values(&[namespace.as_str(), name.as_str(), cause])
                     .inc_by(count.copied().unwrap_or(0));
             }
         }

@@ -1,4 +1,5 @@
-//! Answers the operator's requests to kube-apiserver and to the lease API.
+//! The API server of the simulation. It answers the operator's requests to kube-apiserver and to
+//! the lease API from the simulated [`World`], without any socket.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use super::world::{SharedWorld, World};
 /// The time that a request needs to arrive, and so does its answer. Other things can happen in between.
 const LATENCY: Duration = Duration::from_millis(5);
 
+/// A Kubernetes client whose requests go to the simulation.
 pub(super) fn client(world: &SharedWorld) -> Client {
     let world = Arc::clone(world);
     let service = tower::service_fn(move |request| serve(Arc::clone(&world), request));
@@ -28,12 +30,13 @@ async fn serve(world: SharedWorld, request: Request<Body>) -> Result<Response<Bo
     let (head, body) = request.into_parts();
     let body = body.collect_bytes().await.unwrap();
     tokio::time::sleep(LATENCY).await;
-    let answer = answer(&mut world.lock(), &head.method, head.uri.path(), &body);
+    let result = answer(&mut world.lock(), &head.method, head.uri.path(), &body);
     tokio::time::sleep(LATENCY).await;
-    let (code, body) = answer.map_or_else(describe, |body| (200, body));
+    let (code, body) = result.map_or_else(describe, |body| (200, body));
     Ok(Response::builder().status(code).body(body.into()).unwrap())
 }
 
+/// The HTTP status and the body with which kube-apiserver reports this error.
 fn describe(refusal: ApiRefusal) -> (u16, Vec<u8>) {
     let code = match refusal {
         ApiRefusal::NotFound => 404,
@@ -49,6 +52,7 @@ fn to_bytes(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).unwrap()
 }
 
+/// Carries out one request, and returns the body of its response.
 fn answer(
     world: &mut World,
     method: &Method,
@@ -83,13 +87,14 @@ fn answer(
     let author = Author::Operator;
     let object = match method.as_str() {
         "GET" if name.is_empty() => {
-            let objects = kubernetes.all().filter(|it| it.key().0 == kind);
+            let objects = kubernetes.all().filter(|it| it.kind() == kind);
             return Ok(list(&objects.collect::<Vec<_>>()));
         },
         "GET" => kubernetes.get(kind, name),
         "POST" => kubernetes.create(author, Object::parse(kind, body)),
         "PUT" => kubernetes.update(author, Object::parse(kind, body), Part::Status),
         "PATCH" => kubernetes.patch(author, kind, name, &serde_json::from_slice(body).unwrap()),
+        // The only other method is DELETE.
         _ => {
             let options: Value = serde_json::from_slice(body).unwrap();
             let text = |field: &str| options["preconditions"][field].as_str().map(str::to_owned);

@@ -1,4 +1,9 @@
-//! Stands between the operator and the mock cloud. It injects the fault that each create deserves, and remembers every machine.
+//! The cloud of the simulation. It stands between the operator and the mock cloud, makes creates
+//! fail as the present quotas and faults demand, and remembers every machine for the checks.
+//!
+//! The operator sees two providers, which share one mock cloud. In this file, `zone` may also be a
+//! [`place`], which is a zone together with a machine type. A machine *serves* while it answers as
+//! a proxy.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
@@ -26,18 +31,20 @@ use crate::providers::{self, Created, Error, Instance, InstanceRequest, Listing,
 /// The time that a call needs to arrive, and so does its answer.
 const LATENCY: Duration = Duration::from_millis(100);
 const HOUR: Duration = Duration::from_hours(1);
+/// The time for which a machine still exists after its delete.
 const DELETE_TIME: Duration = Duration::from_secs(8);
-/// A machine whose cloud-init has this word never serves.
+/// The word that marks a broken cloud-init. A machine whose cloud-init has it never serves.
 pub(super) const BROKEN: &str = "broken";
 
-/// All times are those of the world's clock, and `Duration::MAX` means never.
+/// A machine that exists or has existed. All times are those of the world's clock, and
+/// `Duration::MAX` means never.
 #[derive(Debug)]
 pub(super) struct Machine {
     /// The ID at the mock cloud.
     pub key: String,
     pub zone: String,
     pub request: InstanceRequest,
-    /// It is known once the cloud has shown it to the operator.
+    /// The IP address. It is known once the cloud has shown it to the operator.
     address: Option<String>,
     pub created: Duration,
     serves_from: Duration,
@@ -87,20 +94,24 @@ impl Machine {
     }
 }
 
+/// How one place answers creates, and when it has last refused one.
 #[derive(Debug, Default)]
 pub(super) struct Zone {
     /// The most machines that the zone takes. With 0, it is sold out.
     pub quota: Option<usize>,
+    /// The error with which every create fails, if there is one.
     pub failure: Option<FailWith>,
     pub last_refusal: Option<Duration>,
     pub last_refusal_for_quota: Option<Duration>,
 }
 
+/// The machines and the rules of both providers.
 pub(super) struct Cloud {
     mock: Arc<mock_cloud::Cloud>,
     client: Client,
     clock: Arc<dyn Clock>,
     boot_time: Duration,
+    /// Whether a create without room is accepted at first, and fails only in its operation.
     refuses_late: bool,
     /// All machines that there have been, the oldest first.
     pub machines: Vec<Machine>,
@@ -108,9 +119,19 @@ pub(super) struct Cloud {
     pub zones: BTreeMap<String, Zone>,
     /// The most machines in all zones.
     pub quota: Option<usize>,
+    /// What goes wrong with the next creates, in their order.
     pub quirks: VecDeque<Quirk>,
     /// When the API of the second cloud answers again.
     pub outage_ends: Option<Duration>,
+}
+
+/// Why a machine stops serving.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StopCause {
+    /// The cloud stops the machine, and says so.
+    Preemption,
+    /// The machine keeps running, and only probes notice the failure.
+    Breakdown,
 }
 
 /// Completes a call of the mock cloud, which has nothing to wait for.
@@ -191,7 +212,7 @@ impl Cloud {
     }
 
     /// Ends the service of a Proxy's machine. Returns whether it had one that served.
-    pub(super) fn stop(&mut self, proxy_uid: &str, is_preempted: bool) -> bool {
+    pub(super) fn stop(&mut self, proxy_uid: &str, cause: StopCause) -> bool {
         let now = self.clock.elapsed();
         let Some(machine) = self
             .machines
@@ -201,12 +222,13 @@ impl Cloud {
             return false;
         };
         machine.serves_until = now;
-        if is_preempted {
+        if cause == StopCause::Preemption {
             at_once(self.client.preempt(&machine.zone, &machine.key));
         }
         true
     }
 
+    /// How the machine at a proxy's address answers a probe.
     pub(super) fn probe(&self, proxy: &MonitoredProxy) -> Reaction {
         let now = self.clock.elapsed();
         let listens = |it: &&Machine| {
@@ -221,6 +243,8 @@ impl Cloud {
         }
     }
 
+    /// Decides how a create fails, if it does, and records a refusal. A repeated create never
+    /// fails.
     fn choose_fault(&mut self, request: &InstanceRequest) -> Option<Fault> {
         let zone = place_of(request);
         if self.existing().any(|it| it.request.name == request.name) {
@@ -248,7 +272,8 @@ impl Cloud {
                 "cloud-init[1]: util.py[WARNING]: Running module scripts-user failed".into();
             return Some(Fault::FailBootstrap { console });
         }
-        match self.quirks.pop_front()? {
+        let quirk = self.quirks.pop_front()?;
+        match quirk {
             Quirk::LostReply => Some(Fault::LostReply),
             Quirk::Hang => Some(Fault::Hang),
             Quirk::SlowBoot(time) => Some(Fault::SlowBoot {
@@ -300,6 +325,7 @@ impl Cloud {
         true
     }
 
+    /// Records the addresses of the instances that the cloud has shown to the operator.
     fn record_addresses<'a>(&mut self, shown: impl IntoIterator<Item = &'a Instance>) {
         for instance in shown.into_iter().filter(|it| it.ip.is_some()) {
             if let Some(machine) = self
@@ -337,7 +363,7 @@ impl WatchedProvider {
 
     /// Lets a call arrive, and fails it during an outage.
     async fn arrive(&self) -> Result<(), Error> {
-        travel().await;
+        wait_for_latency().await;
         let cloud = &mut self.world.lock().cloud;
         if !cloud.is_down(self.name) {
             return Ok(());
@@ -347,7 +373,7 @@ impl WatchedProvider {
     }
 }
 
-async fn travel() {
+async fn wait_for_latency() {
     tokio::time::sleep(LATENCY).await;
 }
 
@@ -363,7 +389,7 @@ impl Provider for WatchedProvider {
             }
             fault
         };
-        // No other create may take the fault.
+        // This call must not yield, or another create could take the fault that was just added.
         let created = tokio::task::coop::unconstrained(self.mock.create(request)).await;
         {
             let mut world = self.world.lock();
@@ -385,7 +411,7 @@ impl Provider for WatchedProvider {
                 .record_addresses(created.iter().map(|it| &it.instance));
             world.process.count_write();
         }
-        travel().await;
+        wait_for_latency().await;
         created
     }
 
@@ -414,7 +440,7 @@ impl Provider for WatchedProvider {
             }
         }
         let deleted = tokio::task::coop::unconstrained(self.mock.delete(id)).await;
-        travel().await;
+        wait_for_latency().await;
         deleted
     }
 

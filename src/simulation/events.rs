@@ -1,6 +1,11 @@
-//! Carries out the events of a history. Each returns its sentence for the story, or `None` if it cannot happen at this moment.
+//! Carries out the events of a simulated *history*, such as an edit of the pool or a failure of the
+//! cloud. The *owner* is the person who runs the pool.
+//!
+//! Each event returns a sentence for the *story*, which is the log that a failing test prints. It
+//! returns `None` instead if it cannot happen at this moment.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crawl_api::names;
 use crawl_api::proxy::{DeletionPolicy, Proxy};
@@ -8,7 +13,7 @@ use kube::ResourceExt;
 use kube::api::Preconditions;
 use serde_json::{Value, json};
 
-use super::cloud::BROKEN;
+use super::cloud::{BROKEN, StopCause};
 use super::history::{
     CLOUD_INIT, Edit, Event, LOGIN, Pick, Selection, place, placement, price_text,
 };
@@ -16,6 +21,7 @@ use super::kubernetes::{Author, Kind, Object, Part, Propagation};
 use super::promises;
 use super::world::{FIRST_CLOUD_INIT, Lease, POOL, World, cloud_init_data, login_data};
 
+/// Lets an event happen, unless it cannot, and shows its effects to the operator and the checks.
 pub(super) fn apply(world: &mut World, event: Event) {
     let sentence = carry_out(world, event);
     if let Some(sentence) = sentence {
@@ -28,7 +34,10 @@ pub(super) fn apply(world: &mut World, event: Event) {
 fn carry_out(world: &mut World, event: Event) -> Option<String> {
     let now = world.now();
     Some(match event {
-        Event::Edit(edit) => format!("The owner {}.", edit_pool(world, edit)?),
+        Event::Edit(edit) => {
+            let deed = edit_pool(world, edit)?;
+            format!("The owner {deed}.")
+        },
         Event::ChangeCloudInit { works } => {
             let word = if works { "good" } else { BROKEN };
             let data = cloud_init_data(&format!("{word} version {}", now.as_secs()));
@@ -36,12 +45,8 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             format!("The owner writes a {word} cloud-init into the Secret.")
         },
         Event::RestoreCloudInit => {
-            patch(
-                world,
-                Kind::Secret,
-                CLOUD_INIT,
-                &json!({"data": cloud_init_data(FIRST_CLOUD_INIT)}),
-            );
+            let data = cloud_init_data(FIRST_CLOUD_INIT);
+            patch(world, Kind::Secret, CLOUD_INIT, &json!({"data": data}));
             "The owner writes the first cloud-init into the Secret.".into()
         },
         Event::ChangePassword => {
@@ -51,27 +56,20 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
         },
         Event::Pause(pick) => {
             let name = pick_member(world, pick)?.name_any();
-            patch(
-                world,
-                Kind::Proxy,
-                &name,
-                &json!({"spec": {"paused": true}}),
-            );
+            patch_proxy_spec(world, &name, &json!({"paused": true}));
             format!("The owner pauses {name}.")
         },
         Event::UnpauseAll => {
             let paused = world.proxies().filter(|it| it.spec.paused);
             for name in paused.map(|it| it.name_any()).collect::<Vec<_>>() {
-                patch(
-                    world,
-                    Kind::Proxy,
-                    &name,
-                    &json!({"spec": {"paused": false}}),
-                );
+                patch_proxy_spec(world, &name, &json!({"paused": false}));
             }
             "The owner unpauses all members.".into()
         },
-        Event::Drain(pick) => format!("The owner drains {}.", drain(world, pick)?),
+        Event::Drain(pick) => {
+            let name = drain(world, pick)?;
+            format!("The owner drains {name}.")
+        },
         Event::Retire(pick) => {
             let replicas = world.live_pool()?.spec.replicas;
             let name = drain(world, pick)?;
@@ -118,30 +116,19 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
             world.cloud.outage_ends = Some(now + time);
             format!("The API of the second cloud is down for {time:?}.")
         },
-        Event::Preempt(pick) => format!(
-            "The cloud preempts the machine of {}.",
-            stop_machine(world, pick, true)?
-        ),
-        Event::Break(pick) => format!(
-            "The machine of {} stops serving.",
-            stop_machine(world, pick, false)?
-        ),
+        Event::Preempt(pick) => {
+            let name = stop_machine(world, pick, StopCause::Preemption)?;
+            format!("The cloud preempts the machine of {name}.")
+        },
+        Event::Break(pick) => {
+            let name = stop_machine(world, pick, StopCause::Breakdown)?;
+            format!("The machine of {name} stops serving.")
+        },
         Event::NextCreate(quirk) => {
             world.cloud.quirks.push_back(quirk);
             format!("The next create will have the fault {quirk:?}.")
         },
-        Event::Lease(pick, time) => {
-            let proxy = pick_among(
-                world.proxies().filter(|it| it.accepts_leases().is_ok()),
-                pick,
-            )?;
-            let machine = world.machine_of(&proxy)?.key.clone();
-            world.leases.push(Lease {
-                machine,
-                ends: now + time,
-            });
-            format!("A crawler leases {} for {time:?}.", proxy.name_any())
-        },
+        Event::Lease(pick, time) => lease_proxy(world, pick, time)?,
         Event::Lag(kind, lag) => {
             world.process.start_lag(kind, lag, now);
             format!("The watch of the kind {kind:?} lags by {lag:?}.")
@@ -156,7 +143,19 @@ fn carry_out(world: &mut World, event: Event) -> Option<String> {
     })
 }
 
-/// Returns what the owner does, in words.
+fn lease_proxy(world: &mut World, pick: Pick, time: Duration) -> Option<String> {
+    let leasable = world.proxies().filter(|it| it.accepts_leases().is_ok());
+    let proxy = pick_among(leasable, pick)?;
+    let machine = world.machine_of(&proxy)?.key.clone();
+    let ends = world.now() + time;
+    world.leases.push(Lease { machine, ends });
+    Some(format!(
+        "A crawler leases {} for {time:?}.",
+        proxy.name_any()
+    ))
+}
+
+/// Changes the pool's spec, and returns what the owner does, in words.
 fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
     let pool = world.live_pool()?;
     let spec = &pool.spec;
@@ -183,7 +182,8 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
             json!({"placements": placements})
         },
         Edit::TogglePause(zone) => {
-            placements[index_of(zone)?].paused ^= true;
+            let toggled = &mut placements[index_of(zone)?];
+            toggled.paused = !toggled.paused;
             json!({"placements": placements})
         },
         Edit::Price(zone, cents) => {
@@ -223,19 +223,22 @@ fn edit_pool(world: &mut World, edit: Edit) -> Option<String> {
     Some(format!("sets {change}"))
 }
 
+/// Sets `spec.drain` of a member, and returns its name.
 fn drain(world: &mut World, pick: Pick) -> Option<String> {
     let name = pick_member(world, pick)?.name_any();
-    patch(world, Kind::Proxy, &name, &json!({"spec": {"drain": true}}));
+    patch_proxy_spec(world, &name, &json!({"drain": true}));
     Some(name)
 }
 
-fn stop_machine(world: &mut World, pick: Pick, is_preempted: bool) -> Option<String> {
+/// Stops the machine of a member, and returns the member's name.
+fn stop_machine(world: &mut World, pick: Pick, cause: StopCause) -> Option<String> {
     let member = pick_member(world, pick)?;
-    let is_stopped = world.cloud.stop(&member.uid()?, is_preempted);
+    let is_stopped = world.cloud.stop(&member.uid()?, cause);
     is_stopped.then(|| member.name_any())
 }
 
-/// A Proxy without a pool keeps the policy that it has.
+/// Deletes a Proxy. A member first gets this deletion policy, and a Proxy without a pool keeps its
+/// own.
 fn delete_proxy(
     world: &mut World,
     pick: Pick,
@@ -245,23 +248,20 @@ fn delete_proxy(
     let proxy = pick_among(world.proxies(), pick).filter(|it| may_be_deleted(world, it))?;
     let name = proxy.name_any();
     let policy = proxy.pool().map_or(proxy.spec.deletion_policy, |_| policy);
-    patch(
-        world,
-        Kind::Proxy,
-        &name,
-        &json!({"spec": {"deletionPolicy": policy}}),
-    );
+    patch_proxy_spec(world, &name, &json!({"deletionPolicy": policy}));
     delete(world, Kind::Proxy, &name, propagation);
     Some(format!(
         "The owner deletes {name} ({policy:?}, {propagation:?})."
     ))
 }
 
-/// No operator can help an owner who removes a finalizer and deletes the object before the operator has seen that.
+/// Whether a history may delete this Proxy now. It may not just after a PUT has removed the
+/// finalizer, because no operator could save the machine then.
 fn may_be_deleted(world: &World, proxy: &Proxy) -> bool {
     !proxy.finalizers().is_empty() || world.judge.has_had_time_since_put(proxy)
 }
 
+/// Replaces a Proxy with a manifest that lacks the operator's finalizer and annotations.
 fn put_proxy(world: &mut World, pick: Pick) -> Option<String> {
     let proxy = pick_among(world.proxies(), pick)?;
     let mut metadata = proxy.metadata.clone();
@@ -282,12 +282,18 @@ fn pick_member(world: &World, pick: Pick) -> Option<Arc<Proxy>> {
     pick_among(world.members(), pick)
 }
 
+/// Chooses one of the proxies that are not being deleted, or `None` if there is none.
 fn pick_among<'a>(
     proxies: impl Iterator<Item = &'a Arc<Proxy>>,
     Pick(number): Pick,
 ) -> Option<Arc<Proxy>> {
     let live: Vec<_> = proxies.filter(|it| !promises::is_deleted(it)).collect();
-    Some(Arc::clone(live[number.checked_rem(live.len())?]))
+    let index = number.checked_rem(live.len())?;
+    Some(Arc::clone(live[index]))
+}
+
+fn patch_proxy_spec(world: &mut World, name: &str, spec: &Value) {
+    patch(world, Kind::Proxy, name, &json!({"spec": spec}));
 }
 
 fn patch(world: &mut World, kind: Kind, name: &str, patch: &Value) {

@@ -1,4 +1,9 @@
-//! A history is a pool and the events that happen to it. Its seed decides both.
+//! Draws the input of one run of the simulation. Such a *history* is a pool, and the events that
+//! happen to it: edits by its owner, failures of the cloud, leases, and kills of the operator. A
+//! seed decides all of it. Two histories are also written by hand.
+//!
+//! A *place* is a zone with a machine type, and has a stock and a quota of its own. The name of a
+//! zone stands for that zone with the default type.
 
 use std::time::Duration;
 
@@ -12,8 +17,7 @@ use serde_json::{Value, json};
 use super::kubernetes::{Kind, Propagation};
 
 pub(super) const ZONES: [&str; 3] = ["a", "b", "c"];
-/// A place has a stock and a quota of its own. It is a zone with the default machine type, or this one, which is
-/// [`ZONE_OF_LARGE_PLACE`] with [`LARGE_TYPE`].
+/// The only place with another machine type. It is [`ZONE_OF_LARGE_PLACE`] with [`LARGE_TYPE`].
 const LARGE_PLACE: &str = "a/large";
 const ZONE_OF_LARGE_PLACE: &str = "a";
 const LARGE_TYPE: &str = "large";
@@ -65,6 +69,7 @@ pub(super) enum Event {
     ChangeCloudInit {
         works: bool,
     },
+    /// The owner writes the first cloud-init into its Secret again.
     RestoreCloudInit,
     ChangePassword,
     Pause(Pick),
@@ -83,15 +88,19 @@ pub(super) enum Event {
     SellOut(&'static str),
     /// Every create in the zone fails in this way.
     Fail(&'static str, FailWith),
+    /// All quotas and failures of the cloud end.
     Restock,
     /// The API of the second cloud answers every call with an error for the given time. Its machines keep running.
     Outage(Duration),
     Preempt(Pick),
+    /// The machine of a member keeps running, but no longer answers as a proxy.
     Break(Pick),
     NextCreate(Quirk),
+    /// A crawler leases a proxy for this time.
     Lease(Pick, Duration),
     /// For three minutes, the operator's watch of the given kind delivers each change late by the given duration.
     Lag(Kind, Duration),
+    /// The operator is killed after this number of further writes, and stays down for this time.
     Kill {
         after_writes: u32,
         down_for: Duration,
@@ -102,11 +111,14 @@ pub(super) enum Event {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Edit {
     Scale(i32),
+    /// Raises the port in the template, so that all members have to be replaced.
     NextPort,
+    /// Changes a label in the template, which replaces no member.
     Relabel,
     /// Removes the zone's placement, or adds it if the pool has none.
     TogglePlacement(&'static str),
     TogglePause(&'static str),
+    /// Sets the price of a place, in cents per hour.
     Price(&'static str, u64),
     /// Sets `limits.replicas` to `replicas` plus the given number.
     LimitReplicas(i32),
@@ -114,11 +126,13 @@ pub(super) enum Edit {
     LimitPrice(i64),
     LimitCreates(u32),
     RemoveLimits,
+    /// Adds an entry to `replaceRequests`, which asks the pool to replace members.
     Request(Selection),
     /// The owner writes the pool with PUT, and the manifest has no requests.
     CancelRequests,
 }
 
+/// Which members a request replaces.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Selection {
     All,
@@ -135,12 +149,15 @@ pub(super) enum Quirk {
     Hang,
     SlowBoot(Duration),
     NeverServes,
+    /// The machine gets the address of one that was deleted.
     OldAddress,
 }
 
 impl History {
     pub(super) fn draw(seed: u64) -> Self {
-        let mut dice = Dice(StdRng::seed_from_u64(seed));
+        let mut dice = Dice {
+            rng: StdRng::seed_from_u64(seed),
+        };
         let setup = dice.setup();
         let mut steps = Vec::new();
         // Most pools are complete before anything happens to them.
@@ -151,7 +168,7 @@ impl History {
             steps.push(Step { after, event });
             after = Duration::ZERO;
         }
-        for _ in 0..dice.0.random_range(2..=9) {
+        for _ in 0..dice.rng.random_range(2..=9) {
             let event = dice.event();
             steps.push(Step { after, event });
             after = dice.seconds(&[0, 0, 0, 1, 5, 20, 20, 60, 60, 180, 420]);
@@ -159,6 +176,7 @@ impl History {
         Self { seed, setup, steps }
     }
 
+    /// A pool of twelve members in three zones, of which one is sold out from the start.
     pub(super) fn of_twelve_with_a_sold_out_zone(refuses_late: bool) -> Self {
         let pool = json!({
             "replicas": 12,
@@ -212,7 +230,7 @@ impl History {
         }
     }
 
-    /// The other events keep their times.
+    /// The same history without one event. The other events keep their times.
     pub(super) fn without_step(&self, index: usize) -> Self {
         let mut shorter = self.clone();
         let removed = shorter.steps.remove(index);
@@ -242,6 +260,7 @@ pub(super) fn provider_of(zone: &str) -> &'static str {
     }
 }
 
+/// The name of the place with this zone and machine type.
 pub(super) fn place<'a>(zone: &'a str, machine_type: Option<&str>) -> &'a str {
     match (zone, machine_type) {
         (_, None | Some(DEFAULT_TYPE)) => zone,
@@ -250,6 +269,7 @@ pub(super) fn place<'a>(zone: &'a str, machine_type: Option<&str>) -> &'a str {
     }
 }
 
+/// An entry of a pool's `placements` for this place.
 pub(super) fn placement(place: &str, cents: u64) -> Value {
     let mut placement =
         json!({"provider": provider_of(place), "zone": place, "pricePerHour": price_text(cents)});
@@ -265,19 +285,25 @@ pub(super) fn price_text(cents: u64) -> String {
 }
 
 /// Draws the parts of a history. Another order of draws would give each seed another history.
-struct Dice(StdRng);
+///
+/// A choice that a list has several times is more likely. In a `match` on a number below 100, the
+/// length of each range is its chance in per cent.
+struct Dice {
+    rng: StdRng,
+}
 
 impl Dice {
     fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
-        choices.choose(&mut self.0).unwrap().clone()
+        choices.choose(&mut self.rng).unwrap().clone()
     }
 
     fn seconds(&mut self, choices: &[u64]) -> Duration {
         Duration::from_secs(self.one_of(choices))
     }
 
+    /// Returns `true` with this chance in per cent.
     fn percent(&mut self, chance: u32) -> bool {
-        self.0.random_ratio(chance, 100)
+        self.rng.random_ratio(chance, 100)
     }
 
     fn pick(&mut self) -> Pick {
@@ -307,7 +333,7 @@ impl Dice {
             "strategy": self.strategy(),
         });
         let mut auth = json!({"generate": true});
-        match self.0.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..8 => auth["rotateSeconds"] = self.one_of(&[300, 300, 900]).into(),
             8..14 => pool["maxAgeSeconds"] = self.one_of(&[600, 1200]).into(),
             14..40 => auth = json!({"secretRef": {"name": LOGIN}}),
@@ -370,7 +396,7 @@ impl Dice {
     }
 
     fn event(&mut self) -> Event {
-        match self.0.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..38 => Event::Edit(self.edit()),
             38..44 => Event::ChangeCloudInit {
                 works: self.percent(70),
@@ -402,14 +428,14 @@ impl Dice {
                 self.seconds(&[2, 20]),
             ),
             _ => Event::Kill {
-                after_writes: self.0.random_range(0..12),
+                after_writes: self.rng.random_range(0..12),
                 down_for: self.seconds(&[1, 15, 120]),
             },
         }
     }
 
     fn edit(&mut self) -> Edit {
-        match self.0.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..18 => Edit::Scale(self.one_of(&[0, 1, 2, 3, 4, 6, 8, 12])),
             18..32 => Edit::NextPort,
             32..34 => Edit::Relabel,
@@ -426,7 +452,7 @@ impl Dice {
     }
 
     fn selection(&mut self) -> Selection {
-        match self.0.random_range(0..10) {
+        match self.rng.random_range(0..10) {
             0..5 => Selection::All,
             5..7 => Selection::Zone(self.zone()),
             7..9 => Selection::Member(self.pick()),

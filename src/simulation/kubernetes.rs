@@ -1,5 +1,6 @@
-//! The objects of one namespace, with the rules of kube-apiserver for versions and finalizers, and with Kubernetes' garbage
-//! collector.
+//! The Kubernetes of the simulation. It stores the objects of one namespace, with kube-apiserver's
+//! rules for versions and finalizers, and it has a garbage collector for objects whose owner is
+//! gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub(super) enum Object {
     ConfigMap(Arc<ConfigMap>),
 }
 
+/// Who has written an object. `Owner` is the person who runs the pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Author {
     Owner,
@@ -41,6 +43,7 @@ pub(super) enum Author {
     GarbageCollector,
 }
 
+/// The `propagationPolicy` of a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Propagation {
     Background,
@@ -54,6 +57,7 @@ pub(super) enum Part {
     Status,
 }
 
+/// Why kube-apiserver refuses a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ApiRefusal {
     NotFound,
@@ -91,14 +95,18 @@ impl Object {
         Self::parse(kind, value.to_string().as_bytes())
     }
 
-    pub(super) fn key(&self) -> (Kind, String) {
-        let kind = match self {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
             Self::Pool(_) => Kind::Pool,
             Self::Proxy(_) => Kind::Proxy,
             Self::Secret(_) => Kind::Secret,
             Self::ConfigMap(_) => Kind::ConfigMap,
-        };
-        (kind, self.meta().name.clone().unwrap())
+        }
+    }
+
+    /// The kind and the name, which identify the object.
+    pub(super) fn key(&self) -> (Kind, String) {
+        (self.kind(), self.meta().name.clone().unwrap())
     }
 
     pub(super) fn meta(&self) -> &ObjectMeta {
@@ -167,6 +175,7 @@ impl Object {
         self.meta().owner_references.as_deref().unwrap_or_default()
     }
 
+    /// Whether it is being deleted in the foreground, and so waits for the objects that it owns.
     pub(super) fn awaits_dependents(&self) -> bool {
         self.finalizers()
             .iter()
@@ -177,8 +186,9 @@ impl Object {
 pub(super) struct Kubernetes {
     clock: Arc<dyn Clock>,
     objects: BTreeMap<(Kind, String), Object>,
+    /// The last resourceVersion that an object has got.
     revision: u64,
-    /// The writes that nobody has taken yet.
+    /// The writes that the checks and the watches have not seen yet.
     pub writes: Vec<Write>,
 }
 
@@ -241,7 +251,7 @@ impl Kubernetes {
         if adds_finalizer && old.meta().deletion_timestamp.is_some() {
             return Err(ApiRefusal::Invalid);
         }
-        let spec_changes = i64::from(!new.has_spec_of(&old));
+        let has_new_spec = !new.has_spec_of(&old);
         let stored = old.meta().clone();
         let meta = new.meta_mut();
         meta.namespace = stored.namespace;
@@ -249,7 +259,10 @@ impl Kubernetes {
         meta.resource_version = stored.resource_version;
         meta.creation_timestamp = stored.creation_timestamp;
         meta.deletion_timestamp = stored.deletion_timestamp;
-        meta.generation = stored.generation.map(|it| it + spec_changes);
+        meta.generation = stored.generation;
+        if has_new_spec {
+            meta.generation = meta.generation.map(|it| it + 1);
+        }
         if new == old {
             return Ok(old);
         }
@@ -311,7 +324,8 @@ impl Kubernetes {
         object
     }
 
-    /// Takes one step of kube-controller-manager's garbage collector.
+    /// Takes one step of kube-controller-manager's garbage collector. It deletes one object whose
+    /// owner is going, or else lets one owner go that has nothing left to wait for.
     pub(super) fn collect_garbage(&mut self) {
         let author = Author::GarbageCollector;
         let garbage = self
@@ -365,7 +379,9 @@ fn check_preconditions(object: &Object, wanted: &Preconditions) -> Result<(), Ap
     let has_uid = wanted.uid.is_none() || wanted.uid == meta.uid;
     let has_version =
         wanted.resource_version.is_none() || wanted.resource_version == meta.resource_version;
-    (has_uid && has_version)
-        .then_some(())
-        .ok_or(ApiRefusal::Conflict)
+    if has_uid && has_version {
+        Ok(())
+    } else {
+        Err(ApiRefusal::Conflict)
+    }
 }

@@ -1,6 +1,9 @@
-//! Runs a pool through random histories in virtual time, and checks the promises of `docs/fleet/pools.md`.
+//! Runs a pool through random *histories*, which are sequences of edits and failures, in virtual
+//! time. It checks the *promises* of `docs/fleet/pools.md`, such as that a pool never deletes a
+//! paused machine. A broken promise is a *breach*, and the test then prints the *story*, a log of
+//! what has happened.
 //!
-//! The controllers of pools and proxies, their budgets, the health engine and the orphan collector are the real ones, and so is
+//! The controllers of pools and proxies, the health engine and the orphan collector are the real ones, and so is
 //! the mock cloud. Kubernetes, the leases and the results of probes are imitated. `make test-fleet SEEDS=0-999` runs a range of
 //! seeds.
 //!
@@ -11,8 +14,8 @@
 //! | [`world`] | everything around the operator, on one clock |
 //! | [`kubernetes`], [`api_server`] | the objects with their garbage collector, and the requests for them |
 //! | [`cloud`] | the machines, and the faults of the cloud |
-//! | [`operator`] | the watches and queues that start the controllers' passes, and kills of the process |
-//! | [`promises`] | the checks. They read the specs and the machines, and take no excuse from the pool's status. |
+//! | [`operator`] | the watches and queues that start reconciliations, and kills of the process |
+//! | [`promises`] | the checks. They read the specs and the machines, and do not trust the pool's status. |
 
 #![expect(
     clippy::unwrap_in_result,
@@ -36,12 +39,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::history::History;
-use self::promises::{Breach, Outlook, Promise};
+use self::promises::{Breach, Promise, Standing};
 use self::world::World;
 
 /// How often the deadlines and the status are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// `make test` runs these seeds.
+/// The seeds that `make test` runs.
 const QUICK_SEEDS: RangeInclusive<u64> = 0..=5;
 
 /// What has happened in a history.
@@ -52,6 +55,7 @@ struct HistoryResult {
     started_hours: u64,
 }
 
+/// Runs one history with the real operator in a new world.
 fn run(history: &History) -> HistoryResult {
     runtime_kit::random::seed_this_thread(history.seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -76,7 +80,7 @@ fn run(history: &History) -> HistoryResult {
     })
 }
 
-/// Lets the events happen, and goes on until the pool has come to rest or a promise is broken.
+/// Lets the events happen, and goes on until the pool has settled or a promise is broken.
 async fn play(world: &Mutex<World>, history: &History) {
     for step in &history.steps {
         let mut left = step.after;
@@ -84,8 +88,8 @@ async fn play(world: &Mutex<World>, history: &History) {
             let pause = left.min(CHECK_INTERVAL);
             tokio::time::sleep(pause).await;
             left = left.saturating_sub(pause);
-            let outlook = promises::check_progress(&mut world.lock());
-            if outlook == Outlook::Broken {
+            let standing = promises::check_progress(&mut world.lock());
+            if standing == Standing::Broken {
                 return;
             }
         }
@@ -94,8 +98,8 @@ async fn play(world: &Mutex<World>, history: &History) {
     world.lock().judge.is_history_over = true;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let outlook = promises::check_progress(&mut world.lock());
-        if outlook != Outlook::Open {
+        let standing = promises::check_progress(&mut world.lock());
+        if standing != Standing::Open {
             return;
         }
     }
@@ -105,14 +109,15 @@ async fn play(world: &Mutex<World>, history: &History) {
 fn shorten(mut history: History, promise: Promise) -> History {
     for index in (0..history.steps.len()).rev() {
         let shorter = history.without_step(index);
-        if run(&shorter).breach.is_some_and(|it| it.promise == promise) {
+        let breach = run(&shorter).breach;
+        if breach.is_some_and(|it| it.promise == promise) {
             history = shorter;
         }
     }
     history
 }
 
-/// Runs the seeds on all cores, and returns what they break.
+/// Runs the seeds on all cores, and returns the breach of each seed that has one.
 fn find_breaches(seeds: RangeInclusive<u64>) -> BTreeMap<u64, Breach> {
     let seeds = Mutex::new(seeds);
     let next_seed = || seeds.lock().next();
@@ -174,7 +179,9 @@ fn assert_promises_are_kept(seeds: &RangeInclusive<u64>) {
 #[test]
 fn a_seed_repeats_its_history_exactly() {
     let history = History::draw(*chosen_seeds().start());
-    assert_eq!(run(&history).story, run(&history).story);
+    let first_run = run(&history);
+    let second_run = run(&history);
+    assert_eq!(first_run.story, second_run.story);
 }
 
 /// Runs a history that must break no promise, and returns when its pool was first complete.

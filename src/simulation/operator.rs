@@ -1,7 +1,8 @@
-//! Runs the operator's real parts, and kills and restarts them.
+//! Runs the operator's real parts in the simulation, and kills and restarts them.
 //!
-//! The `Controller` of kube-runtime starts passes in the order of a hash map, which no seed can repeat. So this module has its
-//! own queue, with the triggers of [`crate::controllers`].
+//! The `Controller` of kube-runtime starts *passes*, which are reconciliations of one object, in
+//! the order of a hash map. No seed can repeat that. So this module has its own queue, with the
+//! triggers of [`crate::controllers`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,24 +39,33 @@ use crate::secret_watch::RefersToSecrets;
 use crate::{app, pool, proxy};
 
 const CLUSTER_ID: &str = "cluster";
+/// The time for which a watch keeps delivering its changes late.
 const LAG_LASTS: Duration = Duration::from_mins(3);
 
 /// What the world knows of the operator's process.
 #[derive(Default)]
 pub(super) struct Process {
+    /// When the operator last started.
     pub started: Duration,
-    /// It is set from a kill until the next start.
+    /// How long the operator stays down. It is set from a kill until the next start.
     down_for: Option<Duration>,
     /// The number of writes after which the operator is killed, and how long the operator then stays down.
     planned_kill: Option<(u32, Duration)>,
     /// For each kind, the changes that its watch has not delivered yet, each with the time of its arrival.
     watches: BTreeMap<Kind, VecDeque<(Duration, Write)>>,
-    /// For each kind, by how much its watch lags and until when.
-    lags: BTreeMap<Kind, (Duration, Duration)>,
+    lags: BTreeMap<Kind, Lag>,
+    /// Tells the operator of a new change or a kill.
     wake: Arc<Notify>,
 }
 
+/// A time in which the watch of one kind delivers its changes late.
+struct Lag {
+    delay: Duration,
+    until: Duration,
+}
+
 impl Process {
+    /// Plans a kill after this number of further writes. With 0, it happens at once.
     pub(super) fn plan_kill(&mut self, after_writes: u32, down_for: Duration) {
         self.planned_kill = Some((after_writes + 1, down_for));
         self.count_write();
@@ -74,19 +84,20 @@ impl Process {
         }
     }
 
-    pub(super) fn start_lag(&mut self, kind: Kind, lag: Duration, now: Duration) {
-        self.lags.insert(kind, (lag, now + LAG_LASTS));
+    pub(super) fn start_lag(&mut self, kind: Kind, delay: Duration, now: Duration) {
+        let until = now + LAG_LASTS;
+        self.lags.insert(kind, Lag { delay, until });
     }
 
     /// Whether the operator is down, or may see old states.
     pub(super) fn is_hindered(&self, now: Duration) -> bool {
-        self.down_for.is_some() || self.lags.values().any(|(lag, until)| now < *until + *lag)
+        self.down_for.is_some() || self.lags.values().any(|lag| now < lag.until + lag.delay)
     }
 
     pub(super) fn send_to_watch(&mut self, write: Write, now: Duration) {
-        let (kind, _) = write.object().key();
-        let lag = self.lags.get(&kind).filter(|(_, until)| now < *until);
-        let arrival = now + lag.map_or(Duration::ZERO, |(lag, _)| *lag);
+        let kind = write.object().kind();
+        let lag = self.lags.get(&kind).filter(|lag| now < lag.until);
+        let arrival = now + lag.map_or(Duration::ZERO, |lag| lag.delay);
         self.watches
             .entry(kind)
             .or_default()
@@ -107,6 +118,7 @@ impl Process {
     }
 }
 
+/// Runs the operator for ever, and starts it again after each kill.
 pub(super) async fn keep_running(world: &SharedWorld) {
     loop {
         let down_for = Operator::start(world).run_until_killed().await;
@@ -119,7 +131,7 @@ pub(super) async fn keep_running(world: &SharedWorld) {
     }
 }
 
-/// An object that has a controller.
+/// The kind and the name of an object that has a controller.
 type Key = (Kind, String);
 
 /// One process. Dropping it ends all its tasks at once.
@@ -130,6 +142,7 @@ struct Operator {
     proxies: Writer<Proxy>,
     pool_context: Arc<pool::Context>,
     proxy_context: Arc<proxy::Context>,
+    /// The proxies whose probe results have changed.
     verdicts: VerdictChanges,
     /// When the next pass over each object is due.
     queue: BTreeMap<Key, Duration>,
@@ -215,12 +228,14 @@ impl Operator {
         let mut world = world.lock();
         world.process.watches.clear();
         for object in world.kubernetes.all() {
-            operator.see(object, true);
+            let exists = true;
+            operator.see(object, exists);
         }
         operator
     }
 
-    /// Returns how long the process stays down.
+    /// Delivers changes and runs passes until the process is killed. Returns how long it stays
+    /// down.
     async fn run_until_killed(mut self) -> Duration {
         let wake = Arc::clone(&self.world.lock().process.wake);
         loop {
@@ -260,7 +275,7 @@ impl Operator {
         self.world.lock().process.take_arrived(now)
     }
 
-    /// Of two times for one object, the earlier counts.
+    /// Schedules a pass over an object, unless an earlier one is scheduled already.
     fn enqueue(&mut self, key: Key, delay: Duration) {
         let due = self.clock.elapsed() + delay;
         let queued = self.queue.entry(key).or_insert(due);
@@ -305,7 +320,8 @@ impl Operator {
             .extract_if(.., |key, due| *due <= now && !self.running.contains(key));
         let keys: Vec<Key> = due.map(|(key, _)| key).collect();
         for key in keys {
-            match key.0 {
+            let (kind, _) = key;
+            match kind {
                 Kind::Pool => self.start_pool_pass(key),
                 Kind::Proxy => self.start_proxy_pass(key),
                 Kind::Secret | Kind::ConfigMap => {},
@@ -336,10 +352,11 @@ impl Operator {
     }
 
     fn start_proxy_pass(&mut self, key: Key) {
+        let (_, name) = &key;
         let Some(proxy) = self
             .proxies
             .as_reader()
-            .get(&ObjectRef::new(&key.1).within(NAMESPACE))
+            .get(&ObjectRef::new(name).within(NAMESPACE))
         else {
             return;
         };
@@ -363,7 +380,8 @@ fn event<K: Clone>(object: &K, exists: bool) -> Event<K> {
     }
 }
 
-/// When a pass wants the next one. kube-runtime shows that only in the text for debugging.
+/// The delay after which a pass wants the next one. kube-runtime shows that only in the action's
+/// debug format.
 fn delay_of(action: &Action) -> Option<Duration> {
     let text = format!("{action:?}");
     let (_, rest) = text.split_once("Some(")?;

@@ -1,4 +1,6 @@
-//! Everything around the operator: Kubernetes, the cloud and the leases. It also writes down the story of what happens.
+//! Everything around the operator in the simulation: Kubernetes, the cloud and the leases, all on
+//! one virtual clock. The world also writes the *story*, a log of what happens, which a failing
+//! test prints. The *owner* is the person who runs the pool.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +47,8 @@ impl Clock for VirtualClock {
     }
 }
 
-/// A lease ends at its time, at the deadline of a surplus member or a drain, or with the service of its machine.
+/// A crawler's lease. It ends at `ends`, at the deadline of a drain or of a shrinking pool, or when
+/// its machine stops working.
 pub(super) struct Lease {
     /// The ID of the machine at the mock cloud.
     pub machine: String,
@@ -59,7 +62,9 @@ pub(super) struct World {
     pub kubernetes: Kubernetes,
     pub cloud: Cloud,
     pub leases: Vec<Lease>,
+    /// Whether the operator runs, and what its watches have yet to deliver.
     pub process: Process,
+    /// What the checks of the pool's promises remember.
     pub judge: Judge,
     story: Vec<String>,
 }
@@ -132,7 +137,7 @@ impl World {
         self.kubernetes.all().filter_map(Object::as_proxy)
     }
 
-    /// All members, including those that are surplus or being deleted.
+    /// All members, including those that the pool no longer needs or is deleting.
     pub(super) fn members(&self) -> impl Iterator<Item = &Arc<Proxy>> {
         self.proxies().filter(|it| it.pool().is_some())
     }
@@ -146,6 +151,7 @@ impl World {
             .is_some_and(|it| it.serves(self.now()))
     }
 
+    /// The number of leases that a proxy has now.
     pub(super) fn leases_on(&self, proxy: &Proxy) -> usize {
         let now = self.now();
         let is_overdue = proxy
@@ -186,12 +192,14 @@ impl World {
         }
     }
 
+    /// Adds a sentence to the story, with the present time.
     pub(super) fn tell(&mut self, sentence: impl AsRef<str>) {
         let now = self.now().as_secs();
         let line = format!("{:3}:{:02}  {}", now / 60, now % 60, sentence.as_ref());
         self.story.push(line);
     }
 
+    /// Adds a write to the story, if it changes something of interest.
     fn tell_of(&mut self, write: &Write) {
         let before = write.before.as_ref();
         let after = write.after.as_ref();
@@ -219,12 +227,11 @@ impl World {
     pub(super) fn whole_story(&self) -> String {
         let mut lines = self.story.clone();
         lines.push("\nAt the end:".into());
-        let conditions = self.pool().and_then(|it| it.status.as_ref()).into_iter();
-        lines.extend(
-            conditions
-                .flat_map(|it| &it.conditions)
-                .map(|it| format!("  {POOL} has {}", describe_condition(it))),
-        );
+        if let Some(status) = self.pool().and_then(|it| it.status.as_ref()) {
+            for condition in &status.conditions {
+                lines.push(format!("  {POOL} has {}", describe_condition(condition)));
+            }
+        }
         for proxy in self.proxies() {
             let types = [c::READY, c::DRIFTED, c::WITHHELD];
             let conditions: Vec<_> = types
@@ -250,7 +257,7 @@ pub(super) fn time_of_line(line: &str) -> Duration {
     Duration::from_mins(minutes.parse().unwrap()) + Duration::from_secs(seconds.parse().unwrap())
 }
 
-/// A cloud-init begins with a line that tells it from the others.
+/// The data of a Secret with a cloud-init. Its first line tells it from other cloud-inits.
 pub(super) fn cloud_init_data(first_line: &str) -> Value {
     let text = format!("{first_line}\n{{{{proxy.usernameBase64}}}} {{{{proxy.passwordBase64}}}}");
     json!({"cloud-init": ByteString(text.into())})

@@ -1,4 +1,9 @@
-//! Judges each write of the operator, at the moment when it happens.
+//! Checks each write of the simulated operator against the promises of a pool, at the moment when
+//! it happens. A check that fails returns a [`Breach`].
+//!
+//! The pool's decisions are judged by its *view*, which is what its cache showed when it began to
+//! reconcile. `world.judge` has what the checks remember. A member *falls due* when it has to be
+//! replaced, and is *surplus* if the pool has shrunk and no longer needs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +23,12 @@ use crate::simulation::kubernetes::{Author, Object, Write};
 use crate::simulation::world::World;
 
 /// The time within which members that fall due may go in any order.
-const SAME_TIME: Duration = Duration::from_mins(3);
+const EQUALLY_URGENT_WITHIN: Duration = Duration::from_mins(3);
 
 /// The largest number of new members that a history can need within a minute.
 const MAX_NEW_MEMBERS: usize = 100;
 
+/// Checks a write of any object, and updates what the checks remember of it.
 pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
     let before = write.before.as_ref();
     let after = write.after.as_ref();
@@ -45,6 +51,7 @@ pub(in crate::simulation) fn check_write(world: &mut World, write: &Write) {
     report(world, result);
 }
 
+/// Checks that a pool that is deleted in the foreground is gone only after its machines.
 fn check_pool(
     world: &mut World,
     before: Option<&Object>,
@@ -54,8 +61,9 @@ fn check_pool(
         return Ok(());
     };
     if let Some(after) = after {
-        world.judge.may_be_uneven |=
-            before.as_pool().unwrap().spec.placements != after.spec.placements;
+        if before.as_pool().unwrap().spec.placements != after.spec.placements {
+            world.judge.may_be_uneven = true;
+        }
         return Ok(());
     }
     let left = world.members().find(|it| world.machine_of(it).is_some());
@@ -71,6 +79,7 @@ fn check_pool(
     )
 }
 
+/// Checks the creation, change or removal of a Proxy.
 fn check_proxy(
     world: &mut World,
     author: Author,
@@ -87,7 +96,9 @@ fn check_proxy(
             .spec
             .paused
             .then(|| record.paused_since.unwrap_or(now));
-        record.is_removed_by_pool &= !is_active(proxy);
+        if is_active(proxy) {
+            record.is_removed_by_pool = false;
+        }
     }
     let Some(before) = before else {
         return check_new_proxy(world, after.unwrap());
@@ -110,6 +121,7 @@ pub(super) fn view(world: &World) -> &View {
     world.judge.view.as_ref().unwrap()
 }
 
+/// Records a new Proxy, and checks that its pool needs it and stays within its limits.
 fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
     world.judge.of_mut(member).created = world.now();
     if member.pool().is_none() {
@@ -163,7 +175,8 @@ fn check_new_proxy(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
     )
 }
 
-/// The operator counts creates only since its start, and knows a new limit only after its watch has shown it.
+/// Checks `limits.createsPerHour` for a new machine. The operator counts creates only since its
+/// start, and knows a new limit only after its watch has shown it.
 pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &InstanceRequest) {
     let now = world.now();
     let is_of_pool = |request: &InstanceRequest| request.placement.zone.is_some();
@@ -188,6 +201,7 @@ pub(in crate::simulation) fn check_new_machine(world: &mut World, request: &Inst
     report(world, result);
 }
 
+/// Checks that the pool has a reason to delete this member, and that enough others are ready.
 fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
     let name = member.name_any();
     spec::update_records(world);
@@ -208,7 +222,9 @@ fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), B
             format!("shrinking ends the leases of {name}")
         });
     }
-    world.judge.may_be_uneven |= !may_go;
+    if !may_go {
+        world.judge.may_be_uneven = true;
+    }
     if world.has_serving_machine(member) && is_ready(member) {
         require(may_go, Promise::NothingIsReplacedUnasked, || {
             format!("nobody has asked to replace {name}")
@@ -216,7 +232,7 @@ fn check_member_deletion(world: &mut World, member: &Arc<Proxy>) -> Result<(), B
         check_order(world, member)?;
     }
     let min_ready = view(world).pool.spec.strategy.min_ready_seconds;
-    check_floor(world, member, min_ready)
+    check_enough_ready(world, member, min_ready)
 }
 
 /// The members that counted towards `replicas` in the pool's view, without those that it has removed since.
@@ -225,6 +241,7 @@ fn staying(world: &World) -> impl Iterator<Item = &Arc<Proxy>> {
     members.filter(|it| !is_deleted(it) && !world.judge.of(it).is_removed_by_pool)
 }
 
+/// Checks that no other ready member fell due long before the one that is deleted.
 fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
     let earliest = world.judge.of(deleted).may_go_since.unwrap();
     let is_overtaken = |other: &&Arc<Proxy>| {
@@ -236,7 +253,9 @@ fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
         let still_serves = world
             .members()
             .any(|it| it.uid() == other.uid() && is_active(it) && is_ready(it));
-        still_serves && !other.spec.paused && due.is_some_and(|due| due + SAME_TIME < earliest)
+        still_serves
+            && !other.spec.paused
+            && due.is_some_and(|due| due + EQUALLY_URGENT_WITHIN < earliest)
     };
     let overtaken = staying(world).find(is_overtaken);
     require(overtaken.is_none(), Promise::FirstDueGoesFirst, || {
@@ -248,6 +267,7 @@ fn check_order(world: &World, deleted: &Proxy) -> Result<(), Breach> {
     })
 }
 
+/// Checks that the pool may mark this member as surplus.
 fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach> {
     let name = member.name_any();
     world.judge.may_be_uneven = true;
@@ -259,12 +279,12 @@ fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
     require(!seen.spec.paused, Promise::PausedMembersStay, || {
         format!("the pool has marked {name} as surplus")
     })?;
-    let has_too_many = world
+    let not_removed = world
         .members()
         .filter(|it| !world.judge.of(it).is_removed_by_pool)
-        .count()
-        .max(staying(world).count())
-        > spec::replicas(&view(world).pool);
+        .count();
+    let present = not_removed.max(staying(world).count());
+    let has_too_many = present > spec::replicas(&view(world).pool);
     require(has_too_many, Promise::NothingIsReplacedUnasked, || {
         format!("the pool still needs {name}")
     })?;
@@ -279,12 +299,18 @@ fn check_shrinking(world: &mut World, member: &Arc<Proxy>) -> Result<(), Breach>
             )
         },
     )?;
-    check_floor(world, member, 0)
+    let min_ready_seconds = 0;
+    check_enough_ready(world, member, min_ready_seconds)
 }
 
-/// The pool may remove a ready member only if enough others are ready. It need not make up for one that the owner has drained
-/// or paused, nor for one that fails although it is no successor in this update.
-fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Result<(), Breach> {
+/// Records that the pool removes a member, and checks that enough others are ready. The pool need
+/// not make up for a member that the owner has drained or paused, nor for a *bystander*, which
+/// fails although this update has neither created it nor has to replace it.
+fn check_enough_ready(
+    world: &mut World,
+    removed: &Proxy,
+    min_ready_seconds: u32,
+) -> Result<(), Breach> {
     let ready_by = world.clock.now() - Duration::from_secs(min_ready_seconds.into());
     let is_ready = |member: &Proxy| {
         is_ready(member) && member.condition(c::READY).unwrap().last_transition_time.0 <= ready_by
@@ -306,7 +332,12 @@ fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Re
         spec::open_placements(pool).map(|it| spec::allowance(world, pool, &members, it));
     let present = members.iter().filter(|it| !it.is_surplus()).count();
     let size = spec::replicas(pool).min(present.saturating_add(allowances.min().unwrap_or(0)));
-    let unavailable = spec::max_unavailable(pool).max(usize::from(world.judge.has_lacked_room));
+    // An update without room for a further member may delete one first.
+    let unavailable = if world.judge.has_lacked_room {
+        spec::max_unavailable(pool).max(1)
+    } else {
+        spec::max_unavailable(pool)
+    };
     let floor = size.saturating_sub(unavailable);
     require(
         !was_ready || left >= floor,
@@ -320,6 +351,7 @@ fn check_floor(world: &mut World, removed: &Proxy, min_ready_seconds: u32) -> Re
     )
 }
 
+/// Checks that a Proxy that is gone leaves neither a lease nor, unless it was abandoned, a machine.
 fn check_end_of_proxy(world: &mut World, proxy: &Proxy) -> Result<(), Breach> {
     check_leases(world, proxy)?;
     let is_abandoned = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
@@ -336,7 +368,7 @@ fn check_end_of_proxy(world: &mut World, proxy: &Proxy) -> Result<(), Breach> {
     )
 }
 
-/// A Proxy or its machine goes, which ends its leases.
+/// Checks that a Proxy has no lease left when it or its machine goes.
 fn check_leases(world: &World, proxy: &Proxy) -> Result<(), Breach> {
     require(
         world.leases_on(proxy) == 0,
@@ -350,6 +382,7 @@ fn check_leases(world: &World, proxy: &Proxy) -> Result<(), Breach> {
     )
 }
 
+/// Checks that the operator may delete the machine with this index in the cloud's list.
 pub(in crate::simulation) fn check_machine_deletion(world: &mut World, index: usize) {
     let result = check_deleted_machine(world, &world.cloud.machines[index]);
     report(world, result);

@@ -1,7 +1,12 @@
-//! The promises of a pool, and what their checks remember.
+//! The promises of a pool that the simulation checks, and what the checks remember.
 //!
-//! [`actions`] judges each write of the operator, [`progress`] judges what it leaves undone, and [`spec`] works out what the
-//! owner has asked for. [`paid_time`] has the checks of `usePaidTime`. None of them calls the pool's controller, because they would then share its mistakes.
+//! [`actions`] judges each write of the operator, [`progress`] judges what it leaves undone, and
+//! [`spec`] works out what the pool's owner has asked for. [`paid_time`] has the checks of
+//! `usePaidTime`. None of them calls the pool's controller, because they would then share its
+//! mistakes.
+//!
+//! A *request* is an entry of the pool's `replaceRequests`. A member is *surplus* if the pool has
+//! shrunk and no longer needs it. The operator is *hindered* while it is down or its watches lag.
 
 mod actions;
 mod paid_time;
@@ -21,7 +26,7 @@ use kube::ResourceExt;
 use serde_json::Value;
 
 pub(super) use self::actions::{check_machine_deletion, check_new_machine, check_write};
-pub(super) use self::progress::{Outlook, check_progress};
+pub(super) use self::progress::{Standing, check_progress};
 pub(super) use self::spec::cost;
 use super::world::World;
 
@@ -30,6 +35,9 @@ const NOTICE_TIME: Duration = Duration::from_mins(2);
 
 /// A time that is longer than the lag of any watch.
 const LONGEST_LAG: Duration = Duration::from_secs(21);
+
+/// The time that the operator gets to restore a finalizer.
+const TIME_TO_RESTORE_FINALIZER: Duration = Duration::from_secs(20);
 
 /// The promises of `docs/fleet/pools.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +61,7 @@ pub(super) enum Promise {
     StatusIsTrue,
 }
 
+/// A broken promise, and what has broken it.
 #[derive(Clone, Debug)]
 pub(super) struct Breach {
     pub promise: Promise,
@@ -69,7 +78,7 @@ impl fmt::Display for Breach {
     }
 }
 
-/// What the cache showed when the pool's latest pass began. The pool's writes are judged by that, because a watch may lag.
+/// What the cache showed when the pool's latest reconciliation began. The pool's writes are judged by that, because a watch may lag.
 struct View {
     pool: Arc<ProxyPool>,
     members: Vec<Arc<Proxy>>,
@@ -79,7 +88,7 @@ struct View {
 #[derive(Default)]
 struct Record {
     created: Duration,
-    /// The requests that the pool knew when it created the member.
+    /// The tokens of the requests that the pool knew when it created the member.
     tokens: BTreeSet<String>,
     /// The lowest and the highest price that its placement has had, in cents.
     prices: Option<RangeInclusive<u64>>,
@@ -92,16 +101,17 @@ struct Record {
     is_abandoned: bool,
     /// Since when it has been surplus and without leases, while the operator was free to delete it.
     idle_since: Option<Duration>,
-    /// When the pool last had a reason not to want it back.
+    /// When the pool last had a reason not to use it again after it became surplus.
     last_unwanted: Option<Duration>,
     /// Since when the pool may replace it. The pool may act on a maximum age a tenth early.
     may_go_since: Option<Duration>,
-    /// When that was last so.
+    /// The last time at which the pool was allowed to replace it.
     last_may_go: Option<Duration>,
     /// Since when the pool has to replace it.
     due_since: Option<Duration>,
 }
 
+/// What the checks remember of a whole run.
 #[derive(Default)]
 pub(super) struct Judge {
     /// The first promise that was broken.
@@ -112,9 +122,10 @@ pub(super) struct Judge {
     view: Option<View>,
     /// By the UID of the Proxy.
     records: BTreeMap<String, Record>,
-    /// The present update has found no room for a surge.
+    /// The present update has found no room for a member beyond `replicas`.
     has_lacked_room: bool,
-    /// Something has happened that excuses an uneven spread.
+    /// Something has happened that explains why the placements do not have their shares of the
+    /// members.
     may_be_uneven: bool,
     last_event: Duration,
     last_write: Duration,
@@ -145,26 +156,28 @@ impl Judge {
         self.of_mut(proxy).time_since_put = Some(Duration::ZERO);
     }
 
+    /// Whether the operator has had time to restore a finalizer that a PUT has removed.
     pub(super) fn has_had_time_since_put(&self, proxy: &Proxy) -> bool {
         let time = self.of(proxy).time_since_put;
-        time.is_none_or(|time| time >= Duration::from_secs(20))
+        time.is_none_or(|time| time >= TIME_TO_RESTORE_FINALIZER)
     }
 }
 
+/// Records what the cache shows at the start of a reconciliation of the pool.
 pub(super) fn record_view(world: &mut World, pool: Arc<ProxyPool>, mut members: Vec<Arc<Proxy>>) {
     members.retain(|it| it.pool().is_some());
     members.sort_by_key(|it| it.name_any());
     world.judge.view = Some(View { pool, members });
 }
 
-/// All deadlines count from the last event.
+/// Records that an event has happened. All deadlines count from the last one.
 pub(super) fn record_event(world: &mut World) {
     world.judge.last_event = world.now();
     world.judge.clocks.restart(world.clock.elapsed());
     spec::update_records(world);
 }
 
-/// Records the first breach, and tells of it.
+/// Records the first breach, and writes it into the log of the run.
 fn report(world: &mut World, result: Result<(), Breach>) {
     if let (Err(breach), None) = (result, &world.judge.breach) {
         world.tell(format!("Here {breach}."));
@@ -172,6 +185,7 @@ fn report(world: &mut World, result: Result<(), Breach>) {
     }
 }
 
+/// Returns a breach of `promise` unless `is_kept`. `what` describes it.
 fn require(is_kept: bool, promise: Promise, what: impl FnOnce() -> String) -> Result<(), Breach> {
     if is_kept {
         Ok(())

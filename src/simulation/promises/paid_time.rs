@@ -1,4 +1,9 @@
-//! Judges a pool with `usePaidTime`: it keeps the machines that are paid for, takes them back first, and pays no idle hour.
+//! Checks a simulated pool with `usePaidTime`, at a cloud that bills whole hours.
+//!
+//! When such a pool shrinks, the members that it no longer needs become *surplus*. The pool has to
+//! keep their machines while these are paid for, use them again before it buys others, and delete
+//! idle ones before another hour begins. `world.judge` has what the checks remember, and the
+//! operator is *hindered* while it is down or its watches lag.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +39,7 @@ fn is_idle(world: &World, member: &Proxy) -> bool {
     may_stay(world, member) && !member.spec.paused && world.leases_on(member) == 0
 }
 
-/// Whether a member waits for the end of its paid hour. The history goes on until the pool has deleted it.
+/// Whether a member waits for the end of its paid hour. The simulation goes on until the pool has deleted it.
 pub(super) fn has_idle_member(world: &World) -> bool {
     world.members().any(|member| is_idle(world, member))
 }
@@ -66,7 +71,8 @@ fn is_surely_wanted(world: &World, member: &Proxy) -> bool {
     last_unwanted.is_none_or(|at| at + NOTICE_TIME < world.now())
 }
 
-/// The pool deletes this surplus member.
+/// Checks that the pool does not delete this surplus member early in its paid hour, unless it is of
+/// no more use.
 pub(super) fn check_deletion(world: &World, member: &Proxy) -> Result<(), Breach> {
     let now = world.now();
     let has_paid_time =
@@ -78,7 +84,7 @@ pub(super) fn check_deletion(world: &World, member: &Proxy) -> Result<(), Breach
     )
 }
 
-/// The pool creates a member.
+/// Checks that a pool that creates a member has no paid surplus member to use instead.
 pub(super) fn check_purchase(world: &World) -> Result<(), Breach> {
     let is_still_spare = |seen: &&Arc<Proxy>| {
         let present = world.members().find(|it| it.uid() == seen.uid());
@@ -95,7 +101,8 @@ pub(super) fn check_purchase(world: &World) -> Result<(), Breach> {
     })
 }
 
-/// No machine begins a new hour after it has been idle in the last minutes of the one before.
+/// Checks that no machine begins a new hour after it has been idle in the last minutes of the one
+/// before.
 pub(super) fn check_idle_hours(world: &mut World) -> Result<(), Breach> {
     let now = world.now();
     let is_hindered = world.process.is_hindered(now);

@@ -1,4 +1,14 @@
-//! Judges what the operator leaves undone: whether the pool reaches its spec in time, and whether its status says why not.
+//! Checks what the simulated operator leaves undone: whether the pool reaches its spec in time, and
+//! whether its status says why not. These checks run at regular intervals, and `step` is always the
+//! time since the last one.
+//!
+//! A *gap* is a difference between the pool and its spec, such as a missing member. The pool has to
+//! close it within a deadline, unless it has an *excuse*, such as a pause or a limit. An excuse is
+//! a list of words, of which the pool's status must have one.
+//!
+//! A member *serves* if it is ready and its machine works, and is *due* if it has to be replaced.
+//! The operator is *hindered* while it is down or its watches lag. A *history* is one run of the
+//! simulation, and `world.judge` has what the checks remember.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,17 +39,22 @@ const TIME_TO_GIVE_UP: Duration = Duration::from_mins(18);
 const LONGEST_BACKOFF: Duration = Duration::from_mins(64);
 /// The time within which the operator calls a cloud again after its outage.
 const TIME_TO_CALL_AGAIN: Duration = Duration::from_mins(6);
-/// The time without anything left to do after which a history ends.
-const REST: Duration = Duration::from_mins(5);
+/// The time without anything left to do after which a pool counts as settled.
+const SETTLE_TIME: Duration = Duration::from_mins(5);
 /// The time after the last event for which a pool is watched if its members keep falling due.
 const ROLLING_TIME: Duration = Duration::from_mins(25);
-/// By this time after the last event, the orphan collector has had a run in which every machine was old enough for it.
+/// The time after the last event by which the orphan collector has had a run in which every machine
+/// was old enough for it.
 const COLLECTOR_TIME: Duration = Duration::from_mins(32);
+/// The time after the last event by which a pool must have settled.
 const LONGEST_HISTORY: Duration = Duration::from_hours(12);
 
+/// How a history stands with the promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::simulation) enum Outlook {
+pub(in crate::simulation) enum Standing {
+    /// No promise is broken so far, and the history goes on.
     Open,
+    /// The history has ended, and all promises were kept.
     Kept,
     Broken,
 }
@@ -50,11 +65,15 @@ pub(super) struct Clocks {
     last_check: Duration,
     /// Each gap that has no excuse. Its clock stands still during a delay.
     gaps: BTreeMap<String, Duration>,
+    /// A member has no machine, although a placement has room.
     waiting_beside_room: Duration,
+    /// The status calls an update complete, although a member is outdated.
     falsely_complete: Duration,
+    /// A password is too old, and the status does not say so.
     silently_overdue: Duration,
+    /// No Secret has the password of a machine with leases.
     without_password: Duration,
-    rest: Duration,
+    nothing_to_do: Duration,
     /// How many gaps the last check has found.
     gap_count: usize,
 }
@@ -81,19 +100,22 @@ struct Gap {
     excuse: Option<Vec<String>>,
 }
 
-pub(in crate::simulation) fn check_progress(world: &mut World) -> Outlook {
-    let result = judge(world);
+/// Runs all checks of this file, and says how the history stands.
+pub(in crate::simulation) fn check_progress(world: &mut World) -> Standing {
+    let result = run_checks(world);
     let is_over = result.as_ref().is_ok_and(|is_over| *is_over);
     report(world, result.map(drop));
-    match (&world.judge.breach, is_over) {
-        (Some(_), _) => Outlook::Broken,
-        (None, true) => Outlook::Kept,
-        (None, false) => Outlook::Open,
+    if world.judge.breach.is_some() {
+        Standing::Broken
+    } else if is_over {
+        Standing::Kept
+    } else {
+        Standing::Open
     }
 }
 
-/// Returns whether the history is over.
-fn judge(world: &mut World) -> Result<bool, Breach> {
+/// Advances the clocks and runs the checks. Returns whether the history is over.
+fn run_checks(world: &mut World) -> Result<bool, Breach> {
     let now = world.now();
     let step = now.saturating_sub(world.judge.clocks.last_check);
     world.judge.clocks.last_check = now;
@@ -118,33 +140,42 @@ fn judge(world: &mut World) -> Result<bool, Breach> {
         paid_time::check_idle_hours(world)?;
     }
     let is_delayed = is_hindered || is_delayed(world, pool.as_deref());
-    check_deadlines(world, &gaps, if is_delayed { Duration::ZERO } else { step })?;
+    let counted_time = if is_delayed { Duration::ZERO } else { step };
+    check_deadlines(world, &gaps, counted_time)?;
 
     let gaps_before = std::mem::replace(&mut world.judge.clocks.gap_count, gaps.len());
     let has_new_gap = gaps.len() > gaps_before;
-    let is_at_rest = !is_delayed && !has_new_gap && gaps.iter().all(|it| it.excuse.is_some());
-    let rest = run_clock(&mut world.judge.clocks.rest, is_at_rest, step);
+    let has_nothing_to_do =
+        !is_delayed && !has_new_gap && gaps.iter().all(|it| it.excuse.is_some());
+    let idle_for = run_clock(
+        &mut world.judge.clocks.nothing_to_do,
+        has_nothing_to_do,
+        step,
+    );
     // A refused member moves on now and then, and the status needs a moment to name its successor.
-    let has_rested = rest >= REST && now > world.judge.last_exchange + LONGEST_LAG;
-    if let Some(pool) = pool.as_deref().filter(|_| has_rested) {
-        check_rest(world, pool, &gaps)?;
+    let is_settled = idle_for >= SETTLE_TIME && now > world.judge.last_exchange + LONGEST_LAG;
+    if let Some(pool) = pool.as_deref().filter(|_| is_settled) {
+        check_settled_pool(world, pool, &gaps)?;
     }
-    let calm = now.saturating_sub(world.judge.last_event);
-    require(calm < LONGEST_HISTORY, Promise::ReachesItsSpec, || {
-        "the pool never comes to rest".into()
-    })?;
+    let since_last_event = now.saturating_sub(world.judge.last_event);
+    require(
+        since_last_event < LONGEST_HISTORY,
+        Promise::ReachesItsSpec,
+        || "the pool never comes to rest".into(),
+    )?;
     let has_abandoned = world.judge.records.values().any(|it| it.is_abandoned);
     let mut open_gaps = world.judge.clocks.gaps.values();
     let is_done = if pool.is_some_and(|it| spec::keeps_rolling(&it)) {
-        calm >= ROLLING_TIME && open_gaps.all(|time| *time < TIME_PER_POOL)
+        since_last_event >= ROLLING_TIME && open_gaps.all(|time| *time < TIME_PER_POOL)
     } else {
-        has_rested
+        is_settled
     };
-    let may_collect = has_abandoned && calm < COLLECTOR_TIME;
+    let may_collect = has_abandoned && since_last_event < COLLECTOR_TIME;
     let has_later_deletion = may_collect || paid_time::has_idle_member(world);
     Ok(world.judge.is_history_over && is_done && !has_later_deletion)
 }
 
+/// Checks that no gap without an excuse lasts too long.
 fn check_deadlines(world: &mut World, gaps: &[Gap], step: Duration) -> Result<(), Breach> {
     let members = u32::try_from(world.members().count()).unwrap();
     let deadline = TIME_PER_POOL + TIME_PER_MEMBER * members;
@@ -191,6 +222,7 @@ fn is_delayed(world: &World, pool: Option<&ProxyPool>) -> bool {
     waits_for_proxy || waits_for_cloud || pool.is_some_and(|it| is_out_of_creates(world, it))
 }
 
+/// Whether a member waits for a machine because `limits.createsPerHour` is used up.
 fn is_out_of_creates(world: &World, pool: &ProxyPool) -> bool {
     let recent = world
         .cloud
@@ -205,6 +237,7 @@ fn is_out_of_creates(world: &World, pool: &ProxyPool) -> bool {
             .any(|it| !is_deleted(it) && world.machine_of(it).is_none())
 }
 
+/// A gap for each Proxy that is still being deleted.
 fn gaps_of_deletions(world: &World) -> Vec<Gap> {
     let gap = |proxy: &Arc<Proxy>| Gap {
         what: format!("{} is still being deleted", proxy.name_any()),
@@ -360,6 +393,7 @@ impl<'a> Survey<'a> {
         excuses.reduce(|all, more| [all, more].concat())
     }
 
+    /// Why a member does not serve, if the pool can do nothing about it.
     fn why_no_service(&self, member: &Proxy) -> Option<Vec<String>> {
         let world = self.world;
         let is_excused = if member.spec.paused || member.spec.drain {
@@ -399,6 +433,7 @@ impl<'a> Survey<'a> {
     }
 }
 
+/// Checks that a member without a machine soon moves to a placement that has room.
 fn check_placements(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
     let is_free = !world.process.is_hindered(world.now()) && !is_out_of_creates(world, pool);
     let waiting = Survey::new(world, pool)
@@ -421,6 +456,7 @@ fn check_placements(world: &mut World, pool: &ProxyPool, step: Duration) -> Resu
     )
 }
 
+/// Checks that the status does not call an update complete while a member is outdated.
 fn check_completion(world: &mut World, pool: &ProxyPool, step: Duration) -> Result<(), Breach> {
     let says_complete = pool
         .condition(c::PROGRESSING)
@@ -443,7 +479,7 @@ fn check_completion(world: &mut World, pool: &ProxyPool, step: Duration) -> Resu
     })
 }
 
-/// While no member comes or goes, a condition says that an old password is overdue.
+/// Checks that a condition reports a password that is too old, if no member comes or goes.
 fn check_overdue_passwords(
     world: &mut World,
     pool: &ProxyPool,
@@ -453,8 +489,8 @@ fn check_overdue_passwords(
         is_active(it) && world.has_serving_machine(it) && spec::has_old_password(world, it)
     };
     let overdue = world.members().find(is_old).map(|it| it.name_any());
-    let stands_still =
-        world.now() > world.judge.last_exchange + REST && !world.members().any(|it| is_deleted(it));
+    let stands_still = world.now() > world.judge.last_exchange + SETTLE_TIME
+        && !world.members().any(|it| is_deleted(it));
     let is_silent =
         pool.condition(c::PASSWORDS_ROTATED).is_none() && !world.process.is_hindered(world.now());
     let time = run_clock(
@@ -462,7 +498,7 @@ fn check_overdue_passwords(
         overdue.is_some() && stands_still && is_silent,
         step,
     );
-    require(time <= REST, Promise::StatusIsTrue, || {
+    require(time <= SETTLE_TIME, Promise::StatusIsTrue, || {
         format!(
             "nothing says that the password of {} is overdue",
             overdue.unwrap()
@@ -470,7 +506,8 @@ fn check_overdue_passwords(
     })
 }
 
-/// Some Secret has the password of each machine with leases. An operator that has restarted during its drain may have lost it.
+/// Checks that some Secret has the password of each machine with leases. An operator that has
+/// restarted during the machine's drain may have lost it.
 fn check_stored_passwords(world: &mut World, step: Duration) -> Result<(), Breach> {
     let is_lost = |proxy: &&Arc<Proxy>| {
         let password = world.machine_of(proxy).unwrap().password().as_bytes();
@@ -497,8 +534,8 @@ fn check_stored_passwords(world: &mut World, step: Duration) -> Result<(), Breac
     )
 }
 
-/// Checks a pool that has had nothing to do for [`REST`].
-fn check_rest(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breach> {
+/// Checks a pool that has had nothing to do for [`SETTLE_TIME`].
+fn check_settled_pool(world: &World, pool: &ProxyPool, gaps: &[Gap]) -> Result<(), Breach> {
     let status = pool.status.as_ref().unwrap();
     let says = |word: &String| status.conditions.iter().any(|it| it.message.contains(word));
     for Gap { what, excuse } in gaps {

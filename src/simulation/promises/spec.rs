@@ -1,4 +1,10 @@
-//! Works out what the owner has asked for: which members are due, what they cost, and what the limits allow.
+//! Works out what the owner of a simulated pool has asked for, independently of the pool's
+//! controller: which members are *due* for replacement, what they cost, and what the limits allow.
+//! All prices are in cents per hour.
+//!
+//! A *place* is a zone with a machine type. A *spread* divides the members among the pool's
+//! placements by weight. A *request* is an entry of `replaceRequests`. The operator is *hindered*
+//! while it is down or its watches lag, and `world.judge` has what the checks remember.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,7 +19,8 @@ use super::{is_active, is_deleted, paid_time};
 use crate::simulation::history::{CLOUD_INIT, LOGIN, place};
 use crate::simulation::world::World;
 
-/// A pool avoids a placement that has refused a machine for 15 minutes, and a refused member tries again after five.
+/// The time for which a pool may still avoid a placement that has refused a machine. It avoids one
+/// for 15 minutes, and a refused member may renew that when it tries again after five.
 const REFUSAL_MEMORY: Duration = Duration::from_mins(21);
 
 pub(super) fn cents(price: &str) -> u64 {
@@ -43,6 +50,7 @@ pub(super) fn placement_of<'a>(pool: &'a ProxyPool, member: &Proxy) -> Option<&'
         .find(|it| place_of(it) == place_of_member(member))
 }
 
+/// The placements that are not paused.
 pub(super) fn open_placements(pool: &ProxyPool) -> impl Iterator<Item = &PoolPlacement> {
     pool.spec.placements.iter().filter(|it| !it.paused)
 }
@@ -215,20 +223,28 @@ pub(super) fn has_old_password(world: &World, member: &Proxy) -> bool {
     due.is_some_and(|due| due <= world.now())
 }
 
+/// `auth.rotateSeconds` of a member.
 fn rotation(member: &Proxy) -> Option<Duration> {
     Some(Duration::from_secs(
         member.spec.auth.as_ref()?.rotate_seconds?.into(),
     ))
 }
 
-/// Whether members fall due by themselves, so that the pool never comes to rest.
+/// Whether members fall due by themselves, so that the pool never settles.
 pub(super) fn keeps_rolling(pool: &ProxyPool) -> bool {
     let auth = pool.spec.template.spec.auth.as_ref();
     pool.spec.max_age_seconds.is_some() || auth.is_some_and(|it| it.rotate_seconds.is_some())
 }
 
-/// Returns whether the pool may replace this member, and whether it has to.
-fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> (bool, bool) {
+/// Whether a member is up for replacement.
+struct Due {
+    /// The pool may replace it.
+    may_go: bool,
+    /// The pool has to replace it.
+    is_due: bool,
+}
+
+fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> Due {
     let mut requests = pool.spec.replace_requests.iter();
     let is_asked = member.spec.port != pool.spec.template.spec.port
         || has_old_secret(world, member)
@@ -243,7 +259,10 @@ fn compute_due(world: &World, pool: &ProxyPool, member: &Proxy) -> (bool, bool) 
     let may_be_old = max_age.is_some_and(|max| early_age >= max * 9 / 10)
         || rotation(member).is_some_and(|max| early_age >= max);
     let is_old = max_age.is_some_and(|max| age >= max) || has_old_password(world, member);
-    (is_asked || may_be_old, is_asked || is_old)
+    Due {
+        may_go: is_asked || may_be_old,
+        is_due: is_asked || is_old,
+    }
 }
 
 /// Brings up to date what the checks remember of the members and of the present update.
@@ -254,7 +273,7 @@ pub(super) fn update_records(world: &mut World) {
     let now = world.now();
     let members: Vec<_> = world.members().cloned().collect();
     for member in &members {
-        let (may_go, is_due) = compute_due(world, &pool, member);
+        let Due { may_go, is_due } = compute_due(world, &pool, member);
         // An operator that is hindered has not seen yet that a reason has ended.
         let is_hindered = world.process.is_hindered(now);
         let record = world.judge.of_mut(member);
@@ -270,30 +289,38 @@ pub(super) fn update_records(world: &mut World) {
     }
     paid_time::update_records(world, &pool);
     let members: Vec<_> = members.iter().collect();
+    update_excuses(world, &pool, &members);
+}
+
+/// Notes whether the present update lacks room for a further member, and whether something explains
+/// an uneven spread.
+fn update_excuses(world: &mut World, pool: &ProxyPool, members: &[&Arc<Proxy>]) {
+    let now = world.now();
     let is_rolling = members
         .iter()
         .any(|it| is_deleted(it) || world.judge.of(it).last_may_go == Some(now));
-    let is_short = members
+    let serving = members
         .iter()
         .filter(|it| is_active(it) && world.has_serving_machine(it))
-        .count()
-        < replicas(&pool);
-    let is_limited = |placement| allowance(world, &pool, &members, placement) == 0;
+        .count();
+    let is_short = serving < replicas(pool);
+    let is_limited = |placement| allowance(world, pool, members, placement) == 0;
     let is_full = |placement| is_limited(placement) || has_refused_lately(world, placement);
     // A deletion frees money and quota, but no stock.
-    let may_free_room = open_placements(&pool).any(is_limited) || has_lacked_quota_lately(world);
+    let may_free_room = open_placements(pool).any(is_limited) || has_lacked_quota_lately(world);
     // In a spread, a successor must not move to another placement only because that is cheaper.
-    let lacks_money = is_spread(&pool) && open_placements(&pool).any(is_limited);
-    let lacks_room = lacks_money || (may_free_room && open_placements(&pool).all(is_full));
+    let lacks_money = is_spread(pool) && open_placements(pool).any(is_limited);
+    let lacks_room = lacks_money || (may_free_room && open_placements(pool).all(is_full));
     world.judge.has_lacked_room =
         lacks_room || (world.judge.has_lacked_room && (is_rolling || is_short));
     // An excuse ends once the pool is complete and even again.
-    let is_complete = !is_rolling && !is_short && members.len() == replicas(&pool);
-    if is_complete && !is_uneven(world, &pool) && !world.process.is_hindered(now) {
+    let is_complete = !is_rolling && !is_short && members.len() == replicas(pool);
+    if is_complete && !is_uneven(world, pool) && !world.process.is_hindered(now) {
         world.judge.may_be_uneven = false;
     }
-    let has_refused = open_placements(&pool).any(|it| has_refused_lately(world, it));
-    let is_displaced = |it: &&Arc<Proxy>| placement_of(&pool, it).is_none_or(|it| it.paused);
-    world.judge.may_be_uneven |=
-        has_refused || members.iter().any(is_displaced) || !can_afford_spread(&pool);
+    let has_refused = open_placements(pool).any(|it| has_refused_lately(world, it));
+    let is_displaced = |it: &&Arc<Proxy>| placement_of(pool, it).is_none_or(|it| it.paused);
+    if has_refused || members.iter().any(is_displaced) || !can_afford_spread(pool) {
+        world.judge.may_be_uneven = true;
+    }
 }
