@@ -1,5 +1,5 @@
-//! Checks of the values that the blocks of several provider types have. In each, `key` is the whole
-//! key in the providers file, for example `hetzner.locations`.
+//! Checks of the values that several provider types have in the providers file. In each check,
+//! `key` is the whole key in that file, for example `hetzner.locations`.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub(super) fn check_zones(key: &str, zones: &[String]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Credentials are sent to the endpoint, so it must have https or be on this machine.
+/// Checks that an endpoint has https or is on this machine, because credentials are sent to it.
 pub(super) fn check_endpoint(key: &str, endpoint: Option<&Url>) -> Result<(), Problem> {
     let Some(endpoint) = endpoint else {
         return Ok(());
@@ -58,7 +58,7 @@ pub(super) fn check_token_file(key: &str, path: &Path) -> Result<(), Problem> {
         let remedy = "name the file that holds the API token";
         return Err((format!("{key} is empty"), remedy));
     }
-    // Other errors would print the path, and so the token.
+    // DigitalOcean's tokens begin like this. Later errors would print the path, and so the token.
     if path.to_string_lossy().starts_with("dop_v1_") {
         let remedy = "put the token into a file, and name that file";
         return Err((format!("{key} is a token"), remedy));
@@ -77,7 +77,8 @@ pub(super) fn check_not_blank(key: &str, text: &str) -> Result<(), Problem> {
 /// Checks the tags that the user adds to every instance.
 pub(super) fn check_tags(key: &str, tags: &Tags) -> Result<(), Problem> {
     for (name, value) in tags {
-        if !is_tag(name) || !(value.is_empty() || is_tag(value)) {
+        let has_valid_value = value.is_empty() || is_tag(value);
+        if !is_tag(name) || !has_valid_value {
             let remedy = "use at most 63 letters, digits, and inner dashes, underscores and dots";
             return Err((format!("{key} has {name:?}: {value:?}"), remedy));
         }

@@ -20,7 +20,7 @@ enum FileError {
 }
 
 impl<T: Send + Sync + 'static> CredentialsFile<T> {
-    /// For messages, `what` describes the file, and `key` is its key in the providers file.
+    /// Opens a file. For messages, `what` describes it, and `key` is its key in the providers file.
     ///
     /// # Errors
     /// The file cannot be read, or `parse` failed.
@@ -56,7 +56,8 @@ impl<T: Send + Sync + 'static> CredentialsFile<T> {
     /// # Errors
     /// The file has changed and is malformed.
     pub(super) async fn read(&self) -> Result<Arc<T>, Error> {
-        match self.0.reload().await {
+        let reloaded = self.0.reload().await;
+        match reloaded {
             Err(error) if matches!(*error, FileError::Malformed(_)) => {
                 let message = error.to_string();
                 Err(Error::new(ErrorClass::Unauthenticated, message).caused_by(error))

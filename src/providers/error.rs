@@ -24,7 +24,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// `message` says what failed, for example `cannot create instance NAME`.
+    /// Makes an error. `message` says what failed, for example `cannot create instance NAME`.
     pub fn new(class: ErrorClass, message: impl Into<String>) -> Self {
         Self {
             class,
@@ -118,8 +118,15 @@ impl Classify for Error {
     }
 }
 
-/// The length from which a text counts as a secret. Shorter texts appear in many messages by chance.
+/// The length from which a password counts as a secret. Shorter texts appear in many messages by
+/// chance.
 const MIN_SECRET_LENGTH: usize = 6;
+
+/// The length from which a line of cloud-init counts as a secret. Shorter ones are common words of YAML.
+const MIN_SECRET_LINE_LENGTH: usize = 4 * MIN_SECRET_LENGTH;
+/// How many bytes at the start of a cloud-init are looked for in base64. It is a multiple of 3, so
+/// that their encoding is the start of the whole encoding.
+const ENCODED_START_BYTES: usize = 3 * MIN_SECRET_LENGTH;
 
 /// The secret texts of a request, in the encodings in which they are sent.
 fn secrets(request: &InstanceRequest) -> impl Iterator<Item = String> {
@@ -137,13 +144,12 @@ fn secrets(request: &InstanceRequest) -> impl Iterator<Item = String> {
     // EC2 gets the cloud-init in base64. A message that quotes it may be cut off, so this is only its start.
     let encoded_start = cloud_init
         .as_bytes()
-        .get(..3 * MIN_SECRET_LENGTH)
+        .get(..ENCODED_START_BYTES)
         .map(|start| BASE64.encode(start));
-    // Short lines of cloud-init are common words of YAML.
     let lines = cloud_init
         .lines()
         .map(|line| line.trim().to_owned())
-        .filter(|line| line.len() >= 4 * MIN_SECRET_LENGTH);
+        .filter(|line| line.len() >= MIN_SECRET_LINE_LENGTH);
     passwords.chain(encoded_start).chain(lines)
 }
 
@@ -211,7 +217,8 @@ mod tests {
         ] {
             let text = shown(leak);
             assert!(text.contains("not shown"), "{text}");
-            assert!(!text.contains("horse") && !text.contains("Y29y"), "{text}");
+            assert!(!text.contains("horse"), "{text}");
+            assert!(!text.contains("Y29y"), "{text}");
             assert!(!text.contains("hunter2"), "{text}");
         }
         assert_eq!(

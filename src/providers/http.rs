@@ -49,6 +49,8 @@ enum TransportError {
 }
 
 impl Http {
+    /// Builds the client.
+    ///
     /// # Errors
     /// The certificates of the machine cannot be read.
     pub(super) fn new(clock: Arc<dyn Clock>) -> Result<Self, Error> {
@@ -69,7 +71,7 @@ impl Http {
         &self.client
     }
 
-    /// `what` completes "cannot …" in errors, for example `read server 42`.
+    /// Sends a request. `what` completes "cannot …" in errors, for example `read server 42`.
     ///
     /// # Errors
     /// [`ErrorClass::Transient`]: there was no complete response.

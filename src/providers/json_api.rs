@@ -30,7 +30,8 @@ pub(super) struct ApiSettings<'a> {
     pub(super) calls_left: fn(&Response) -> Option<u32>,
 }
 
-/// In each call, `what` completes "cannot …" in errors, for example `read server 42`.
+/// The client of one account. In each call, `what` completes "cannot …" in errors, for example
+/// `read server 42`.
 pub(super) struct JsonApi {
     http: Http,
     base: String,
@@ -114,7 +115,7 @@ impl JsonApi {
         self.call(what, request.body(body)).await
     }
 
-    /// Succeeds also if the API says that the resource does not exist.
+    /// Deletes a resource. It also succeeds if the API says that the resource does not exist.
     pub(super) async fn delete(&self, what: &str, path: &str) -> Result<(), Error> {
         match self.send(what, self.request(Method::DELETE, path)).await {
             Err(error) if error.class() != ErrorClass::NotFound => Err(error),
@@ -159,10 +160,10 @@ impl JsonApi {
 fn build_authorization(text: &str) -> Option<HeaderValue> {
     let token = text.trim();
     // A line from an environment file is no token either.
-    let is_plain = token
+    let has_token_characters = token
         .bytes()
         .all(|b| b.is_ascii_graphic() && !b"\"'".contains(&b));
-    if token.is_empty() || !is_plain || token.contains("TOKEN=") {
+    if token.is_empty() || !has_token_characters || token.contains("TOKEN=") {
         return None;
     }
     let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;

@@ -1,4 +1,4 @@
-//! The shared list: a cached list of the cluster's instances, so that polling a thousand proxies costs
+//! The *shared list*: a cached list of the cluster's instances, so that polling a thousand proxies costs
 //! one list a minute and not a thousand calls.
 //!
 //! The longer the list is, the longer it is kept. Otherwise the cost of a growing pool would rise with the square of
@@ -16,7 +16,7 @@ use super::{Error, Instance, InstanceState, Listing, RateLimiter};
 
 /// The time that each instance in a list adds to the shortest time for which the list is kept.
 const KEEP_PER_INSTANCE: Duration = Duration::from_millis(1);
-/// While an account is short of calls, its list uses at most one in 4 of them.
+/// Of this number of calls, the list uses at most one while its account is short of calls.
 const LIST_SHARE: u32 = 4;
 /// The longest wait for a new instance to appear in the list. After that it is read by itself, because lists
 /// leave out instances that could not start.
@@ -25,7 +25,7 @@ const MAX_LAG: Duration = Duration::from_secs(10);
 /// The result of [`super::Middleware::get_cached`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// The present state of the instance; `None`: it does not exist.
+    /// The present state of the instance, or `None` if it does not exist.
     Fresh(Option<Instance>),
     /// The instance is from a list that may be out of date. Call [`super::Provider::get`] before
     /// deleting or replacing it.
@@ -62,6 +62,7 @@ struct List {
     instances: HashMap<String, Instance>,
     /// The UIDs of the Proxies that have an instance. `None` unless every zone was read.
     proxies: Option<HashSet<String>>,
+    /// How many calls it took to read the list.
     calls: u32,
 }
 
@@ -117,7 +118,8 @@ impl ListCache {
         self.state.lock().listed(id)
     }
 
-    /// The same for an instance that starts. It is polled often, so even a single one uses the list.
+    /// Returns an instance that is probably starting. Such an instance is polled often, so even a
+    /// single one uses the list. If this returns `None`, the caller has to read the instance.
     pub(super) async fn get_starting(
         &self,
         id: &str,
@@ -135,8 +137,9 @@ impl ListCache {
         created.or_else(|| state.listed(id))
     }
 
-    /// Whether a complete list has no instance of this Proxy. If an earlier leader may have sent a create for it, the
-    /// list must be late enough to show that instance.
+    /// Whether a complete list has no instance of this Proxy. `is_inherited` says that an earlier
+    /// leader among the operator's replicas may have sent a create for it. The list must then be
+    /// late enough to show that instance.
     pub(super) async fn lacks_proxy(
         &self,
         uid: &str,
@@ -163,7 +166,7 @@ impl ListCache {
             return Duration::ZERO;
         };
         let size = u32::try_from(list.instances.len()).unwrap_or(u32::MAX);
-        // Passes wait while the list is read, so it is kept at least as long as it took.
+        // Callers wait while the list is read, so it is kept at least as long as it took.
         let took = list.answered_at.saturating_sub(list.requested_at);
         let mut keep = took.max(KEEP_PER_INSTANCE * size);
         if self.rate_limiter.is_short_of_calls() {
@@ -173,6 +176,7 @@ impl ListCache {
         (list.answered_at + keep).saturating_sub(self.clock.elapsed())
     }
 
+    /// Whether the list is at most `max_age` old, or has to be kept anyway.
     fn is_current(&self, max_age: Duration) -> bool {
         let answered_at = self.state.lock().list.as_ref().map(|list| list.answered_at);
         answered_at.is_some_and(|at| self.clock.elapsed() <= at + max_age)
@@ -186,7 +190,8 @@ impl ListCache {
         last.is_none_or(|(other, at)| other == id || now > at + max_age)
     }
 
-    /// A list that fails counts as empty and incomplete, so that it is not repeated immediately.
+    /// Reads the list again. One that fails counts as empty and incomplete, so that it is not
+    /// repeated immediately.
     async fn refresh(&self, read_list: impl Future<Output = Result<Listing, Error>>) {
         let requested_at = self.clock.elapsed();
         // Dropped first, so that two long lists are never in memory together.

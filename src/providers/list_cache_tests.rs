@@ -1,4 +1,5 @@
-//! When a list is read, and for which instances it is used.
+//! Tests the cached list of a provider's instances, which saves a call for each of them: when it is
+//! read, and for which instances it is used.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +9,8 @@ use runtime_kit::SteppedClock;
 use super::*;
 use crate::providers::{Limits, Tags, UnreadableZone};
 
-const AGE: Duration = Duration::from_secs(5);
+/// The greatest age of a list that these tests accept.
+const MAX_AGE: Duration = Duration::from_secs(5);
 
 fn instance(id: &str) -> Instance {
     Instance {
@@ -23,6 +25,11 @@ fn instance(id: &str) -> Instance {
     }
 }
 
+/// Values for `is_inherited`.
+const INHERITED: bool = true;
+const NOT_INHERITED: bool = false;
+
+/// The time for which the cloud may not show a new instance.
 const DELAY: Duration = Duration::from_mins(1);
 
 fn cache(clock: &SteppedClock) -> ListCache {
@@ -31,6 +38,7 @@ fn cache(clock: &SteppedClock) -> ListCache {
     ListCache::new(clock, limiter, DELAY)
 }
 
+/// A cache in front of a cloud that has instances with these `ids`, and counts its lists.
 struct Cloud {
     cache: ListCache,
     clock: SteppedClock,
@@ -49,6 +57,8 @@ impl Cloud {
         }
     }
 
+    /// Asks the cache for an instance, and returns whether the list has supplied it. Otherwise the
+    /// operator would read it with a call of its own.
     async fn finds(&self, id: &str) -> bool {
         let list = async {
             self.lists.fetch_add(1, Ordering::Relaxed);
@@ -61,7 +71,7 @@ impl Cloud {
                 calls: 2,
             })
         };
-        let found = self.cache.get(id, AGE, list).await;
+        let found = self.cache.get(id, MAX_AGE, list).await;
         found.is_some_and(|found| found.id == id)
     }
 
@@ -87,7 +97,7 @@ async fn many_instances_share_one_list_up_to_its_maximum_age() {
     for id in ["2", "3", "1"] {
         assert!(cloud.finds(id).await, "{id}");
     }
-    cloud.clock.advance(AGE);
+    cloud.clock.advance(MAX_AGE);
     assert!(cloud.finds("2").await);
     assert_eq!(cloud.lists(), 1);
     cloud.clock.advance(Duration::from_millis(1));
@@ -117,7 +127,7 @@ async fn an_instance_that_changed_since_the_list_is_read_itself() {
     assert!(!cloud.finds("2").await);
     assert!(cloud.finds("1").await);
     // The next list is requested after the change.
-    cloud.clock.advance(AGE + Duration::from_secs(1));
+    cloud.clock.advance(MAX_AGE + Duration::from_secs(1));
     assert!(!cloud.finds("1").await);
     assert!(cloud.finds("2").await);
     assert_eq!(cloud.lists(), 2);
@@ -132,7 +142,7 @@ async fn a_failed_list_is_not_repeated_immediately() {
             tries.fetch_add(1, Ordering::Relaxed);
             Err(Error::new(ErrorClass::Transient, "no answer"))
         };
-        assert_eq!(cache.get(id, AGE, list).await, None);
+        assert_eq!(cache.get(id, MAX_AGE, list).await, None);
     }
     assert_eq!(tries.load(Ordering::Relaxed), 1);
 }
@@ -150,13 +160,13 @@ async fn a_slow_list_is_kept_for_as_long_as_it_took() {
     let clock = SteppedClock::default();
     let cache = cache(&clock);
     let slow = async {
-        clock.advance(AGE * 3);
+        clock.advance(MAX_AGE * 3);
         listing(vec![instance("1")]).await
     };
-    assert!(cache.get_starting("1", AGE, slow).await.is_some());
-    clock.advance(AGE * 2);
-    assert!(cache.get("1", AGE, listing(Vec::new())).await.is_some());
-    assert_eq!(cache.kept_for(), AGE);
+    assert!(cache.get_starting("1", MAX_AGE, slow).await.is_some());
+    clock.advance(MAX_AGE * 2);
+    assert!(cache.get("1", MAX_AGE, listing(Vec::new())).await.is_some());
+    assert_eq!(cache.kept_for(), MAX_AGE);
 }
 
 #[tokio::test]
@@ -184,7 +194,7 @@ async fn a_new_instance_counts_as_starting_until_lists_should_show_it() {
     let cache = cache(&clock);
     cache.record_created(&instance("1"));
     let state = async || {
-        let found = cache.get_starting("1", AGE, listing(Vec::new())).await;
+        let found = cache.get_starting("1", MAX_AGE, listing(Vec::new())).await;
         found.map(|found| found.state)
     };
     assert_eq!(state().await, Some(InstanceState::Provisioning));
@@ -201,15 +211,16 @@ async fn only_a_complete_list_that_is_late_enough_shows_that_a_proxy_has_no_inst
     let mut owned = instance("1");
     let tag = crawl_api::names::TAG_PROXY_UID;
     owned.tags.insert(tag.into(), "owner".into());
+    // `is_inherited` says that an earlier leader may have sent a create for the Proxy.
     let lacks = async |uid: &str, is_inherited: bool| {
         let list = listing(vec![owned.clone()]);
-        cache.lacks_proxy(uid, is_inherited, AGE, list).await
+        cache.lacks_proxy(uid, is_inherited, MAX_AGE, list).await
     };
-    assert!(lacks("new", false).await);
-    assert!(!lacks("owner", false).await);
-    assert!(!lacks("inherited", true).await);
+    assert!(lacks("new", NOT_INHERITED).await);
+    assert!(!lacks("owner", NOT_INHERITED).await);
+    assert!(!lacks("inherited", INHERITED).await);
     clock.advance(DELAY);
-    assert!(lacks("inherited", true).await);
+    assert!(lacks("inherited", INHERITED).await);
 
     let error = || Error::new(ErrorClass::Transient, "no answer");
     let incomplete = Listing {
@@ -221,6 +232,10 @@ async fn only_a_complete_list_that_is_late_enough_shows_that_a_proxy_has_no_inst
     };
     for list in [Ok(incomplete), Err(error())] {
         clock.advance(DELAY);
-        assert!(!cache.lacks_proxy("new", false, AGE, async { list }).await);
+        assert!(
+            !cache
+                .lacks_proxy("new", NOT_INHERITED, MAX_AGE, async { list })
+                .await
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Wraps every provider: adds rate limits, time limits, metrics, and a list that many reads share.
+//! Wraps every provider, and adds rate limits, time limits and metrics to its calls. It also keeps
+//! the *shared list*, a cached list of the cluster's instances that saves a call for each of them.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -42,6 +43,7 @@ impl RequestMetrics {
     }
 }
 
+/// A provider, with everything that the operator adds to its calls.
 pub struct Middleware {
     name: String,
     inner: Arc<dyn Provider>,
@@ -114,7 +116,8 @@ impl Middleware {
         }
     }
 
-    /// Like [`Self::get_cached`], for an instance that probably starts.
+    /// Reads an instance that is probably starting. It may use the shared list, as
+    /// [`Self::get_cached`] does.
     pub async fn get_starting(
         &self,
         id: &str,
@@ -189,6 +192,7 @@ impl Middleware {
         Ok(listing)
     }
 
+    /// Makes a call with a time limit, and records its result. `op` names it in the metric.
     async fn call<T>(
         &self,
         op: &'static str,
@@ -212,7 +216,8 @@ impl Middleware {
         result.map_err(|error| self.explain_rejection(error))
     }
 
-    /// If a cloud rejects the credentials in a shared file, they are probably those of the other cloud.
+    /// Adds the warning about a shared credentials file to a rejection, because the credentials are
+    /// then probably those of the other cloud.
     fn explain_rejection(&self, error: Error) -> Error {
         match &self.shared_credentials {
             Some(warning) if error.class() == ErrorClass::Unauthenticated => {
@@ -222,6 +227,7 @@ impl Middleware {
         }
     }
 
+    /// Counts a call in the metric, and pauses the account if the cloud has asked for that.
     fn record(&self, op: &'static str, error: Option<&Error>) {
         if let Some(error) = error {
             if error.class() == ErrorClass::RateLimited {
@@ -471,10 +477,8 @@ mod tests {
         );
         clock.advance(Duration::from_secs(6));
         let held = provider.list(&Tags::new()).await.unwrap_err();
-        assert_eq!(
-            (held.class(), held.retry_after()),
-            (ErrorClass::RateLimited, Some(Duration::from_secs(1)))
-        );
+        assert_eq!(held.class(), ErrorClass::RateLimited);
+        assert_eq!(held.retry_after(), Some(Duration::from_secs(1)));
         clock.advance(Duration::from_secs(1));
         assert_eq!(provider.get("x").await.unwrap(), None);
         let text = text(&registry);
@@ -527,15 +531,8 @@ mod tests {
     async fn a_zone_that_is_rate_limited_pauses_the_whole_account() {
         let clock = SteppedClock::default();
         let (provider, registry) = wrapped(&clock);
-        assert_eq!(
-            provider
-                .list_all_zones(&Tags::new())
-                .await
-                .unwrap()
-                .unreadable_zones
-                .len(),
-            1
-        );
+        let listing = provider.list_all_zones(&Tags::new()).await.unwrap();
+        assert_eq!(listing.unreadable_zones.len(), 1);
         let held = provider.check().await.unwrap_err();
         assert_eq!(held.retry_after(), Some(Duration::from_secs(3)));
         let text = text(&registry);
@@ -655,7 +652,7 @@ mod tests {
             }
         };
         assert_eq!(refused.class(), ErrorClass::RateLimited);
-        // 250 calls may come at once.
+        // The account allows 250 calls at once, and a Proxy gets a tenth of them.
         assert_eq!(calls, 25);
     }
 }

@@ -102,6 +102,8 @@ impl Provider for Mock {
             ("spot", placement.spot.then(|| "true".to_owned())),
         ];
         let lease_key = request.lease_key().map(|key| LeaseKey(key.into()));
+        // A request has its key in the place of a password.
+        let password_login = auth.as_ref().filter(|_| lease_key.is_none());
         let body = CreateInstance {
             name: name.clone(),
             labels: tags.clone(),
@@ -111,12 +113,10 @@ impl Provider for Mock {
                 .collect(),
             cloud_init: cloud_init.clone(),
             port: *port,
-            auth: auth.as_ref().filter(|_| lease_key.is_none()).map(
-                |Credentials { username, password }| ProxyAuth {
-                    username: username.clone(),
-                    password: password.clone(),
-                },
-            ),
+            auth: password_login.map(|Credentials { username, password }| ProxyAuth {
+                username: username.clone(),
+                password: password.clone(),
+            }),
             lease_key,
         };
         match self.client.create(zone, &body).await {
@@ -215,6 +215,7 @@ impl Provider for Mock {
 
 const ID_PREFIX: &str = "mock://";
 
+/// Splits the ID of an instance into its zone and its ID at the mock cloud.
 fn parse_id(id: &str) -> Result<(&str, &str), Error> {
     id.strip_prefix(ID_PREFIX)
         .and_then(|rest| rest.split_once('/'))
@@ -253,6 +254,8 @@ fn to_instance(instance: model::Instance) -> Instance {
     }
 }
 
+/// Converts an error of the mock cloud's client. Its message is "cannot", followed by `op` and
+/// `what`.
 fn failed(op: &str, what: &str, error: client::Error) -> Error {
     let (class, wait) = match &error {
         client::Error::Refused {

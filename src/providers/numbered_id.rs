@@ -14,6 +14,8 @@ pub(super) struct NumberedId<'a> {
 }
 
 impl<'a> NumberedId<'a> {
+    /// Parses an ID that begins with `prefix`.
+    ///
     /// # Errors
     /// The text is not `prefix`, a zone and a number. It may be the id of another cloud.
     pub(super) fn parse(prefix: &str, text: &'a str) -> Result<Self, Error> {
@@ -44,7 +46,8 @@ mod tests {
     #[test]
     fn an_id_has_a_zone_and_other_ids_are_refused() {
         let id = NumberedId::parse("hcloud://", "hcloud://fsn1/42").unwrap();
-        assert_eq!((id.zone, id.number), ("fsn1", 42));
+        assert_eq!(id.zone, "fsn1");
+        assert_eq!(id.number, 42);
         assert_eq!(id.to_string(), "fsn1/42");
         for text in [
             "",

@@ -197,13 +197,14 @@ pub trait Provider: Send + Sync {
     }
 }
 
+/// What the operator knows about an account's rate limit and quota, without a call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccountState {
     /// Type and name, for example `gcp PROJECT`.
     pub account: String,
     /// How many calls can be made now without a pause; `None`: there is no limit.
     pub calls_left: Option<u32>,
-    /// The rest of the pause that the provider asked for.
+    /// What is left of the pause that the provider asked for.
     pub paused_for: Duration,
     /// How often the provider had no quota or capacity.
     pub quota_errors: u64,
@@ -218,7 +219,7 @@ pub type Tags = BTreeMap<String, String>;
 /// configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceRequest {
-    /// The same for each attempt. See `proxy::naming`.
+    /// The name of the instance. It depends only on the Proxy, so a repeated create has the same.
     pub name: String,
     /// For fields that are `None`, the provider has defaults.
     pub placement: Placement,
@@ -268,7 +269,7 @@ fn read_attempt(tags: &Tags) -> u32 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
     pub instance: Instance,
-    /// For [`Provider::operation_error`].
+    /// The cloud's operation that creates the instance, for [`Provider::operation_error`].
     pub operation: Option<String>,
 }
 
@@ -296,9 +297,10 @@ impl Created {
     }
 }
 
+/// A machine at a provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
-    /// Includes the zone, so that [`Provider::get`] and [`Provider::delete`] need nothing else. No
+    /// The ID includes the zone, so that [`Provider::get`] and [`Provider::delete`] need nothing else. No
     /// two instances have the same id.
     pub id: String,
     pub name: String,
@@ -386,6 +388,8 @@ pub struct UnreadableZone {
 }
 
 impl Listing {
+    /// The instances that were found.
+    ///
     /// # Errors
     /// Nothing was found and a zone could not be read: there may be instances in it.
     pub fn into_instances(self) -> Result<Vec<Instance>, Error> {

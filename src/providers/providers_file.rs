@@ -26,7 +26,7 @@ use super::rate_limit::{Limits, Rate};
 
 #[derive(Clone, Debug, Default)]
 pub struct ProvidersFile {
-    /// With unique names. Empty only without a file.
+    /// The providers, which have unique names. The list is empty only without a file.
     pub providers: Vec<ProviderEntry>,
 }
 
@@ -36,14 +36,14 @@ pub struct ProviderEntry {
     pub name: String,
     pub type_name: &'static str,
     pub config: Arc<dyn ProviderConfig>,
-    /// `None`: the default of the type.
+    /// The limit on all calls, unless the default of the type applies.
     pub calls_per_hour: Option<u32>,
-    /// `None`: the default of the type.
+    /// The limit on creates, unless the default of the type applies.
     pub creates_per_minute: Option<u32>,
 }
 
 impl ProviderEntry {
-    /// Type and account. Entries with the same account share its limits.
+    /// The type and the account, as in `gcp PROJECT`. Entries with the same one share its limits.
     pub(super) fn account(&self) -> String {
         format!("{} {}", self.type_name, self.config.account())
     }
@@ -74,7 +74,7 @@ pub enum Error {
     #[error("{}:{line}: {problem}; {remedy}", path.display())]
     Content {
         path: PathBuf,
-        /// From 1.
+        /// The number of the line, counted from 1.
         line: u64,
         problem: String,
         remedy: String,
@@ -195,7 +195,8 @@ fn parse_entry(entry: &FileEntry) -> Result<ProviderEntry, Problem> {
     })
 }
 
-/// Finds the block of the entry's type. The entry must not have other blocks.
+/// Finds the block that has the name of the entry's type, and returns the type, the line and the
+/// content. The entry must not have other blocks.
 fn find_block(entry: &FileEntry) -> Result<(&'static str, u64, Arc<dyn ProviderConfig>), Problem> {
     let name = &entry.name.value;
     let wanted = &entry.type_name.value;
@@ -229,7 +230,7 @@ fn find_block(entry: &FileEntry) -> Result<(&'static str, u64, Arc<dyn ProviderC
     Ok((type_name, line, config))
 }
 
-/// The pattern is that of `Proxy.spec.provider`.
+/// Checks that a provider's name has the pattern of `Proxy.spec.provider`.
 fn check_name(name: &Spanned<String>) -> Result<(), Problem> {
     let text = &name.value;
     if text.is_empty() {
@@ -246,6 +247,7 @@ fn check_name(name: &Spanned<String>) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Checks that a rate limit is high enough to be usable, and returns it.
 fn check_count(key: &str, count: Option<&Spanned<u32>>) -> Result<Option<u32>, Problem> {
     let Some(count) = count else {
         return Ok(None);

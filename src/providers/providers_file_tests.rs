@@ -1,4 +1,5 @@
-//! Valid and invalid providers files.
+//! Tests the providers file, which lists the operator's cloud accounts. Each mistake in it must be
+//! reported with its line and a remedy.
 
 use super::*;
 
@@ -23,11 +24,10 @@ fn a_valid_file_has_defaults() {
     let [entry] = file.providers.as_slice() else {
         panic!("{file:?}")
     };
-    assert_eq!((entry.name.as_str(), entry.type_name), ("local", "mock"));
-    assert_eq!(
-        (entry.calls_per_hour, entry.creates_per_minute),
-        (None, None)
-    );
+    assert_eq!(entry.name, "local");
+    assert_eq!(entry.type_name, "mock");
+    assert_eq!(entry.calls_per_hour, None);
+    assert_eq!(entry.creates_per_minute, None);
     assert_eq!(entry.account(), "mock http://127.0.0.1:7070/");
 }
 
@@ -37,6 +37,7 @@ fn every_error_has_file_line_and_remedy() {
         format!("- name: {name}\n  type: mock\n  mock: {{url: 'http://127.0.0.1:1'}}\n")
     };
     let twice = format!("providers:\n{}{}", entry("a"), entry("a"));
+    // Each case has its name, the file, the line of the mistake, and parts of the problem and the remedy.
     let cases = [
         (
             "unknown top key",

@@ -1,7 +1,11 @@
-//! Limits the calls to an account. All providers of an account share its [`RateLimiter`].
+//! Limits the calls to a cloud account. All providers of an account share its [`RateLimiter`].
 //!
-//! Each account has a token bucket, and a part of it is reserved for [`Priority::High`]. Each Proxy
-//! has a smaller bucket, so that a Proxy that fails all the time leaves calls for the others.
+//! Each account has a token bucket, and a part of it is reserved for [`Priority::High`]. A *burst*
+//! is the number of calls in a full bucket. Each Proxy has a smaller bucket, so that a Proxy that
+//! fails all the time leaves calls for the others.
+//!
+//! Proxies that wait to create an instance form a queue. Each gets a *turn*, which is a time of its
+//! own at which it should try again.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,13 +19,14 @@ use super::error::MAX_RETRY_AFTER;
 
 /// The time limit of a call to a provider.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A Proxy may use one in 10 calls of its account.
+/// Of this number of an account's calls, a single Proxy may use one.
 const PROXY_SHARE: u32 = 10;
-/// One in 5 calls of a burst is reserved for [`Priority::High`].
+/// Of this number of calls in a burst, one is reserved for [`Priority::High`].
 const HIGH_PRIORITY_SHARE: u32 = 5;
 /// The number of recorded Proxies from which those without recent calls are forgotten.
 const MAX_PROXIES: usize = 1_024;
-/// Creates leave one in 10 calls of a burst to deletes and to the shared list.
+/// Of this number of calls in a burst, creates leave one to deletes and to the list of all
+/// instances.
 const NOT_FOR_CREATES_SHARE: u32 = 10;
 /// The largest number of calls that a new Proxy costs.
 const CALLS_PER_CREATE: u32 = 2;
@@ -49,7 +54,7 @@ impl Rate {
     /// The minimum of `count`. With a lower one, the share of a Proxy would be too small.
     pub const MIN_COUNT: u32 = 20;
 
-    /// At most `burst` calls can be made without a pause, and at most a quarter of `count`. The
+    /// Makes a rate. At most `burst` calls can be made without a pause, and at most a quarter of `count`. The
     /// others become available evenly during the window. Returns `None` if `count` is too low.
     pub fn new(count: u32, window: Duration, burst: u32) -> Option<Self> {
         let burst = burst.min(count / 4).max(PROXY_SHARE);
@@ -134,12 +139,12 @@ struct Account {
     usage: Mutex<Usage>,
 }
 
-/// Times are monotonic.
+/// What an account has used. Its times are monotonic.
 #[derive(Debug, Default)]
 struct Usage {
     calls: Bucket,
     creates: Bucket,
-    /// By UID.
+    /// What each Proxy has used, by its UID.
     proxies: HashMap<Arc<str>, ProxyUsage>,
     /// The latest [`ProxyUsage::retry_at`] of each priority.
     last_retry_low: Duration,
@@ -160,7 +165,7 @@ struct ProxyUsage {
     /// When to try again after the account had no calls left. Each Proxy gets another time, so that
     /// they do not all wait for the same call. A Proxy that tries earlier keeps its time.
     retry_at: Duration,
-    /// The same for a create.
+    /// The Proxy's turn to create its instance.
     turn_at: Duration,
 }
 
@@ -187,7 +192,7 @@ impl Bucket {
 }
 
 impl RateLimiter {
-    /// `account` is the type and name for messages, for example `gcp PROJECT`.
+    /// Makes a limiter. `account` is the type and name for messages, for example `gcp PROJECT`.
     pub fn new(account: impl Into<String>, limits: Limits, clock: Arc<dyn Clock>) -> Self {
         Self(Arc::new(Account {
             name: account.into(),
@@ -230,7 +235,7 @@ impl RateLimiter {
     ///
     /// # Errors
     /// [`ErrorClass::RateLimited`] with the time until its turn. If all Proxies tried again at the same time, each
-    /// create would cost a pass over all of them.
+    /// create would cost a reconciliation of all of them.
     pub(super) fn check_turn(&self, proxy: &str, has_searched: bool) -> Result<(), Error> {
         let mut usage = self.0.usage.lock();
         self.check_pause(&usage)?;
@@ -239,6 +244,7 @@ impl RateLimiter {
         let Limits { calls, creates } = self.0.limits;
         // The time between the turns of two Proxies.
         let mut spacing = Duration::ZERO;
+        // Whether the account is so little used that no queue can be left.
         let mut is_idle = false;
         let mut refusal = None;
         if let Some(rate) = calls.filter(|_| !has_searched) {
@@ -272,7 +278,8 @@ impl RateLimiter {
             return Ok(());
         };
         let soonest = now + wait;
-        let turn_at = if now < known.turn_at && known.turn_at <= usage.last_turn {
+        let has_pending_turn = now < known.turn_at && known.turn_at <= usage.last_turn;
+        let turn_at = if has_pending_turn {
             known.turn_at.max(soonest)
         } else {
             soonest.max(usage.last_turn + spacing)
@@ -304,14 +311,17 @@ impl RateLimiter {
         self.charge_write(&mut self.0.usage.lock(), Some(proxy))
     }
 
-    /// A write does not wait for calls of the account, because the read or the turn before it has done so. Otherwise, with few calls
-    /// left, each Proxy would read, and none would write.
+    /// Counts a create or a delete. It does not wait for calls of the account, because the read or
+    /// the turn before it has done so. Otherwise, with few calls left, each Proxy would read, and
+    /// none would write.
     fn charge_write(&self, usage: &mut Usage, proxy: Option<&str>) -> Result<(), Error> {
         self.check_pause(usage)?;
         self.start_call(usage, proxy);
         Ok(())
     }
 
+    /// Counts a call that begins. While the provider does not answer, it is the only one until it
+    /// times out.
     fn start_call(&self, usage: &mut Usage, proxy: Option<&str>) {
         if let Some(next) = &mut usage.next_attempt {
             *next = self.0.clock.elapsed() + CALL_TIMEOUT;
@@ -319,6 +329,7 @@ impl RateLimiter {
         self.charge(usage, proxy, 1);
     }
 
+    /// Fails while the provider has asked for a pause, or does not answer.
     fn check_pause(&self, usage: &Usage) -> Result<(), Error> {
         let now = self.0.clock.elapsed();
         let pause = usage.paused_until.saturating_sub(now);
@@ -350,6 +361,8 @@ impl RateLimiter {
         self.charge(&mut self.0.usage.lock(), proxy, calls);
     }
 
+    /// Fails if the account or the Proxy has no call left, and then gives the Proxy a time to try
+    /// again.
     fn check(
         &self,
         usage: &mut Usage,
@@ -399,8 +412,8 @@ impl RateLimiter {
         Err(self.refuse(retry_at.saturating_sub(now), refused))
     }
 
-    /// The bucket of a Proxy has the same capacity as that of the account, and a call costs ten times as much. So a
-    /// Proxy has a tenth of the rate and of the burst.
+    /// Fails if a Proxy has used up its share. Its bucket has the same capacity as that of the
+    /// account, and a call costs [`PROXY_SHARE`] times as much.
     fn check_share(&self, calls: Bucket, rate: Rate) -> Result<(), Error> {
         let now = self.0.clock.elapsed();
         let wait = calls.wait(now, rate.interval() * PROXY_SHARE, rate.capacity());
@@ -493,6 +506,7 @@ impl RateLimiter {
 }
 
 impl Usage {
+    /// The usage of a Proxy. This also forgets those without recent calls, if there are many.
     fn proxy(&mut self, uid: &str, now: Duration) -> &mut ProxyUsage {
         // The limit doubles, so that the map is not searched for each new Proxy while thousands are waiting.
         let limit = MAX_PROXIES.max(self.proxies_kept * 2);

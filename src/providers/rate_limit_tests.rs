@@ -1,4 +1,6 @@
-//! The limits of an account and of its Proxies.
+//! Tests the rate limits of a cloud account, and the share of them that each Proxy may use. A
+//! *burst* is the number of calls that can be made without a pause, and a *turn* is the time at
+//! which a waiting Proxy may create its instance.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -10,6 +12,7 @@ use super::*;
 
 const HOUR: Duration = Duration::from_hours(1);
 
+/// Limits with this number of calls per hour, of which a quarter may come in a burst.
 fn limits(calls: u32) -> Limits {
     Limits {
         calls: Rate::new(calls, HOUR, u32::MAX),
@@ -27,6 +30,7 @@ fn take(limiter: &RateLimiter, proxy: &str, priority: Priority) -> Result<(), Er
     limiter.take(priority, Some(proxy))
 }
 
+/// Why a call was refused.
 fn cause(error: &Error) -> CallRefused {
     assert_eq!(error.class(), ErrorClass::RateLimited);
     *error.source().unwrap().downcast_ref().unwrap()
@@ -42,7 +46,8 @@ fn busiest_hour(times: &[Duration]) -> usize {
     times.iter().map(|at| within(*at)).max().unwrap_or_default()
 }
 
-/// Checks that neither the account nor a single Proxy exceeds its limit.
+/// Checks that neither the account nor a single Proxy exceeds its limit. Each step is a call: the
+/// number of its Proxy, the milliseconds since the last one, and whether it has high priority.
 fn check_shares(calls: u32, steps: &[(u8, u16, bool)]) {
     let (limiter, clock) = account(limits(calls));
     let mut all = Vec::new();
@@ -61,7 +66,10 @@ fn check_shares(calls: u32, steps: &[(u8, u16, bool)]) {
                 by_proxy.entry(*proxy).or_default().push(now);
             },
             Err(error) => {
-                cause(&error);
+                assert!(matches!(
+                    cause(&error),
+                    CallRefused::AccountLimit { .. } | CallRefused::ProxyLimit { .. }
+                ));
                 assert!(error.retry_after().is_some_and(|wait| !wait.is_zero()));
             },
         }
@@ -163,7 +171,7 @@ fn no_minute_exceeds_the_limit_of_creates() {
         calls: None,
         creates: Rate::new(60, Duration::from_mins(1), u32::MAX),
     });
-    let mut created = 0;
+    let mut created = 0_u32;
     let refused = loop {
         match limiter.take_create(None) {
             Ok(()) => created += 1,
@@ -179,7 +187,10 @@ fn no_minute_exceeds_the_limit_of_creates() {
     ));
     for _ in 0..59 {
         clock.advance(Duration::from_secs(1));
-        created += u32::from(limiter.take_create(None).is_ok());
+        let taken = limiter.take_create(None);
+        if taken.is_ok() {
+            created += 1;
+        }
     }
     assert!((50..=60).contains(&created), "{created}");
 }
@@ -212,6 +223,7 @@ fn the_lower_limit_of_each_kind_counts() {
         creates: rate(creates),
     };
     assert_eq!(limits(100, 400).min(limits(200, 300)), limits(100, 300));
+    // A count below `Rate::MIN_COUNT` means no limit.
     assert_eq!(limits(100, 19).min(limits(0, 300)), limits(100, 300));
 }
 
@@ -295,12 +307,14 @@ fn a_proxy_does_not_keep_its_low_priority_retry_time_for_a_call_of_high_priority
 #[test]
 fn a_proxy_that_could_read_can_also_write() {
     let (limiter, clock) = account(limits(100));
+    // This uses up all calls of the account.
     while limiter.take(Priority::High, None).is_ok() {}
     let mut written = 0;
     for _ in 0..10 {
         clock.advance(Duration::from_mins(1));
         for proxy in ["a", "b"] {
-            if limiter.take(Priority::High, Some(proxy)).is_ok() {
+            let read = limiter.take(Priority::High, Some(proxy));
+            if read.is_ok() {
                 limiter.take_create(Some(proxy)).unwrap();
                 limiter.take_delete(proxy).unwrap();
                 written += 1;
@@ -316,7 +330,8 @@ fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() 
         calls: Rate::new(3_600, HOUR, u32::MAX),
         creates: Rate::new(60, Duration::from_mins(1), u32::MAX),
     });
-    let wait = |proxy: &str| limiter.check_turn(proxy, false).err()?.retry_after();
+    let has_searched = false;
+    let wait = |proxy: &str| limiter.check_turn(proxy, has_searched).err()?.retry_after();
     let use_up_creates = || {
         while wait("first").is_none() {
             limiter.take_create(None).unwrap();
@@ -327,7 +342,7 @@ fn each_proxy_has_its_own_turn_to_create_and_unused_turns_are_given_out_again() 
     assert!(waits[..100].windows(2).all(|pair| pair[0] < pair[1]));
     assert_eq!(wait("7"), Some(waits[7]));
     assert_eq!(waits.last(), Some(&MAX_WAIT_FOR_TURN));
-    // All of them are deleted.
+    // None of the waiting Proxies comes back for its turn, as if all were deleted.
     clock.advance(MAX_WAIT_FOR_TURN);
     use_up_creates();
     assert!(wait("later").unwrap() < Duration::from_secs(10));

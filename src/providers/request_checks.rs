@@ -24,6 +24,8 @@ impl InstanceRequest {
         })
     }
 
+    /// Checks the size of the cloud-init.
+    ///
     /// # Errors
     /// The cloud-init is longer than `cloud` allows.
     pub(super) fn check_cloud_init_size(&self, cloud: &str, max_bytes: usize) -> Result<(), Error> {

@@ -20,7 +20,7 @@ pub(super) fn find_warning(provider: &str, users: &[FileUser<'_>]) -> Option<Str
     if sharing.iter().all(|user| user.cloud == own.cloud) {
         return None;
     }
-    // All these providers get the same text, so that the doctor shows it once.
+    // All these providers get the same text, so that `kubectl px doctor` shows it once.
     let path = sharing.first()?.path.display();
     let names: Vec<_> = sharing.iter().map(|user| user.provider).collect();
     Some(format!(
@@ -30,7 +30,8 @@ pub(super) fn find_warning(provider: &str, users: &[FileUser<'_>]) -> Option<Str
     ))
 }
 
-/// Asks the file system, because links and relative paths give one file many names.
+/// Whether two paths name one file. It asks the file system, because links and relative paths give
+/// a file many names.
 fn is_same_file(one: &Path, other: &Path) -> bool {
     match (one.metadata(), other.metadata()) {
         (Ok(one), Ok(other)) => one.dev() == other.dev() && one.ino() == other.ino(),

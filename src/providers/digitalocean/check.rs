@@ -1,4 +1,4 @@
-//! Checks the token's scopes, and whether the image, size, SSH keys and a firewall exist.
+//! Checks a DigitalOcean account: the token's scopes, the image, size, SSH keys and firewall.
 //!
 //! The API has no dry run and does not list the scopes of a token. So the check tries each write with a request that
 //! cannot succeed, and looks only at whether it is forbidden.
@@ -44,8 +44,9 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    /// Counts a call. Returns `None` if the token lacks its scope.
-    fn read<T>(
+    /// Takes the result of a call that needs `scope`, and counts the call for the rate limit. Notes
+    /// the scope and returns `None` if the token lacks it.
+    fn record_call<T>(
         &mut self,
         scope: &'static str,
         result: Result<T, Error>,
@@ -63,15 +64,20 @@ impl Findings<'_> {
     }
 
     /// Counts a write that cannot succeed, and notes whether the token lacks its scope.
-    fn probe<T>(&mut self, scope: &'static str, result: Result<T, Error>) -> Result<(), Error> {
-        match self.read(scope, result) {
+    fn record_trial_write<T>(
+        &mut self,
+        scope: &'static str,
+        result: Result<T, Error>,
+    ) -> Result<(), Error> {
+        match self.record_call(scope, result) {
             Err(error) if error.class() == ErrorClass::RateLimited => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }
     }
 }
 
-/// Reports all problems at once, because a token's scopes cannot be changed and each correction needs a new token.
+/// Checks the account. It reports all problems at once, because a token's scopes cannot be changed
+/// and each correction needs a new token.
 pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
     let DigitalOcean { config, api, .. } = provider;
     let mut found = Findings {
@@ -79,27 +85,30 @@ pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
         missing_scopes: Vec::new(),
         problems: Vec::new(),
     };
-    let one = [("per_page", "1".to_owned())];
+    let one_item = [("per_page", "1".to_owned())];
     for (scope, path) in [("droplet:read", "droplets"), ("tag:read", "tags")] {
         let listed = api
-            .get::<IgnoredAny>(&format!("list the {path}"), path, &one)
+            .get::<IgnoredAny>(&format!("list the {path}"), path, &one_item)
             .await;
-        found.read(scope, listed)?;
+        found.record_call(scope, listed)?;
     }
     let what = "try the scopes of the token";
     for (scope, path) in [("droplet:create", "droplets"), ("tag:create", "tags")] {
-        found.probe(scope, api.post::<IgnoredAny>(what, path, &json!({})).await)?;
+        let created = api.post::<IgnoredAny>(what, path, &json!({})).await;
+        found.record_trial_write(scope, created)?;
     }
-    // IDs begin with 1, and the tag of an instance is never empty after its prefix.
+    // Neither can exist: IDs begin with 1, and the tag of an instance has more than its prefix.
     let no_tag = format!("tags/{}", tags::INSTANCE_PREFIX);
     for (scope, path) in [("droplet:delete", "droplets/0"), ("tag:delete", &no_tag)] {
-        found.probe(scope, api.delete(what, path).await)?;
+        let deleted = api.delete(what, path).await;
+        found.record_trial_write(scope, deleted)?;
     }
     for key in &config.ssh_keys {
         let read = api
             .find::<IgnoredAny>("read an SSH key", &format!("account/keys/{key}"))
             .await;
-        if let Some(None) = found.read("ssh_key:read", read)? {
+        let readable_key = found.record_call("ssh_key:read", read)?;
+        if readable_key.is_some_and(|found_key| found_key.is_none()) {
             found.problems.push(format!(
                 "the team has no SSH key {key}: set digitalocean.sshKeys to an ID from `doctl compute ssh-key list`"
             ));
@@ -108,16 +117,20 @@ pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
     let read = api
         .find("read the image", &format!("images/{}", config.image))
         .await;
-    if let Some(image) = found.read("image:read", read)? {
+    let image = found.record_call("image:read", read)?;
+    if let Some(image) = image {
         found.problems.extend(check_image(config, image));
     }
     let mut lack_of_stock = None;
-    if let Some((all, _)) = found.read("sizes:read", provider.list_pages("sizes", None).await)? {
+    let read = provider.list_pages("sizes", None).await;
+    let listed_sizes = found.record_call("sizes:read", read)?;
+    if let Some((all, _)) = listed_sizes {
         found.problems.extend(sizes::find_mistake(config, &all));
         lack_of_stock = sizes::find_lack_of_stock(config, &all);
     }
     let read = provider.list_pages("firewalls", None).await;
-    if let Some((firewalls, _)) = found.read("firewall:read", read)? {
+    let listed_firewalls = found.record_call("firewall:read", read)?;
+    if let Some((firewalls, _)) = listed_firewalls {
         found.problems.extend(check_firewalls(config, firewalls));
     }
     if !found.missing_scopes.is_empty() {
@@ -135,6 +148,7 @@ pub(super) async fn check(provider: &DigitalOcean) -> Result<(), Error> {
     }
 }
 
+/// Says what is wrong if the image does not exist, or is not in every region.
 fn check_image(config: &DigitalOceanConfig, found: Option<ImageResponse>) -> Option<String> {
     let image = &config.image;
     let Some(found) = found else {
@@ -152,7 +166,9 @@ fn check_image(config: &DigitalOceanConfig, found: Option<ImageResponse>) -> Opt
     ))
 }
 
-/// A droplet gets the rules of all its firewalls. As soon as it has one, traffic in both directions needs a rule.
+/// Says what is wrong if the droplets would have no firewall, or one that lacks a rule. A droplet
+/// gets the rules of all its firewalls. As soon as it has one, traffic in both directions needs a
+/// rule.
 fn check_firewalls(config: &DigitalOceanConfig, mut firewalls: Vec<Firewall>) -> Option<String> {
     let tags = config.tags.join(" or ");
     firewalls.retain(|firewall| {

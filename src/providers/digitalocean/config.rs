@@ -15,8 +15,9 @@ use crate::providers::json_api::{ApiSettings, JsonApi};
 use crate::providers::{BuildContext, Error, Limits, Provider, ProviderConfig, Rate};
 
 const CALLS_PER_HOUR: u32 = 5_000;
-/// DigitalOcean also allows only 250 calls in a minute. About 80 become available during a minute, and the rest
-/// is for creates, which do not wait for the limiter.
+/// The most calls that the operator makes without a pause. DigitalOcean allows only 250 calls in a
+/// minute. About 80 become available during a minute, and the remaining 30 are for creates, which
+/// do not wait for the limiter.
 const BURST: u32 = 140;
 
 /// A team at DigitalOcean, and the defaults of its droplets.
@@ -24,11 +25,12 @@ const BURST: u32 = 140;
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(in crate::providers) struct DigitalOceanConfig {
     pub(super) token_file: PathBuf,
-    /// Proxies without `placement.zone` use the first.
+    /// The regions for droplets. Proxies without `placement.zone` use the first.
     pub(super) regions: Vec<String>,
-    /// At least one. Otherwise DigitalOcean sets an expired root password, with which packages can fail to install.
+    /// At least one SSH key. Without any, DigitalOcean sets an expired root password, with which
+    /// packages can fail to install.
     pub(super) ssh_keys: Vec<Identifier>,
-    /// `None`: the public API.
+    /// The URL of the API, if it is not the public one.
     #[serde(default)]
     endpoint: Option<Url>,
     #[serde(default = "default_size")]
@@ -239,11 +241,15 @@ mod tests {
         let limiter = RateLimiter::new("team", config("").default_limits(), clock.clone());
         let mut calls_by_second = Vec::new();
         for _ in 0..300 {
-            let mut calls = 0;
+            let mut calls = 0_usize;
             loop {
-                let listed = (0..8)
-                    .filter(|_| limiter.take(Priority::High, None).is_ok())
-                    .count();
+                let mut listed = 0;
+                for _worker in 0..8 {
+                    let taken = limiter.take(Priority::High, None);
+                    if taken.is_ok() {
+                        listed += 1;
+                    }
+                }
                 if listed == 0 {
                     break;
                 }
@@ -251,6 +257,7 @@ mod tests {
                     limiter.take_create(None).unwrap();
                     limiter.add(None, 1);
                 }
+                // Each worker has made its list, a search by name, and its create.
                 calls += 3 * listed;
             }
             calls_by_second.push(calls);

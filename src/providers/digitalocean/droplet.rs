@@ -6,6 +6,7 @@ use serde::Deserialize;
 use super::tags;
 use crate::providers::{GoneCause, Instance, InstanceState};
 
+/// The beginning of the ID of each instance.
 pub(super) const PREFIX: &str = "digitalocean://";
 
 #[derive(Debug, Deserialize)]
@@ -104,7 +105,7 @@ impl CreatedDroplet {
 
 impl Droplet {
     pub(super) fn into_instance(self) -> Instance {
-        // Future states count as running, because an old droplet in `Provisioning` would be replaced at once.
+        // Unknown states count as running, because an old droplet in `Provisioning` would be replaced at once.
         let state = match self.status.as_str() {
             "new" => InstanceState::Provisioning,
             "off" => InstanceState::Stopped,

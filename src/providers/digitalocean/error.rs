@@ -8,6 +8,7 @@ use serde::Deserialize;
 use crate::providers::Error;
 use crate::providers::http::{Response, shorten};
 
+/// The words by which a message says that the team may have no more droplets.
 const DROPLET_LIMIT: &str = "droplet limit";
 
 #[derive(Debug, Deserialize, thiserror::Error)]
@@ -28,6 +29,7 @@ impl ApiError {
     }
 }
 
+/// The error for a response that is no success. `what` completes "cannot …".
 pub(super) fn of_response(what: &str, response: &Response) -> Error {
     let Ok(mut error) = serde_json::from_slice::<ApiError>(&response.body) else {
         return response.gateway_error(what);
@@ -61,7 +63,8 @@ pub(super) fn is_out_of_stock(error: &Error) -> bool {
         && answer.is_some_and(|answer| !answer.mentions(DROPLET_LIMIT))
 }
 
-/// Adds what only a create knows to its error.
+/// Corrects the error of a create. There, "not found" means that something in the request is
+/// invalid.
 pub(super) fn of_create(error: Error) -> Error {
     if error.class() != ErrorClass::NotFound {
         return error;

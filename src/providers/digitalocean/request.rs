@@ -1,4 +1,4 @@
-//! Builds the request that creates a droplet. Pure.
+//! Builds the request that creates a droplet at DigitalOcean.
 
 use runtime_kit::ErrorClass;
 use serde::Serialize;
@@ -25,6 +25,8 @@ pub(super) struct CreateDroplet<'a> {
     with_droplet_agent: bool,
 }
 
+/// Builds the body of the request, with the provider's defaults for whatever the Proxy leaves open.
+///
 /// # Errors
 /// The request has an option that DigitalOcean does not support, or a region that is not configured.
 pub(super) fn build<'a>(

@@ -1,4 +1,4 @@
-//! Finds out which sizes can be ordered. Pure.
+//! Finds out which *sizes*, DigitalOcean's machine types, can be ordered.
 //!
 //! The API lists the regions in which a size can be created now, and does not say why another region lacks it.
 
@@ -29,7 +29,8 @@ fn cheapest(sizes: &[Size], fits: impl Fn(&Size) -> bool) -> Vec<String> {
     fitting.iter().map(|size| size.slug.clone()).collect()
 }
 
-fn has(sizes: &[Size], slug: &str, region: &str) -> bool {
+/// Whether the size with this name can be ordered in this region.
+fn is_in_stock(sizes: &[Size], slug: &str, region: &str) -> bool {
     sizes
         .iter()
         .any(|size| size.slug == slug && size.can_be_ordered(region))
@@ -49,7 +50,7 @@ pub(super) fn describe_stock(
     stock.other_zones = config
         .regions
         .iter()
-        .filter(|other| *other != region && has(sizes, wanted, other))
+        .filter(|other| *other != region && is_in_stock(sizes, wanted, other))
         .cloned()
         .collect();
     stock
@@ -63,7 +64,7 @@ pub(super) fn find_lack_of_stock(
     let region = config
         .regions
         .iter()
-        .find(|region| !has(sizes, &config.size, region))?;
+        .find(|region| !is_in_stock(sizes, &config.size, region))?;
     Some(describe_stock(config, sizes, region, &config.size))
 }
 

@@ -1,4 +1,4 @@
-//! Converts between our tags and those of DigitalOcean. Pure.
+//! Converts between our tags and those of DigitalOcean. Ours are pairs of a key and a value.
 //!
 //! A tag of DigitalOcean is a single word. It is an object of its own that outlives its droplets, and each one costs a
 //! call to delete. So a droplet gets only two: `crawl-cluster:ID`, by which the API can list, and
@@ -50,6 +50,7 @@ pub(super) fn cluster_tag(cluster: &str) -> String {
     format!("{}:{cluster}", names::TAG_CLUSTER)
 }
 
+/// DigitalOcean's tags for a droplet that has these tags of ours.
 pub(super) fn encode(tags: &Tags) -> Vec<String> {
     let values = INSTANCE_KEYS.map(|key| tags.get(key).map_or("", String::as_str));
     let is_separate = |key: &str| key == names::TAG_CLUSTER || !INSTANCE_KEYS.contains(&key);
@@ -61,6 +62,7 @@ pub(super) fn encode(tags: &Tags) -> Vec<String> {
     separate.chain([instance]).collect()
 }
 
+/// Reads our tags from those of a droplet.
 pub(super) fn decode(tags: &[String]) -> Tags {
     let separate = tags
         .iter()
@@ -84,28 +86,44 @@ fn decode_instance(tag: &str) -> Option<Tags> {
     )
 }
 
+/// The tag `crawl-instance:…` of one instance, with its values.
+struct InstanceTag<'a> {
+    tag: &'a Tag,
+    values: Tags,
+    proxy_uid: String,
+    /// The number of the create among those for the same Proxy.
+    attempt: Option<u32>,
+}
+
 /// Finds the tags of instances that no resource has.
 pub(super) fn find_unused(all: &[Tag]) -> Vec<UnusedTag> {
     let decoded = all.iter().filter_map(|tag| {
-        let tags = decode_instance(&tag.name)?;
-        let proxy = tags.get(names::TAG_PROXY_UID)?.clone();
-        let attempt = tags
+        let values = decode_instance(&tag.name)?;
+        let proxy_uid = values.get(names::TAG_PROXY_UID)?.clone();
+        let attempt = values
             .get(names::TAG_ATTEMPT)
             .and_then(|text| text.parse::<u32>().ok());
-        Some((tag, tags, proxy, attempt))
+        Some(InstanceTag {
+            tag,
+            values,
+            proxy_uid,
+            attempt,
+        })
     });
     let (unused, used): (Vec<_>, Vec<_>) =
-        decoded.partition(|(tag, ..)| tag.resources.count == Some(0));
-    let in_use: HashMap<_, _> = used
+        decoded.partition(|it| it.tag.resources.count == Some(0));
+    let attempts_in_use: HashMap<_, _> = used
         .into_iter()
-        .map(|(_, _, proxy, attempt)| (proxy, attempt))
+        .map(|it| (it.proxy_uid, it.attempt))
         .collect();
     unused
         .into_iter()
-        .map(|(tag, tags, proxy, attempt)| UnusedTag {
-            name: tag.name.clone(),
-            tags,
-            is_superseded: in_use.get(&proxy).is_some_and(|later| *later > attempt),
+        .map(|it| UnusedTag {
+            name: it.tag.name.clone(),
+            is_superseded: attempts_in_use
+                .get(&it.proxy_uid)
+                .is_some_and(|in_use| *in_use > it.attempt),
+            tags: it.values,
         })
         .collect()
 }
@@ -133,6 +151,7 @@ mod tests {
 
     #[test]
     fn a_tag_is_superseded_only_by_a_later_attempt_that_is_in_use() {
+        // Each tag comes with the number of its resources. The values are cluster, Proxy and attempt.
         let counts = [
             ("crawl-proxy", Some(0)),
             ("crawl-cluster:c", Some(0)),

@@ -1,4 +1,5 @@
-//! The client of EC2's Query API: signed forms go out, and XML comes back.
+//! The client of EC2's Query API. It sends each call as a signed form, and parses the response as
+//! XML.
 
 use data_encoding::HEXLOWER;
 use http::header::CONTENT_TYPE;
@@ -17,6 +18,7 @@ use crate::providers::http::Http;
 pub(super) struct Call {
     action: &'static str,
     parameters: Vec<(String, String)>,
+    /// How many filters it has. Each needs a number in its parameters.
     filters: usize,
 }
 
@@ -69,12 +71,12 @@ impl Call {
 pub(super) struct Client {
     pub(super) http: Http,
     pub(super) credentials: Credentials,
-    /// `None`: the public API of each region.
+    /// The URL of the API, if it is not the public one of each region.
     pub(super) endpoint: Option<Url>,
 }
 
 impl Client {
-    /// `what` completes "cannot …" in errors, for example `read instance i-42`.
+    /// Makes a call. `what` completes "cannot …" in errors, for example `read instance i-42`.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         region: &str,
@@ -106,7 +108,7 @@ impl Client {
         })
     }
 
-    /// Like [`Self::call`], but returns `None` if the instance does not exist.
+    /// Makes a call about one instance, and returns `None` if that does not exist.
     pub(super) async fn find<T: DeserializeOwned>(
         &self,
         region: &str,

@@ -23,20 +23,22 @@ use crate::providers::{BuildContext, Error, Limits, Provider, ProviderConfig, Ra
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(in crate::providers) struct Ec2Config {
-    /// Proxies without `placement.zone` use the first zone of the first region.
+    /// The regions for instances. Proxies without `placement.zone` use the first zone of the first
+    /// one.
     pub(super) regions: Vec<Region>,
-    /// `None`: the identity of the pod.
+    /// The file with the account's keys. Without it, the identity of the pod is used.
     #[serde(default)]
     pub(super) credentials_file: Option<PathBuf>,
-    /// `None`: the public API of each region.
+    /// The URL of the API, if it is not the public one of each region.
     #[serde(default)]
     pub(super) endpoint: Option<Url>,
     #[serde(default = "default_instance_type")]
     pub(super) instance_type: String,
-    /// `None`: the account's default, with which a new instance boots at full speed unless somebody has changed it.
+    /// `standard` or `unlimited`. Without it, the account's default applies, with which a new
+    /// instance boots at full speed unless somebody has changed it.
     #[serde(default)]
     pub(super) cpu_credits: Option<String>,
-    /// See [`ImageName`].
+    /// The image, in one of the forms of [`ImageName`].
     #[serde(default = "default_image")]
     pub(super) image: String,
     #[serde(default)]
@@ -51,7 +53,8 @@ pub(in crate::providers) struct Ec2Config {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Region {
     pub(super) name: String,
-    /// Ids, at least one. Otherwise EC2 would use the network's default group, whatever that allows.
+    /// The IDs of at least one group. Without any, EC2 would use the network's default group,
+    /// whatever that allows.
     pub(super) security_groups: Vec<String>,
     pub(super) zones: Vec<Zone>,
 }
@@ -67,7 +70,8 @@ fn default_instance_type() -> String {
     "t4g.nano".into()
 }
 
-/// Debian's own account. The pattern matches `amd64` and `arm64`, but not the images with backports.
+/// The newest Debian 12 of Debian's own account. The pattern matches `amd64` and `arm64`, but not
+/// the images with backports.
 fn default_image() -> String {
     "136693071363/debian-12-a??64-*".into()
 }
@@ -91,6 +95,8 @@ impl Ec2Config {
         self.regions.iter().map(|each| each.name.clone()).collect()
     }
 
+    /// Builds the provider. It reads environment variables through `variables`, so that tests can
+    /// set them.
     pub(super) fn build_with(
         &self,
         context: BuildContext,

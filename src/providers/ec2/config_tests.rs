@@ -1,3 +1,6 @@
+//! Tests that each mistake in the block `ec2` of the providers file is reported with its key and a
+//! remedy.
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -19,6 +22,7 @@ fn every_problem_names_its_key_and_a_remedy() {
         config.validate()
     };
     validate(valid.clone()).unwrap();
+    // Each case writes one value at a JSON pointer, and names a part of the expected message.
     for (place, value, wanted) in [
         ("/regions", json!([]), "ec2.regions"),
         ("/regions/1", region("eu-west-1"), "twice"),

@@ -1,7 +1,8 @@
 //! Gets the credentials of an AWS account, and signs requests with them.
 //!
-//! There are three sources: a file, IRSA and EKS Pod Identity. reqsign sees neither the environment nor a home folder, so it
-//! cannot fall back to anything else, such as the metadata service of the node.
+//! There are three sources: a file, and the two ways in which EKS gives a pod a role, IRSA and Pod
+//! Identity. The library reqsign does the signing. It sees neither the environment nor a home
+//! folder, so it cannot fall back to anything else, such as the metadata service of the node.
 
 use std::fmt;
 
@@ -81,8 +82,9 @@ impl Credentials {
     }
 }
 
-/// Prefers IRSA to Pod Identity, as AWS's SDKs do. If the endpoint is on this machine, credentials come from this machine
-/// too, so that a test reaches nothing else whatever its environment has.
+/// Finds the pod's identity in the environment variables. It prefers IRSA to Pod Identity, as AWS's
+/// SDKs do. If the endpoint is on this machine, credentials come from this machine too, so that a
+/// test reaches nothing else whatever its environment has.
 fn find_pod_identity(
     config: &Ec2Config,
     variables: Variables<'_>,
@@ -90,7 +92,7 @@ fn find_pod_identity(
 ) -> Result<Signer<Credential>, Error> {
     let variable = |name| variables(name).filter(|value| !value.is_empty());
     let refuse = |message: &str| Err(Error::new(ErrorClass::Unauthenticated, message));
-    let local = config.endpoint.as_ref().filter(|url| is_loopback(url));
+    let local_endpoint = config.endpoint.as_ref().filter(|url| is_loopback(url));
     let region = config.regions.first().map_or("", |region| &region.name);
     let signer = RequestSigner::new("ec2", region);
     if let Some(role) = variable("AWS_ROLE_ARN")
@@ -101,7 +103,7 @@ fn find_pod_identity(
                 .with_role_session_name("proxy-operator".into())
                 .with_region(variable("AWS_REGION").unwrap_or_else(|| region.to_owned()))
                 .with_regional_sts_endpoint();
-        if let Some(local) = local {
+        if let Some(local) = local_endpoint {
             sts = sts.with_sts_endpoint(local.as_str());
         }
         return Ok(Signer::new(context, sts, signer));
@@ -111,7 +113,7 @@ fn find_pod_identity(
     {
         let is_agent = |url: Url| {
             let is_of_eks = AGENT_HOSTS.contains(&url.host_str().unwrap_or_default());
-            is_loopback(&url) || (is_of_eks && local.is_none())
+            is_loopback(&url) || (is_of_eks && local_endpoint.is_none())
         };
         if !Url::parse(&url).is_ok_and(is_agent) {
             return refuse(
@@ -187,6 +189,7 @@ impl FileRead for TokenFiles {
     }
 }
 
+/// Lets reqsign send its requests through our HTTP client.
 struct Transport(Http);
 
 impl fmt::Debug for Transport {

@@ -1,4 +1,6 @@
-//! The provider gets its variables from each test, and calls a fake EC2 in this process.
+//! Tests how the provider `ec2` gets and renews its credentials: from a file, or from EKS through
+//! IRSA or Pod Identity. Each test gives the provider its environment variables, and calls go to a
+//! fake EC2 in this process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +32,8 @@ fn build(endpoint: &str, variables: &[(&str, &str)]) -> Result<Arc<dyn Provider>
     config(endpoint).build_with(context, &|name| variables.get(name).map(|&v| v.to_owned()))
 }
 
-/// `variables` gets the URL of the fake and the path of the pod's token.
+/// Checks that the provider exchanges the pod's token for credentials, keeps them, and renews them
+/// in time. `variables` returns the environment for the URL of the fake and the path of the token.
 async fn check_renewal(variables: impl Fn(&str, &str) -> [(&'static str, String); 2]) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -41,15 +44,14 @@ async fn check_renewal(variables: impl Fn(&str, &str) -> [(&'static str, String)
     let provider = build(&url, &variables).unwrap();
     let list = async || provider.list(&Tags::new()).await;
     let steps = async {
+        // The fake accepts only this token, and gives credentials that last 119 seconds for it.
         fake.trust_token("token-2", 119);
         std::fs::write(&token, "token-1\n").unwrap();
         let refused = list().await.unwrap_err();
         let text = runtime_kit::chain(&refused).to_string();
         assert_eq!(refused.class(), ErrorClass::Unauthenticated, "{text}");
-        assert!(
-            text.contains("trusts") && !text.contains("token-1"),
-            "{text}"
-        );
+        assert!(text.contains("trusts"), "{text}");
+        assert!(!text.contains("token-1"), "{text}");
 
         // Credentials with less than two minutes left are renewed before each call.
         std::fs::write(&token, "token-2\n").unwrap();
@@ -119,16 +121,15 @@ fn only_the_default_profile_of_a_file_counts() {
     let other = "[other]\naws_access_key_id = x\naws_secret_access_key = hidden\n";
     let own = "[default]\r\n# a = b\r\naws_access_key_id=a\r\naws_secret_access_key = b/c=\r\n";
     let read = parse_file(&format!("{other}{own}[more]\naws_session_token = y")).unwrap();
-    let found = (&*read.access_key_id, &*read.secret_access_key);
-    assert_eq!((found, read.session_token), (("a", "b/c="), None));
+    assert_eq!(read.access_key_id, "a");
+    assert_eq!(read.secret_access_key, "b/c=");
+    assert_eq!(read.session_token, None);
     let temporary = parse_file(&format!("{own}aws_session_token = t\n")).unwrap();
     assert_eq!(temporary.session_token.as_deref(), Some("t"));
     for text in ["", other, "[default]\naws_secret_access_key = hidden"] {
         let error = parse_file(text).unwrap_err().to_string();
-        assert!(
-            error.contains("[default]") && !error.contains("hidden"),
-            "{error}"
-        );
+        assert!(error.contains("[default]"), "{error}");
+        assert!(!error.contains("hidden"), "{error}");
     }
 }
 

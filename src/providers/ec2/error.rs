@@ -1,4 +1,6 @@
-//! Classifies EC2's errors. Only the code counts: "not found" has the status 400, and a lack of capacity 500.
+//! Classifies EC2's errors. Their code decides, because the HTTP status misleads.
+//!
+//! For example, "not found" has the status 400, and a lack of capacity has 500.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -55,6 +57,8 @@ struct ApiError {
     message: String,
 }
 
+/// The error for a response that is no success. `what` completes "cannot …", and `action` is the
+/// name of the call.
 pub(super) fn api_error(what: &str, action: &str, response: &Response) -> Error {
     let body = quick_xml::de::from_reader::<_, ErrorBody>(&*response.body).ok();
     let first = body.and_then(|body| Some((body.errors.each.into_iter().next()?, body.request)));
@@ -138,6 +142,7 @@ fn class_of(code: &str, is_client_error: bool) -> ErrorClass {
     }
 }
 
+/// What the user can do about an error with this code, if we know that.
 fn remedy(code: &str, message: &str, action: &str) -> Option<String> {
     let remedy = match code {
         "UnauthorizedOperation" => {

@@ -1,4 +1,5 @@
-//! Reads what a create has to know about the instance type, the image and the network, and finds mistakes in them.
+//! Reads from EC2 what a create has to know about the instance type, the image and the security
+//! groups, and finds mistakes in them.
 
 use runtime_kit::ErrorClass;
 use serde::Deserialize;
@@ -35,8 +36,10 @@ impl<'a> ImageName<'a> {
     }
 }
 
+/// What a create has to know before it can launch an instance.
 pub(super) struct Launch {
     pub(super) image: Image,
+    /// Whether the instance type has CPU credits.
     pub(super) is_burstable: bool,
     groups: Vec<Group>,
 }
@@ -72,8 +75,11 @@ impl Launch {
             .iter()
             .flat_map(|group| &group.ip_permissions.item)
             .filter(|rule| {
-                matches!(rule.ip_protocol.as_str(), "tcp" | "6" | "-1")
-                    && rule.ip_ranges.item.len() + rule.prefix_list_ids.item.len() > 0
+                // 6 is the number of TCP, and -1 means all protocols.
+                let allows_tcp = matches!(rule.ip_protocol.as_str(), "tcp" | "6" | "-1");
+                let names_addresses =
+                    !rule.ip_ranges.item.is_empty() || !rule.prefix_list_ids.item.is_empty();
+                allows_tcp && names_addresses
             })
     }
 
@@ -84,10 +90,10 @@ impl Launch {
         client: &Client,
         region: &Region,
     ) -> Result<(), Error> {
-        if self
+        let opens_at_most_ssh = self
             .rules()
-            .all(|rule| rule.ports() == (SSH_PORT..=SSH_PORT))
-        {
+            .all(|rule| rule.ports() == (SSH_PORT..=SSH_PORT));
+        if opens_at_most_ssh {
             return Err(invalid(self.closed_port("the proxy port")));
         }
         let ids: Vec<_> = region.zones.iter().map(|zone| &zone.subnet).collect();
@@ -141,6 +147,7 @@ impl Launch {
     }
 }
 
+/// Finds the newest image with the chosen name that fits one of these architectures.
 async fn read_image(
     client: &Client,
     choice: &Choice<'_>,

@@ -34,7 +34,7 @@ use super::{Created, Error, Instance, InstanceRequest, Listing, Provider, Tags, 
 
 /// The number of instances on a page. An instance has about 5 KB of XML, and a response may have 8 MiB.
 const PAGE_SIZE: u32 = 500;
-/// All states but `terminated`.
+/// The states of an instance that exists, which are all but `terminated`.
 const EXISTING: [&str; 5] = ["pending", "running", "shutting-down", "stopping", "stopped"];
 /// The time for which creates share what was read about an instance type, an image and the security groups.
 const LAUNCH_MAX_AGE: Duration = Duration::from_mins(1);
@@ -43,11 +43,14 @@ struct Ec2 {
     config: Ec2Config,
     client: Client,
     clock: Arc<dyn Clock>,
-    /// By [`Choice::key`], with the time at which each was read.
+    /// What was read for recent creates, by [`Choice::key`], each with the time at which it was
+    /// read.
     launches: Mutex<HashMap<String, (Duration, Arc<Launch>)>>,
 }
 
 impl Ec2 {
+    /// Reads what a create has to know about its instance type, image and security groups, unless
+    /// that was read recently.
     async fn read_launch(&self, choice: &Choice<'_>) -> Result<Arc<Launch>, Error> {
         let now = self.clock.elapsed();
         let known = self.launches.lock().get(&choice.key()).cloned();
@@ -162,7 +165,9 @@ impl Provider for Ec2 {
 
     fn warning(&self, request: &InstanceRequest) -> Option<String> {
         let key = Choice::of(&self.config, request).ok()?.key();
-        self.launches.lock().get(&key)?.1.warning(request)
+        let launches = self.launches.lock();
+        let (_, launch) = launches.get(&key)?;
+        launch.warning(request)
     }
 
     async fn get(&self, id: &str) -> Result<Option<Instance>, Error> {

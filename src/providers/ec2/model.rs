@@ -20,9 +20,10 @@ impl<'a> Id<'a> {
     pub(super) fn parse(id: &'a str) -> Result<Self, Error> {
         let parts = id.strip_prefix("ec2://").unwrap_or_default();
         // The region becomes part of a host name.
-        let is_plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-/".contains(&b);
-        if let [region, zone, instance] = parts.split('/').collect::<Vec<_>>()[..]
-            && parts.bytes().all(is_plain)
+        let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-/".contains(&b);
+        let segments: Vec<_> = parts.split('/').collect();
+        if let [region, zone, instance] = segments[..]
+            && parts.bytes().all(is_allowed)
             && !region.is_empty()
             && instance.starts_with("i-")
         {
@@ -37,6 +38,7 @@ impl<'a> Id<'a> {
     }
 }
 
+/// A list in EC2's XML, in which each entry is an element `item`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Set<T> {
     #[serde(default = "Vec::new")]
@@ -112,7 +114,7 @@ struct Tag {
 
 #[derive(Deserialize)]
 pub(super) struct ConsoleOutput {
-    /// In base64.
+    /// The text on the console, in base64.
     pub(super) output: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Builds the call that creates an instance. Pure.
+//! Builds the call that creates an instance at EC2.
 
 use crawl_api::names;
 use crawl_api::proxy::Placement;
@@ -23,6 +23,8 @@ pub(super) struct Choice<'a> {
 }
 
 impl<'a> Choice<'a> {
+    /// Completes the placement of a request.
+    ///
     /// # Errors
     /// The request has something that EC2 does not support, or a zone that is not configured.
     pub(super) fn of(config: &'a Ec2Config, request: &'a InstanceRequest) -> Result<Self, Error> {
@@ -60,7 +62,8 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// A request with the provider's defaults, and with the tag that a policy asks for.
+/// A request with which the check of an account tries its permissions. It has the provider's
+/// defaults, and the tag that the IAM policy asks for.
 pub(super) fn for_dry_run(region: &Region) -> InstanceRequest {
     InstanceRequest {
         name: "dry-run".into(),
@@ -75,6 +78,7 @@ pub(super) fn for_dry_run(region: &Region) -> InstanceRequest {
     }
 }
 
+/// Builds the call `RunInstances`.
 pub(super) fn build(
     config: &Ec2Config,
     request: &InstanceRequest,
@@ -134,7 +138,7 @@ pub(super) fn build(
                 .with(&format!("{prefix}.Tag.{number}.Value"), value);
         }
     }
-    // The tags have the number of the attempt, so only a repetition of the same attempt has the same token.
+    // A tag numbers the creates for a Proxy, so only a repetition of this one has the same token.
     let token = call.digest();
     call.with("ClientToken", token)
 }

@@ -32,12 +32,13 @@ pub(super) struct Clients {
 
 /// Builds clients, and builds them again when the credentials file changes or the credentials are rejected.
 pub(super) struct ClientFactory {
-    /// `None`: application default credentials.
+    /// The credentials file. Without it, the application default credentials are used.
     file: Option<CredentialsFile<KeyFile>>,
     endpoint: Option<Url>,
     current: Mutex<CachedClients>,
 }
 
+/// The clients for one content of the credentials file.
 #[derive(Default)]
 struct CachedClients {
     key: Option<Arc<KeyFile>>,
@@ -131,7 +132,8 @@ impl ClientFactory {
     }
 }
 
-/// These can be a user's credentials, so they keep their default scopes.
+/// Finds the application default credentials. These can be a user's, so they keep their default
+/// scopes.
 fn application_default() -> Result<Credentials, Error> {
     DefaultCredentials::default().build().map_err(|error| {
         let message = "there are no application default credentials: set gcp.credentialsFile, or \
@@ -140,6 +142,7 @@ fn application_default() -> Result<Credentials, Error> {
     })
 }
 
+/// Builds credentials from the text of a credentials file.
 fn parse(file: &Path, text: &str) -> Result<Credentials, Error> {
     const TYPES: &str =
         "service_account, external_account, impersonated_service_account, authorized_user";

@@ -21,10 +21,10 @@ pub(in crate::providers) struct GcpConfig {
     pub(super) project: String,
     /// The zones for instances, at least one. Proxies without `placement.zone` use the first.
     pub(super) zones: Vec<String>,
-    /// `None`: application default credentials.
+    /// The file with the credentials. Without it, the application default credentials are used.
     #[serde(default)]
     pub(super) credentials_file: Option<PathBuf>,
-    /// `None`: the public API.
+    /// The URL of the API, if it is not the public one.
     #[serde(default)]
     pub(super) endpoint: Option<Url>,
     #[serde(default = "default_machine_type")]
@@ -37,7 +37,7 @@ pub(in crate::providers) struct GcpConfig {
     pub(super) network: String,
     #[serde(default)]
     pub(super) subnetwork: Option<String>,
-    /// For firewall rules.
+    /// The tags by which firewall rules apply to the instances.
     #[serde(default)]
     pub(super) network_tags: Vec<String>,
     /// Whether instances have an external IPv6 address beside the IPv4 one.
@@ -53,7 +53,8 @@ pub(in crate::providers) struct GcpConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub(super) struct Disk {
-    /// `None`: Compute Engine chooses a type that the machine series supports.
+    /// The type of the disk. Without it, Compute Engine chooses one that the machine series
+    /// supports.
     #[serde(rename = "type")]
     pub(super) type_: Option<String>,
     pub(super) size_gigabytes: u16,
@@ -73,7 +74,7 @@ fn default_machine_type() -> String {
     "e2-micro".into()
 }
 
-/// Unlike Google's Debian images, it has cloud-init.
+/// The default image. It is Ubuntu, because Google's Debian images have no cloud-init.
 pub(super) const DEFAULT_IMAGE: &str =
     "projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64";
 
@@ -182,9 +183,9 @@ impl ProviderConfig for GcpConfig {
         for (key, value) in labels {
             let inner =
                 |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_';
-            let begins = key.starts_with(|c: char| c.is_ascii_lowercase());
+            let begins_with_letter = key.starts_with(|c: char| c.is_ascii_lowercase());
             let fits = |text: &str| text.len() <= 63 && text.bytes().all(inner);
-            if !begins || !fits(key) || !fits(value) {
+            if !begins_with_letter || !fits(key) || !fits(value) {
                 let remedy = "use at most 63 lower-case letters, digits, dashes and underscores";
                 return Err((format!("gcp.labels has {key:?}: {value:?}"), remedy));
             }
@@ -197,7 +198,7 @@ impl ProviderConfig for GcpConfig {
     }
 }
 
-/// The naming rule of RFC 1035, as Compute Engine applies it.
+/// Whether a name follows the rule of RFC 1035, as Compute Engine applies it.
 fn is_resource_name(text: &str) -> bool {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_valid_edges =

@@ -18,6 +18,7 @@ use crate::providers::error::{class_of_gateway_response, parse_retry_after};
 const POLICY_STATUS: u16 = 412;
 const POLICY_HINT: &str = " (check the project's organisation policies, see docs/providers/gcp.md)";
 
+/// The error for a call that has failed. `what` completes "cannot …".
 pub(super) fn call_error(what: &str, error: ApiError, now: Timestamp) -> Error {
     let class = class(&error);
     let wait = error
@@ -109,6 +110,7 @@ fn class_of_response(code: u16, reason: &str) -> ErrorClass {
     }
 }
 
+/// Whether this code says that a zone is out of stock.
 fn is_stockout(code: &str) -> bool {
     code.starts_with("ZONE_RESOURCE_POOL_EXHAUSTED") || code == "RESOURCE_POOL_EXHAUSTED"
 }
@@ -145,7 +147,8 @@ pub(super) fn operation_error(operation: &Operation, zone: &str) -> Option<Error
     }
 }
 
-/// No call tells which types a zone has capacity for. But the details of an error may name the zones that have the type.
+/// Describes a lack of stock. No call tells which types a zone has capacity for, but the details of
+/// the error may name other zones that have the type.
 fn describe_stock(error: &Errors, zone: &str) -> OutOfStock {
     let detail = |key: &str| {
         error
@@ -181,6 +184,7 @@ mod tests {
         ApiError::service_with_http_metadata(status, Some(code), Some(HeaderMap::new()))
     }
 
+    /// An HTML response, as a gateway in front of the API would send it.
     fn page(code: u16) -> ApiError {
         ApiError::http(code, HeaderMap::new(), "<html></html>".into())
     }
@@ -285,11 +289,8 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert("retry-after", HeaderValue::from_static(value));
             let error = call_error("list", ApiError::http(429, headers, "".into()), now);
-            assert_eq!(
-                (error.class(), error.retry_after()),
-                (ErrorClass::RateLimited, wanted),
-                "{value}"
-            );
+            assert_eq!(error.class(), ErrorClass::RateLimited, "{value}");
+            assert_eq!(error.retry_after(), wanted, "{value}");
             let source = error.source().unwrap().downcast_ref::<ApiError>();
             assert_eq!(source.unwrap().http_status_code(), Some(429));
         }
@@ -327,11 +328,8 @@ mod tests {
                 .set_http_error_status_code(status)
                 .set_error(Failed::new().set_errors([errors]));
             let error = operation_error(&operation, "z-1").unwrap();
-            assert_eq!(
-                (error.class(), error.exhausted_zone()),
-                (wanted, zone),
-                "{code}"
-            );
+            assert_eq!(error.class(), wanted, "{code}");
+            assert_eq!(error.exhausted_zone(), zone, "{code}");
             assert!(error.to_string().contains("why"), "{error}");
         }
         assert!(operation_error(&Operation::new(), "z-1").is_none());

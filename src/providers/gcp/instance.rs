@@ -1,4 +1,5 @@
-//! Converts Compute Engine's instances.
+//! Converts Compute Engine's instances and operations into our [`Instance`], and parses the IDs of
+//! instances.
 
 use google_cloud_compute::model::instance::Status;
 use google_cloud_compute::model::{Instance as Found, Operation};
@@ -19,9 +20,13 @@ pub(super) struct Id<'a> {
 
 impl<'a> Id<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Self, Error> {
-        let mut parts = text.strip_prefix(PREFIX).unwrap_or_default().split('/');
-        match (parts.next(), parts.next(), parts.next(), parts.next()) {
-            (Some(project), Some(zone), Some(number), None)
+        let parts: Vec<_> = text
+            .strip_prefix(PREFIX)
+            .unwrap_or_default()
+            .split('/')
+            .collect();
+        match parts[..] {
+            [project, zone, number]
                 if !project.is_empty() && !zone.is_empty() && number.parse::<u64>().is_ok() =>
             {
                 Ok(Self {
@@ -30,7 +35,7 @@ impl<'a> Id<'a> {
                     number,
                 })
             },
-            (_, _, _, _) => {
+            _ => {
                 let message =
                     format!("providerID {text:?} is not of the form {PREFIX}PROJECT/ZONE/NUMBER");
                 Err(Error::new(ErrorClass::Invalid, message))
@@ -95,7 +100,7 @@ pub(super) fn from_operation(
     Ok((operation, instance))
 }
 
-/// An instance that is being repaired counts as running, because an old instance in `Provisioning`
+/// Converts a status. An instance that is being repaired counts as running, because an old instance in `Provisioning`
 /// would be replaced immediately. Probes show whether it works. An unknown status counts as
 /// `Provisioning`, which has a time limit.
 fn state(status: Option<&Status>) -> InstanceState {
@@ -128,7 +133,8 @@ mod tests {
     #[test]
     fn an_id_has_project_and_zone_and_other_ids_are_refused() {
         let id = Id::parse("gce://p-1/europe-west1-b/4611686018427387904").unwrap();
-        assert_eq!((id.project, id.zone), ("p-1", "europe-west1-b"));
+        assert_eq!(id.project, "p-1");
+        assert_eq!(id.zone, "europe-west1-b");
         assert_eq!(id.number, "4611686018427387904");
         for text in [
             "",

@@ -33,6 +33,7 @@ use super::{
 /// The time limit of one request. It is shorter than that of a whole call, so that a list returns the other zones
 /// if one does not answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which reads may not find an instance after its create was sent.
 const CONSISTENCY_DELAY: Duration = Duration::from_secs(5);
 /// The size of the part that is read from the end of the serial console. A boot writes less.
 const CONSOLE_BYTES: i64 = 256 * 1024;
@@ -59,6 +60,7 @@ impl Gcp {
         })
     }
 
+    /// Sends a request with a time limit. `what` completes "cannot …" in errors.
     async fn request<T>(
         &self,
         what: &str,
@@ -81,6 +83,7 @@ impl Gcp {
             })
     }
 
+    /// Sends the request that creates an instance, with this request ID.
     async fn insert(
         &self,
         clients: &Clients,
@@ -225,7 +228,8 @@ impl Provider for Gcp {
             // operation. If that operation is done and there is no instance, the create has failed
             // or the instance was deleted. So this is a new request, which needs another id.
             let id = Id::parse(&accepted.id)?;
-            if let Some(found) = self.read(project, id.zone, id.number).await? {
+            let found = self.read(project, id.zone, id.number).await?;
+            if let Some(found) = found {
                 return Ok(created(found));
             }
             after_operation = name;
@@ -358,7 +362,8 @@ impl Provider for Gcp {
     async fn check(&self) -> Result<(), Error> {
         let zone = self.config.zones.first().map(String::as_str);
         let no_tags = Tags::new();
-        self.list_page(zone.unwrap_or_default(), &no_tags, 1, None)
+        let page_size = 1;
+        self.list_page(zone.unwrap_or_default(), &no_tags, page_size, None)
             .await?;
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Builds the insert request for an instance. Pure.
+//! Builds the request with which Compute Engine creates, or *inserts*, an instance.
 //!
-//! The request id also depends on the previous operation. Otherwise Compute Engine would answer the request for a
-//! replacement with the old operation, for an hour.
+//! The request id also depends on the previous operation. Otherwise Compute Engine would answer the
+//! request for a replacement with the old operation, for an hour.
 
 use data_encoding::HEXLOWER;
 use google_cloud_compute::model::access_config::Type as AccessType;
@@ -24,11 +24,13 @@ use crate::providers::{Error, InstanceRequest};
 pub(super) struct InsertRequest {
     pub(super) zone: String,
     pub(super) instance: Instance,
-    /// Sorted, unlike those in `instance`: for [`InsertRequest::request_id`].
+    /// The labels of `instance` in sorted order, for [`InsertRequest::request_id`].
     labels: crate::providers::Tags,
     project: String,
 }
 
+/// Builds the request, with the provider's defaults for whatever the Proxy leaves open.
+///
 /// # Errors
 /// The zone of the request is not configured. Only configured zones are listed, so the instance
 /// would never be found again.
@@ -185,15 +187,17 @@ impl InsertRequest {
         for (to, from) in bytes.iter_mut().zip(digest) {
             *to = from;
         }
+        // These bits mark the version and the variant of the UUID.
         bytes[6] = (bytes[6] & 0x0f) | 0x80;
         bytes[8] = (bytes[8] & 0x3f) | 0x80;
         let text = HEXLOWER.encode(&bytes);
-        let mut rest = text.as_str();
-        let groups = [8, 4, 4, 4, 12].map(|length| {
-            let (group, after) = rest.split_at(length);
-            rest = after;
-            group
-        });
+        let groups = [
+            &text[..8],
+            &text[8..12],
+            &text[12..16],
+            &text[16..20],
+            &text[20..],
+        ];
         Ok(groups.join("-"))
     }
 }

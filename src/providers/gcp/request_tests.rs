@@ -1,3 +1,6 @@
+//! Tests the request with which Compute Engine creates an instance: its fields, and the ID by which
+//! a repetition is recognised.
+
 use crawl_api::names;
 use crawl_api::proxy::Placement;
 use runtime_kit::Classify;
@@ -127,7 +130,7 @@ fn a_placement_overrides_the_config_and_paths_stay_as_they_are() {
         spot: true,
     };
     let json = json_of(&config, &request);
-    for (at, wanted) in [
+    for (pointer, wanted) in [
         (
             "/machineType",
             "zones/europe-west1-b/machineTypes/n2-standard-2",
@@ -146,7 +149,7 @@ fn a_placement_overrides_the_config_and_paths_stay_as_they_are() {
         ),
         ("/scheduling/instanceTerminationAction", "STOP"),
     ] {
-        assert_eq!(json.pointer(at), Some(&json!(wanted)), "{at}");
+        assert_eq!(json.pointer(pointer), Some(&json!(wanted)), "{pointer}");
     }
 }
 
@@ -183,7 +186,7 @@ fn a_request_id_is_a_uuid_that_depends_on_the_request_only() {
         insert.request_id(after).unwrap()
     };
     let first = id(&request(), "");
-    // Many, since labels in the order of a hash map differ from time to time.
+    // This is tried many times, because the library keeps labels in a random order.
     assert!((0..50).all(|_| id(&request(), "") == first));
     let groups: Vec<_> = first.split('-').map(str::len).collect();
     assert_eq!(groups, [8, 4, 4, 4, 12], "{first}");

@@ -23,14 +23,15 @@ pub(in crate::providers) struct HetznerConfig {
     pub(super) token_file: PathBuf,
     /// The locations for servers, at least one. Proxies without `placement.zone` use the first.
     pub(super) locations: Vec<String>,
-    /// `None`: the public API.
+    /// The URL of the API, if it is not the public one.
     #[serde(default)]
     pub(super) endpoint: Option<Url>,
     #[serde(default = "default_server_type")]
     pub(super) server_type: String,
     #[serde(default = "default_image")]
     pub(super) image: String,
-    /// Without any, Hetzner Cloud sets a root password and mails it to the owner of the account.
+    /// The SSH keys for servers. Without any, Hetzner Cloud sets a root password and mails it to
+    /// the owner of the account.
     #[serde(default)]
     pub(super) ssh_keys: Vec<SshKey>,
     /// Ids of private networks.
@@ -49,7 +50,7 @@ pub(in crate::providers) struct HetznerConfig {
     pub(super) labels: Tags,
 }
 
-/// The API takes a string for a name, even if it has only digits.
+/// The ID or the name of an SSH key. The API takes a string for a name, even if it has only digits.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(
     untagged,
@@ -161,7 +162,8 @@ mod tests {
         config.validate().unwrap();
         assert_eq!(config.server_type, "cx23");
         assert_eq!(config.image, "debian-12");
-        assert!(config.ipv4 && config.ipv6);
+        assert!(config.ipv4);
+        assert!(config.ipv6);
     }
 
     #[test]

@@ -28,6 +28,7 @@ struct ErrorBody {
     error: ApiError,
 }
 
+/// The error for a response that is no success. `what` completes "cannot …".
 pub(super) fn api_error(what: &str, response: &Response) -> Error {
     let Ok(ErrorBody { error }) = serde_json::from_slice(&response.body) else {
         return response.gateway_error(what);
@@ -233,8 +234,8 @@ mod tests {
 
     #[test]
     fn retry_after_is_preferred_to_the_reset_which_counts_for_a_minute_at_most() {
-        // 08:49:30 is 1794041370 in seconds since 1970.
         let second = now().as_second();
+        // Each case has the headers `Retry-After` and `RateLimit-Reset`, and the expected pause.
         let cases = [
             (Some("7"), Some(second + 3600), Some(Duration::from_secs(7))),
             (None, Some(second + 3600), Some(Duration::from_mins(1))),
@@ -278,8 +279,8 @@ mod tests {
             ("action_failed", ErrorClass::Transient, None),
         ] {
             let error = action_error(action("error", code), "fsn1").unwrap();
-            let found = (error.class(), error.exhausted_zone());
-            assert_eq!(found, (wanted, location), "{code}");
+            assert_eq!(error.class(), wanted, "{code}");
+            assert_eq!(error.exhausted_zone(), location, "{code}");
             assert!(error.to_string().contains("why"), "{error}");
         }
         assert!(action_error(action("error", ""), "fsn1").is_some());

@@ -1,6 +1,6 @@
 //! The provider `hetzner`: servers of Hetzner Cloud, over its HTTP API.
 //!
-//! It never waits for an action: a create returns when Hetzner Cloud has accepted it. Later the
+//! A create starts an *action* at Hetzner Cloud, and returns without waiting for it. Later the
 //! server exists, or the action has an error. Names are unique in a project, so a create can be
 //! repeated.
 //!
@@ -182,7 +182,8 @@ impl Provider for Hetzner {
             return Ok(None);
         };
         if server.is_off() {
-            if self.has_running_action(id).await? {
+            let is_starting = self.has_running_action(id).await?;
+            if is_starting {
                 return Ok(Some(Instance {
                     state: InstanceState::Provisioning,
                     ..server.into_instance()

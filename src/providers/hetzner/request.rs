@@ -1,4 +1,4 @@
-//! Builds the request that creates a server. Pure.
+//! Builds the request that creates a server at Hetzner Cloud.
 
 use runtime_kit::ErrorClass;
 use serde::Serialize;
@@ -38,6 +38,8 @@ struct PublicNet {
     enable_ipv6: bool,
 }
 
+/// Builds the body of the request, with the provider's defaults for whatever the Proxy leaves open.
+///
 /// # Errors
 /// The request has an option that Hetzner Cloud does not support, or a location that is not
 /// configured.

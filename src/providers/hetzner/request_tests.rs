@@ -1,3 +1,6 @@
+//! Tests the request that creates a server at Hetzner Cloud: its fields, and the options that are
+//! refused.
+
 use crawl_api::names;
 use crawl_api::proxy::Placement;
 use runtime_kit::Classify;

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use crate::providers::{Instance, InstanceState, Tags};
 
+/// The beginning of the ID of each instance.
 pub(super) const PREFIX: &str = "hcloud://";
 
 #[derive(Debug, Deserialize)]
@@ -127,8 +128,9 @@ impl Server {
     }
 }
 
-/// `migrating`, `rebuilding`, `unknown` and future states count as running: an old server in
-/// `Provisioning` would be replaced at once. Its probes show whether it works.
+/// Converts a status. `migrating`, `rebuilding`, `unknown` and future ones count as running,
+/// because an old server in `Provisioning` would be replaced at once. Its probes show whether it
+/// works.
 fn state(status: &str) -> InstanceState {
     match status {
         "initializing" | "starting" => InstanceState::Provisioning,

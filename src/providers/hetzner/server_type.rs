@@ -1,4 +1,4 @@
-//! Finds out which server types can be ordered. Pure.
+//! Finds out which server types can be ordered at Hetzner Cloud, and suggests others for one that cannot.
 
 use crawl_api::stock::OutOfStock;
 use jiff::Timestamp;
@@ -17,6 +17,7 @@ pub(super) struct ServerType {
     prices: Vec<Price>,
 }
 
+/// A server type in one location.
 #[derive(Debug, Deserialize)]
 struct Offer {
     name: String,
@@ -42,7 +43,7 @@ struct Amount {
 }
 
 impl ServerType {
-    /// A type can be named by its ID too.
+    /// Whether this text is the name or the ID of the type.
     fn is_named(&self, name: &str) -> bool {
         self.name == name || name.parse() == Ok(self.id)
     }
@@ -84,17 +85,17 @@ pub(super) fn describe_stock(
         .collect();
     others.sort_by(|a, b| a.price_in(location).total_cmp(&b.price_in(location)));
     others.truncate(OutOfStock::SUGGESTIONS);
-    let has_wanted = |at: &str| {
+    let has_wanted = |other: &str| {
         types
             .iter()
-            .any(|known| is_wanted(known) && known.can_be_ordered(at, now))
+            .any(|known| is_wanted(known) && known.can_be_ordered(other, now))
     };
     let mut stock = OutOfStock::new(location, wanted);
     stock.other_types = others.iter().map(|other| other.name.clone()).collect();
     stock.other_zones = config
         .locations
         .iter()
-        .filter(|at| *at != location && has_wanted(at))
+        .filter(|other| *other != location && has_wanted(other))
         .cloned()
         .collect();
     stock
@@ -114,7 +115,11 @@ pub(super) fn check(
     let found = types.iter().find(|known| known.is_named(wanted));
     let stock_in = |location: &str| describe_stock(config, types, location, Some(wanted), now);
     let is_offered = |location: &str| found.is_some_and(|it| it.offer_in(location, now).is_some());
-    if let Some(location) = config.locations.iter().find(|at| !is_offered(at)) {
+    if let Some(location) = config
+        .locations
+        .iter()
+        .find(|location| !is_offered(location))
+    {
         let names = stock_in(location).other_types.join(", ");
         let remedy = if names.is_empty() {
             "nor can any other, so check hetzner.locations with `hcloud location list`".into()
@@ -125,7 +130,11 @@ pub(super) fn check(
         return Err(Error::new(ErrorClass::Invalid, message));
     }
     let is_in_stock = |location: &str| found.is_some_and(|it| it.can_be_ordered(location, now));
-    match config.locations.iter().find(|at| !is_in_stock(at)) {
+    match config
+        .locations
+        .iter()
+        .find(|location| !is_in_stock(location))
+    {
         Some(location) => Err(Error::new(
             ErrorClass::Quota,
             stock_in(location).to_string(),
@@ -148,7 +157,8 @@ mod tests {
         json!({"id": id, "name": name, "locations": [location], "prices": [price]})
     }
 
-    /// Checks with these details of the type `cx23` in `fsn1`.
+    /// Checks a configuration with these keys, while `cx23` has this offer in `fsn1`. Returns the
+    /// error.
     fn problem(keys: &str, offer: &Value) -> Option<String> {
         let types = json!([
             server_type(1, "ccx63", "10.0000", &json!({})),
