@@ -161,7 +161,8 @@ impl ProbeFamilies {
         ]
     }
 
-    /// Builds all series for one scrape. A proxy has series from its first probe on, and a histogram from its first success on.
+    /// Builds all series for one scrape. A proxy has series from its first probe on, and a
+    /// histogram from its first success on.
     pub(crate) fn build<'a>(
         &self,
         pools: &[PoolSeries],

@@ -1,4 +1,5 @@
-//! Metrics for the number of Proxies by pool and phase, and for conditions. Each scrape reads them from the watch caches.
+//! Metrics for the number of Proxies by pool and phase, and for conditions. Each scrape reads them
+//! from the watch caches.
 
 use std::collections::BTreeMap;
 

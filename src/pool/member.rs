@@ -321,7 +321,7 @@ fn until_available(pool: &ProxyPool, proxy: &Proxy, now: Timestamp) -> Option<Du
 /// together. The reduction depends only on the UID, so it is the same in each pass.
 fn max_age(seconds: u32, uid: &str) -> SignedDuration {
     let digest = Sha256::digest(uid.as_bytes());
-    // The first byte chooses the reduction, in 256ths of a tenth.
+    // The first byte is below 256, and chooses how much of that tenth is taken off.
     let share = u32::from(digest.first().copied().unwrap_or_default());
     let early = u64::from(seconds) * u64::from(share) / (10 * 256);
     let early = i64::try_from(early).unwrap_or_default();

@@ -263,7 +263,8 @@ impl Provider for CloudWithoutQuota {
     }
 }
 
-/// A failed create does not count for `createsPerHour`. If the repeated pass subtracted it again, an earlier create would not count either.
+/// A failed create does not count for `createsPerHour`. If the repeated pass subtracted it again,
+/// an earlier create would not count either.
 #[tokio::test]
 async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once() {
     let clock = SteppedClock::default();

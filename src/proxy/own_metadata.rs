@@ -40,7 +40,8 @@ pub(super) async fn restore(ctx: &Context, proxy: &Proxy) -> Result<bool, Error>
     Ok(true)
 }
 
-/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a later reconciliation tries again.
+/// Reads the hash from the tags of the instance, if the Proxy lacks it. After a failed call, a
+/// later reconciliation tries again.
 async fn read_lost_hash(ctx: &Context, proxy: &Proxy) -> Option<String> {
     let id = object::provider_id(proxy)?;
     let has_hash = proxy

@@ -177,7 +177,8 @@ pub(super) async fn read_cloud_init(
     };
     let invalid =
         |error: TemplateError| failure(conditions::REASON_CLOUD_INIT_INVALID, error.to_string());
-    // This is checked before credentials are generated, because an instance whose credentials are of another kind is replaced.
+    // This is checked before credentials are generated, because an instance whose credentials are
+    // of another kind is replaced.
     if let Some(template) = &template {
         cloud_init::check_logins(template, proxy.spec.login_kind()).map_err(invalid)?;
     }
@@ -274,8 +275,8 @@ pub(super) async fn write_generated(
     }
 }
 
-/// Writes the metadata that a Secret of the operator lacks. After a failure the proxy goes on, and its next reconciliation tries
-/// again.
+/// Writes the metadata that a Secret of the operator lacks. After a failure the proxy goes on, and
+/// its next reconciliation tries again.
 pub(super) async fn write_missing_marks(client: &Client, proxy: &Proxy, auth: &ProxyAuth) {
     let Some(SecretCredentials {
         secret,

@@ -78,7 +78,8 @@ impl fmt::Display for Breach {
     }
 }
 
-/// What the cache showed when the pool's latest reconciliation began. The pool's writes are judged by that, because a watch may lag.
+/// What the cache showed when the pool's latest reconciliation began. The pool's writes are judged
+/// by that, because a watch may lag.
 struct View {
     pool: Arc<ProxyPool>,
     members: Vec<Arc<Proxy>>,
