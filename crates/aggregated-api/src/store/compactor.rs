@@ -1,5 +1,7 @@
-//! The task that removes old history from the store. Every replica runs it, but the store lets only one of them compact
-//! a revision.
+//! The task that compacts the store, which means that it removes the history of old revisions.
+//!
+//! The task notes from time to time which revision is the latest, and compacts up to that revision once the note is old
+//! enough. Every replica runs it, but the store lets only one of them compact a revision.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -70,7 +72,7 @@ impl<S: Store + ?Sized> Compactor<S> {
     /// # Errors
     /// The store is damaged.
     async fn compact_old(&mut self, now: Duration) -> Result<(), Error> {
-        if let Some(revision) = self.times.due(now, self.keep) {
+        if let Some(revision) = self.times.newest_expired(now, self.keep) {
             let compacted = self.store.compact(revision).await;
             let succeeded =
                 ignore_unless_damaged(compacted, revision, "the history was not compacted")?;
@@ -93,11 +95,12 @@ impl<S: Store + ?Sized> Compactor<S> {
     }
 }
 
-/// Logs an error unless the store is damaged. Returns whether there was none.
+/// Returns whether `result` is a success. Damage to the store is returned as an error, and any other error is only
+/// logged, with the text `warning`.
 fn ignore_unless_damaged(
     result: Result<(), Error>,
     revision: Revision,
-    otherwise: &str,
+    warning: &str,
 ) -> Result<bool, Error> {
     match result {
         Ok(()) => Ok(true),
@@ -111,7 +114,7 @@ fn ignore_unless_damaged(
             | Error::Future { .. }),
         ) => {
             let error: &dyn std::error::Error = &err;
-            tracing::warn!(error, revision, "{otherwise}");
+            tracing::warn!(error, revision, "{warning}");
             Ok(false)
         },
     }
@@ -140,7 +143,7 @@ impl RevisionTimes {
     }
 
     /// The newest revision that is old enough to be compacted.
-    fn due(&self, now: Duration, keep: Duration) -> Option<Revision> {
+    fn newest_expired(&self, now: Duration, keep: Duration) -> Option<Revision> {
         let now = signed(now);
         let keep = signed(keep);
         self.times
@@ -157,11 +160,11 @@ impl RevisionTimes {
 
     /// Adds the time of a revision, if it is newer than all others. Returns whether it is.
     fn add(&mut self, now: Duration, revision: Revision) -> bool {
-        let noted = self
+        let newest = self
             .times
             .back()
             .map_or(self.compacted, |(_, revision)| *revision);
-        if revision <= noted {
+        if revision <= newest {
             return false;
         }
         self.times.push_back((signed(now), revision));
@@ -293,8 +296,8 @@ mod tests {
         };
         let times = RevisionTimes::from_stored(&[time], Timestamp::UNIX_EPOCH);
         let keep = Duration::from_mins(5);
-        assert_eq!(times.due(Duration::from_secs(299), keep), None);
-        assert_eq!(times.due(keep, keep), Some(7));
+        assert_eq!(times.newest_expired(Duration::from_secs(299), keep), None);
+        assert_eq!(times.newest_expired(keep, keep), Some(7));
     }
 
     #[tokio::test]

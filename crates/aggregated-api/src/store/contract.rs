@@ -28,13 +28,15 @@ use super::{
 /// The time limit of one check. Only a broken store reaches it.
 const TIMEOUT: Duration = Duration::from_mins(5);
 
-type Checked = Pin<Box<dyn Future<Output = ()> + Send>>;
-type Check = (&'static str, fn(Arc<dyn Store>) -> Checked);
+type CheckFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// The name of a check, and the function that runs it on a store.
+type Check = (&'static str, fn(Arc<dyn Store>) -> CheckFuture);
 
+/// Makes an array of [`Check`]s from the paths of their functions.
 macro_rules! checks {
     ($($module:ident::$name:ident),+ $(,)?) => {
         [$({
-            fn check(store: Arc<dyn Store>) -> Checked {
+            fn check(store: Arc<dyn Store>) -> CheckFuture {
                 Box::pin($module::$name(store))
             }
             (stringify!($name), check)
@@ -149,6 +151,7 @@ fn pairs(listing: &Listing) -> Vec<(String, String)> {
         .collect()
 }
 
+/// Copies keys and values, so that they can be compared with the result of [`pairs`].
 fn owned(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs
         .iter()

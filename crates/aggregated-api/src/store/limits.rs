@@ -55,15 +55,16 @@ pub(super) fn check(max_bytes: usize, compares: &[Compare], ops: &[Op]) -> Resul
     Ok(bytes)
 }
 
+/// Finds a key that more than one operation changes.
 fn repeated_key(ops: &[Op]) -> Option<&str> {
     if ops.len() <= FEW_KEYS {
-        return ops.iter().enumerate().find_map(|(index, op)| {
-            let before = ops.get(..index).unwrap_or_default();
-            before
-                .iter()
-                .any(|other| op_key(other) == op_key(op))
-                .then(|| op_key(op))
-        });
+        for (index, op) in ops.iter().enumerate() {
+            let key = op_key(op);
+            if ops.iter().take(index).any(|earlier| op_key(earlier) == key) {
+                return Some(key);
+            }
+        }
+        return None;
     }
     let mut keys: Vec<&str> = ops.iter().map(op_key).collect();
     keys.sort_unstable();

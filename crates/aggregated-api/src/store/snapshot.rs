@@ -49,16 +49,17 @@ pub enum RestoreError {
     Store(#[from] Error),
 }
 
-/// A revision above all that a store may have had, whose last known one is `last`.
+/// Returns a revision above all that a store may have used, if `last` is the last one that is known.
 ///
-/// It follows from the time, because an earlier skip may be lost too, as when a backup is restored twice. No store commits
-/// a million transactions a second. It stays below 2^53, where JavaScript begins to round.
+/// A fixed step above `last` would not do, because restoring one backup twice would then give the same revisions twice.
+/// So the result is based on the time in microseconds, which rises faster than any store commits. It stays below 2^53,
+/// where JavaScript begins to round.
 pub(super) fn unused_revision(last: Revision, now: Timestamp) -> Revision {
     let microseconds = Revision::try_from(now.as_microsecond()).unwrap_or(0);
     if microseconds + REVISION_SKIP > last {
         return microseconds + REVISION_SKIP;
     }
-    // The clock is behind that of an earlier skip.
+    // The revisions are ahead of the clock, for example because another clock was used for an earlier restore.
     last + REVISION_SKIP + microseconds % REVISION_SKIP
 }
 
@@ -75,7 +76,8 @@ mod tests {
         let backup = unused_revision(7, at(0)) + 100;
         let first = unused_revision(backup, at(10));
         let second = unused_revision(backup, at(20));
-        assert!(backup + 1_000_000 < first && first + 1_000_000 < second);
+        assert!(backup + 1_000_000 < first);
+        assert!(first + 1_000_000 < second);
         assert!(second < 1 << 53);
     }
 

@@ -100,6 +100,7 @@ async fn submit(
 ) -> Result<Outcome, Error> {
     let guard = disk.lock_owned().await;
     let mut txn = store.txn(compares, ops);
+    // The first poll queues the transaction. It happens under the lock, so that transactions keep their order.
     let polled = futures::poll!(&mut txn);
     drop(guard);
     match polled {
@@ -134,6 +135,7 @@ impl Store for FaultyStore {
         let store = Arc::clone(&self.store);
         let disk = Arc::clone(&self.disk);
         let mut submission = Box::pin(submit(store, disk, compares, ops));
+        // The first poll takes a place in the queue of the lock. A task does the rest, even if the caller is cancelled.
         let outcome = match futures::poll!(&mut submission) {
             Poll::Ready(outcome) => outcome,
             Poll::Pending => match tokio::spawn(submission).await {

@@ -1,4 +1,6 @@
-//! Checks of lists, of reads at older revisions, and of compaction.
+//! Checks of lists, of reads at older revisions, and of compaction, which every backend of the store must pass.
+//!
+//! Each public function is one check, and gets an empty store. The helpers are in the parent module.
 
 use super::{
     Arc, Error, Listing, Revision, RevisionTime, Store, commit, delete, get, list, owned, pairs,
@@ -32,6 +34,7 @@ pub(super) async fn a_list_has_only_keys_with_the_prefix_in_order(store: Arc<dyn
     assert_eq!(list(&*store, "", None).await.records.len(), 8);
 }
 
+/// Lists a prefix in pages of `limit` records, and returns the keys and values of all pages.
 async fn in_pages(
     store: &dyn Store,
     prefix: &str,
@@ -93,6 +96,7 @@ pub(super) async fn pages_of_a_list_have_every_record_once(store: Arc<dyn Store>
 }
 
 pub(super) async fn a_list_at_a_revision_has_the_state_of_that_revision(store: Arc<dyn Store>) {
+    // Each step is an operation, with the keys and values under `/k/` after it.
     let steps = [
         (put("/k/b", "1"), owned(&[("/k/b", "1")])),
         (put("/k/a", "1"), owned(&[("/k/a", "1"), ("/k/b", "1")])),
@@ -111,15 +115,16 @@ pub(super) async fn a_list_at_a_revision_has_the_state_of_that_revision(store: A
     }
     for (revision, state) in expected {
         let listing = list(&*store, "/k/", Some(revision)).await;
-        assert_eq!((listing.revision, pairs(&listing)), (revision, state));
+        assert_eq!(listing.revision, revision);
+        assert_eq!(pairs(&listing), state);
     }
     let old = list(&*store, "/k/b", Some(base + 3)).await;
-    let numbers: Vec<_> = old
-        .records
-        .iter()
-        .map(|record| (record.create_revision, record.mod_revision, record.version))
-        .collect();
-    assert_eq!(numbers, [(base + 1, base + 3, 2)]);
+    // By then, the first step had created the key and the third one had changed it.
+    assert_eq!(old.records.len(), 1);
+    let record = &old.records[0];
+    assert_eq!(record.create_revision, base + 1);
+    assert_eq!(record.mod_revision, base + 3);
+    assert_eq!(record.version, 2);
 }
 
 pub(super) async fn pages_at_one_revision_are_one_snapshot(store: Arc<dyn Store>) {
@@ -146,7 +151,8 @@ pub(super) async fn a_future_revision_is_an_error(store: Arc<dyn Store>) {
             asked,
             current: now,
         }) => {
-            assert_eq!((asked, now), (current + 1, current));
+            assert_eq!(asked, current + 1);
+            assert_eq!(now, current);
         },
         other => panic!("{other:?}"),
     }
@@ -185,7 +191,8 @@ pub(super) async fn compaction_keeps_the_latest_values_and_newer_history(store: 
                 asked: named,
                 oldest,
             }) => {
-                assert_eq!((named, oldest), (asked, middle));
+                assert_eq!(named, asked);
+                assert_eq!(oldest, middle);
             },
             other => panic!("{other:?}"),
         }
@@ -222,7 +229,7 @@ pub(super) async fn a_long_history_is_compacted_completely(store: Arc<dyn Store>
         let store = Arc::clone(&store);
         async move { store.compact(base + 4999).await }
     });
-    // Writes continue.
+    // The store accepts writes during the compaction.
     for _ in 0..20 {
         commit(&*store, vec![put("/other", "x")]).await;
     }

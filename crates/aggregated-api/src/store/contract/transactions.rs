@@ -1,4 +1,6 @@
-//! Checks of transactions: numbering, compares, order and limits.
+//! Checks of transactions that every backend of the store must pass: their revisions, comparisons, order and limits.
+//!
+//! Each function is one check, and gets an empty store. The helpers are in the parent module.
 
 use super::{
     Arc, Bytes, Compare, Error, FutureExt, Op, Outcome, Store, commit, delete, get, key, list,
@@ -10,7 +12,9 @@ pub(super) async fn a_new_store_is_empty(store: Arc<dyn Store>) {
     let base = store.revision();
     assert_eq!(get(&*store, "a").await, None);
     let listing = list(&*store, "", None).await;
-    assert!(listing.records.is_empty() && !listing.more && listing.revision == base);
+    assert!(listing.records.is_empty());
+    assert!(!listing.more);
+    assert_eq!(listing.revision, base);
     assert_eq!(store.current_revision().await.unwrap(), base);
 }
 
@@ -18,14 +22,14 @@ pub(super) async fn each_put_increments_the_version_of_the_record(store: Arc<dyn
     let first = commit(&*store, vec![put("a", "one")]).await;
     let other = commit(&*store, vec![put("b", "other")]).await;
     let second = commit(&*store, vec![put("a", "two")]).await;
-    assert!(first < other && other < second);
+    assert!(first < other);
+    assert!(other < second);
     assert_eq!(store.revision(), second);
     let record = get(&*store, "a").await.unwrap();
     assert_eq!(&record.value[..], b"two");
-    assert_eq!(
-        (record.create_revision, record.mod_revision, record.version),
-        (first, second, 2)
-    );
+    assert_eq!(record.create_revision, first);
+    assert_eq!(record.mod_revision, second);
+    assert_eq!(record.version, 2);
 }
 
 pub(super) async fn a_key_that_is_created_again_has_version_1(store: Arc<dyn Store>) {
@@ -34,10 +38,9 @@ pub(super) async fn a_key_that_is_created_again_has_version_1(store: Arc<dyn Sto
     assert_eq!(get(&*store, "a").await, None);
     let again = commit(&*store, vec![put("a", "")]).await;
     let record = get(&*store, "a").await.unwrap();
-    assert_eq!(
-        (record.create_revision, record.mod_revision, record.version),
-        (again, again, 1)
-    );
+    assert_eq!(record.create_revision, again);
+    assert_eq!(record.mod_revision, again);
+    assert_eq!(record.version, 1);
     assert!(record.value.is_empty());
 }
 
@@ -102,7 +105,7 @@ pub(super) async fn a_transaction_without_changes_uses_no_revision(store: Arc<dy
     assert_eq!(commit(&*store, vec![delete("absent")]).await, first);
     assert_eq!(commit(&*store, Vec::new()).await, first);
     assert_eq!(store.revision(), first);
-    // Part of it has an effect.
+    // One operation that changes something is enough for a new revision.
     assert_eq!(
         commit(&*store, vec![delete("absent"), delete("a")]).await,
         first + 1
@@ -128,6 +131,7 @@ pub(super) async fn transactions_are_applied_in_the_order_of_their_first_poll(
     let mut futures: Vec<_> = (0..200)
         .map(|number| store.txn(Vec::new(), vec![put("a", &number.to_string())]))
         .collect();
+    // Poll each transaction once, in order. Some may already have their result then.
     let mut answers = Vec::new();
     for future in &mut futures {
         answers.push(future.now_or_never());
@@ -215,9 +219,9 @@ pub(super) async fn a_transaction_without_operations_waits_for_all_earlier_ones_
         drop(future.now_or_never());
     }
     drop(abandoned);
-    let never = Compare::Version(key("/fence"), u64::MAX);
-    let fence = store.txn(vec![never], Vec::new()).await;
-    assert_eq!(fence.unwrap(), Outcome::Conflict);
+    let never_holds = Compare::Version(key("/fence"), u64::MAX);
+    let without_operations = store.txn(vec![never_holds], Vec::new()).await;
+    assert_eq!(without_operations.unwrap(), Outcome::Conflict);
     assert_eq!(list(&*store, "/k/", None).await.records.len(), 50);
 }
 
@@ -238,14 +242,15 @@ pub(super) async fn errors_name_the_limit_that_a_transaction_exceeds(store: Arc<
         Bytes::from(vec![0; store.max_transaction_bytes()]),
     )];
     let too_many_bytes = format!("{} bytes", store.max_transaction_bytes() + 1);
-    let twice_of_many = many(20).into_iter().chain([delete("7")]).collect();
+    let many_with_repeated_key = many(20).into_iter().chain([delete("7")]).collect();
     let served = vec![put("/registry/a", ""), put("/x", ""), delete("/registry/b")];
+    // `named` is a text that the error must contain.
     for (compares, ops, named) in [
         (Vec::new(), many(MAX_OPERATIONS + 1), "129 operations"),
         (compares(64), many(65), "129 operations"),
         (Vec::new(), big, &too_many_bytes),
         (Vec::new(), vec![put("a", "one"), delete("a")], "\"a\""),
-        (Vec::new(), twice_of_many, "\"7\""),
+        (Vec::new(), many_with_repeated_key, "\"7\""),
         (Vec::new(), served, "2 keys under /registry/"),
     ] {
         match store.txn(compares, ops).await {

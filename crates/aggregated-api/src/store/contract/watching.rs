@@ -1,9 +1,13 @@
-//! Checks of watches.
+//! Checks of watches that every backend of the store must pass.
+//!
+//! Each public function is one check, and gets an empty store. The helpers are in the parent module. A watch delivers
+//! batches of events, and a batch without events only reports the revision that the watch has reached.
 
 use super::{
     Arc, Bytes, Error, Event, Op, Store, StreamExt, commit, delete, get, key, put, read_until,
 };
 
+/// The revision, the key and the new value of each event. A deletion has no value.
 fn summary(events: &[Event]) -> Vec<(u64, &str, Option<&[u8]>)> {
     events
         .iter()
@@ -55,8 +59,9 @@ pub(super) async fn an_event_carries_the_records_before_and_after(store: Arc<dyn
     let replayed = read_until(&mut store.watch("a", base), base + 4).await;
     for events in [live, replayed] {
         assert_eq!(events.len(), 4);
-        for (event, around) in events.iter().zip(states.windows(2)) {
-            assert_eq!([event.previous.clone(), event.current.clone()], *around);
+        for (index, event) in events.iter().enumerate() {
+            assert_eq!(event.previous, states[index]);
+            assert_eq!(event.current, states[index + 1]);
         }
     }
 }
@@ -65,8 +70,9 @@ pub(super) async fn a_watch_has_only_events_of_its_prefix_but_all_progress(store
     let base = store.revision();
     let mut watch = store.watch("/a/", base);
     let first = watch.next().await.unwrap().unwrap();
+    assert_eq!(first.revision, base);
     assert!(
-        first.revision == base && first.events.is_empty(),
+        first.events.is_empty(),
         "it immediately reports that it is up to date"
     );
     commit(&*store, vec![put("/b/x", "1")]).await;
@@ -92,7 +98,7 @@ pub(super) async fn a_watch_resumes_without_missing_or_repeating_events(store: A
     let mut revisions = Vec::new();
     let mut after = base;
     while after < base + WRITES {
-        // A few batches from each connection.
+        // Read three batches, then resume with a new watch.
         let mut watch = store.watch("/k/", after);
         for _ in 0..3 {
             if after == base + WRITES {
@@ -118,7 +124,8 @@ pub(super) async fn a_watch_from_a_compacted_or_future_revision_is_an_error(stor
     let mut watch = store.watch("", base + 1);
     match watch.next().await {
         Some(Err(Error::Compacted { asked, oldest })) => {
-            assert_eq!((asked, oldest), (base + 1, base + 2));
+            assert_eq!(asked, base + 1);
+            assert_eq!(oldest, base + 2);
         },
         other => panic!("{other:?}"),
     }
@@ -134,7 +141,10 @@ pub(super) async fn a_watch_from_a_compacted_or_future_revision_is_an_error(stor
         Some(Err(Error::Future {
             asked,
             current: now,
-        })) => assert_eq!((asked, now), (current + 1, current)),
+        })) => {
+            assert_eq!(asked, current + 1);
+            assert_eq!(now, current);
+        },
         other => panic!("{other:?}"),
     }
 }

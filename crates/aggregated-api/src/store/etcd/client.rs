@@ -88,6 +88,7 @@ macro_rules! calls {
     };
 }
 
+// Each line has the request, its response, the gRPC path, and whether the call is idempotent.
 calls! {
     RangeRequest => RangeResponse, "/etcdserverpb.KV/Range", true;
     TxnRequest => TxnResponse, "/etcdserverpb.KV/Txn", false;
@@ -97,10 +98,11 @@ calls! {
 
 /// Connections to the members of one etcd cluster. They are opened when they are first used.
 pub(super) struct Client {
-    /// Replaced when the TLS files change. Calls and watches that have begun keep their connections.
+    /// The members of the cluster. They are replaced when the TLS files change.
+    /// Calls and watches that have begun keep their connections.
     members: Arc<ReloadingFile<Vec<Member>, Error>>,
     _reloading: Option<AbortOnDropHandle<()>>,
-    /// The member that gets the calls, until it does not respond.
+    /// The index of the member that gets the calls. It rises at each failure, and counts modulo the number of members.
     current: AtomicUsize,
     timeout: Duration,
 }
@@ -125,10 +127,12 @@ impl Client {
         let files: Vec<_> = options.tls.iter().flat_map(members::tls_files).collect();
         let owned = options.clone();
         let members = ReloadingFile::open(files, move || members::connect(&owned))?;
-        let reloading = options.tls.is_some().then(|| {
+        let reloading = if options.tls.is_some() {
             let watch = Arc::clone(&members).watch(RELOAD_INTERVAL, SystemClock::shared());
-            AbortOnDropHandle::new(tokio::spawn(watch))
-        });
+            Some(AbortOnDropHandle::new(tokio::spawn(watch)))
+        } else {
+            None
+        };
         Ok(Self {
             members,
             _reloading: reloading,
@@ -142,6 +146,7 @@ impl Client {
         self.timeout
     }
 
+    /// The member that gets the next call, and its index for [`Self::use_next`].
     fn member<'a>(&self, members: &'a [Member]) -> (usize, Option<&'a Member>) {
         let index = self.current.load(Ordering::Relaxed);
         (index, members.get(index % members.len()))
@@ -161,7 +166,7 @@ impl Client {
         } else {
             self.timeout
         };
-        let mut last = None;
+        let mut last_error = None;
         for _ in 0..tries {
             let (index, member) = self.member(&members);
             let Some(member) = member else { break };
@@ -177,12 +182,12 @@ impl Client {
             };
             self.use_next(index);
             let unsent = failed.unsent;
-            last = Some(failed.error);
+            last_error = Some(failed.error);
             if !C::IDEMPOTENT && !unsent {
                 break;
             }
         }
-        Err(EtcdError::Other(last.unwrap_or_else(|| {
+        Err(EtcdError::Other(last_error.unwrap_or_else(|| {
             unavailable("no etcd endpoint is configured")
         })))
     }
@@ -229,7 +234,8 @@ impl Client {
     }
 }
 
-/// Otherwise a member that is disconnected from its cluster would respond with old data.
+/// Tells etcd to refuse the request if the member has no leader. A member that is cut off from its cluster would
+/// otherwise respond with old data.
 fn require_leader<T>(request: &mut Request<T>) {
     request
         .metadata_mut()
@@ -269,10 +275,11 @@ struct MemberFailure {
     unsent: bool,
 }
 
+/// Converts an error of the member at `url`. Many of etcd's errors can only be told apart by their texts.
 fn classified(status: Status, url: &str) -> Classified {
     let text = status.message();
     let code = status.code();
-    let is = |of: Code, says: &str| code == of && text.contains(says);
+    let is = |expected_code: Code, phrase: &str| code == expected_code && text.contains(phrase);
     if is(Code::OutOfRange, "has been compacted") {
         return Classified::Permanent(EtcdError::Compacted);
     }
@@ -298,7 +305,7 @@ fn classified(status: Status, url: &str) -> Classified {
              with the role root: etcdctl user grant-role NAME root"
         ))));
     }
-    let unsent = connect_error(&status);
+    let unsent = is_connect_error(&status);
     let message = if unsent {
         format!("no connection to etcd at {url}")
     } else {
@@ -314,7 +321,7 @@ fn classified(status: Status, url: &str) -> Classified {
 }
 
 /// Whether no connection could be made.
-fn connect_error(status: &Status) -> bool {
+fn is_connect_error(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {

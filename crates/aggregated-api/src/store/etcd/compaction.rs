@@ -21,8 +21,8 @@ use crate::store::{Error, Revision};
 
 /// Name of the key with the last compacted revision.
 const COMPACTED: &str = "compacted";
-/// Name of a key that is written to raise etcd's revision.
-const COUNTED: &str = "counted";
+/// The name of a key that nobody needs. It is only written because each write raises etcd's revision by one.
+const FILLER: &str = "counted";
 /// The largest number of steps by which the revision is raised after a restore. Each step takes a transaction.
 const MAX_RAISED_REVISIONS: u64 = 200_000;
 /// Number of concurrent puts that raise the revision.
@@ -30,24 +30,39 @@ const CONCURRENT_PUTS: usize = 64;
 /// The first version of etcd with reliable progress notifications.
 const OLDEST_ETCD: (u32, u32, u32) = (3, 5, 13);
 
+/// The result of reading a key under `m/`, in which the store keeps a number for itself.
+pub(super) struct MetaValue {
+    /// The value, or 0 if the key does not exist.
+    pub(super) number: u64,
+    /// How often the key was written, or 0 if it does not exist.
+    pub(super) version: i64,
+    /// The revision that etcd had when the key was read.
+    pub(super) etcd_revision: Revision,
+}
+
 impl Shared {
-    /// See [`Store::compact`](crate::store::Store::compact).
+    /// Removes the history up to `revision`, unless another replica has already taken that on.
     pub(super) async fn compact(&self, revision: Revision) -> Result<(), Error> {
         loop {
-            let (done, version, current) = self.meta(COMPACTED).await?;
-            self.raise_oldest(done);
+            let MetaValue {
+                number: compacted,
+                version,
+                etcd_revision: current,
+            } = self.meta(COMPACTED).await?;
+            self.raise_oldest(compacted);
             if revision > current {
                 return Err(Error::Future {
                     asked: revision,
                     current,
                 });
             }
-            if done >= revision {
+            if compacted >= revision {
                 return Ok(());
             }
-            // Written before the compaction. Otherwise another replica could start a watch whose history is about to
+            // The key is written first. Otherwise another replica could start a watch whose history is about to
             // be removed.
             match self.put_meta(COMPACTED, revision, Some(version)).await {
+                // Another replica has changed the key, so read it again.
                 Ok(None) => {},
                 // A full etcd refuses the put, but needs the compaction to get space.
                 Ok(Some(_)) | Err(Error::NoSpace) => break,
@@ -67,24 +82,33 @@ impl Shared {
         self.update_size().await
     }
 
-    /// An internal key: its value as a number, its version, and etcd's revision.
-    pub(super) async fn meta(&self, name: &str) -> Result<(u64, i64, Revision), Error> {
+    /// Reads the key `m/<name>`.
+    pub(super) async fn meta(&self, name: &str) -> Result<MetaValue, Error> {
         let request = RangeRequest {
             key: self.keys.meta(name),
             ..RangeRequest::default()
         };
         let (response, revision) = self.call(request).await?;
         let Some(kv) = response.kvs.into_iter().next() else {
-            return Ok((0, 0, revision));
+            return Ok(MetaValue {
+                number: 0,
+                version: 0,
+                etcd_revision: revision,
+            });
         };
         let number = std::str::from_utf8(&kv.value)
             .ok()
             .and_then(|text| text.parse().ok())
             .ok_or_else(|| Error::Corrupt(format!("etcd's key m/{name} is not a number")))?;
-        Ok((number, kv.version, revision))
+        Ok(MetaValue {
+            number,
+            version: kv.version,
+            etcd_revision: revision,
+        })
     }
 
-    /// Writes a number to an internal key, if the key has this version. Returns `None` if it has another version.
+    /// Writes a number to the key `m/<name>`, and returns the revision of the write. If `version` is given and the key
+    /// has another one, nothing is written and the result is `None`.
     pub(super) async fn put_meta(
         &self,
         name: &str,
@@ -102,15 +126,15 @@ impl Shared {
 
     /// The oldest revision that no replica has compacted, and the current revision.
     pub(super) async fn agreed_oldest(&self) -> Result<(Revision, Revision), Error> {
-        let (done, _, current) = self.meta(COMPACTED).await?;
-        self.raise_oldest(done);
-        Ok((self.oldest.load(Ordering::Acquire), current))
+        let compacted = self.meta(COMPACTED).await?;
+        self.raise_oldest(compacted.number);
+        Ok((self.oldest.load(Ordering::Acquire), compacted.etcd_revision))
     }
 
     /// The oldest revision that can be read. Other users of etcd can also compact it.
     pub(super) async fn find_oldest(&self) -> Result<Revision, Error> {
         let (agreed, _) = self.agreed_oldest().await?;
-        // etcd reports it only to a watch that begins too early.
+        // etcd reports its compacted revision only to a watch that begins too early.
         let create = WatchCreateRequest {
             key: self.keys.meta(COMPACTED),
             start_revision: 1,
@@ -144,7 +168,7 @@ impl Shared {
     /// # Errors
     /// This version of etcd is too old.
     pub(super) async fn update_size(&self) -> Result<(), Error> {
-        // Not with `Self::call`, which would take the response for that of a restored etcd: it can be older than others.
+        // A status can have an older revision than earlier responses. `Self::call` would mistake that for a restore.
         let status = self.client.call(StatusRequest {}).await?;
         if version(&status.version).is_some_and(|version| version < OLDEST_ETCD) {
             let (major, minor, patch) = OLDEST_ETCD;
@@ -167,7 +191,7 @@ impl Shared {
         let key = self.keys.meta(LOST_REVISION);
         let highest_seen = restore_detector.last_revision();
         let error = Error::Corrupt(why.clone());
-        // In a task, because a cancelled caller must not cancel it.
+        // This runs in a task of its own, so that it finishes even if the caller is cancelled.
         let ending = tokio::spawn(async move {
             if let Err(error) = record_lost_revision(&client, &key, highest_seen).await {
                 tracing::error!(
@@ -189,7 +213,11 @@ impl Shared {
 
     /// Raises etcd's revision if an earlier process noticed that etcd was restored.
     pub(super) async fn continue_after_restore(&self) -> Result<(), Error> {
-        let (highest_seen, _, current) = self.meta(LOST_REVISION).await?;
+        let MetaValue {
+            number: highest_seen,
+            etcd_revision: current,
+            ..
+        } = self.meta(LOST_REVISION).await?;
         if highest_seen == 0 {
             return Ok(());
         }
@@ -209,21 +237,22 @@ impl Shared {
             self.raise_revision(highest_seen).await?;
         }
         // Clients that resume a watch from before the restore get 410.
-        let (_, _, current) = self.meta(LOST_REVISION).await?;
+        let current = self.meta(LOST_REVISION).await?.etcd_revision;
         self.compact(current).await?;
         self.put_meta(LOST_REVISION, 0, None).await?;
         Ok(())
     }
 
+    /// Writes to etcd until its revision is above `highest_seen`.
     async fn raise_revision(&self, highest_seen: Revision) -> Result<(), Error> {
         loop {
-            let (_, _, current) = self.meta(COUNTED).await?;
+            let current = self.meta(FILLER).await?.etcd_revision;
             if current > highest_seen {
                 return Ok(());
             }
             let missing = highest_seen - current + 1;
             let mut puts = futures::stream::iter(0..missing)
-                .map(|_| self.put_meta(COUNTED, highest_seen, None))
+                .map(|_| self.put_meta(FILLER, highest_seen, None))
                 .buffer_unordered(CONCURRENT_PUTS);
             while let Some(put) = puts.next().await {
                 let _: Option<Revision> = put?;
@@ -243,11 +272,11 @@ async fn record_lost_revision(
             key: key.clone(),
             ..RangeRequest::default()
         };
-        let recorded = client.call(read).await?.kvs.into_iter().next();
-        let (version, recorded) = recorded.map_or((0, 0), |kv| {
-            let number = std::str::from_utf8(&kv.value).map(str::parse);
-            (kv.version, number.map_or(0, |number| number.unwrap_or(0)))
-        });
+        let stored = client.call(read).await?.kvs.into_iter().next();
+        let version = stored.as_ref().map_or(0, |kv| kv.version);
+        let recorded: Revision = stored
+            .and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
+            .unwrap_or(0);
         if recorded >= highest_seen {
             return Ok(());
         }

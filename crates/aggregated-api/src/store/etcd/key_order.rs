@@ -20,9 +20,10 @@ pub(super) struct KeyOrder {
 
 #[derive(Debug, Default)]
 struct State {
-    next: u64,
+    /// The number that the next transaction gets.
+    next_number: u64,
     keys: HashMap<Arc<str>, KeyUsers>,
-    /// All transactions. One without operations waits for them.
+    /// Every transaction by its number, with a token that is cancelled when the transaction ends.
     running: HashMap<u64, CancellationToken>,
 }
 
@@ -33,6 +34,7 @@ struct KeyUsers {
     writer: Option<(u64, CancellationToken)>,
     /// Later transactions that only compare the key.
     readers: HashMap<u64, CancellationToken>,
+    /// The number of transactions that change or compare the key and have not ended.
     users: usize,
 }
 
@@ -42,7 +44,9 @@ pub(super) struct QueuePosition {
     key_order: Arc<KeyOrder>,
     number: u64,
     keys: Vec<Arc<str>>,
+    /// The tokens of the earlier transactions for which this one waits.
     before: Vec<CancellationToken>,
+    /// This transaction's own token, which is cancelled when it ends.
     done: CancellationToken,
 }
 
@@ -52,13 +56,14 @@ impl KeyOrder {
     pub(super) fn enqueue(self: &Arc<Self>, compares: &[Compare], ops: &[Op]) -> QueuePosition {
         let done = CancellationToken::new();
         let mut state = self.state.lock();
-        let number = state.next;
-        state.next += 1;
+        let number = state.next_number;
+        state.next_number += 1;
         let mut before = Vec::new();
         if ops.is_empty() {
             before.extend(state.running.values().cloned());
         }
         let mut keys = Vec::with_capacity(ops.len());
+        // A change waits for all earlier users of its key, and becomes the one for which later users wait.
         for op in ops {
             let (Op::Put(key, _) | Op::Delete(key)) = op;
             let key_users = state.keys.entry(Arc::clone(key)).or_default();
@@ -68,6 +73,7 @@ impl KeyOrder {
             key_users.users += 1;
             keys.push(Arc::clone(key));
         }
+        // A comparison only waits for the last change of its key.
         for compare in compares {
             let (Compare::ModRevision(key, _) | Compare::Version(key, _)) = compare;
             if ops.iter().any(|op| op_key(op) == &**key) {
@@ -115,7 +121,7 @@ impl Drop for QueuePosition {
             }
         }
         drop(state);
-        // Last, so that the next transaction finds this one removed.
+        // This comes last, so that the next transaction finds this one removed.
         self.done.cancel();
     }
 }
@@ -146,10 +152,13 @@ mod tests {
         let mut second = key_order.enqueue(&[], &[put("a"), put("b")]);
         let mut third = key_order.enqueue(&[], &[put("b")]);
         let mut other = key_order.enqueue(&[], &[put("c")]);
-        assert!(can_start(&mut first) && can_start(&mut other));
-        assert!(!can_start(&mut second) && !can_start(&mut third));
+        assert!(can_start(&mut first));
+        assert!(can_start(&mut other));
+        assert!(!can_start(&mut second));
+        assert!(!can_start(&mut third));
         drop(first);
-        assert!(can_start(&mut second) && !can_start(&mut third));
+        assert!(can_start(&mut second));
+        assert!(!can_start(&mut third));
         assert_eq!(second.wait().now_or_never(), Some(()));
         drop(second);
         assert!(can_start(&mut third));
@@ -162,12 +171,15 @@ mod tests {
         let mut two = key_order.enqueue(&[compare("epoch")], &[put("b")]);
         let mut change = key_order.enqueue(&[compare("epoch")], &[put("epoch")]);
         let mut after = key_order.enqueue(&[compare("epoch")], &[put("c")]);
-        assert!(can_start(&mut one) && can_start(&mut two));
-        assert!(!can_start(&mut change) && !can_start(&mut after));
+        assert!(can_start(&mut one));
+        assert!(can_start(&mut two));
+        assert!(!can_start(&mut change));
+        assert!(!can_start(&mut after));
         drop(two);
         assert!(!can_start(&mut change));
         drop(one);
-        assert!(can_start(&mut change) && !can_start(&mut after));
+        assert!(can_start(&mut change));
+        assert!(!can_start(&mut after));
         drop(change);
         assert!(can_start(&mut after));
     }
@@ -178,7 +190,8 @@ mod tests {
         let running = key_order.enqueue(&[], &[put("a")]);
         let mut fence = key_order.enqueue(&[compare("never")], &[]);
         let mut later = key_order.enqueue(&[], &[put("b")]);
-        assert!(!can_start(&mut fence) && can_start(&mut later));
+        assert!(!can_start(&mut fence));
+        assert!(can_start(&mut later));
         drop(running);
         assert!(can_start(&mut fence));
     }
@@ -192,6 +205,7 @@ mod tests {
             drop(one);
         }
         let state = key_order.state.lock();
-        assert!(state.keys.is_empty() && state.running.is_empty());
+        assert!(state.keys.is_empty());
+        assert!(state.running.is_empty());
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// A prefix must begin with a slash, not end with one, and have at most 64 bytes.
+    /// Checks the prefix. It must begin with a slash, not end with one, and have at most 64 bytes.
     pub(super) fn new(prefix: &str) -> Result<Self, Error> {
         let has_valid_length = (2..=MAX_PREFIX).contains(&prefix.len());
         let has_valid_slashes = prefix.starts_with('/') && !prefix.ends_with('/');
@@ -50,6 +50,7 @@ impl Keys {
     /// The range of all keys with a prefix. The end is exclusive.
     pub(super) fn range(&self, prefix: &str) -> (Bytes, Bytes) {
         let start = self.data(prefix);
+        // The end is the start with its last byte raised by one. Bytes that cannot be raised are dropped.
         let mut end = BytesMut::from(&start[..]);
         while let Some(last) = end.last_mut() {
             if *last < u8::MAX {
@@ -61,7 +62,7 @@ impl Keys {
         (start, end.freeze())
     }
 
-    /// A record of etcd as one of the store.
+    /// Converts a key and value of etcd to a record of the store.
     pub(super) fn record(&self, kv: wire::KeyValue) -> Result<Record, Error> {
         Ok(Record {
             key: self.key(&kv.key)?,
@@ -115,12 +116,11 @@ mod tests {
             (Bytes::from("/store/d//a"), Bytes::from("/store/d//b"))
         );
         let (start, end) = keys.range("");
-        assert_eq!(
-            (&start[..], &end[..]),
-            (&b"/store/d/"[..], &b"/store/d0"[..])
-        );
-        let top = keys.data("\u{10ffff}");
-        assert!(start <= top && top < end);
+        assert_eq!(&start[..], b"/store/d/");
+        assert_eq!(&end[..], b"/store/d0");
+        let highest_key = keys.data("\u{10ffff}");
+        assert!(start <= highest_key);
+        assert!(highest_key < end);
         assert!(!(start..end).contains(&keys.meta("x")));
     }
 

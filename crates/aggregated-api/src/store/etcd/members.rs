@@ -79,12 +79,13 @@ fn member(url: &str, tls: Option<&ClientTlsConfig>, timeout: Duration) -> Result
 
 /// The files that [`connect`] reads.
 pub(super) fn tls_files(tls: &Tls) -> Vec<PathBuf> {
-    let client = tls
-        .client
-        .clone()
-        .into_iter()
-        .flat_map(<[PathBuf; 2]>::from);
-    client.chain([tls.ca_file.clone()]).collect()
+    let mut files = Vec::new();
+    if let Some((certificate, key)) = &tls.client {
+        files.push(certificate.clone());
+        files.push(key.clone());
+    }
+    files.push(tls.ca_file.clone());
+    files
 }
 
 fn tls_config(tls: &Tls) -> Result<ClientTlsConfig, Error> {

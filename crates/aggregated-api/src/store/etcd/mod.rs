@@ -136,14 +136,15 @@ struct Shared {
     size_bytes: AtomicU64,
     /// Whether the last put failed because etcd's quota was exhausted.
     full: AtomicBool,
-    reading: tokio::sync::Mutex<Reading>,
+    /// It is locked during a request for the current revision, so that only one is under way.
+    reading: tokio::sync::Mutex<RevisionReading>,
     /// The number of callers that have asked for the current revision.
     readers: AtomicU64,
 }
 
-/// The last request for the current revision.
+/// The result of the last request for the current revision.
 #[derive(Debug, Default)]
-struct Reading {
+struct RevisionReading {
     /// Number of callers that arrived before the request was sent.
     readers: u64,
     revision: Revision,
@@ -168,18 +169,20 @@ impl Shared {
 
     /// See [`Store::current_revision`]. Callers that arrive during a request share the next one.
     async fn current_revision(&self) -> Result<Revision, Error> {
-        let ticket = self.readers.fetch_add(1, Ordering::AcqRel);
+        let earlier_callers = self.readers.fetch_add(1, Ordering::AcqRel);
         let mut reading = self.reading.lock().await;
-        if reading.readers > ticket {
+        let was_sent_after_this_call = reading.readers > earlier_callers;
+        if was_sent_after_this_call {
             return Ok(reading.revision);
         }
+        // Every response has etcd's revision, so the key does not need to exist.
         let readers = self.readers.load(Ordering::Acquire);
         let request = RangeRequest {
             key: self.keys.meta("revision"),
             ..RangeRequest::default()
         };
         let (_, revision) = self.call(request).await?;
-        *reading = Reading { readers, revision };
+        *reading = RevisionReading { readers, revision };
         drop(reading);
         self.restore_detector.advance(revision);
         self.wanted.send_if_modified(|wanted| {
@@ -190,6 +193,7 @@ impl Shared {
         Ok(revision)
     }
 
+    /// Converts a transaction to etcd's request.
     fn request(&self, compares: &[Compare], ops: Vec<Op>) -> TxnRequest {
         let compare = compares.iter().map(|compare| {
             let (target, key, value) = match compare {
@@ -253,6 +257,7 @@ impl Shared {
         })
     }
 
+    /// Reads a list in requests of at most [`PAGE`] records. All requests read at the revision of the first one.
     async fn list(
         &self,
         prefix: &str,
@@ -268,7 +273,7 @@ impl Shared {
         let mut pinned = at.map(|at| at.max(1));
         let mut records = Vec::new();
         loop {
-            let wanted = limit.map_or(PAGE, |limit| PAGE.min(limit - records.len().min(limit)));
+            let wanted = limit.map_or(PAGE, |limit| limit.saturating_sub(records.len()).min(PAGE));
             let request = RangeRequest {
                 // An empty range is also sent, so that etcd checks the revision.
                 key: start.clone().min(end.clone()),
@@ -277,6 +282,7 @@ impl Shared {
                 limit: signed(u64::try_from(wanted.max(1)).unwrap_or(u64::MAX)),
                 revision: pinned.map_or(0, signed),
             };
+            // In place of an empty range, ask for a key that never exists.
             let request = if request.key == request.range_end {
                 RangeRequest {
                     key: self.keys.meta("nothing"),
@@ -299,6 +305,7 @@ impl Shared {
                 });
             }
             if let Some(last) = response.kvs.last() {
+                // The smallest key after the last one is that key followed by a zero byte.
                 let mut next = Vec::from(&last.key[..]);
                 next.push(0);
                 start = Bytes::from(next);
@@ -403,15 +410,17 @@ impl Store for EtcdStore {
         let _: usize = limits::check(self.max_transaction_bytes(), &compares, &ops)?;
         // Nothing may be awaited before this: transactions are ordered by their first polls.
         let position = self.shared.key_order.enqueue(&compares, &ops);
-        let puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
+        let has_puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
         let request = self.shared.request(&compares, ops);
         let shared = Arc::clone(&self.shared);
         // In a task, because a cancelled caller must not cancel the call: later transactions would overtake it.
         let sending = tokio::spawn(async move {
             let outcome = shared.commit(position, request).await;
-            let full = matches!(outcome, Err(Error::NoSpace));
-            if full || (puts && matches!(outcome, Ok(Outcome::Committed(_)))) {
-                shared.full.store(full, Ordering::Relaxed);
+            // Deletions also succeed in a full etcd, so only a put proves that it has space again.
+            if matches!(outcome, Err(Error::NoSpace)) {
+                shared.full.store(true, Ordering::Relaxed);
+            } else if has_puts && matches!(outcome, Ok(Outcome::Committed(_))) {
+                shared.full.store(false, Ordering::Relaxed);
             }
             outcome
         });

@@ -1,4 +1,7 @@
-//! A store whose revisions are those of another one plus a constant. [`super::restore`] says why.
+//! A store that adds a constant offset to the revisions of another one.
+//!
+//! It wraps etcd after a backup was restored into it. Clients know the revisions of the original store, which are usually
+//! far above etcd's own, and must never see them go back. [`super::restore`] chooses the offset.
 
 use std::sync::Arc;
 
@@ -13,7 +16,7 @@ use crate::store::{
 pub(super) struct OffsetStore {
     inner: Arc<dyn Store>,
     offset: Revision,
-    /// A revision of `inner`. Earlier ones count as compacted.
+    /// The revision of `inner` at the end of the restore. Earlier ones count as compacted.
     first: Revision,
 }
 
@@ -35,6 +38,7 @@ impl OffsetStore {
 
     /// The error for a revision from before the first one.
     async fn compacted(&self, asked: Revision) -> Error {
+        // A list without records shows whether `inner` has been compacted further since the restore.
         let oldest = match self.inner.list("", Some(self.first), None, Some(0)).await {
             Ok(_) => self.first,
             Err(Error::Compacted { oldest, .. }) => oldest,
@@ -60,6 +64,7 @@ impl OffsetStore {
         batch
     }
 
+    /// Adds the offset to the revisions that an error of `inner` names.
     fn shift_error(&self, mut error: Error) -> Error {
         if let Error::Compacted {
             asked,
@@ -113,7 +118,8 @@ impl Store for OffsetStore {
     async fn txn(&self, mut compares: Vec<Compare>, ops: Vec<Op>) -> Result<Outcome, Error> {
         for compare in &mut compares {
             if let Compare::ModRevision(_, revision @ 1..) = compare {
-                // No key has a revision of the original store, and 0 would mean that the key is absent.
+                // A revision from before the restore matches no key. It becomes `Revision::MAX`, which does not
+                // either, whereas 0 would match an absent key.
                 let inner = revision.checked_sub(self.offset).filter(|inner| *inner > 0);
                 *revision = inner.unwrap_or(Revision::MAX);
             }

@@ -1,7 +1,8 @@
-//! Fills an empty prefix from a snapshot of another store.
+//! Restores a snapshot of another store into etcd, under a key prefix that is still empty.
 //!
-//! Clients know the revisions of that store, and etcd's own cannot be raised by much. So the key `m/offset` has a number
-//! that is added to each of them. `m/restored` has etcd's revision at the end of the restore, and is written last.
+//! The restored store must continue above the revisions that clients know from the original one, but etcd's own revision
+//! cannot be raised by much. So the key `m/offset` has a number that is added to each of etcd's revisions. The key
+//! `m/restored` has etcd's revision at the end of the restore. It is written last, and marks the restore as complete.
 
 use std::sync::Arc;
 
@@ -24,22 +25,22 @@ impl EtcdStore {
     /// # Errors
     /// See [`RestoreError`].
     pub async fn restore(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), RestoreError> {
-        let (offset, offset_version, _) = self.shared.meta(OFFSET).await?;
-        let (restored, ..) = self.shared.meta(RESTORED).await?;
-        let was_interrupted = offset > 0 && restored == 0;
-        let left = Snapshot::of(self).await?.values;
-        if !left.is_empty() && !was_interrupted {
+        let old_offset = self.shared.meta(OFFSET).await?;
+        let restored = self.shared.meta(RESTORED).await?.number;
+        let was_interrupted = old_offset.number > 0 && restored == 0;
+        let existing = Snapshot::of(self).await?.values;
+        if !existing.is_empty() && !was_interrupted {
             return Err(RestoreError::NotEmpty);
         }
-        // From here on, no server starts on this prefix.
-        let offset = unused_revision(snapshot.revision.max(offset), now);
+        // These two writes mark the restore as incomplete, so that no server starts on this prefix.
+        let offset = unused_revision(snapshot.revision.max(old_offset.number), now);
         self.shared.put_meta(RESTORED, 0, None).await?;
         self.shared
-            .put_meta(OFFSET, offset, Some(offset_version))
+            .put_meta(OFFSET, offset, Some(old_offset.version))
             .await?
             .ok_or(RestoreError::InUse)?;
 
-        let deletes = left
+        let deletes = existing
             .into_iter()
             .map(|(key, _)| (Vec::new(), Op::Delete(key)));
         self.write_each(deletes).await?;
@@ -58,6 +59,7 @@ impl EtcdStore {
         Ok(())
     }
 
+    /// Commits each operation with its comparisons as a transaction of its own. Fails if a comparison does not hold.
     async fn write_each(&self, ops: impl Iterator<Item = (Vec<Compare>, Op)>) -> Result<(), Error> {
         let write = async |(compares, op)| match self.txn(compares, vec![op]).await? {
             Outcome::Committed(_) => Ok(()),
@@ -75,11 +77,11 @@ impl EtcdStore {
     /// # Errors
     /// [`Error::Corrupt`] if a restore is not complete.
     pub async fn with_offset(self) -> Result<Arc<dyn Store>, Error> {
-        let (offset, ..) = self.shared.meta(OFFSET).await?;
+        let offset = self.shared.meta(OFFSET).await?.number;
         if offset == 0 {
             return Ok(Arc::new(self));
         }
-        let (restored, ..) = self.shared.meta(RESTORED).await?;
+        let restored = self.shared.meta(RESTORED).await?.number;
         if restored == 0 {
             let message =
                 "a restore into this prefix is not complete: wait for it, or run it again";

@@ -86,10 +86,11 @@ impl RestoreDetector {
             revision,
         } = header.unwrap_or_default();
         let revision = unsigned(revision);
-        let known = self
-            .cluster
-            .compare_exchange(0, cluster_id, Ordering::Relaxed, Ordering::Relaxed)
-            .map_or_else(|known| known, |_| cluster_id);
+        // The first response determines the cluster.
+        let exchanged =
+            self.cluster
+                .compare_exchange(0, cluster_id, Ordering::Relaxed, Ordering::Relaxed);
+        let known = exchanged.err().unwrap_or(cluster_id);
         if known != cluster_id {
             return Err(format!(
                 "etcd's cluster is {cluster_id:x} and was {known:x}; it has been restored or \

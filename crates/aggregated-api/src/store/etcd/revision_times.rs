@@ -1,5 +1,7 @@
-//! The times of revisions, in the keys `m/marks/<revision>`. Every replica adds some. The replica that compacts removes
-//! them.
+//! Stores at which time a revision was the latest one, so that the compactor knows how old the history is.
+//!
+//! Each time is in a key `m/marks/<revision>`, as milliseconds since 1970. Every replica adds such keys, and the replica
+//! that compacts removes them.
 
 use jiff::Timestamp;
 
@@ -10,7 +12,7 @@ use crate::store::{Error, Revision, RevisionTime};
 
 /// Prefix of the names. The revision follows, padded with zeros.
 const NAME_PREFIX: &str = "marks/";
-/// The first name after all of them.
+/// The end of the range of these names. In ASCII, `0` follows `/`.
 const NAME_END: &str = "marks0";
 
 fn name(revision: Revision) -> String {

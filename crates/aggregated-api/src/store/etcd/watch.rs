@@ -1,7 +1,8 @@
-//! Watches. Each has a stream from etcd, which is opened again when it ends.
+//! Watches of the etcd store. Each has a gRPC stream from etcd, which is opened again when it ends.
 //!
 //! etcd sends only changes under the watched prefix. To find out that there are no changes up to a later revision, a
-//! watch requests progress: at once if a reader waits for the revision, otherwise after a tenth of a second.
+//! watch sends a progress request, which etcd answers with the revision that the stream has reached. It does so quickly
+//! if a reader waits for the revision, and otherwise after [`IDLE_PROGRESS_INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,9 @@ struct Watcher {
     prefix: String,
     /// All events up to this revision are delivered.
     after: Revision,
+    /// The highest revision that this process has seen in any response of etcd.
     seen: tokio::sync::watch::Receiver<Revision>,
+    /// The highest revision for which a reader waits.
     wanted: tokio::sync::watch::Receiver<Revision>,
     connection: Option<Connection>,
     first_batch_sent: bool,
@@ -50,7 +53,7 @@ struct Connection {
     /// Events of a response that is not complete yet.
     pending: Vec<wire::Event>,
     /// The last time that the stream was opened, delivered events, or was asked for progress.
-    asked: Instant,
+    last_activity: Instant,
 }
 
 /// See [`Store::watch`](crate::store::Store::watch). The first batch comes at once. It is empty if there are no newer
@@ -96,6 +99,7 @@ enum Woken {
 }
 
 impl Watcher {
+    /// Waits for the next batch. Meanwhile, it connects when necessary and sends progress requests.
     async fn next(&mut self) -> Result<Batch, Error> {
         loop {
             let Some(connection) = &mut self.connection else {
@@ -111,7 +115,7 @@ impl Watcher {
                 continue;
             };
             if !self.first_batch_sent && connection.opened_at <= self.after {
-                return Ok(self.batch(self.after, Vec::new()));
+                return Ok(self.deliver(self.after, Vec::new()));
             }
             let seen = *self.seen.borrow_and_update();
             let wanted = *self.wanted.borrow_and_update();
@@ -122,7 +126,7 @@ impl Watcher {
             } else {
                 None
             };
-            let due = interval.map(|interval| connection.asked + interval);
+            let due = interval.map(|interval| connection.last_activity + interval);
             let woken = tokio::select! {
                 response = next_response(&mut connection.stream) => Woken::Response(response),
                 () = sleep_until(due) => Woken::ProgressDue,
@@ -132,7 +136,7 @@ impl Watcher {
             match woken {
                 Woken::NewRevision => {},
                 Woken::ProgressDue => {
-                    connection.asked = Instant::now();
+                    connection.last_activity = Instant::now();
                     let command = WatchCommand::Progress(WatchProgressRequest {});
                     let request = WatchRequest {
                         command: Some(command),
@@ -152,7 +156,8 @@ impl Watcher {
         }
     }
 
-    fn batch(&mut self, revision: Revision, events: Vec<Event>) -> Batch {
+    /// Makes the next batch, and records that everything up to `revision` is delivered.
+    fn deliver(&mut self, revision: Revision, events: Vec<Event>) -> Batch {
         self.first_batch_sent = true;
         self.after = revision;
         Batch { revision, events }
@@ -176,6 +181,7 @@ impl Watcher {
         self.retry_delay = (self.retry_delay * 2).min(MAX_RETRY_DELAY);
     }
 
+    /// Opens a stream that begins after the last delivered revision, and waits until etcd confirms it.
     async fn open(&mut self) -> Result<(), Error> {
         let (oldest, current) = self.shared.agreed_oldest().await?;
         if self.after < oldest {
@@ -229,7 +235,7 @@ impl Watcher {
             stream,
             opened_at: current,
             pending: Vec::new(),
-            asked: Instant::now(),
+            last_activity: Instant::now(),
         });
         Ok(())
     }
@@ -257,26 +263,27 @@ impl Watcher {
         };
         self.retry_delay = FIRST_RETRY_DELAY;
         let revision = unsigned(response.header.unwrap_or_default().revision);
-        let progress =
+        let is_progress_report =
             response.events.is_empty() && connection.pending.is_empty() && !response.fragment;
         connection.pending.extend(response.events);
         if response.fragment {
             return Ok(None);
         }
-        if progress {
+        if is_progress_report {
             // This member is behind another one.
             if revision <= self.after {
                 return Ok(None);
             }
             self.shared.restore_detector.advance(revision);
-            return Ok(Some(self.batch(revision, Vec::new())));
+            return Ok(Some(self.deliver(revision, Vec::new())));
         }
-        connection.asked = Instant::now();
+        connection.last_activity = Instant::now();
         let pending = std::mem::take(&mut connection.pending);
         let mut events = Vec::with_capacity(pending.len());
         for event in pending {
             let event = match self.event(event) {
-                // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a compaction, so retry once.
+                // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a
+                // compaction, so the stream is opened once more before the error counts.
                 Err(Error::Compacted { .. }) if self.incomplete_after != Some(self.after) => {
                     self.incomplete_after = Some(self.after);
                     self.connection = None;
@@ -292,9 +299,10 @@ impl Watcher {
             return Ok(None);
         };
         self.shared.restore_detector.advance(last);
-        Ok(Some(self.batch(last, events)))
+        Ok(Some(self.deliver(last, events)))
     }
 
+    /// Converts an event of etcd to one of the store.
     fn event(&self, event: wire::Event) -> Result<Event, Error> {
         let put = event.kind() == EventType::Put;
         let previous = event.prev_kv;

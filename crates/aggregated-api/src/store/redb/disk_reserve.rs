@@ -1,4 +1,4 @@
-//! Space for deletions on a full disk.
+//! The files of the embedded store, behind the trait [`Disk`], and the reserve that keeps deletions working on a full disk.
 //!
 //! redb needs free space even to delete. So a second file reserves some, and is deleted when the disk is full.
 //!
@@ -25,7 +25,7 @@ pub(super) const ALLOCATION_UNIT: u64 = 1 << 20;
 /// The time for which the capacity is cached. Each create needs it, and reading it takes two system calls.
 const CAPACITY_CACHE_TTL: Duration = Duration::from_millis(100);
 
-/// Suffixes of the other files of a database.
+/// The suffixes that the reserve and the journal add to the name of the database file, whose own suffix is empty.
 pub(super) const RESERVE: &str = ".reserve";
 pub(super) const JOURNAL: &str = ".journal";
 
@@ -79,7 +79,7 @@ impl FileDisk {
         open_file(&self.path)
     }
 
-    /// Without this, a new file may be gone after a loss of power, even if it was synced.
+    /// Syncs the folder of the database. Without this, a new file may be gone after a loss of power, even if it was synced.
     pub(super) fn sync_folder(&self) -> io::Result<()> {
         match File::open(self.path.with_file_name("."))?.sync_all() {
             // Some network file systems cannot sync folders.
@@ -95,7 +95,7 @@ impl FileDisk {
         }
     }
 
-    /// Another file of the database.
+    /// The path of the file with this suffix.
     pub(super) fn path_with(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(suffix);
@@ -130,7 +130,7 @@ impl Disk for FileDisk {
     }
 
     fn has_file(&self, suffix: &str) -> bool {
-        // After an error, opening the file reports it.
+        // If this check fails, assume that the file exists. Opening it then reports the error.
         self.path_with(suffix).try_exists().unwrap_or(true)
     }
 
@@ -295,14 +295,15 @@ impl StorageBackend for MemoryBackend {
     }
 }
 
-/// The space of a disk. It stays when the database is opened again.
+/// A disk, with what is known about its free space. This knowledge stays when the database is opened again.
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     disk: Arc<dyn Disk>,
+    /// The size of the reserve, in bytes.
     reserve: u64,
     /// The last result of [`Self::capacity_bytes`], and its time.
     capacity: Mutex<Option<(u64, Instant)>>,
-    /// Units whose blocks are allocated.
+    /// The parts of the database file that are allocated, numbered in steps of [`ALLOCATION_UNIT`].
     allocated: Mutex<BTreeSet<u64>>,
     /// The disk is full: there is no reserve, and blocks are not allocated before writes.
     full: AtomicBool,
@@ -406,6 +407,7 @@ impl DiskSpace {
         self.disk.remove_journal()
     }
 
+    /// Allocates the blocks from `offset` to `end`, and notes if the disk is then almost full.
     fn before_write(&self, offset: u64, end: u64) -> io::Result<()> {
         if self.is_full() {
             return Ok(());

@@ -1,4 +1,7 @@
-//! Reads of the database: records, lists at any revision that is not compacted, and events.
+//! Reads of the embedded store's database: records, lists at any revision that is not compacted, and events.
+//!
+//! They use three tables. `current` has the latest record of each key. `undo` has the records that changes replaced, by
+//! key and revision of the change. `log` has the keys that each revision changed.
 
 use std::sync::Arc;
 
@@ -138,7 +141,10 @@ impl Page<'_> {
         Ok((records, false))
     }
 
-    /// The page at an earlier revision, merged from the tables `current` and `undo`.
+    /// Reads the page at the earlier revision `at`.
+    ///
+    /// It walks through `current` and `undo` together, in key order. The record that a key had at `at` is the one that
+    /// its first later change replaced. If there was no later change, it is the current record.
     fn past(&self, read: &ReadTransaction, at: Revision) -> Result<(Vec<Record>, bool), Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let undo = read.open_table(UNDO).map_err(failure)?;
@@ -150,33 +156,33 @@ impl Page<'_> {
         let mut next_undo = undo.next().transpose().map_err(failure)?;
         let mut records = Vec::new();
         loop {
-            let key = match (&next_current, &next_undo) {
-                (None, None) => break,
-                (Some((key, _)), None) => key.value(),
-                (None, Some((key, _))) => key.value().0,
-                (Some((one, _)), Some((other, _))) => one.value().min(other.value().0),
+            let in_current = next_current.as_ref().map(|(key, _)| key.value());
+            let in_undo = next_undo.as_ref().map(|(key_and_revision, _)| {
+                let (key, _) = key_and_revision.value();
+                key
+            });
+            let Some(key) = in_current.into_iter().chain(in_undo).min() else {
+                break;
             };
             if !key.starts_with(self.prefix) {
                 break;
             }
             let key: Arc<str> = Arc::from(key);
             let mut record = None;
-            let mut undone = false;
             while let Some((undo_key, bytes)) = &next_undo {
                 let (changed, revision) = undo_key.value();
                 if changed != &*key {
                     break;
                 }
-                if revision > at && !undone {
-                    undone = true;
+                if revision > at && record.is_none() {
                     record = Some(decode_record(&key, bytes.value())?);
                 }
                 next_undo = undo.next().transpose().map_err(failure)?;
             }
-            if let Some((_, bytes)) =
-                next_current.take_if(|(current_key, _)| current_key.value() == &*key)
-            {
-                if !undone {
+            let current_entry =
+                next_current.take_if(|(current_key, _)| current_key.value() == &*key);
+            if let Some((_, bytes)) = current_entry {
+                if record.is_none() {
                     record = Some(decode_record(&key, bytes.value())?);
                 }
                 next_current = current.next().transpose().map_err(failure)?;
@@ -239,8 +245,9 @@ pub(super) fn events(
                     None => None,
                 },
             };
-            let now = later.filter(|record| record.create_revision <= revision);
-            if now
+            // If the key was created again later, this change deleted it.
+            let written = later.filter(|record| record.create_revision <= revision);
+            if written
                 .as_ref()
                 .is_some_and(|record| record.mod_revision != revision)
             {
@@ -256,7 +263,7 @@ pub(super) fn events(
             batch.events.push(Event {
                 revision,
                 key,
-                current: now,
+                current: written,
                 previous,
             });
         }

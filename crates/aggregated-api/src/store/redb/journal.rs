@@ -69,16 +69,16 @@ impl Journal {
         self.end + blocks_for(&entry.bytes) <= BLOCKS
     }
 
-    /// Syncs an entry to disk. `before` is the revision before its first transaction.
-    pub(super) fn append(&mut self, before: Revision, entry: &Entry) -> io::Result<()> {
+    /// Syncs an entry to disk. `previous_revision` is the revision before its first transaction.
+    pub(super) fn append(&mut self, previous_revision: Revision, entry: &Entry) -> io::Result<()> {
         if !self.has_space(entry) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let end = self.end + blocks_for(&entry.bytes);
-        let written = self.write(self.end, before, &entry.bytes);
+        let written = self.write(self.end, previous_revision, &entry.bytes);
         if let Err(err) = written.and_then(|()| self.file.sync_data()) {
-            // The caller stores the transactions elsewhere, so they must not be read from here, too.
-            (self.end..end).try_for_each(|number| self.write(number, before, &[]))?;
+            // The caller now commits the transactions to the database. Erase them here, so that no replay repeats them.
+            (self.end..end).try_for_each(|number| self.write(number, previous_revision, &[]))?;
             return Err(err);
         }
         self.end = end;
@@ -90,33 +90,34 @@ impl Journal {
         self.end = 1;
     }
 
-    /// Records that the database has a revision that was never in the journal. redb takes a damaged last commit for an
-    /// interrupted one and drops it, which nothing else would show. Does not wait for the disk.
+    /// Notes the revision of a commit that went directly to the database, without waiting for the disk.
+    ///
+    /// If the last commit is damaged, redb treats it as interrupted and drops it. Only this note then shows the loss.
     pub(super) fn record_commit(&self, revision: Revision) -> io::Result<()> {
         self.write(self.end, revision, &[])
     }
 
-    /// What follows the last revision of the database.
-    pub(super) fn read(&self, last: Revision) -> Result<Replay, Error> {
+    /// Reads the transactions after `last_revision`, which is the last revision in the database.
+    pub(super) fn read(&self, last_revision: Revision) -> Result<Replay, Error> {
         let bytes = read_file(&*self.file).map_err(io_failure)?;
-        Replay::read(&bytes, Some(self.id), last)
+        Replay::read(&bytes, Some(self.id), last_revision)
             .map_err(|problem| Error::Corrupt(format!("its journal {problem}")))
     }
 
-    fn write(&self, first: usize, before: Revision, body: &[u8]) -> io::Result<()> {
+    fn write(&self, first: usize, previous_revision: Revision, body: &[u8]) -> io::Result<()> {
         self.file
-            .write(offset(first)?, &self.encode(first, before, body))
+            .write(offset(first)?, &self.encode(first, previous_revision, body))
     }
 
     /// The blocks of an entry that begins at the block `first`.
-    fn encode(&self, first: usize, before: Revision, body: &[u8]) -> Vec<u8> {
+    fn encode(&self, first: usize, previous_revision: Revision, body: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(blocks_for(body) * BLOCK_BYTES);
         let mut rest = body;
         for number in first..first + blocks_for(body) {
             let (payload, after) = rest.split_at(rest.len().min(PAYLOAD_BYTES));
             let block = Block {
                 journal: self.id,
-                before,
+                previous_revision,
                 is_continued: !after.is_empty(),
                 payload,
             };
@@ -135,6 +136,7 @@ pub(super) fn read_file(file: &dyn StorageBackend) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// The number of blocks that an entry takes. An empty one takes one block too.
 fn blocks_for(body: &[u8]) -> usize {
     body.len().div_ceil(PAYLOAD_BYTES).max(1)
 }

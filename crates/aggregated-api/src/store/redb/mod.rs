@@ -117,8 +117,11 @@ struct Shared {
     /// The last revision with published events. Changes wake the watches.
     published: tokio::sync::watch::Sender<Revision>,
     commands: mpsc::WeakUnboundedSender<Command>,
+    /// The oldest revision that has not been compacted.
     oldest: AtomicU64,
+    /// The events of the latest commits, for watches.
     window: Window,
+    /// The size of the transactions that wait for the writer.
     queued_bytes: Arc<AtomicUsize>,
     space: Arc<DiskSpace>,
     /// Why every call fails.
@@ -199,7 +202,7 @@ impl RedbStore {
         Self::open_reporting(path, options, |_| ())
     }
 
-    /// As [`Self::open`], and calls `report` before a step that can take long.
+    /// Opens the database like [`Self::open`], and calls `report` before each step that can take long.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -247,6 +250,7 @@ impl RedbStore {
         Self::start(space, database, recovery, options)
     }
 
+    /// Recovers an opened database from its journal, and starts the writer thread.
     fn start(
         space: Arc<DiskSpace>,
         database: Database,
@@ -306,8 +310,8 @@ impl Drop for RedbStore {
 #[async_trait::async_trait]
 impl Store for RedbStore {
     async fn get(&self, key: &str) -> Result<Option<Record>, Error> {
-        // On this thread, because the read takes less time than switching to a blocking thread. But not if it has to
-        // wait for the writer.
+        // The read takes less time than a switch to a blocking thread. So it runs on this thread, unless it would have
+        // to wait for the writer.
         if self.shared.is_closed() {
             return Err(self.shared.closed_error());
         }

@@ -78,6 +78,7 @@ pub(super) fn open(
     report: &Report,
 ) -> Result<(Database, Recovery), Error> {
     let cannot_open = |err| unavailable("its file cannot be opened", err);
+    // The database file itself has no suffix.
     let existed = space.has_file("");
     let backend = space.open().map_err(cannot_open)?;
     if backend.len().map_err(cannot_open)? > 0 {
@@ -89,7 +90,10 @@ pub(super) fn open(
     Ok((database, recovery))
 }
 
-/// Checks that a database without tables is really new. The other files are created after the tables.
+/// Checks that a database without tables is really new, and has not lost its content.
+///
+/// The journal and the reserve are created after the tables, so neither may exist. If the database file `existed`,
+/// somebody may have emptied it, so the recovery assumes that writes were lost.
 fn plan_new(space: &DiskSpace, existed: bool) -> Result<Recovery, Error> {
     if space.has_file(JOURNAL) || space.has_file(RESERVE) {
         return Err(damaged(
@@ -128,6 +132,7 @@ fn open_checked(
     cache_bytes: usize,
     report: &Report,
 ) -> Result<(Database, Recovery), Error> {
+    // The overlay keeps redb's repairs in memory until they are written back below.
     let overlay = Overlay::new(Box::new(backend)).map_err(io_failure)?;
     let backend = overlay.clone();
     let report = Arc::clone(report);
@@ -144,18 +149,19 @@ fn open_checked(
             })
             .create_with_backend(backend)
             .map_err(failure)?;
-        let new = is_new(&database)?;
-        Ok((database, new))
+        let lacks_tables = is_new(&database)?;
+        Ok((database, lacks_tables))
     };
     // redb can panic on damaged files.
     let opened = std::panic::catch_unwind(AssertUnwindSafe(opening))
         .unwrap_or_else(|_| Err(Error::Corrupt("its pages contradict each other".to_owned())));
-    let (database, new) = match opened {
+    let (database, lacks_tables) = match opened {
         Err(Error::Corrupt(cause)) => return Err(damaged(space, &cause)),
         other => other?,
     };
-    if new {
-        let recovery = plan_new(space, true)?;
+    if lacks_tables {
+        let existed = true;
+        let recovery = plan_new(space, existed)?;
         overlay.write_back().map_err(io_failure)?;
         make_tables(&database)?;
         space.try_recover();

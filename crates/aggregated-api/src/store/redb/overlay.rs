@@ -1,5 +1,7 @@
-//! Keeps a damaged file unchanged. redb repairs and checks a database that it opens. An [`Overlay`] keeps these writes in
-//! memory until the check has succeeded.
+//! A layer between redb and its file that keeps writes in memory.
+//!
+//! redb already writes while it repairs and checks a database that it opens. An [`Overlay`] holds these writes back until
+//! the check has succeeded, so that a damaged file stays unchanged.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::redb::{BackendError, StorageBackend};
 use parking_lot::Mutex;
 
+/// The size of the pieces in which changes are kept: `PAGE` for offsets in the file, and `PAGE_BYTES` for buffers.
 const PAGE: u64 = 4096;
 const PAGE_BYTES: usize = 4096;
 
@@ -26,11 +29,14 @@ struct OverlayState {
     written_back: AtomicBool,
 }
 
+/// The changes that are only in memory.
 #[derive(Debug)]
 struct Written {
+    /// The length that the file has for redb.
     len: u64,
     /// Bytes of `inner` that are still valid. Fewer than its length if the file was truncated.
     visible: u64,
+    /// The changed pages, by their numbers.
     pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
 }
 
@@ -115,11 +121,16 @@ impl OverlayState {
     }
 }
 
-/// Splits a range into pages: number of the page, offset in the page, range in the buffer.
-fn split_by_page(
-    offset: u64,
-    length: usize,
-) -> impl Iterator<Item = io::Result<(u64, usize, std::ops::Range<usize>)>> {
+/// The part of a read or write that falls into one page.
+struct Piece {
+    page: u64,
+    offset_in_page: usize,
+    /// Where the part is in the caller's buffer.
+    in_buffer: std::ops::Range<usize>,
+}
+
+/// Splits a read or write of `length` bytes at the borders of the pages.
+fn split_by_page(offset: u64, length: usize) -> impl Iterator<Item = io::Result<Piece>> {
     let mut done = 0;
     std::iter::from_fn(move || {
         if done >= length {
@@ -132,9 +143,13 @@ fn split_by_page(
             done = length;
             return Some(Err(io::Error::from(io::ErrorKind::InvalidInput)));
         };
-        let inside = usize::try_from(at % PAGE).unwrap_or(0);
-        let end = length.min(done + PAGE_BYTES - inside);
-        let piece = (at / PAGE, inside, done..end);
+        let offset_in_page = usize::try_from(at % PAGE).unwrap_or(0);
+        let end = length.min(done + PAGE_BYTES - offset_in_page);
+        let piece = Piece {
+            page: at / PAGE,
+            offset_in_page,
+            in_buffer: done..end,
+        };
         done = end;
         Some(Ok(piece))
     })
@@ -162,19 +177,24 @@ impl StorageBackend for Overlay {
             return Err(out_of_bounds());
         }
         let end = offset.saturating_add(length);
-        let mut kept = written.pages.range(offset / PAGE..end.div_ceil(PAGE));
-        if kept.next().is_none() && end <= written.visible {
+        let mut changed_pages = written.pages.range(offset / PAGE..end.div_ceil(PAGE));
+        let is_unchanged = changed_pages.next().is_none();
+        if is_unchanged && end <= written.visible {
             return self.0.inner.read(offset, out);
         }
         for piece in split_by_page(offset, out.len()) {
-            let (page, inside, range) = piece?;
-            let target = out.get_mut(range).ok_or_else(out_of_bounds)?;
+            let Piece {
+                page,
+                offset_in_page,
+                in_buffer,
+            } = piece?;
+            let target = out.get_mut(in_buffer).ok_or_else(out_of_bounds)?;
             let bytes = match written.pages.get(&page) {
                 Some(bytes) => bytes,
                 None => &self.0.inner_page(page, written.visible)?,
             };
             let source = bytes
-                .get(inside..inside + target.len())
+                .get(offset_in_page..offset_in_page + target.len())
                 .ok_or_else(out_of_bounds)?;
             target.copy_from_slice(source);
         }
@@ -192,6 +212,7 @@ impl StorageBackend for Overlay {
         }
         let first_gone = len.div_ceil(PAGE);
         written.pages.retain(|page, _| *page < first_gone);
+        // Erase the rest of the last page, so that it reads as zeros if the file grows again.
         let inside = usize::try_from(len % PAGE).map_err(io::Error::other)?;
         if let Some(rest) = written
             .pages
@@ -217,14 +238,18 @@ impl StorageBackend for Overlay {
         let mut written = self.0.written.lock();
         let visible = written.visible;
         for piece in split_by_page(offset, data.len()) {
-            let (page, inside, range) = piece?;
-            let source = data.get(range).ok_or_else(out_of_bounds)?;
+            let Piece {
+                page,
+                offset_in_page,
+                in_buffer,
+            } = piece?;
+            let source = data.get(in_buffer).ok_or_else(out_of_bounds)?;
             let bytes = match written.pages.entry(page) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(self.0.inner_page(page, visible)?),
             };
             bytes
-                .get_mut(inside..inside + source.len())
+                .get_mut(offset_in_page..offset_in_page + source.len())
                 .ok_or_else(out_of_bounds)?
                 .copy_from_slice(source);
         }

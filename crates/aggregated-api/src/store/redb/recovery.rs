@@ -27,13 +27,15 @@ use crate::store::{Error, Op, Revision};
 /// What a database needs before it is used.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
+    /// The transactions that are in the journal, but not in the database.
     transactions: Vec<Vec<Op>>,
     /// Why acknowledged writes may be missing.
     pub(super) possible_loss: Option<String>,
 }
 
 impl Recovery {
-    /// Reads the journal, and changes nothing.
+    /// Reads the journal to find out what the database needs, and changes nothing. `was_closed` says whether the last
+    /// process closed the database or crashed.
     pub(super) fn plan(
         space: &DiskSpace,
         database: &Database,
@@ -86,24 +88,14 @@ impl Recovery {
         database: Database,
         reopen: impl Fn() -> Result<Database, Error>,
     ) -> Result<(Database, Option<Journal>), Error> {
-        // Runs a step. If the disk is full, frees the reserve and runs the step once more.
-        let with_reserve =
-            |database, step: &dyn Fn(&Database) -> Result<(), Error>| match step(&database) {
-                Err(Error::NoSpace) => {
-                    drop(database);
-                    space.set_full().map_err(io_failure)?;
-                    let database = reopen()?;
-                    step(&database).map(|()| database)
-                },
-                other => other.map(|()| database),
-            };
         if let Some(cause) = &self.possible_loss {
             tracing::warn!(
                 cause,
                 "the last writes to the store may be lost; resource versions and fencing tokens continue above theirs"
             );
         }
-        let database = with_reserve(database, &|database| self.commit(database))?;
+        let database =
+            run_with_reserve(space, database, &reopen, |database| self.commit(database))?;
         let revision = history::revision_range(&database)?.revision;
         if !self.transactions.is_empty() {
             let transactions = self.transactions.len();
@@ -112,11 +104,14 @@ impl Recovery {
         let Some(journal) = create_journal(space, revision)? else {
             return Ok((database, None));
         };
-        let database = with_reserve(database, &|database| set_journal(database, journal.id()))?;
+        let database = run_with_reserve(space, database, &reopen, |database| {
+            set_journal(database, journal.id())
+        })?;
         Ok((database, Some(journal)))
     }
 
-    /// After this commit, the database does not need the old journal.
+    /// Commits the journal's transactions to the database, which then no longer needs the old journal. If writes may
+    /// be lost, the same commit skips the revisions that they may have had.
     fn commit(&self, database: &Database) -> Result<(), Error> {
         let mut revision = history::revision_range(database)?.revision;
         let mut write = database.begin_write().map_err(failure)?;
@@ -136,7 +131,27 @@ impl Recovery {
     }
 }
 
-/// On a full disk there is no journal, and every transaction is committed to the database.
+/// Runs a step on the database. If the disk is full, frees the reserved space, opens the database again, and runs the
+/// step once more. Returns the database that is open at the end.
+fn run_with_reserve(
+    space: &DiskSpace,
+    database: Database,
+    reopen: &impl Fn() -> Result<Database, Error>,
+    step: impl Fn(&Database) -> Result<(), Error>,
+) -> Result<Database, Error> {
+    match step(&database) {
+        Err(Error::NoSpace) => {
+            drop(database);
+            space.set_full().map_err(io_failure)?;
+            let database = reopen()?;
+            step(&database).map(|()| database)
+        },
+        other => other.map(|()| database),
+    }
+}
+
+/// Creates an empty journal. Returns `None` in memory and on a full disk, where every transaction is committed directly
+/// to the database.
 fn create_journal(space: &DiskSpace, revision: Revision) -> Result<Option<Journal>, Error> {
     let create = |file: Option<_>| file.map(|file| Journal::create(file, revision)).transpose();
     let created = space.journal().and_then(create).map_err(io_failure);
@@ -152,6 +167,7 @@ fn create_journal(space: &DiskSpace, revision: Revision) -> Result<Option<Journa
     created
 }
 
+/// Records in the database which journal belongs to it.
 fn set_journal(database: &Database, id: JournalId) -> Result<(), Error> {
     let write = database.begin_write().map_err(failure)?;
     let mut meta = write.open_table(META).map_err(failure)?;

@@ -1,4 +1,4 @@
-//! Makes a database from a snapshot.
+//! Restores a snapshot into the file of an embedded store. The new database is written beside it, and then renamed.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -64,7 +64,7 @@ impl RedbStore {
             remove_file(&new).map_err(io_failure)?;
             return Err(error.into());
         }
-        // First, because the new database would be refused with the old journal.
+        // The old journal must go before the rename, because the new database would not open beside it.
         disk.remove_journal().map_err(io_failure)?;
         disk.release_reserve().map_err(io_failure)?;
         disk.sync_folder().map_err(io_failure)?;

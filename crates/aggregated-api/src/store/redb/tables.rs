@@ -19,7 +19,7 @@ pub(super) const CURRENT: TableDefinition<'_, &str, &[u8]> = TableDefinition::ne
 pub(super) const UNDO: TableDefinition<'_, (&str, u64), &[u8]> = TableDefinition::new("undo");
 /// Keys changed at each revision, each preceded by its length as `u32`.
 pub(super) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-/// The numbers below.
+/// Numbers that describe the database. The `META_` constants are their names.
 pub(super) const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 /// The times of revisions, in milliseconds since 1970. Files of earlier versions do not have this table.
 pub(super) const REVISION_TIMES: TableDefinition<'_, u64, i64> = TableDefinition::new("marks");
@@ -70,7 +70,8 @@ impl Header {
     }
 }
 
-/// Whether changes of a key are written to `undo`. Each entry changes another page, which a commit must write.
+/// Whether changes of a key are written to `undo`. Internal keys are left out, because each entry costs a commit one
+/// more page to write.
 pub(super) fn has_history(key: &str) -> bool {
     !key.starts_with(INTERNAL_PREFIX)
 }

@@ -1,5 +1,5 @@
-//! Watches. They read events from a [`Window`] of the latest commits, and older events from the database. The writer
-//! never waits for them.
+//! Watches of the embedded store. They read recent events from a [`Window`], which keeps the latest commits in memory, and
+//! older events from the database. The writer never waits for them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::Shared;
 use super::tables::closed;
-use crate::store::{Batch, Error, Event, Revision};
+use crate::store::{Batch, Error, Event, Record, Revision};
 
 /// The number of events after which a batch ends.
 const BATCH_EVENTS: usize = 1024;
@@ -37,16 +37,15 @@ impl Commit {
             .sum()
     }
 
+    /// The estimated memory that the commit takes, in bytes.
     fn bytes(&self) -> usize {
-        let record = |record: &Option<_>| {
-            record
-                .as_ref()
-                .map_or(0, |record: &crate::store::Record| record.value.len())
-        };
+        let value_bytes = |record: Option<&Record>| record.map_or(0, |record| record.value.len());
         self.events
             .iter()
             .map(|event| {
-                EVENT_BYTES + event.key.len() + record(&event.current) + record(&event.previous)
+                let values =
+                    value_bytes(event.current.as_ref()) + value_bytes(event.previous.as_ref());
+                EVENT_BYTES + event.key.len() + values
             })
             .sum()
     }
@@ -63,7 +62,9 @@ pub(super) struct Window {
 struct Commits {
     /// Every change after this revision is in `queue`.
     complete_after: Revision,
+    /// The commits with their sizes, oldest first.
     queue: VecDeque<(usize, Arc<Commit>)>,
+    /// The sum of these sizes.
     bytes: usize,
 }
 
@@ -135,7 +136,9 @@ impl Window {
 struct Watcher {
     shared: Arc<Shared>,
     prefix: Arc<str>,
+    /// All events up to this revision are delivered.
     after: Revision,
+    /// The last revision whose events the writer has made available.
     published: watch::Receiver<Revision>,
     first_batch_sent: bool,
     ended: bool,
@@ -204,6 +207,7 @@ impl Watcher {
         }
     }
 
+    /// Fails if the watch starts at a revision that is compacted or does not exist yet.
     async fn check_start(&self) -> Result<(), Error> {
         let revision = self.shared.revision();
         let oldest = self.shared.oldest();

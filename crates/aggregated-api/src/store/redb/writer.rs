@@ -1,6 +1,9 @@
-//! The thread that writes. It takes all queued transactions, applies them in order, syncs them to the journal together,
-//! publishes their events, and then responds to the callers. It commits to the database when the journal is full, and
-//! before others read the database. Between batches it compacts.
+//! The one thread that writes to the embedded store.
+//!
+//! It takes all queued transactions as a batch, applies them in order, and syncs them to the journal, which is a
+//! write-ahead log. Then it publishes their events to the watches and responds to the callers. The slower commit to the
+//! database, called a checkpoint, happens when the journal is full and before others read the database. Between batches,
+//! the thread compacts the history.
 
 mod compaction;
 mod transaction;
@@ -113,6 +116,7 @@ struct Writer {
     /// `None` in memory, or if the disk was full at the start.
     journal: Option<Journal>,
     uncommitted: Option<Uncommitted>,
+    /// The journal entry of the batch that is being applied.
     entry: Entry,
     compaction: Option<Compaction>,
     /// Bytes of values deleted since the last compaction on a full disk.
@@ -129,6 +133,7 @@ struct Uncommitted {
 }
 
 impl Uncommitted {
+    /// Adds the events of a batch to the number of operations and to the estimated size.
     fn count(&mut self, events: &[Event]) {
         self.operations += events.len();
         let records = events
@@ -163,6 +168,7 @@ impl Writer {
         let mut readers = Vec::new();
         self.resume_compaction();
         loop {
+            // During a compaction there is work to do, so the thread does not wait for commands.
             if self.compaction.is_some() {
                 while commands.len() < BATCH_TRANSACTIONS
                     && let Ok(command) = queue.try_recv()
@@ -181,7 +187,7 @@ impl Writer {
                     Command::Txn(submission) => batch.push(submission),
                     Command::Checkpoint(response) => readers.push(response),
                     Command::Compact(upto, response) => {
-                        // After the transactions before it, which it may name.
+                        // Earlier transactions go first, because `upto` may be the revision of one of them.
                         self.process(&mut batch);
                         self.start_compaction(upto, response);
                     },
@@ -300,7 +306,8 @@ impl Writer {
         }
     }
 
-    /// Applies a batch and makes it durable. After an error nothing of it is stored.
+    /// Applies a batch and makes it durable. Returns the result of each transaction, and their events if anything
+    /// changed. After an error nothing of the batch is stored.
     fn apply(&mut self, batch: &[Submission]) -> Result<(Vec<TxnResult>, Option<Commit>), Error> {
         let full = self.shared.space.is_full();
         let mut uncommitted = match self.uncommitted.take() {
@@ -339,7 +346,8 @@ impl Writer {
         if is_in_journal {
             self.uncommitted = Some(uncommitted);
         } else {
-            // redb drops a damaged last commit unless it had two phases. Only a journal would show the loss.
+            // redb silently drops a damaged last commit unless it had two phases. A journal would reveal that loss, so
+            // the slower second phase is only needed without one.
             uncommitted
                 .write
                 .set_two_phase_commit(self.journal.is_none());
@@ -451,6 +459,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Logs the error and closes the store, so that all later calls fail.
     fn fail(&self, err: &Error) {
         let error: &dyn std::error::Error = err;
         tracing::error!(error, "the store has failed");

@@ -139,6 +139,7 @@ impl ValueTransformer for Encryption {
     }
 
     fn overhead(&self) -> usize {
+        // The 1 is the colon after the name of the key.
         self.writer()
             .map_or(0, |_| AES_GCM.len() + MAX_NAME + 1 + SALT + TAG)
     }

@@ -1,4 +1,7 @@
-//! The layout of the journal's blocks. A change needs a higher [`FORMAT`](crate::store::redb::tables::FORMAT).
+//! The layout of the blocks of the journal, which is the store's write-ahead log.
+//!
+//! Each block has a header, a payload and a checksum. An entry, which is a batch of transactions, takes one or more
+//! blocks. A change of this layout needs a higher [`FORMAT`](crate::store::redb::tables::FORMAT).
 
 use bytes::{Buf, BufMut};
 use flate2::Crc;
@@ -7,9 +10,12 @@ use super::JournalId;
 use crate::store::Revision;
 
 pub(super) const BLOCK_BYTES: usize = 4096;
-/// Journal, revision, whether the entry continues, and length of the payload. Payload and checksum follow.
+/// The length of a block's header. It has the journal's ID (8 bytes), the previous revision (8), whether the entry
+/// continues (1), and the length of the payload (2).
 const HEADER_BYTES: usize = 8 + 8 + 1 + 2;
-pub(super) const PAYLOAD_BYTES: usize = BLOCK_BYTES - HEADER_BYTES - 4;
+const CHECKSUM_BYTES: usize = 4;
+/// The length of the longest payload.
+pub(super) const PAYLOAD_BYTES: usize = BLOCK_BYTES - HEADER_BYTES - CHECKSUM_BYTES;
 
 const MAGIC: &[u8] = b"journal\n";
 
@@ -17,38 +23,40 @@ const MAGIC: &[u8] = b"journal\n";
 pub(super) struct Block<'a> {
     pub(super) journal: JournalId,
     /// The last durable revision when the block was written.
-    pub(super) before: Revision,
+    pub(super) previous_revision: Revision,
     /// Whether the next block has more of the entry.
     pub(super) is_continued: bool,
     pub(super) payload: &'a [u8],
 }
 
 impl<'a> Block<'a> {
-    /// Appends the block to `out`, without padding. It is valid only at this number.
+    /// Appends the block to `out`, without padding. The checksum includes `number`, the block's position in the file,
+    /// so the block is invalid anywhere else.
     pub(super) fn encode(&self, number: usize, out: &mut Vec<u8>) {
         let start = out.len();
         out.put_u64(self.journal);
-        out.put_u64(self.before);
+        out.put_u64(self.previous_revision);
         out.put_u8(self.is_continued.into());
-        out.put_u16(short(self.payload.len()));
+        out.put_u16(to_u16(self.payload.len()));
         out.put_slice(self.payload);
-        let sum = checksum(&[&short(number).to_be_bytes(), &out[start..]]);
+        let sum = checksum(&[&to_u16(number).to_be_bytes(), &out[start..]]);
         out.put_u32(sum);
     }
 
-    /// `None` if the block is damaged, or the file ends before it does.
+    /// Reads the block with this number. Returns `None` if it is damaged, or if the file ends before the block does.
     pub(super) fn decode(file: &'a [u8], number: usize) -> Option<Self> {
         let bytes = file.chunks(BLOCK_BYTES).nth(number)?;
         let (mut header, mut rest) = bytes.split_at_checked(HEADER_BYTES)?;
         let block = Self {
             journal: header.get_u64(),
-            before: header.get_u64(),
+            previous_revision: header.get_u64(),
             is_continued: header.get_u8() == 1,
             payload: rest.split_off(..usize::from(header.get_u16()))?,
         };
         let covered = &bytes[..HEADER_BYTES + block.payload.len()];
-        let sum = checksum(&[&short(number).to_be_bytes(), covered]);
-        (rest.try_get_u32().ok()? == sum).then_some(block)
+        let sum = checksum(&[&to_u16(number).to_be_bytes(), covered]);
+        let stored_sum = rest.try_get_u32().ok()?;
+        (stored_sum == sum).then_some(block)
     }
 }
 
@@ -58,7 +66,7 @@ pub(super) fn file_header(format: u64) -> Vec<u8> {
     [MAGIC, &format, &checksum(&[MAGIC, &format]).to_be_bytes()].concat()
 }
 
-/// `None` if the file has format 1, or its header is damaged.
+/// Reads the format number from the file's header. Returns `None` if that is damaged, or missing as in format 1.
 pub(super) fn file_format(file: &[u8]) -> Option<u64> {
     let format = file.strip_prefix(MAGIC)?.try_get_u64().ok()?;
     file.starts_with(&file_header(format)).then_some(format)
@@ -73,6 +81,6 @@ pub(super) fn checksum(parts: &[&[u8]]) -> u32 {
 }
 
 /// Converts the number or the length of a block, which always fits into 16 bits.
-fn short(number: usize) -> u16 {
+fn to_u16(number: usize) -> u16 {
     number.try_into().unwrap_or(u16::MAX)
 }

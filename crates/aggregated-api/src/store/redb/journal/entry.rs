@@ -1,4 +1,7 @@
-//! The encoding of transactions in the journal.
+//! The encoding of transactions in the journal, which is the store's write-ahead log.
+//!
+//! A transaction is the number of its operations, followed by the operations. Each has one byte that is 1 for a put and 0
+//! for a delete, then the key, and for a put the value. Keys and values are preceded by their lengths.
 
 use std::sync::Arc;
 
@@ -7,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes};
 use super::FILE_BYTES;
 use crate::store::Op;
 
-/// The transactions of an entry, encoded.
+/// The encoded transactions that are written to the journal together.
 #[derive(Debug, Default)]
 pub(in crate::store::redb) struct Entry {
     pub(super) bytes: Vec<u8>,
@@ -18,10 +21,10 @@ impl Entry {
         self.bytes.clear();
     }
 
-    /// Adds a transaction, which must have a revision of its own.
+    /// Adds a transaction. It must have changed something, because a replay counts one revision for each transaction.
     pub(in crate::store::redb) fn push(&mut self, ops: &[Op]) {
         if self.bytes.len() > FILE_BYTES {
-            // It is too long already.
+            // The entry cannot fit into the journal anyway, so the writer will commit to the database instead.
             return;
         }
         self.put_length(ops.len());
@@ -44,7 +47,7 @@ impl Entry {
     }
 
     fn put_length(&mut self, length: usize) {
-        // Transactions are limited to much less.
+        // The limits of a transaction keep every length far below `u32::MAX`.
         self.bytes.put_u32(length.try_into().unwrap_or(u32::MAX));
     }
 }

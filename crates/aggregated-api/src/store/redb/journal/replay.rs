@@ -1,4 +1,7 @@
-//! Reads a journal after a crash, and tells damage from the end of its entries.
+//! Reads the journal, the store's write-ahead log, after a crash.
+//!
+//! The result is the list of transactions that the database lacks. If the entries end at a damaged block, the reader
+//! also finds out whether acknowledged transactions may be lost, or certainly are.
 
 use super::block::{BLOCK_BYTES, Block, file_format};
 use super::entry::read_transaction;
@@ -31,66 +34,72 @@ pub(in crate::store::redb) enum UnusableJournal {
 }
 
 impl Replay {
-    /// Reads what follows the revision `last`. `id` is the journal that the database names.
+    /// Reads the transactions after `last_revision`, which is the last revision in the database. `id` is the ID of the
+    /// journal that belongs to the database. A closed database has none, and neither has one of format 1.
     pub(in crate::store::redb) fn read(
         file: &[u8],
         id: Option<JournalId>,
-        last: Revision,
+        last_revision: Revision,
     ) -> Result<Self, UnusableJournal> {
         match (file_format(file), id) {
             (Some(format), _) if format > FORMAT => Err(UnusableJournal::Newer(format)),
-            (None, None) => format_1::read(file, last),
-            _ => Self::read_blocks(file, id, last),
+            (None, None) => format_1::read(file, last_revision),
+            _ => Self::read_blocks(file, id, last_revision),
         }
     }
 
+    /// Reads a journal of the current format.
     fn read_blocks(
         file: &[u8],
         id: Option<JournalId>,
-        mut last: Revision,
+        mut last_revision: Revision,
     ) -> Result<Self, UnusableJournal> {
         let mut replay = Self::default();
         let mut entry = Vec::new();
+        // Block 0 is the header of the file.
         for number in 1..BLOCKS {
             let Some(block) = Block::decode(file, number) else {
                 replay.unreadable_at = Some(number * BLOCK_BYTES);
                 break;
             };
-            // If this is within an entry, the entry was never synced, and so not acknowledged.
-            if block.before != last || block.payload.is_empty() {
+            // The entries end at a block that is unused or follows another revision. If it is in the middle of an
+            // entry, that entry was never synced, and so not acknowledged.
+            if block.previous_revision != last_revision || block.payload.is_empty() {
                 break;
             }
             entry.extend_from_slice(block.payload);
             if !block.is_continued {
-                replay.add(&entry, number * BLOCK_BYTES, &mut last)?;
+                replay.add(&entry, number * BLOCK_BYTES, &mut last_revision)?;
                 entry.clear();
             }
         }
+        // Any intact block can prove that this is the wrong journal, or that transactions are missing.
         for block in (1..BLOCKS).filter_map(|number| Block::decode(file, number)) {
             if id.is_some_and(|id| id != block.journal) {
                 return Err(UnusableJournal::Foreign);
             }
-            replay.check_reached(block.before, last)?;
+            replay.check_reached(block.previous_revision, last_revision)?;
         }
         Ok(replay)
     }
 
-    /// Adds the transactions of the entry at an offset, and counts them in `last`.
+    /// Adds the transactions of an entry, and raises `last_revision` by one for each. An error names `offset` as the
+    /// place of the damage.
     pub(super) fn add(
         &mut self,
         mut entry: &[u8],
-        at: usize,
-        last: &mut Revision,
+        offset: usize,
+        last_revision: &mut Revision,
     ) -> Result<(), UnusableJournal> {
         while !entry.is_empty() {
-            let ops = read_transaction(&mut entry).ok_or(UnusableJournal::Damaged(at))?;
+            let ops = read_transaction(&mut entry).ok_or(UnusableJournal::Damaged(offset))?;
             self.transactions.push(ops);
-            *last += 1;
+            *last_revision += 1;
         }
         Ok(())
     }
 
-    /// Fails if the store had reached a later revision than the last one that was found.
+    /// Fails if a block shows that the store had `reached` a later revision than the last one that was `found`.
     pub(super) fn check_reached(
         &self,
         reached: Revision,

@@ -1,4 +1,4 @@
-//! Restarts, and files that are not what they should be.
+//! Tests of the embedded store's file: restarts, and opening a file that is damaged, too new or of another program.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ async fn put(store: &RedbStore, key: &str, value: &[u8]) -> Revision {
     }
 }
 
-/// A file with values, as it is while it is open, and once it is closed.
+/// Writes 200 values of 1,000 sevens to a store. Returns the content of its file before and after it was closed.
 pub(super) async fn filled(path: &Path) -> (Vec<u8>, Vec<u8>) {
     let store = open(path).unwrap();
     for number in 0..200 {
@@ -61,7 +61,8 @@ async fn a_restart_continues_revisions_records_and_history() {
         }))
     ));
     let batch = store.watch("", 1).next().await.unwrap().unwrap();
-    assert_eq!((batch.revision, batch.events.len()), (3, 2));
+    assert_eq!(batch.revision, 3);
+    assert_eq!(batch.events.len(), 2);
     assert_eq!(put(&store, "b", b"2").await, 4);
     assert!(store.size_bytes() > 0);
 }
@@ -184,15 +185,13 @@ async fn a_damaged_file_is_refused_and_not_changed() {
             [&[0; 512], &bytes[512..]].concat(),
         ));
     }
-    // A flipped byte in each of some values: they are all sevens, so it hits live or freed data.
+    // Flip a bit of one value in each page that has values. They consist of sevens, which makes them easy to find.
     let values: Vec<usize> = (0..used)
         .step_by(4096)
-        .filter_map(|page| {
-            let run = sound[page..].iter().take(4096).collect::<Vec<_>>();
-            let start = run
-                .windows(64)
-                .position(|bytes| bytes.iter().all(|byte| **byte == 7));
-            start.map(|start| page + start + 32)
+        .filter_map(|page_start| {
+            let page = &sound[page_start..sound.len().min(page_start + 4096)];
+            let sevens_start = page.windows(64).position(|bytes| bytes == [7; 64])?;
+            Some(page_start + sevens_start + 32)
         })
         .collect();
     assert!(values.len() > 10);
@@ -210,6 +209,7 @@ async fn a_damaged_file_is_refused_and_not_changed() {
         }
         assert!(std::fs::read(&path).unwrap() == bytes, "{name} was changed");
     }
+    // Without damage, the same file opens and has its values.
     std::fs::write(&path, &sound).unwrap();
     let store = open(&path).unwrap();
     let compare = Compare::Version(Arc::from("/k/0"), 1);

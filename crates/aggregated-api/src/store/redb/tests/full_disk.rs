@@ -1,4 +1,4 @@
-//! Disks that are full, fail, or lose what was not synced.
+//! Tests of the embedded store on a simulated disk that fills up, fails to sync, or loses power.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,33 +18,43 @@ use super::super::disk_reserve::{Disk, JOURNAL};
 use super::{Options, RedbStore};
 use crate::store::{Compare, Error, Op, Outcome, Revision, Store};
 
-/// Offset and bytes.
-type Write = (u64, Vec<u8>);
-
+/// The size of the simulated disk's blocks, in bytes.
 const BLOCK: u64 = 4096;
 
-/// A disk with faults. Only the database uses its capacity.
+/// A disk with faults. Its capacity limits only the database, and the journal always has space.
 #[derive(Clone, Debug)]
 struct FaultyDisk {
     database: FaultyFile,
     journal: FaultyFile,
 }
 
+/// A file in memory. Clones are the same file.
 #[derive(Clone, Debug)]
-struct FaultyFile(Arc<State>);
+struct FaultyFile {
+    state: Arc<State>,
+}
+
+/// What a loss of power can leave of a file.
+#[derive(Clone, Debug, Default)]
+struct OnDisk {
+    /// The content at the last sync, which certainly survives.
+    synced: Vec<u8>,
+    /// The offset and the bytes of each later write, split into blocks. Each may survive or not.
+    unsynced: Vec<(u64, Vec<u8>)>,
+}
 
 #[derive(Debug)]
 struct State {
     /// What the process sees.
     seen: InMemoryBackend,
-    /// Bytes there are.
+    /// The size of the disk, in bytes.
     capacity: AtomicU64,
     /// Blocks in use.
     blocks: Mutex<BTreeSet<u64>>,
+    /// The bytes that the store's reserve takes.
     reserve: AtomicU64,
     sync_fails: AtomicBool,
-    /// What survives a loss of power, and the writes since it was synced.
-    durable: Mutex<(Vec<u8>, Vec<Write>)>,
+    durable: Mutex<OnDisk>,
 }
 
 impl FaultyDisk {
@@ -56,13 +66,13 @@ impl FaultyDisk {
     }
 
     fn set_capacity(&self, capacity: u64) {
-        let state = &self.database.0;
+        let state = &self.database.state;
         state.capacity.store(capacity, Ordering::Relaxed);
     }
 
     fn fail_syncs(&self, fails: bool) {
         for file in [&self.database, &self.journal] {
-            file.0.sync_fails.store(fails, Ordering::Relaxed);
+            file.state.sync_fails.store(fails, Ordering::Relaxed);
         }
     }
 
@@ -77,19 +87,20 @@ impl FaultyDisk {
 
 impl FaultyFile {
     fn new(capacity: u64) -> Self {
-        Self(Arc::new(State {
+        let state = Arc::new(State {
             seen: InMemoryBackend::new(),
             capacity: AtomicU64::new(capacity),
             blocks: Mutex::default(),
             reserve: AtomicU64::new(0),
             sync_fails: AtomicBool::new(false),
             durable: Mutex::default(),
-        }))
+        });
+        Self { state }
     }
 
-    /// Takes the blocks between two offsets.
+    /// Marks the blocks between two offsets as used, and fails if the disk is full.
     fn take(&self, from: u64, to: u64) -> io::Result<()> {
-        let mut blocks = self.0.blocks.lock();
+        let mut blocks = self.state.blocks.lock();
         for block in from / BLOCK..to.div_ceil(BLOCK) {
             if !blocks.contains(&block) {
                 if self.free(&blocks) < BLOCK {
@@ -103,8 +114,8 @@ impl FaultyFile {
 
     fn free(&self, blocks: &BTreeSet<u64>) -> u64 {
         let used = u64::try_from(blocks.len()).unwrap() * BLOCK;
-        let held = self.0.reserve.load(Ordering::Relaxed);
-        self.0
+        let held = self.state.reserve.load(Ordering::Relaxed);
+        self.state
             .capacity
             .load(Ordering::Relaxed)
             .saturating_sub(used + held)
@@ -112,7 +123,10 @@ impl FaultyFile {
 
     fn after_power_loss(&self) -> Self {
         let mut rng = rand::rng();
-        let (mut bytes, unsynced) = self.0.durable.lock().clone();
+        let OnDisk {
+            synced: mut bytes,
+            unsynced,
+        } = self.state.durable.lock().clone();
         for (offset, data) in unsynced {
             if rng.random() {
                 let start = usize::try_from(offset).unwrap();
@@ -122,12 +136,12 @@ impl FaultyFile {
             }
         }
         let file = Self::new(u64::MAX);
-        file.0
+        file.state
             .seen
             .set_len(u64::try_from(bytes.len()).unwrap())
             .unwrap();
-        file.0.seen.write(0, &bytes).unwrap();
-        file.0.durable.lock().0 = bytes;
+        file.state.seen.write(0, &bytes).unwrap();
+        file.state.durable.lock().synced = bytes;
         file
     }
 }
@@ -153,46 +167,49 @@ impl Disk for FaultyDisk {
         if self.free_bytes() < bytes + spare {
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
-        let reserve = &self.database.0.reserve;
+        let reserve = &self.database.state.reserve;
         reserve.store(bytes, Ordering::Relaxed);
         Ok(())
     }
     fn release_reserve(&self) -> io::Result<()> {
-        self.database.0.reserve.store(0, Ordering::Relaxed);
+        self.database.state.reserve.store(0, Ordering::Relaxed);
         Ok(())
     }
     fn used_bytes(&self) -> u64 {
         self.database.len().unwrap()
     }
     fn free_bytes(&self) -> u64 {
-        self.database.free(&self.database.0.blocks.lock())
+        self.database.free(&self.database.state.blocks.lock())
     }
 }
 
 impl StorageBackend for FaultyFile {
     fn len(&self) -> io::Result<u64> {
-        self.0.seen.len()
+        self.state.seen.len()
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.seen.read(offset, out)
+        self.state.seen.read(offset, out)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.seen.set_len(len)?;
-        self.0.blocks.lock().split_off(&len.div_ceil(BLOCK));
-        // A journal: lengths are durable at once.
-        self.0
+        self.state.seen.set_len(len)?;
+        self.state.blocks.lock().split_off(&len.div_ceil(BLOCK));
+        // As on a journaling file system, a new length is durable at once.
+        self.state
             .durable
             .lock()
-            .0
+            .synced
             .resize(usize::try_from(len).map_err(io::Error::other)?, 0);
         Ok(())
     }
     fn sync_data(&self) -> io::Result<()> {
-        if self.0.sync_fails.load(Ordering::Relaxed) {
+        if self.state.sync_fails.load(Ordering::Relaxed) {
             return Err(io::Error::other("the device is gone"));
         }
-        let mut durable = self.0.durable.lock();
-        let (bytes, unsynced) = &mut *durable;
+        let mut durable = self.state.durable.lock();
+        let OnDisk {
+            synced: bytes,
+            unsynced,
+        } = &mut *durable;
         for (offset, data) in unsynced.drain(..) {
             let start = usize::try_from(offset).map_err(io::Error::other)?;
             let end = (start + data.len()).min(bytes.len());
@@ -203,14 +220,14 @@ impl StorageBackend for FaultyFile {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let length = u64::try_from(data.len()).map_err(io::Error::other)?;
         self.take(offset, offset + length)?;
-        self.0.seen.write(offset, data)?;
-        let mut durable = self.0.durable.lock();
+        self.state.seen.write(offset, data)?;
+        let mut durable = self.state.durable.lock();
         let mut offset = offset;
         let mut rest = data;
         while !rest.is_empty() {
             let in_block = usize::try_from(BLOCK - offset % BLOCK).map_err(io::Error::other)?;
             let (block, after) = rest.split_at(in_block.min(rest.len()));
-            durable.1.push((offset, block.to_vec()));
+            durable.unsynced.push((offset, block.to_vec()));
             offset += u64::try_from(block.len()).map_err(io::Error::other)?;
             rest = after;
         }
@@ -260,6 +277,7 @@ async fn fill(store: &RedbStore) -> Vec<String> {
     panic!("the disk never became full");
 }
 
+/// Asserts that the store has exactly these keys under `/k/`, with values of the size that [`fill`] writes.
 async fn assert_holds(store: &RedbStore, keys: &[String]) {
     let listing = store.list("/k/", None, None, None).await.unwrap();
     assert_eq!(listing.records.len(), keys.len());
@@ -355,7 +373,8 @@ async fn large_objects_can_be_deleted_with_little_space() {
         put(&store, key, 250_000).await.unwrap();
     }
     store.compact(store.revision()).await.unwrap();
-    disk.set_capacity((256 << 20) - disk.free_bytes() + (5 << 20));
+    let used_bytes = (256 << 20) - disk.free_bytes();
+    disk.set_capacity(used_bytes + (5 << 20));
     for key in &keys {
         let delete = vec![Op::Delete(Arc::from(&**key))];
         store.txn(Vec::new(), delete).await.unwrap();
@@ -368,7 +387,7 @@ async fn large_objects_can_be_deleted_with_little_space() {
 #[tokio::test]
 async fn history_is_removed_before_a_put_is_refused() {
     let store = RedbStore::on(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
-    // Four times what the disk holds.
+    // These writes add up to about four times the size of the disk.
     for revision in 1..=1200 {
         assert_eq!(put(&store, "/k/a", 50_000).await.unwrap(), revision);
     }
@@ -440,7 +459,7 @@ async fn acknowledged_writes_survive_a_loss_of_power() {
     let mut acknowledged = 0;
     for round in 0..30_u64 {
         if round % 3 == 2 {
-            // While the repair is being written.
+            // In every third round, the power also fails while the store repairs its file.
             disk.fail_syncs(true);
             assert!(RedbStore::on(Arc::new(disk.clone()), OPTIONS).is_err());
             disk = disk.after_power_loss();
@@ -457,7 +476,7 @@ async fn acknowledged_writes_survive_a_loss_of_power() {
             acknowledged = put(&store, &format!("/k/{number}"), 3000).await.unwrap();
             assert_eq!(acknowledged, number + 1);
         }
-        // While one more is on its way.
+        // The power fails at a random moment while one more transaction is under way.
         let next = format!("/k/{acknowledged}");
         let mut last = std::pin::pin!(put(&store, &next, 3000));
         if let std::task::Poll::Ready(revision) = futures::poll!(&mut last) {

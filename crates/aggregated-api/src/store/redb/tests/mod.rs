@@ -1,4 +1,4 @@
-//! Tests of this backend: the contract, and what is true of a file only.
+//! Tests of the embedded store. It must fulfil the contract of all stores, and the other tests cover its own behaviour.
 
 mod damage;
 mod full_disk;
@@ -61,7 +61,10 @@ async fn compaction_removes_exactly_the_old_entries() {
             .map_err(failure)?;
         Ok((log, undo))
     });
-    assert_eq!(lengths.unwrap(), (10, 10));
+    // Each of the ten revisions after the compacted one has one entry in each table.
+    let (log_entries, undo_entries) = lengths.unwrap();
+    assert_eq!(log_entries, 10);
+    assert_eq!(undo_entries, 10);
 }
 
 #[tokio::test]
@@ -72,7 +75,7 @@ async fn a_full_queue_refuses_transactions() {
     };
     let store = RedbStore::in_memory(options).unwrap();
     let op = || vec![Op::Put(Arc::from("key"), vec![0; 60].into())];
-    // The writer waits for this lock before it answers the first.
+    // While this lock is held, the writer cannot finish a transaction. So the third one finds the queue full.
     let held = store.shared.database.write();
     let mut waiting: Vec<_> = (0..3).map(|_| store.txn(Vec::new(), op())).collect();
     let mut refused = None;
@@ -103,7 +106,8 @@ async fn internal_keys_have_no_history() {
         store.txn(Vec::new(), ops.into()).await.unwrap();
     }
     let latest = store.get("/internal/a").await.unwrap().unwrap();
-    assert_eq!((latest.version, latest.value), (2, "new".into()));
+    assert_eq!(latest.version, 2);
+    assert_eq!(&latest.value[..], b"new");
     let listing = store.list("", Some(1), None, None).await.unwrap();
     let past: Vec<_> = listing
         .records

@@ -1,5 +1,6 @@
-//! Random transactions against a model, with reopening, compaction, old snapshots and watchers that
-//! resume at random revisions.
+//! A property test that compares the embedded store with a simple model, which keeps the whole state of every revision.
+//!
+//! Both get the same random steps: transactions, restarts, compactions, and lists and watches at random revisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +15,39 @@ use crate::store::{Compare, Error, Op, Outcome, Record, Revision, Store};
 
 const KEYS: [&str; 6] = ["/a", "/a/x", "/a/y", "/b", "/b/x", "/registry/g/r/x"];
 
+/// A comparison of a random transaction.
+#[derive(Clone, Debug)]
+struct RandomCompare {
+    /// An index into [`KEYS`].
+    key: usize,
+    /// Whether it compares the key's version or its revision.
+    by_version: bool,
+    /// Whether it expects the right number.
+    holds: bool,
+}
+
+impl RandomCompare {
+    /// The comparison for a store that is in this state.
+    fn for_state(&self, state: &State) -> Compare {
+        let record = state.get(KEYS[self.key]);
+        let error = u64::from(!self.holds);
+        let key = Arc::from(KEYS[self.key]);
+        if self.by_version {
+            let version = record.map_or(0, |record| record.version);
+            Compare::Version(key, version + error)
+        } else {
+            let revision = record.map_or(0, |record| record.mod_revision);
+            Compare::ModRevision(key, revision + error)
+        }
+    }
+}
+
+/// One step of a test. Keys and prefixes are indexes into [`KEYS`], and an `Index` picks one of the revisions so far.
 #[derive(Clone, Debug)]
 enum Step {
     Txn {
-        compares: Vec<(usize, bool, bool)>,
+        compares: Vec<RandomCompare>,
+        /// For each key, the byte of which its new value consists, or `None` to delete it.
         ops: BTreeMap<usize, Option<u8>>,
     },
     Reopen,
@@ -35,10 +65,14 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     let key = 0..KEYS.len();
-    let compares = vec(
-        (key.clone(), any::<bool>(), prop::bool::weighted(0.8)),
-        0..3,
+    let compare = (key.clone(), any::<bool>(), prop::bool::weighted(0.8)).prop_map(
+        |(key, by_version, holds)| RandomCompare {
+            key,
+            by_version,
+            holds,
+        },
     );
+    let compares = vec(compare, 0..3);
     let ops = prop::collection::btree_map(key.clone(), any::<Option<u8>>(), 0..4);
     prop_oneof![
         12 => (compares, ops).prop_map(|(compares, ops)| Step::Txn { compares, ops }),
@@ -96,7 +130,7 @@ impl Model {
         self.revision()
     }
 
-    /// Revision, key, before and after of every change, in order of revision and key.
+    /// The changes under a prefix after a revision, in order of revision and key.
     fn changes(&self, prefix: &str, after: Revision) -> Vec<Change> {
         let mut changes = Vec::new();
         for revision in after + 1..=self.revision() {
@@ -104,13 +138,12 @@ impl Model {
             let new = self.at(revision);
             for key in KEYS.iter().filter(|key| key.starts_with(prefix)) {
                 if old.get(*key) != new.get(*key) {
-                    let change = (
+                    changes.push(Change {
                         revision,
-                        *key,
-                        old.get(*key).cloned(),
-                        new.get(*key).cloned(),
-                    );
-                    changes.push(change);
+                        key: (*key).to_owned(),
+                        previous: old.get(*key).cloned(),
+                        current: new.get(*key).cloned(),
+                    });
                 }
             }
         }
@@ -118,7 +151,14 @@ impl Model {
     }
 }
 
-type Change = (Revision, &'static str, Option<Record>, Option<Record>);
+/// An event of a watch, in a form that can be compared.
+#[derive(Debug, PartialEq, Eq)]
+struct Change {
+    revision: Revision,
+    key: String,
+    previous: Option<Record>,
+    current: Option<Record>,
+}
 
 async fn check_watch(store: &RedbStore, model: &Model, prefix: &str, after: Revision) {
     let mut watch = store.watch(prefix, after);
@@ -133,11 +173,15 @@ async fn check_watch(store: &RedbStore, model: &Model, prefix: &str, after: Revi
         let batch = watch.next().await.unwrap().unwrap();
         reached = Some(batch.revision);
         for event in batch.events {
-            let key = *KEYS.iter().find(|key| **key == &*event.key).unwrap();
-            seen.push((event.revision, key, event.previous, event.current));
+            seen.push(Change {
+                revision: event.revision,
+                key: event.key.to_string(),
+                previous: event.previous,
+                current: event.current,
+            });
         }
     }
-    seen.sort_by_key(|change| (change.0, change.1));
+    seen.sort_by_key(|change| (change.revision, change.key.clone()));
     assert_eq!(seen, model.changes(prefix, after));
 }
 
@@ -171,27 +215,17 @@ async fn check(steps: Vec<Step>, window_bytes: usize) {
         states: vec![State::new()],
         oldest: 0,
     };
-    let up_to = |index: prop::sample::Index, model: &Model| {
+    let pick_revision = |index: prop::sample::Index, model: &Model| {
         u64::try_from(index.index(model.states.len())).unwrap()
     };
     for step in steps {
         match step {
             Step::Txn { compares, ops } => {
-                let now = model.at(model.revision());
-                let holds = compares.iter().all(|(_, _, holds)| *holds);
+                let state = model.at(model.revision());
+                let holds = compares.iter().all(|compare| compare.holds);
                 let compares = compares
-                    .into_iter()
-                    .map(|(key, by_version, holds)| {
-                        let record = now.get(KEYS[key]);
-                        let off = u64::from(!holds);
-                        let key = Arc::from(KEYS[key]);
-                        if by_version {
-                            Compare::Version(key, record.map_or(0, |record| record.version) + off)
-                        } else {
-                            let revision = record.map_or(0, |record| record.mod_revision);
-                            Compare::ModRevision(key, revision + off)
-                        }
-                    })
+                    .iter()
+                    .map(|compare| compare.for_state(state))
                     .collect();
                 let ops: Vec<_> = ops
                     .into_iter()
@@ -218,15 +252,22 @@ async fn check(steps: Vec<Step>, window_bytes: usize) {
                 assert_eq!(store.revision(), model.revision());
             },
             Step::Compact(index) => {
-                let revision = up_to(index, &model);
+                let revision = pick_revision(index, &model);
                 store.compact(revision).await.unwrap();
                 model.oldest = model.oldest.max(revision);
             },
             Step::ListAt { prefix, at, limit } => {
-                check_list(&store, &model, KEYS[prefix], up_to(at, &model), limit).await;
+                check_list(
+                    &store,
+                    &model,
+                    KEYS[prefix],
+                    pick_revision(at, &model),
+                    limit,
+                )
+                .await;
             },
             Step::Watch { prefix, after } => {
-                check_watch(&store, &model, KEYS[prefix], up_to(after, &model)).await;
+                check_watch(&store, &model, KEYS[prefix], pick_revision(after, &model)).await;
             },
         }
     }

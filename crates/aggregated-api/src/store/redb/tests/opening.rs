@@ -1,4 +1,4 @@
-//! What an opening waits for and reads.
+//! Tests of opening the embedded store's file: the progress that is reported, and the lock that keeps other processes out.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::damage::filled;
 use super::{Error, OpenProgress, Options, RedbStore};
 use crate::store::Store;
 
-/// Opens a file; also what it reported.
+/// Opens a store. Returns it with the steps that it reported while it opened.
 fn open(path: &Path) -> (RedbStore, Vec<OpenProgress>) {
     let reported = Arc::new(Mutex::new(Vec::new()));
     let report = Arc::clone(&reported);
@@ -21,6 +21,7 @@ fn open(path: &Path) -> (RedbStore, Vec<OpenProgress>) {
     (store.unwrap(), reported)
 }
 
+/// Asserts that the store has all values that [`filled`] wrote.
 async fn assert_whole(store: &RedbStore) {
     assert_eq!(store.revision(), 200);
     let listing = store.list("/k/", None, None, None).await.unwrap();
@@ -37,7 +38,9 @@ async fn assert_whole(store: &RedbStore) {
 async fn the_check_of_a_file_is_reported_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
-    assert_eq!(open(&path).1, [], "a new file needs none");
+    let (store, reported) = open(&path);
+    assert_eq!(reported, [], "a new file needs none");
+    drop(store);
     filled(&path).await;
     let (store, reported) = open(&path);
     assert_eq!(reported, [OpenProgress::Checking]);
@@ -49,7 +52,9 @@ async fn a_file_in_use_is_waited_for() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     filled(&path).await;
-    let holder = Mutex::new(Some(open(&path).0));
+    // The first store keeps the file locked until the second one reports that it waits.
+    let (first_store, _) = open(&path);
+    let holder = Mutex::new(Some(first_store));
     let store = RedbStore::open_reporting(&path, Options::default(), move |what| {
         if what == OpenProgress::WaitingForLock {
             drop(holder.lock().take());

@@ -1,5 +1,7 @@
-//! Cuts, flips, overwrites and removes each file of a store. Then the store has all writes, or refuses to open, or warns
-//! and uses no revision again.
+//! Tests that no damage to the embedded store's files loses a write silently.
+//!
+//! They cut, change, overwrite and remove the database, its journal and its reserve. After that, the store must have all
+//! writes, or refuse to open, or log a warning and continue above all revisions that it had used.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,16 +34,21 @@ struct Snapshot {
 #[derive(Clone, Copy, Debug)]
 enum Damage {
     Remove,
+    /// Truncates the file to this length.
     Cut(usize),
+    /// Flips one bit, given by the offset of its byte and its number in the byte.
     Flip(usize, u8),
-    /// Fills the block of this offset.
+    /// Fills the block that contains this offset with one byte.
     Fill(usize, u8),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Opened {
+    /// The store has all writes.
     Whole,
+    /// The store warned that writes may be lost, and skipped their revisions.
     Warned,
+    /// The store did not open, and left its files unchanged.
     Refused,
 }
 
@@ -53,7 +60,7 @@ fn open(folder: &Path) -> Result<RedbStore, Error> {
     RedbStore::open(folder.join(DATABASE), options)
 }
 
-/// Also returns the warnings.
+/// Opens the store, and returns the result with the warnings that it logged.
 fn open_logged(folder: &Path) -> (Result<RedbStore, Error>, String) {
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt()
@@ -81,7 +88,8 @@ fn put(key: usize, bytes: usize) -> Op {
     Op::Put(format!("/k/{key}").into(), vec![7; bytes].into())
 }
 
-/// A store as it is when its process is killed, and when it is closed. Only the journal has the `last` writes.
+/// Writes `first` and `last` to a new store. Returns its files as a killed process leaves them, where only the journal
+/// has the `last` writes, and as they are after the store was closed.
 async fn written(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).unwrap();
@@ -103,7 +111,8 @@ async fn written(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
     })
 }
 
-/// Ten writes in the database, and ten in the blocks 1 to 10 of the journal.
+/// The killed and the closed state of a store with 20 writes. When it is killed, the last ten are in the blocks 1 to 10
+/// of the journal.
 async fn twenty_writes() -> [Snapshot; 2] {
     let puts = |from| (from..from + 10).map(|key| put(key, 900)).collect();
     written(puts(0), puts(10)).await
@@ -158,7 +167,8 @@ impl Snapshot {
         assert!(matches!(resumed, Err(Error::Compacted { .. })), "{case}");
         drop(store);
         let (store, log) = open_logged(folder);
-        assert_eq!((store.unwrap().revision(), &*log), (revision, ""), "{case}");
+        assert_eq!(store.unwrap().revision(), revision, "{case}");
+        assert_eq!(log, "", "{case}");
         Opened::Warned
     }
 }
@@ -175,7 +185,7 @@ fn random_writes(rng: &mut StdRng) -> Vec<Op> {
     writes.collect()
 }
 
-/// Mostly in the first blocks, and at the start of a block, because much of each file is unused.
+/// Picks an offset in a file. It is mostly in the first blocks, and at the start of a block, because much of each file is unused.
 fn random_offset(rng: &mut StdRng, length: usize) -> usize {
     let blocks = [1, 16, 16, 64, length / BLOCK][rng.random_range(0..5)];
     let bytes = [32, 320, BLOCK][rng.random_range(0..3)];
@@ -195,7 +205,9 @@ async fn no_damage_loses_a_write_silently() {
             for (file, bytes) in &snapshot.files {
                 let length = bytes.len();
                 let mut damages = vec![Damage::Remove, Damage::Cut(0), Damage::Cut(length - 1)];
-                for _ in 0..if *file == RESERVE { 1 } else { 6 } {
+                // The content of the reserve does not matter, so one round is enough for it.
+                let rounds = if *file == RESERVE { 1 } else { 6 };
+                for _ in 0..rounds {
                     damages.extend([
                         Damage::Cut(random_offset(rng, length)),
                         Damage::Flip(random_offset(rng, length), rng.random_range(0..8)),
@@ -207,7 +219,9 @@ async fn no_damage_loses_a_write_silently() {
                 for damage in damages {
                     let case = format!("seed {seed}, {state}, {file}, {damage:?}");
                     let opened = snapshot.with(file, damage).open(&case).await;
-                    assert!(*file != RESERVE || opened == Opened::Whole, "{case}");
+                    if *file == RESERVE {
+                        assert_eq!(opened, Opened::Whole, "{case}");
+                    }
                     *counts.entry(opened).or_default() += 1;
                 }
             }
@@ -280,7 +294,7 @@ async fn the_remedies_use_no_revision_again() {
 
     let empty = killed
         .with(DATABASE, Damage::Cut(0))
-        .with(JOURNAL, Damage::Remove);
-    let empty = empty.with(RESERVE, Damage::Remove);
+        .with(JOURNAL, Damage::Remove)
+        .with(RESERVE, Damage::Remove);
     assert_eq!(empty.open("empty store").await, Opened::Warned);
 }

@@ -1,4 +1,7 @@
-//! Compaction, in small pieces between the commits, so that transactions do not wait long.
+//! The writer's part of compaction, which removes the history of old revisions from the database.
+//!
+//! The history is removed in small pieces between the commits, so that transactions do not wait long. When the disk
+//! fills up, the writer also compacts without being asked.
 
 use std::sync::atomic::Ordering;
 
@@ -19,8 +22,16 @@ const WORTH_SHRINKING: usize = 2 << 20;
 
 /// A compaction that is not finished.
 pub(super) struct Compaction {
+    /// The last revision whose history is removed.
     upto: Revision,
+    /// The callers that get the result at the end.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
+}
+
+/// How far a compaction is after one piece.
+enum CompactionProgress {
+    Unfinished,
+    Finished,
 }
 
 impl Writer {
@@ -35,6 +46,7 @@ impl Writer {
         }
     }
 
+    /// Accepts a request to compact. `response` gets the result once the last piece is removed.
     pub(super) fn start_compaction(
         &mut self,
         upto: Revision,
@@ -59,6 +71,7 @@ impl Writer {
         self.compact_upto(upto).waiting.push(response);
     }
 
+    /// Starts a compaction up to a revision, or extends the running one.
     fn compact_upto(&mut self, upto: Revision) -> &mut Compaction {
         let compaction = self.compaction.get_or_insert_with(|| Compaction {
             upto,
@@ -96,6 +109,7 @@ impl Writer {
     /// Opens the database again after a write without space, and removes all history.
     pub(super) fn make_room(&mut self) -> Result<(), Error> {
         self.reopen_full()?;
+        // This makes `compact_early` act, however little was deleted.
         self.deleted_bytes = usize::MAX;
         self.compact_early();
         while self.compaction.is_some() {
@@ -154,13 +168,14 @@ impl Writer {
         let checkpoint = self.checkpoint();
         let was_full = self.shared.space.is_full();
         let result = match checkpoint.and_then(|()| self.remove_piece(compaction.upto)) {
-            Ok(true) => {
+            Ok(CompactionProgress::Unfinished) => {
                 self.compaction = Some(compaction);
                 return;
             },
-            Ok(false) if was_full => self.shrink(),
-            Ok(false) => Ok(()),
+            Ok(CompactionProgress::Finished) if was_full => self.shrink(),
+            Ok(CompactionProgress::Finished) => Ok(()),
             Err(Error::NoSpace) => match self.reopen_full() {
+                // The disk's reserve has just been freed, so the piece gets another try.
                 Ok(()) if !was_full => {
                     self.compaction = Some(compaction);
                     return;
@@ -204,24 +219,24 @@ impl Writer {
         }
     }
 
-    /// Removes one piece of history. Returns whether there is more.
-    fn remove_piece(&self, upto: Revision) -> Result<bool, Error> {
+    /// Records that the history up to `upto` is compacted, and removes the oldest piece of it from the tables.
+    fn remove_piece(&self, upto: Revision) -> Result<CompactionProgress, Error> {
         let guard = self.shared.database.read();
         let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
         let write = database.begin_write().map_err(failure)?;
         let mut removed = 0;
-        let known = {
+        let already_compacted = {
             let mut meta = write.open_table(META).map_err(failure)?;
-            let known = meta
+            let already_compacted = meta
                 .get(META_COMPACTED)
                 .map_err(failure)?
                 .map_or(0, |value| value.value());
-            if known < upto {
+            if already_compacted < upto {
                 meta.insert(META_COMPACTED, upto).map_err(failure)?;
                 let mut times = write.open_table(REVISION_TIMES).map_err(failure)?;
                 times.retain_in(..=upto, |_, _| false).map_err(failure)?;
             }
-            known
+            already_compacted
         };
         {
             let mut log = write.open_table(LOG).map_err(failure)?;
@@ -238,12 +253,16 @@ impl Writer {
                 removed += 1;
             }
         }
-        if removed == 0 && known >= upto {
+        if removed == 0 && already_compacted >= upto {
             write.abort().map_err(failure)?;
-            return Ok(false);
+            return Ok(CompactionProgress::Finished);
         }
         write.commit().map_err(failure)?;
         self.shared.oldest.fetch_max(upto, Ordering::AcqRel);
-        Ok(removed == COMPACTION_PIECE)
+        if removed == COMPACTION_PIECE {
+            Ok(CompactionProgress::Unfinished)
+        } else {
+            Ok(CompactionProgress::Finished)
+        }
     }
 }

@@ -1,4 +1,6 @@
-//! Applies one transaction to the tables of the open commit.
+//! Applies one transaction of the store to the database's tables, inside a write transaction of redb.
+//!
+//! `current` gets the new records, `undo` the records that they replace, and `log` the keys that the revision changed.
 
 use std::sync::Arc;
 
@@ -38,29 +40,21 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
         })
     }
 
-    /// Applies a transaction if its comparisons hold. It gets the next revision if it changes something.
+    /// Applies a transaction if its comparisons hold. If it changes something, it raises `last_revision` by one and
+    /// appends its changes to `events`.
     pub(super) fn apply(
         &mut self,
         compares: &[Compare],
         ops: &[Op],
-        last: &mut Revision,
+        last_revision: &mut Revision,
         events: &mut Vec<Event>,
     ) -> Result<Outcome, Error> {
         for compare in compares {
-            let (found, wanted) = match compare {
-                Compare::ModRevision(key, wanted) => (
-                    self.header(key)?.map_or(0, |header| header.mod_revision),
-                    wanted,
-                ),
-                Compare::Version(key, wanted) => {
-                    (self.header(key)?.map_or(0, |header| header.version), wanted)
-                },
-            };
-            if found != *wanted {
+            if !self.holds(compare)? {
                 return Ok(Outcome::Conflict);
             }
         }
-        let revision = *last + 1;
+        let revision = *last_revision + 1;
         self.buffers.log.clear();
         for op in ops {
             let event = match op {
@@ -74,13 +68,27 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
             events.push(event);
         }
         if self.buffers.log.is_empty() {
-            return Ok(Outcome::Committed(*last));
+            return Ok(Outcome::Committed(*last_revision));
         }
         self.log
             .insert(revision, self.buffers.log.as_slice())
             .map_err(failure)?;
-        *last = revision;
+        *last_revision = revision;
         Ok(Outcome::Committed(revision))
+    }
+
+    /// Whether a comparison holds. An absent key has the revision 0 and the version 0.
+    fn holds(&self, compare: &Compare) -> Result<bool, Error> {
+        match compare {
+            Compare::ModRevision(key, expected) => {
+                let found = self.header(key)?.map_or(0, |header| header.mod_revision);
+                Ok(found == *expected)
+            },
+            Compare::Version(key, expected) => {
+                let found = self.header(key)?.map_or(0, |header| header.version);
+                Ok(found == *expected)
+            },
+        }
     }
 
     fn header(&self, key: &str) -> Result<Option<Header>, Error> {

@@ -99,17 +99,19 @@ pub(super) fn parse(text: &str) -> Result<Encryption, ConfigError> {
     Ok(Encryption { providers })
 }
 
+/// Checks one entry of `providers`. `place` is its path for error messages. The names of its keys are added to `names`,
+/// because they must be unique in the whole file.
 fn provider<'a>(
     place: &str,
     entry: &'a Entry,
     names: &mut Vec<&'a str>,
 ) -> Result<Provider, ConfigError> {
-    let others = [
+    let unsupported = [
         ("aescbc", &entry.aescbc),
         ("secretbox", &entry.secretbox),
         ("kms", &entry.kms),
     ];
-    for (other, value) in others {
+    for (other, value) in unsupported {
         if value.is_some() {
             return refused(format!(
                 "{place}: {other} is not offered; there are aesgcm and identity"

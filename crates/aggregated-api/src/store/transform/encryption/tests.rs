@@ -17,8 +17,15 @@ const SECRETS: [&str; 3] = [
     "enp6enp6enp6enp6enp6eg==",
 ];
 
-/// A configuration with these keys, of which the first one encrypts. With `clear` it allows unencrypted values.
-fn keys(numbers: &[usize], clear: bool) -> String {
+/// Whether a configuration can read values that are not encrypted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unencrypted {
+    Allowed,
+    Refused,
+}
+
+/// The YAML of a configuration whose keys are these entries of [`SECRETS`]. The first one encrypts.
+fn config_yaml(numbers: &[usize], unencrypted: Unencrypted) -> String {
     let mut text = String::from(
         "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n\
          - resources: ['*.*']\n  providers:\n  - aesgcm:\n      keys:\n",
@@ -30,16 +37,17 @@ fn keys(numbers: &[usize], clear: bool) -> String {
         text += SECRETS[*number];
         text += "\n";
     }
-    if clear {
+    if unencrypted == Unencrypted::Allowed {
         text += "  - identity: {}\n";
     }
     text
 }
 
-fn with_keys(numbers: &[usize], clear: bool) -> Encryption {
-    Encryption::from_yaml(&keys(numbers, clear)).unwrap()
+fn with_keys(numbers: &[usize], unencrypted: Unencrypted) -> Encryption {
+    Encryption::from_yaml(&config_yaml(numbers, unencrypted)).unwrap()
 }
 
+/// A store that encrypts its values and keeps them in `inner`.
 fn over(inner: &Arc<RedbStore>, encryption: Encryption) -> TransformedStore {
     TransformedStore::new(Arc::<RedbStore>::clone(inner), Arc::new(encryption))
 }
@@ -54,6 +62,7 @@ async fn raw(inner: &RedbStore, key: &str) -> Bytes {
     inner.get(key).await.unwrap().unwrap().value
 }
 
+/// The message of an [`Error::Unreadable`]. Panics for any other result.
 fn unreadable<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
     match result {
         Err(Error::Unreadable(why)) => why,
@@ -72,7 +81,7 @@ async fn an_encrypted_store_fulfils_the_contract() {
             ..Options::default()
         };
         let store = RedbStore::open(folder.path().join(number.to_string()), options).unwrap();
-        over(&Arc::new(store), with_keys(&[0], false))
+        over(&Arc::new(store), with_keys(&[0], Unencrypted::Refused))
     })
     .await;
 }
@@ -82,7 +91,7 @@ async fn values_are_encrypted_on_disk_and_every_read_decrypts_them() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     let inner = Arc::new(RedbStore::open(&path, Options::default()).unwrap());
-    let store = over(&inner, with_keys(&[0], false));
+    let store = over(&inner, with_keys(&[0], Unencrypted::Refused));
     put(&store, "/registry/g/r/ns/a", "swordfish one").await;
     let first = store.revision();
     put(&store, "/registry/g/r/ns/a", "swordfish two").await;
@@ -118,7 +127,7 @@ fn values_encrypted_by_another_implementation_can_be_read() {
         .decode(ciphertext.as_bytes())
         .unwrap();
     let stored = [b"enc:aesgcm:v1:key0:", &salt[..], &ciphertext].concat();
-    let restored = with_keys(&[0], false)
+    let restored = with_keys(&[0], Unencrypted::Refused)
         .transform_from_storage("/registry/a", stored.into())
         .unwrap();
     assert_eq!(&restored.value[..], br#"{"kind":"Lease"}"#);
@@ -126,7 +135,7 @@ fn values_encrypted_by_another_implementation_can_be_read() {
 
 #[test]
 fn ciphertexts_are_never_equal_and_belong_to_one_store_key() {
-    let encryption = with_keys(&[0], false);
+    let encryption = with_keys(&[0], Unencrypted::Refused);
     let value = Bytes::from_static(b"value");
     let one = encryption
         .transform_to_storage("/a", value.clone())
@@ -147,7 +156,8 @@ fn ciphertexts_are_never_equal_and_belong_to_one_store_key() {
         opened
     );
     let why = unreadable(encryption.transform_from_storage("/b", one.clone()));
-    assert!(why.contains("/b") && why.contains("\"key0\""), "{why}");
+    assert!(why.contains("/b"), "{why}");
+    assert!(why.contains("\"key0\""), "{why}");
     for at in 0..one.len() {
         let mut damaged = one.to_vec();
         damaged[at] ^= 1;
@@ -176,24 +186,22 @@ async fn keys_can_be_rotated_and_unencrypted_values_are_encrypted() {
     assert_eq!(&raw(&inner, "/registry/g/r/ns/7").await[..], b"clear");
     assert_eq!(clear.rewrite_stale().await.unwrap(), 0);
 
-    let first = over(&inner, with_keys(&[0], true));
+    let first = over(&inner, with_keys(&[0], Unencrypted::Allowed));
     put(&first, "/registry/g/r/ns/7", "changed").await;
     let before = first.get("/registry/g/r/ns/8").await.unwrap().unwrap();
     assert_eq!(first.rewrite_stale().await.unwrap(), 1199);
     assert_eq!(first.rewrite_stale().await.unwrap(), 0);
     let renewed = first.get("/registry/g/r/ns/8").await.unwrap().unwrap();
-    assert_eq!(
-        (renewed.version, renewed.value),
-        (before.version + 1, before.value)
-    );
+    assert_eq!(renewed.version, before.version + 1);
+    assert_eq!(renewed.value, before.value);
 
-    // The next key is known before it writes, writes, and is alone.
-    let both = over(&inner, with_keys(&[0, 1], false));
+    // A rotation has three steps: add the new key, move it to the front, and remove the old one.
+    let both = over(&inner, with_keys(&[0, 1], Unencrypted::Refused));
     assert_eq!(both.rewrite_stale().await.unwrap(), 0);
-    let second = over(&inner, with_keys(&[1, 0], false));
+    let second = over(&inner, with_keys(&[1, 0], Unencrypted::Refused));
     assert_eq!(second.rewrite_stale().await.unwrap(), 1200);
     inner.compact(inner.revision()).await.unwrap();
-    let alone = over(&inner, with_keys(&[1], false));
+    let alone = over(&inner, with_keys(&[1], Unencrypted::Refused));
     let records = alone.list("", None, None, None).await.unwrap().records;
     assert_eq!(records.len(), 1200);
     let changed = records
@@ -201,8 +209,9 @@ async fn keys_can_be_rotated_and_unencrypted_values_are_encrypted() {
         .filter(|record| &record.value[..] == b"changed");
     assert_eq!(changed.count(), 1);
 
-    // And back.
-    let clear = keys(&[1], false).replace("  - aesgcm", "  - identity: {}\n  - aesgcm");
+    // With `identity` as the first provider, the values are decrypted again.
+    let clear = config_yaml(&[1], Unencrypted::Refused)
+        .replace("  - aesgcm", "  - identity: {}\n  - aesgcm");
     let clear = over(&inner, Encryption::from_yaml(&clear).unwrap());
     assert_eq!(clear.rewrite_stale().await.unwrap(), 1200);
     assert_eq!(&raw(&inner, "/registry/g/r/ns/8").await[..], b"clear");
@@ -214,7 +223,7 @@ async fn rewriting_stale_values_loses_no_concurrent_change() {
     for n in 0..300 {
         put(&*inner, &format!("/k/{n}"), "old").await;
     }
-    let store = over(&inner, with_keys(&[0], true));
+    let store = over(&inner, with_keys(&[0], Unencrypted::Allowed));
     let writing = async {
         for n in 0..300 {
             put(&store, &format!("/k/{n}"), "new").await;
@@ -230,11 +239,19 @@ async fn rewriting_stale_values_loses_no_concurrent_change() {
 #[tokio::test]
 async fn errors_for_unreadable_values_say_what_to_do() {
     let inner = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
-    put(&over(&inner, with_keys(&[0], false)), "/a", "value").await;
-    let other_secret = keys(&[0], false).replace(SECRETS[0], SECRETS[1]);
+    put(
+        &over(&inner, with_keys(&[0], Unencrypted::Refused)),
+        "/a",
+        "value",
+    )
+    .await;
+    let other_secret = config_yaml(&[0], Unencrypted::Refused).replace(SECRETS[0], SECRETS[1]);
     for (encryption, remedy) in [
         (Encryption::none(), "add it behind the key that writes"),
-        (with_keys(&[1], true), "add it behind the key that writes"),
+        (
+            with_keys(&[1], Unencrypted::Allowed),
+            "add it behind the key that writes",
+        ),
         (
             Encryption::from_yaml(&other_secret).unwrap(),
             "must be restored under this name",
@@ -248,23 +265,26 @@ async fn errors_for_unreadable_values_say_what_to_do() {
         ];
         for why in whys {
             let named = "/a is encrypted with the key \"key0\"";
-            assert!(why.contains(named) && why.contains(remedy), "{why}");
+            assert!(why.contains(named), "{why}");
+            assert!(why.contains(remedy), "{why}");
         }
         let mut watch = store.watch("", 0);
         unreadable(watch.next().await.unwrap());
         assert!(watch.next().await.is_none(), "an error ends the watch");
     }
     put(&*inner, "/clear", "value").await;
-    let why = unreadable(over(&inner, with_keys(&[0], false)).get("/clear").await);
-    assert!(
-        why.contains("/clear is not encrypted") && why.contains("identity"),
-        "{why}"
+    let why = unreadable(
+        over(&inner, with_keys(&[0], Unencrypted::Refused))
+            .get("/clear")
+            .await,
     );
+    assert!(why.contains("/clear is not encrypted"), "{why}");
+    assert!(why.contains("identity"), "{why}");
 }
 
 #[test]
 fn errors_for_invalid_configurations_name_the_field_and_contain_no_secret() {
-    let good = keys(&[0], true);
+    let good = config_yaml(&[0], Unencrypted::Allowed);
     let changed = |from: &str, to: &str| {
         assert!(good.contains(from), "{from}");
         good.replace(from, to)
@@ -311,6 +331,6 @@ fn errors_for_invalid_configurations_name_the_field_and_contain_no_secret() {
         assert!(error.contains(named), "{named}: {error}\n{text}");
         assert!(!error.contains(SECRETS[0]), "{error}");
     }
-    let shown = format!("{:?}", with_keys(&[0, 1], true));
+    let shown = format!("{:?}", with_keys(&[0, 1], Unencrypted::Allowed));
     assert_eq!(shown, "[AesGcm([key0, key1]), Identity]");
 }
