@@ -1,4 +1,7 @@
-//! Watches the policies, bindings and webhooks, and keeps those that can match the group of the server.
+//! Watches the cluster's ValidatingAdmissionPolicies, their bindings, and its validating webhooks.
+//!
+//! Each object is *prepared* when it arrives: its expressions are compiled, and it is dropped if it cannot match the API
+//! group of this server. What remains of all three kinds is the [`Configuration`].
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -26,10 +29,10 @@ const PAGE_SIZE: u32 = 100;
 /// The policies and webhooks that check requests, in the order of their names.
 #[derive(Default)]
 pub(super) struct Configuration {
-    /// Only those that have bindings.
+    /// Each policy with its bindings. A policy without bindings has no effect, and is left out.
     pub(super) policies: Vec<(Arc<Policy>, Vec<Arc<Binding>>)>,
     pub(super) webhooks: Vec<Arc<Webhook>>,
-    /// Why it is not complete.
+    /// Why the configuration is not known yet. Both lists are empty then.
     pub(super) unlisted: Option<Unlisted>,
 }
 
@@ -159,12 +162,15 @@ where
 /// nobody knows which requests it would deny.
 type ByName<T> = BTreeMap<String, Listed<T>>;
 
+/// The state of the watch of one kind `K`, whose objects are prepared as values of `T`.
 struct KindState<K, T> {
     group: Arc<str>,
     prepare: fn(&str, K) -> Vec<T>,
     /// `None` until the first list is complete. While the watch fails, it stays in force.
     current: Option<ByName<T>>,
+    /// The objects of a list that is still being read. They replace `current` when it is complete.
     listing: ByName<T>,
+    /// Whether the current failure of the watch has been logged.
     is_failing: bool,
 }
 
@@ -193,12 +199,17 @@ where
                 let (name, parts) = self.prepare(object).await;
                 let current = self.current.as_mut()?;
                 if parts.as_ref().is_ok_and(Vec::is_empty) {
+                    // The object cannot match. That is only a change if it could before.
                     drop(current.remove(&name)?);
                 } else {
                     current.insert(name, parts);
                 }
             },
-            Ok(Event::Delete(object)) => drop(self.current.as_mut()?.remove(&name_of(&object))?),
+            Ok(Event::Delete(object)) => {
+                let current = self.current.as_mut()?;
+                let removed = current.remove(&name_of(&object));
+                drop(removed?);
+            },
         }
         self.is_failing = false;
         let current = self.current.as_ref()?;
@@ -206,7 +217,7 @@ where
         Some(parts.map(|parts| parts.concat()))
     }
 
-    /// Compiles on another thread.
+    /// Prepares an object, and returns its name with the result. Compiling is slow, so it runs on a blocking thread.
     fn prepare(&self, object: Decoded<K>) -> impl Future<Output = (String, Listed<T>)> + use<K, T> {
         let name = name_of(&object);
         let group = Arc::clone(&self.group);
@@ -220,12 +231,13 @@ where
                 Ok(parts) => (name, parts),
                 // To go on without the object would let requests pass.
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
-                // The process ends.
+                // The task was cancelled, which only happens when the process ends.
                 Err(Err(_)) => std::future::pending().await,
             }
         }
     }
 
+    /// Handles an error of the watch. Returns a new state only before the first list, because later the last one stays.
     fn fail(&mut self, error: &watcher::Error) -> Option<Listed<T>> {
         let why = if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error {
             // A cluster that does not serve the kind has no such objects.

@@ -1,8 +1,10 @@
-//! Finds out whether policies and webhooks refuse writes because they fail, also while they are not enforced.
+//! Finds out whether admission policies and webhooks refuse writes because they are broken, for example because a webhook
+//! is down or a policy's parameters cannot be read. It also works while they are not enforced.
 //!
-//! It takes the steps of a real request with a sample object, except that it sends no review to a webhook.
+//! It takes the steps of a real create with the *sample*, an ordinary object that the caller supplies, except that it
+//! sends no review to a webhook. It also considers real requests that were refused recently.
 //!
-//! It runs in the server, which alone knows its flags and permissions, and only on request, because checks in the
+//! It runs in the server, which alone knows its flags and permissions. It runs only on request, because checks in the
 //! background would contact other people's webhooks unasked.
 
 use std::sync::Arc;
@@ -54,6 +56,7 @@ pub enum Impact {
 /// A problem, with the impact that it has under `failurePolicy: Fail`.
 type Problem = (Impact, String);
 
+/// The inputs of one diagnosis.
 pub(super) struct Diagnoser<'a> {
     pub(super) mode: Mode,
     pub(super) group: &'a str,
@@ -98,6 +101,7 @@ impl Diagnoser<'_> {
             check: self.reporter.describe(check),
             impact: Impact::NoRefusal,
         };
+        // `max_by_key` returns the last of equal items, so the order is reversed.
         let worst = problems.into_iter().rev().max_by_key(|(impact, _)| *impact);
         if let Some((impact, why)) = worst {
             diagnosis.check.problem = Some(shortened(&why, MAX_PROBLEM_BYTES));
@@ -108,15 +112,18 @@ impl Diagnoser<'_> {
         diagnosis
     }
 
+    /// Finds the problems of a policy with one binding: a recent refusal, unreadable parameters, and expressions that fail.
     async fn try_policy(&self, policy: &Policy, binding: &Binding) -> Vec<Problem> {
         let matchers = [&policy.matcher, &binding.matcher];
         let (namespaces, refused) = self.select_namespaces(&policy.check, &matchers);
+        // A refusal counts only for the binding that caused it, and only until that binding is changed.
         let refused = refused.filter(|refused| refused.failure.binding_version == binding.version);
         let Some(first) = namespaces.first() else {
             return Vec::new();
         };
         // The first read also finds out whether the kind of the parameters has namespaces.
-        let mut found = vec![policy.read_params(binding, &first.name, self.params).await];
+        let mut params_by_namespace =
+            vec![policy.read_params(binding, &first.name, self.params).await];
         let is_per_namespace = policy.has_params_per_namespace(binding);
         if is_per_namespace {
             let reads: Vec<_> = namespaces
@@ -125,13 +132,14 @@ impl Diagnoser<'_> {
                 .skip(1)
                 .map(|other| policy.read_params(binding, &other.name, self.params))
                 .collect();
-            found.extend(join_all(reads).await);
+            params_by_namespace.extend(join_all(reads).await);
         }
-        let mut problems = Vec::from_iter(still_current(refused.as_ref()));
+        let mut problems = Vec::from_iter(unrepeatable_problem(refused.as_ref()));
 
+        // Report the namespaces whose parameters cannot be read.
         let (failed, errors): (Vec<_>, Vec<_>) = namespaces
             .iter()
-            .zip(&found)
+            .zip(&params_by_namespace)
             .filter_map(|(namespace, found)| Some((&*namespace.name, found.as_ref().err()?)))
             .unzip();
         if let Some(&why) = errors.first() {
@@ -140,7 +148,7 @@ impl Diagnoser<'_> {
             let options = Map::new();
             let applies = matches_all(&matchers, &self.request(first, &user, &options), first);
             // The namespace of the refused request is the first one.
-            let still_fails = refused.is_some() && found[0].is_err();
+            let still_fails = refused.is_some() && params_by_namespace[0].is_err();
             let refuses = still_fails || (applies && fails_everywhere);
             let why = if is_per_namespace {
                 format!("in the namespaces {}: {why}", name_some(&failed))
@@ -150,9 +158,14 @@ impl Diagnoser<'_> {
             problems.push((impact(refuses), why));
         }
 
-        let readable = namespaces.iter().zip(found).find_map(|(namespace, found)| {
-            Some((namespace, found.ok().filter(|all| !all.is_empty())?))
-        });
+        // Evaluate the policy in the first namespace that has parameters.
+        let readable = namespaces
+            .iter()
+            .zip(params_by_namespace)
+            .find_map(|(namespace, found)| {
+                let params = found.ok().filter(|params| !params.is_empty())?;
+                Some((namespace, params))
+            });
         if let Some((namespace, params)) = readable {
             problems.extend(self.evaluate(policy, binding, namespace, params).await);
         }
@@ -187,14 +200,16 @@ impl Diagnoser<'_> {
         let Some(defect) = &policy.check.defect else {
             return failure
                 .filter(|_| self.mode == Mode::Report)
-                .map(|failure| for_the_sample(&failure.why));
+                .map(|failure| sample_problem(&failure.why));
         };
+        // An expression cannot be compiled. Even if the sample does not reach it, other requests may.
         let refuses = failure.is_some();
         let may_refuse = binding.denies()
             && may_apply(&request, &policy.conditions, &policy.variables, &params).await;
         (refuses || may_refuse).then(|| (impact(refuses), defect.clone()))
     }
 
+    /// Finds the problems of a webhook: no connection, a recent refusal, and match conditions that fail.
     async fn try_webhook(&self, webhook: &Webhook) -> Vec<Problem> {
         let matchers = [&webhook.matcher];
         let (namespaces, refused) = self.select_namespaces(&webhook.check, &matchers);
@@ -215,11 +230,11 @@ impl Diagnoser<'_> {
         if let Err(why) = webhook.probe().await {
             problems.push((impact(applies || refused.is_some()), why));
         }
-        problems.extend(still_current(refused.as_ref()));
+        problems.extend(unrepeatable_problem(refused.as_ref()));
         match (&webhook.check.defect, conditions) {
             (Some(defect), _) => problems.push((impact(applies), defect.clone())),
             (None, Err(why)) if applies && self.mode == Mode::Report => {
-                problems.push(for_the_sample(&why));
+                problems.push(sample_problem(&why));
             },
             (None, _) => {},
         }
@@ -299,7 +314,7 @@ fn impact(refuses: bool) -> Impact {
 
 /// The problem of an expression that fails for the sample. Real objects may have the field that the sample lacks. With
 /// enforcement, real requests show whether they do, so this is reported only without it.
-fn for_the_sample(why: &str) -> Problem {
+fn sample_problem(why: &str) -> Problem {
     (
         Impact::MayRefuse,
         format!("for an ordinary object without labels, {why}"),
@@ -307,7 +322,7 @@ fn for_the_sample(why: &str) -> Problem {
 }
 
 /// The problem of a recent refusal whose cause cannot be tried again without a real request.
-fn still_current(refused: Option<&RefusedRequest>) -> Option<Problem> {
+fn unrepeatable_problem(refused: Option<&RefusedRequest>) -> Option<Problem> {
     let failure = &refused?.failure;
     (failure.cause == Cause::Other).then(|| (Impact::Refuses, failure.why.clone()))
 }
@@ -336,6 +351,7 @@ async fn may_apply(
     false
 }
 
+/// Lists the first [`MAX_NAMED_NAMESPACES`] namespaces for a message.
 fn name_some(namespaces: &[&str]) -> String {
     match namespaces.split_at_checked(MAX_NAMED_NAMESPACES) {
         Some((named, [_, ..])) => format!("{} and others", named.join(", ")),

@@ -1,4 +1,4 @@
-//! Which requests a policy, a binding or a webhook applies to.
+//! Decides which requests an admission policy, its binding or a webhook applies to, by their rules and label selectors.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,9 @@ use super::request::{Request, Target, Variant};
 
 pub(super) type Labels = BTreeMap<String, String>;
 
+/// The rules and selectors of one policy, binding or webhook, reduced to the API group of this server.
 pub(super) struct Matcher {
-    /// `None` matches all requests.
+    /// A request must match one of these rules. `None` matches all requests.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
     /// Whether a rule for one version of a resource also matches requests for its other versions.
@@ -24,12 +25,12 @@ pub(super) struct Matcher {
 }
 
 impl Matcher {
-    /// `None` if it can match no request for the group.
+    /// Keeps the rules for `group`. Returns `None` if no request for that group can match.
     pub(super) fn new(group: &str, resources: MatchResources) -> Option<Self> {
         let of_group = |rules: Vec<NamedRuleWithOperations>| -> Vec<Rule> {
             rules
                 .into_iter()
-                .filter(|rule| has(rule.api_groups.as_deref(), group))
+                .filter(|rule| any_fits(rule.api_groups.as_deref(), group))
                 .map(Rule)
                 .collect()
         };
@@ -80,7 +81,8 @@ impl Matcher {
         self.namespaces.matches(labels)
     }
 
-    /// The objects in the version that matches. `namespace` is `None` at cluster scope.
+    /// If the request matches, returns its objects in the API version that the matching rule names. `namespace` has the
+    /// labels of the request's namespace, and is `None` at cluster scope.
     pub(super) fn matches<'a>(
         &self,
         request: &'a Request<'_>,
@@ -100,6 +102,7 @@ impl Matcher {
         }
     }
 
+    /// Whether the `objectSelector` selects an object. A null object is only selected by an empty selector.
     fn selects(&self, object: &Value) -> bool {
         if self.objects.selects_all() {
             return true;
@@ -112,6 +115,7 @@ impl Matcher {
         !object.is_null() && self.objects.matches(&labels.collect())
     }
 
+    /// Finds the API version in which one of `rules` matches the request. The version of the request comes first.
     fn find<'a>(&self, rules: &[Rule], request: &'a Request<'_>) -> Option<&'a Variant> {
         let requested = &request.requested;
         if rules.iter().any(|rule| rule.matches(request, requested)) {
@@ -129,7 +133,8 @@ impl Matcher {
     }
 }
 
-/// kube-apiserver stores only valid selectors. If one has an operator of a later version, it is safer to check too much.
+/// Converts a label selector. kube-apiserver stores only valid ones, so an error means an operator of a later Kubernetes.
+/// Such a selector selects everything, because it is safer to check too much.
 fn selector(selector: Option<LabelSelector>) -> Selector {
     Selector::try_from(selector.unwrap_or_default()).unwrap_or_else(|error| {
         tracing::warn!(%error, "a selector of a policy or webhook is not supported, and selects everything");
@@ -141,19 +146,20 @@ fn selector(selector: Option<LabelSelector>) -> Selector {
 struct Rule(NamedRuleWithOperations);
 
 impl Rule {
+    /// Whether the rule names the scope, the operation and the resource of a request.
     fn covers(&self, target: &Target<'_>) -> bool {
         let is_in_scope = match self.0.scope.as_deref() {
             Some("Cluster") => target.namespace.is_empty(),
             Some("Namespaced") => !target.namespace.is_empty(),
             Some(_) | None => true,
         };
-        // `*` has no subresources, but `things/*` also has `things`.
+        // `*` matches no subresource, but `things/*` also matches `things` itself.
         let is_resource = |entry: &String| {
             let (resource, subresource) = entry.split_once('/').unwrap_or((entry, ""));
             fits(resource, target.resource) && fits(subresource, target.subresource)
         };
         is_in_scope
-            && has(self.0.operations.as_deref(), target.operation.name())
+            && any_fits(self.0.operations.as_deref(), target.operation.name())
             && self.0.resources.iter().flatten().any(is_resource)
     }
 
@@ -161,7 +167,7 @@ impl Rule {
         let names = self.0.resource_names.as_deref().unwrap_or_default();
         let covers_name = names.is_empty() || names.iter().any(|name| name == request.name);
         self.covers(&request.target)
-            && has(self.0.api_versions.as_deref(), &variant.version)
+            && any_fits(self.0.api_versions.as_deref(), &variant.version)
             && covers_name
     }
 }
@@ -170,7 +176,7 @@ fn fits(pattern: &str, value: &str) -> bool {
     pattern == "*" || pattern == value
 }
 
-fn has(patterns: Option<&[String]>, value: &str) -> bool {
+fn any_fits(patterns: Option<&[String]>, value: &str) -> bool {
     patterns
         .unwrap_or_default()
         .iter()

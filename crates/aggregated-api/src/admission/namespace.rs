@@ -1,5 +1,5 @@
 //! Rejects new objects in namespaces that do not exist or are being deleted. The namespace controller would not delete
-//! them. It is the admission plugin `NamespaceLifecycle` of kube-apiserver.
+//! them. This is what the admission plugin `NamespaceLifecycle` does in kube-apiserver.
 
 use std::{
     collections::HashMap,
@@ -129,6 +129,7 @@ impl Phase {
 pub struct KubeNamespaces {
     api: Api<RawObject<Namespace>>,
     known: RwLock<HashMap<String, Phase>>,
+    /// Counts the events of the watch, to wake the checks that wait for a new namespace.
     changes: watch::Sender<u64>,
     synced: AtomicBool,
 }

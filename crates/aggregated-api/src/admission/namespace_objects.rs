@@ -1,4 +1,5 @@
-//! The namespaces, for `namespaceSelector` and `namespaceObject`.
+//! A cache of the cluster's namespaces, for the `namespaceSelector` of admission policies and webhooks, and for the
+//! variable `namespaceObject` of their expressions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ struct NamespaceJson {
 pub(super) struct NamespaceObject {
     pub(super) name: String,
     pub(super) labels: Labels,
-    /// JSON, which takes a fraction of the memory of a value.
+    /// The namespace as JSON text, which takes a fraction of the memory of a CEL value.
     json: Box<str>,
 }
 

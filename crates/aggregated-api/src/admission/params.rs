@@ -1,7 +1,8 @@
-//! Reads the parameters of policies.
+//! Reads the parameters of admission policies. These are objects of the cluster, such as ConfigMaps, that a policy's
+//! binding names in its `paramRef`, and that expressions see as `params`.
 //!
-//! They are read when they are needed, and kept for a moment. A watch would hold all objects of their kind in memory, such
-//! as all ConfigMaps, and would need the permission to read them all.
+//! They are read when they are needed, and kept for a moment. A watch would hold all objects of their kind in memory, and
+//! would need the permission to read them all.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ const MAX_OBJECTS: usize = 500;
 const MAX_BYTES: usize = 2 << 20;
 
 type Object = serde_json::Map<String, serde_json::Value>;
+/// The parameter objects of a binding, or why they cannot be read.
 pub(super) type Found = Result<Arc<[Value]>, String>;
 
 /// The fields that we need from a list, or from the `Status` of an error.
@@ -67,7 +69,10 @@ impl ParamKind {
 }
 
 /// A read that runs or has finished, and when it began.
-type Read = (Duration, Arc<OnceCell<Found>>);
+struct Read {
+    began: Duration,
+    result: Arc<OnceCell<Found>>,
+}
 
 pub(super) struct Params {
     client: Client,
@@ -85,41 +90,52 @@ impl Params {
     }
 
     /// The parameters for a request in `namespace`.
-    pub(super) async fn find(&self, kind: &ParamKind, of: &ParamRef, namespace: &str) -> Found {
-        let own = of.namespace.as_deref().filter(|name| !name.is_empty());
-        let namespace = own.unwrap_or_else(|| {
-            if kind.is_cluster_scoped() {
-                ""
-            } else {
-                namespace
-            }
-        });
-        let key = format!("{:?} {namespace} {of:?}", kind.kind);
+    pub(super) async fn find(
+        &self,
+        kind: &ParamKind,
+        reference: &ParamRef,
+        namespace: &str,
+    ) -> Found {
+        let namespace = match reference.namespace.as_deref() {
+            Some(named) if !named.is_empty() => named,
+            _ if kind.is_cluster_scoped() => "",
+            _ => namespace,
+        };
+        let key = format!("{:?} {namespace} {reference:?}", kind.kind);
         let cell = self.shared_read(key);
         let read = async || {
-            timeout(READ_TIMEOUT, Box::pin(self.read(kind, of, namespace)))
-                .await
-                .unwrap_or_else(|_| Err("the params were not read in time".to_owned()))
+            timeout(
+                READ_TIMEOUT,
+                Box::pin(self.read(kind, reference, namespace)),
+            )
+            .await
+            .unwrap_or_else(|_| Err("the params were not read in time".to_owned()))
         };
         let found = cell.get_or_init(read).await.clone()?;
-        if found.is_empty() && of.parameter_not_found_action.as_deref() == Some("Deny") {
+        if found.is_empty() && reference.parameter_not_found_action.as_deref() == Some("Deny") {
             let why = "no params found for policy binding with `Deny` parameterNotFoundAction";
             return Err(why.to_owned());
         }
         Ok(found)
     }
 
+    /// The cell for the result of a read. Requests for the same parameters within [`MAX_AGE`] get the same cell, so only
+    /// the first one reads them.
     fn shared_read(&self, key: String) -> Arc<OnceCell<Found>> {
         let now = self.clock.elapsed();
-        let is_fresh = |(began, _): &Read| now < *began + MAX_AGE;
+        let is_fresh = |read: &Read| now < read.began + MAX_AGE;
         let mut reads = self.reads.lock();
         if !reads.get(&key).is_some_and(is_fresh) {
             reads.retain(|_, read| is_fresh(read));
         }
-        Arc::clone(&reads.entry(key).or_insert_with(|| (now, Arc::default())).1)
+        let read = reads.entry(key).or_insert_with(|| Read {
+            began: now,
+            result: Arc::default(),
+        });
+        Arc::clone(&read.result)
     }
 
-    async fn read(&self, kind: &ParamKind, of: &ParamRef, namespace: &str) -> Found {
+    async fn read(&self, kind: &ParamKind, reference: &ParamRef, namespace: &str) -> Found {
         let discover = async || {
             pinned_kind(&self.client, &kind.kind)
                 .await
@@ -134,22 +150,22 @@ impl Params {
                     chain(&e)
                 )
             })?;
-        let namespace = match (namespaced, namespace, &of.namespace) {
-            (true, "", _) => {
-                let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
-                return Err(why.to_owned());
-            },
-            (true, ..) => Some(namespace),
-            (false, _, Some(own)) if !own.is_empty() => {
-                let why =
-                    "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
-                return Err(why.to_owned());
-            },
-            (false, ..) => None,
-        };
+        if *namespaced && namespace.is_empty() {
+            let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
+            return Err(why.to_owned());
+        }
+        let names_namespace = reference
+            .namespace
+            .as_deref()
+            .is_some_and(|name| !name.is_empty());
+        if !namespaced && names_namespace {
+            let why = "paramRef.namespace must not be provided for a cluster-scoped `paramKind`";
+            return Err(why.to_owned());
+        }
+        let namespace = namespaced.then_some(namespace);
         let collection = Request::new(DynamicObject::url_path(resource, namespace));
         let objects = self
-            .objects(&collection, of)
+            .objects(&collection, reference)
             .await
             .map_err(|why| format!("the params cannot be read: {why}"))?;
         let values = objects.into_iter().map(|mut object| {
@@ -166,12 +182,16 @@ impl Params {
 
     /// Reads the objects that a binding names. It does not use `Api`, which reads responses of any size, because the
     /// users of a namespace may be those who write its params.
-    async fn objects(&self, collection: &Request, of: &ParamRef) -> Result<Vec<Object>, BoxError> {
-        let name = of.name.as_deref().filter(|name| !name.is_empty());
+    async fn objects(
+        &self,
+        collection: &Request,
+        reference: &ParamRef,
+    ) -> Result<Vec<Object>, BoxError> {
+        let name = reference.name.as_deref().filter(|name| !name.is_empty());
         let request = if let Some(name) = name {
             collection.get(name, &GetParams::default())?
         } else {
-            let selector = Selector::try_from(of.selector.clone().unwrap_or_default())?;
+            let selector = Selector::try_from(reference.selector.clone().unwrap_or_default())?;
             collection.list(&ListParams::default().labels_from(&selector))?
         };
         let response = self.client.send(request.map(Into::into)).await?;

@@ -1,4 +1,7 @@
-//! ValidatingAdmissionPolicy and its bindings, with the verdicts and messages of kube-apiserver.
+//! Evaluates ValidatingAdmissionPolicies with their bindings, with the decisions and messages of kube-apiserver.
+//!
+//! A *denial* is what a policy does to a request that breaks its rules. A *failure* means that the policy itself cannot be
+//! evaluated, and its `failurePolicy` decides whether that refuses the request.
 
 use http::StatusCode;
 use k8s_openapi::api::admissionregistration::v1::{
@@ -45,7 +48,7 @@ pub(super) struct Binding {
 }
 
 impl Policy {
-    /// `None` if it cannot match the group.
+    /// Compiles a policy. Returns `None` if it cannot match the API group.
     pub(super) fn new(group: &str, policy: ValidatingAdmissionPolicy) -> Option<Self> {
         let spec = policy.spec?;
         let matcher = Matcher::new(group, spec.match_constraints?)?;
@@ -119,7 +122,7 @@ impl Policy {
 }
 
 impl Binding {
-    /// `None` if it cannot match the group.
+    /// Reads a binding. Returns `None` if it cannot match the API group.
     pub(super) fn new(group: &str, binding: ValidatingAdmissionPolicyBinding) -> Option<Self> {
         let spec = binding.spec;
         Some(Self {
@@ -156,6 +159,7 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
+    /// Evaluates the policy once for each of its parameter objects.
     pub(super) async fn run(mut self, params: Found) {
         match params {
             Ok(found) => {
@@ -174,6 +178,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Evaluates the match conditions, the validations and the audit annotations for one parameter object.
     async fn validate(&mut self, params: Value) {
         let policy = self.policy;
         let mut scope = Scope::new(self.request, self.variant, &policy.variables);
@@ -193,7 +198,7 @@ impl<'a> Evaluation<'a> {
                 Ok(Value::Bool(true)) => continue,
                 Ok(_) => {
                     let message = self.message(validation, &mut scope).await;
-                    self.act(&message, validation.reason.as_deref());
+                    self.take_actions(&message, validation.reason.as_deref());
                 },
                 Err(why) => self.fail(&why),
             }
@@ -219,6 +224,8 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// The message of a validation that is false: the result of its `messageExpression` if that is one usable line, and
+    /// otherwise its fixed text.
     async fn message(&self, validation: &'a Validation, scope: &mut Scope<'a>) -> String {
         if let Some(expression) = &validation.message_expression {
             match scope.evaluate(expression).await {
@@ -247,6 +254,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
+    /// Remembers the first failure that refuses the request, so that a later diagnosis can name it.
     fn note_refusal(&mut self, why: &str, cause: Cause) {
         self.failure.get_or_insert_with(|| AdmissionFailure {
             why: why.to_owned(),
@@ -262,12 +270,12 @@ impl<'a> Evaluation<'a> {
             if self.binding.denies() {
                 self.note_refusal(why, Cause::Other);
             }
-            self.act(why, None);
+            self.take_actions(why, None);
         }
     }
 
     /// Takes the `validationActions` of the binding.
-    fn act(&mut self, message: &str, reason: Option<&str>) {
+    fn take_actions(&mut self, message: &str, reason: Option<&str>) {
         let policy = self.policy;
         let binding = self.binding;
         for action in &binding.actions {

@@ -1,4 +1,7 @@
-//! Tells administrators which policies and webhooks apply, and which of them fail: by log, metric and [`Report`].
+//! Tells administrators which admission policies and webhooks apply, and which of them fail: by log, metric and [`Report`].
+//!
+//! A *check* is one policy or webhook. It *fails* if it cannot be evaluated or called, which is not the same as denying a
+//! request. Unless its `failurePolicy` is `Ignore`, a failure *refuses* the request.
 
 use std::fmt;
 use std::sync::Arc;
@@ -83,7 +86,7 @@ pub(super) struct RefusedRequest {
     resource: String,
     subresource: String,
     operation: Operation,
-    /// Monotonic time.
+    /// When it was refused, by [`Clock::elapsed`].
     at: Duration,
 }
 
@@ -152,7 +155,7 @@ impl Reporter {
         self.results.with_label_values(&labels).inc();
     }
 
-    /// A check could not be evaluated or called.
+    /// Counts that a check could not be evaluated or called, and logs that at most once in [`LOG_INTERVAL`].
     pub(super) fn fail(&self, check: &Check, why: &str) {
         self.count(check, "error");
         let now = self.clock.elapsed();

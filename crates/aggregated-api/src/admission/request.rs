@@ -1,4 +1,4 @@
-//! A write, as policies and webhooks see it.
+//! A create, update or delete, in the form in which admission policies and webhooks see it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -70,7 +70,7 @@ pub(crate) struct Variant {
     inputs: OnceLock<Inputs>,
 }
 
-/// A [`Variant`] for expressions.
+/// The variables `object`, `oldObject` and `request` of CEL expressions. They are converted when they are first needed.
 pub(super) struct Inputs {
     pub(super) object: expression::Value,
     pub(super) old_object: expression::Value,
@@ -164,7 +164,7 @@ impl Request<'_> {
     }
 }
 
-/// As `omitempty` of Go.
+/// Removes the fields with an empty text, list or map, as Go's `omitempty` does.
 fn without_empty(mut object: Value) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.retain(|_, value| ![json!(""), json!([]), json!({})].contains(value));

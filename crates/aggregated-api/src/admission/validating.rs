@@ -75,6 +75,8 @@ impl ValidatingAdmission {
 
     /// Watches the policies and webhooks until the future is dropped.
     pub async fn run(&self) {
+        // Two loops run side by side. The first follows the configuration, and the second watches the namespaces while
+        // there is a policy or webhook to enforce.
         let (needs_namespaces, mut needed) = watch::channel(false);
         let configurations = async {
             let mut configurations = configuration::watch(&self.client, &self.group).boxed();
@@ -173,12 +175,14 @@ impl ValidatingAdmission {
         }
         let configuration = self.configuration.load();
         if !configuration.may_match(target, None) {
+            // While the configuration is unknown, every write needs a `Validation`, which refuses it.
             return configuration.unlisted.is_some();
         }
         let namespace = self.namespaces.known(target.namespace);
         namespace.is_none_or(|namespace| configuration.may_match(target, Some(&namespace.labels)))
     }
 
+    /// Evaluates all policies that match the request, and returns the first denial.
     async fn check_policies(
         &self,
         configuration: &Configuration,
@@ -225,6 +229,7 @@ impl ValidatingAdmission {
         denial.map_or(Ok(()), Err)
     }
 
+    /// Calls all webhooks that match the request at the same time, and returns the first error in their order.
     async fn call_webhooks(
         &self,
         configuration: &Configuration,

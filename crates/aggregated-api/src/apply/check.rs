@@ -1,4 +1,7 @@
-//! Checks that a manifest can be merged. Constraints such as `required` are checked later, on the merged object.
+//! Checks that the manifest of a server-side apply has the structure of the schema, so that it can be merged.
+//!
+//! Constraints such as `required` are checked later, on the merged object. A [`Shape`] is the part of a schema that
+//! matters for merging, and a [`Step`] leads from a value to one of its fields or items.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +26,7 @@ impl Misfit {
         }
     }
 
+    /// Puts a step in front of the path, while the error travels from the field up to the root.
     fn within(mut self, step: &Step) -> Self {
         self.path.insert_str(0, &step.to_string());
         self
@@ -61,6 +65,12 @@ pub(super) fn check(shape: &Shape, value: &Value) -> Result<(), Misfit> {
     Err(Misfit::new(format!("expected {expected}, got {given}")))
 }
 
+/// Whether an item of a list with key fields has none of them. `step` is the step that leads to the item.
+fn lacks_keys(item: &Value, step: &Step) -> bool {
+    !item.is_object() || *step == Step::keys(Map::new())
+}
+
+/// Checks the items of a list. Unless the list is replaced as a whole, no two items may have the same identity.
 fn check_list(items: &Shape, identity: &Identity, list: &[Value]) -> Result<(), Misfit> {
     let mut seen = BTreeSet::new();
     for (index, item) in list.iter().enumerate() {
@@ -69,14 +79,15 @@ fn check_list(items: &Shape, identity: &Identity, list: &[Value]) -> Result<(), 
             Identity::Set | Identity::Keys(_) => identity.step(item),
         };
         if let Identity::Keys(keys) = identity
-            && (!item.is_object() || step == Step::keys(Map::new()))
+            && lacks_keys(item, &step)
         {
             let names: Vec<_> = keys.iter().map(|(name, _)| name).collect();
             let why = format!("element {index}: must be a map with the key fields {names:?}");
             return Err(Misfit::new(why));
         }
         check(items, item).map_err(|misfit| misfit.within(&step))?;
-        if let Some(step) = seen.replace(step) {
+        let duplicate = seen.replace(step);
+        if let Some(step) = duplicate {
             return Err(Misfit::new(format!("duplicate entries for key {step}")));
         }
     }

@@ -1,4 +1,7 @@
-//! The fields of a value, and those in which two values differ.
+//! Computes sets of fields for server-side apply: those that a JSON value has, and those in which two values differ.
+//!
+//! The *parts* of a value are its fields or list items, as its [`Shape`] defines them. An *atomic* value has no parts, and
+//! is owned and replaced as a whole.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +10,10 @@ use serde_json::{Map, Value};
 use super::field_set::FieldSet;
 use super::shape::Shape;
 
-/// The fields that a manager owns by applying `value`. A declared field with parts is not among them, only its parts.
+/// The fields that a client owns after it has applied `value`.
+///
+/// List items and entries of maps are owned together with their parts. Of a field that the schema names, such as `spec`,
+/// only the parts are owned, unless it is empty.
 pub(super) fn fields_of(shape: &Shape, value: &Value) -> FieldSet {
     let mut set = FieldSet::leaf(shape.is_atomic(value));
     for (step, values) in shape.parts(value) {
@@ -17,7 +23,8 @@ pub(super) fn fields_of(shape: &Shape, value: &Value) -> FieldSet {
             part.has_self |= is_empty || !shape.declares(&step);
             part
         } else {
-            FieldSet::leaf(true)
+            // Several items of a list have the same key, so they are owned as one value.
+            FieldSet::root()
         };
         set.add_part(step, part);
     }
@@ -37,12 +44,14 @@ impl Changes {
         compare(shape, Some(old), Some(new))
     }
 
+    /// The written and the removed fields together.
     pub(super) fn all(mut self) -> FieldSet {
         self.written.add(self.removed);
         self.written
     }
 }
 
+/// Compares two values and, recursively, their parts. `None` stands for a value that does not exist.
 fn compare(shape: &Shape, old: Option<&Value>, new: Option<&Value>) -> Changes {
     if old == new {
         return Changes::default();
@@ -64,9 +73,11 @@ fn compare(shape: &Shape, old: Option<&Value>, new: Option<&Value>) -> Changes {
         let old = old_parts.get(step).map(Vec::as_slice).unwrap_or_default();
         let new = new_parts.get(step).map(Vec::as_slice).unwrap_or_default();
         let mut part = compare(shape.part(step), only(old), only(new));
-        // Duplicates count as one atomic value.
-        part.written.has_self |= new.len() > 1 && old != new;
-        part.removed.has_self |= old.len() > 1 && new.len() <= 1;
+        // Several list items with the same key count as one atomic value.
+        let had_duplicates = old.len() > 1;
+        let has_duplicates = new.len() > 1;
+        part.written.has_self |= has_duplicates && old != new;
+        part.removed.has_self |= had_duplicates && !has_duplicates;
         changes.written.add_part(step.clone(), part.written);
         changes.removed.add_part(step.clone(), part.removed);
     }
@@ -80,7 +91,7 @@ fn only<'a>(values: &[&'a Value]) -> Option<&'a Value> {
     }
 }
 
-/// As `==`, but `1` equals `1.0`.
+/// Whether two JSON values are equal. Unlike with `==`, `1` equals `1.0`.
 pub(super) fn are_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) if a.is_f64() != b.is_f64() => {

@@ -1,4 +1,4 @@
-//! The error of an apply that would change the fields of other managers.
+//! The error of a server-side apply that would change fields which other clients, called managers, own.
 
 use std::collections::BTreeMap;
 
@@ -24,14 +24,15 @@ pub(super) fn refuse(conflicts: &Conflicts) -> Result<(), ApiError> {
     }
     let message = match &causes[..] {
         [] => return Ok(()),
-        [(with, path)] => format!("Apply failed with 1 conflict: {with}: {path}"),
+        [(description, path)] => format!("Apply failed with 1 conflict: {description}: {path}"),
         many => {
             let lines = listed(&lines, "\n", 0);
             format!("Apply failed with {} conflicts: {lines}", many.len())
         },
     };
-    let error = ApiError::new(StatusCode::CONFLICT, "Conflict", message);
-    Err(causes.into_iter().fold(error, |error, (with, path)| {
-        error.cause("FieldManagerConflict", with, &path)
-    }))
+    let mut error = ApiError::new(StatusCode::CONFLICT, "Conflict", message);
+    for (description, path) in causes {
+        error = error.cause("FieldManagerConflict", description, &path);
+    }
+    Err(error)
 }

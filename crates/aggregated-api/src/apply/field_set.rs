@@ -1,4 +1,8 @@
-//! Sets of fields, and their format `FieldsV1`.
+//! Sets of the fields of an object, with which server-side apply records what each client owns.
+//!
+//! A set is a tree that follows the object. The *parts* of a value are its fields or list items. In
+//! `metadata.managedFields`, a set has the format `FieldsV1`, such as `{"f:spec": {".": {}, "f:replicas": {}}}`. The key
+//! `.` says that `spec` itself is in the set.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -59,13 +63,13 @@ impl Step {
     }
 }
 
-/// The same text for equal values.
+/// Encodes a value with sorted keys, so that equal values have the same text.
 fn canonical(mut value: Value) -> String {
     value.sort_all_objects();
     value.to_string()
 }
 
-/// As in error messages: `.spec`, `[name="a"]`, `[="a"]` or `[0]`.
+/// Writes a step for error messages: `.spec`, `[name="a"]`, `[="a"]` or `[0]`.
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -90,12 +94,20 @@ pub(super) struct Malformed;
 pub(super) struct FieldSet {
     /// Whether the value at the root of this tree is in the set.
     pub(super) has_self: bool,
-    /// None of them is empty.
+    /// The sets within the parts of the value. Empty sets are left out.
     parts: BTreeMap<Step, Self>,
 }
 
 impl FieldSet {
-    /// The set with only the root, or the empty set.
+    /// The set that has only the value at its root.
+    pub(super) fn root() -> Self {
+        Self {
+            has_self: true,
+            parts: BTreeMap::new(),
+        }
+    }
+
+    /// A set without parts: [`Self::root`] if `has_self` is true, and otherwise the empty set.
     pub(super) fn leaf(has_self: bool) -> Self {
         Self {
             has_self,
@@ -105,7 +117,7 @@ impl FieldSet {
 
     /// The set with the one field at this path.
     pub(super) fn of_path(path: &[&str]) -> Self {
-        path.iter().rev().fold(Self::leaf(true), |part, name| {
+        path.iter().rev().fold(Self::root(), |part, name| {
             let mut parent = Self::default();
             parent.add_part(Step::field(name), part);
             parent
@@ -193,6 +205,7 @@ impl FieldSet {
                 set.has_self = true;
             } else if let Some(step) = Step::parse(key)? {
                 let mut part = Self::from_json(part)?;
+                // A key with the value `{}` is in the set even without a `.`.
                 part.has_self |= part.parts.is_empty();
                 set.add_part(step, part);
             }

@@ -1,4 +1,6 @@
-//! The upgrade from kubectl's client-side apply, which keeps the last manifest in an annotation.
+//! Lets users switch from kubectl's client-side apply to server-side apply without conflicts, and back.
+//!
+//! A client-side apply keeps its last manifest in an annotation of the object, which tells what that user owned.
 
 use serde_json::Value;
 
@@ -20,12 +22,13 @@ fn annotation(object: &Value) -> Option<&str> {
         .filter(|text| !text.is_empty())
 }
 
-/// The annotation itself.
+/// The set whose only field is the annotation.
 pub(super) fn annotation_field() -> FieldSet {
     FieldSet::of_path(&["metadata", "annotations", ANNOTATION])
 }
 
-/// The fields that still have the values of the last client-side apply. `None` if there was none in this version.
+/// The fields of the stored object `live` that still have the values of the last client-side apply. Returns `None` if
+/// there was none in this API version. `normalize` rewrites the values of a manifest as they would be stored.
 pub(super) fn unchanged_fields(
     shape: &Shape,
     live: &Value,
@@ -52,6 +55,7 @@ pub(super) fn update_annotation(object: &mut Value, manifest: &Value) {
     manifest.sort_all_objects();
     if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
         annotations.insert(ANNOTATION.to_owned(), format!("{manifest}\n").into());
+        // The annotation is dropped if it would make the object invalid.
         let size: usize = annotations
             .iter()
             .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))

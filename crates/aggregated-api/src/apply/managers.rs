@@ -1,4 +1,6 @@
-//! Who owns which fields of an object, and the format of `metadata.managedFields`.
+//! Who owns which fields of an object for server-side apply, and how `metadata.managedFields` stores that.
+//!
+//! An owner is called a manager. It has one entry for its applies, and others for its ordinary updates.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +30,7 @@ pub(super) enum Operation {
     Update(String),
 }
 
-/// As in error messages.
+/// Names the manager in the message of a conflict.
 impl fmt::Display for Manager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.name)?;
@@ -72,9 +74,14 @@ impl Managers {
         match given {
             Some([]) => Self::default(),
             Some([entry]) if *entry == ManagedFieldsEntry::default() => Self::default(),
-            _ => Some(Self::decode(given))
-                .filter(|given| !given.is_empty())
-                .unwrap_or_else(|| Self::decode(stored)),
+            _ => {
+                let requested = Self::decode(given);
+                if requested.is_empty() {
+                    Self::decode(stored)
+                } else {
+                    requested
+                }
+            },
         }
     }
 
@@ -86,8 +93,10 @@ impl Managers {
     pub(crate) fn encode(&self) -> Option<Vec<ManagedFieldsEntry>> {
         let mut managers: Vec<_> = self.0.iter().collect();
         managers.retain(|(_, owned)| owned.fields.has_parts());
-        managers
-            .sort_by_key(|(manager, owned)| (manager.operation != Operation::Apply, owned.time));
+        managers.sort_by_key(|(manager, owned)| {
+            let is_update = manager.operation != Operation::Apply;
+            (is_update, owned.time)
+        });
         let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let entries = managers.iter().map(|(manager, owned)| ManagedFieldsEntry {
             manager: text(&manager.name),
@@ -139,17 +148,24 @@ impl Managers {
             if manager == *oldest || manager == ancient {
                 continue;
             }
-            let oldest = (!self.0.contains_key(&ancient)).then_some(&*oldest);
-            for merged in oldest.into_iter().chain([&manager]) {
-                if let Some(owned) = self.0.remove(merged) {
-                    self.add(ancient.clone(), owned);
-                }
+            // Only merging two entries saves one. So the first merge in a version also takes its oldest entry.
+            if !self.0.contains_key(&ancient) {
+                self.move_fields(oldest, &ancient);
             }
+            self.move_fields(&manager, &ancient);
             excess -= 1;
+        }
+    }
+
+    /// Removes the entry of the manager `from`, and gives its fields to `to`.
+    fn move_fields(&mut self, from: &Manager, to: &Manager) {
+        if let Some(owned) = self.0.remove(from) {
+            self.add(to.clone(), owned);
         }
     }
 }
 
+/// Reads one entry of `managedFields`. Returns `None` if it is malformed.
 fn decode_entry(entry: &ManagedFieldsEntry) -> Option<(Manager, Owned)> {
     let api_version = entry.api_version.clone().filter(|v| !v.is_empty())?;
     let operation = match entry.operation.as_deref()? {

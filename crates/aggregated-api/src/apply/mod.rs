@@ -2,6 +2,9 @@
 //! `sigs.k8s.io/structured-merge-diff` and `k8s.io/apimachinery/pkg/util/managedfields`. Everything here is pure, and
 //! works on JSON.
 //!
+//! In an apply, a client sends a *manifest* with the fields that it cares about. The server merges it into the stored
+//! object, and records the client as the *manager*, or owner, of those fields.
+//!
 //! | module | job |
 //! |---|---|
 //! | [`field_set`] | sets of fields, and their format `FieldsV1` |

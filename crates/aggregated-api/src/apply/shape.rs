@@ -1,4 +1,7 @@
-//! What a schema says about merging: which parts a value has. Each part can have its own managers.
+//! What a schema says about merging in a server-side apply.
+//!
+//! The *parts* of a value are those of its fields or list items that can have owners of their own, which are called
+//! managers. A [`Step`] identifies one part. An *atomic* value has no parts, and is owned and replaced as a whole.
 
 use std::collections::BTreeMap;
 
@@ -50,9 +53,11 @@ static ANY: Shape = Shape(Form::Any);
 impl Shape {
     /// Reads a structural schema.
     pub(crate) fn of(schema: &Value) -> Self {
-        Self::read(schema, false)
+        let keeps_unknown = false;
+        Self::read(schema, keeps_unknown)
     }
 
+    /// Reads one level of a schema. `keeps_unknown` says whether a level above preserves unknown fields.
     fn read(schema: &Value, keeps_unknown: bool) -> Self {
         let keeps_unknown = keeps_unknown || schema["x-kubernetes-preserve-unknown-fields"] == true;
         let read = |schema| Self::read(schema, keeps_unknown);
@@ -165,11 +170,12 @@ impl Shape {
         })
     }
 
-    /// Gives the owner of a part of an atomic value all of that value. The set may be older than the schema.
+    /// Replaces the parts of an atomic value in `set` by that whole value. A set has such parts if it was written before
+    /// the schema made the value atomic.
     pub(super) fn widen_to_atomic(&self, set: &FieldSet) -> FieldSet {
         let is_container = matches!(self.0, Form::List { .. } | Form::Object { .. });
         if is_container && self.is_atomic(&Value::Null) {
-            return FieldSet::leaf(true);
+            return FieldSet::root();
         }
         set.map_parts(|step, part| self.part(step).widen_to_atomic(part))
     }
@@ -192,6 +198,7 @@ impl Identity {
         }
     }
 
+    /// The step that leads to this item of a list.
     pub(super) fn step(&self, item: &Value) -> Step {
         let Self::Keys(keys) = self else {
             return Step::item(item.clone());

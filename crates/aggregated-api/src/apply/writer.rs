@@ -1,4 +1,7 @@
-//! An apply or an update by one manager.
+//! Carries out a server-side apply, and records who owns the fields after an apply or an ordinary update.
+//!
+//! A *manager* is a client that owns fields. The *manifest* is the body of its apply, and `live` is the stored object. An
+//! update takes the fields that it changes from their managers. An apply fails with a conflict instead, unless it is forced.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -106,16 +109,17 @@ impl Writer<'_> {
             self.start_tracking(&mut managers, live, client_side.clone());
         }
         self.fit_to_schema(&mut managers);
-        let applier = self.identity(Operation::Apply);
-        let last = managers.0.remove(&applier);
+        let applier = self.manager_for(Operation::Apply);
+        let last_applied_fields = managers.0.remove(&applier);
         let mut owned = Owned {
             fields: self.without_ignored(fields_of(self.shape, manifest)),
             api_version: self.api_version.to_owned(),
-            time: last.as_ref().and_then(|last| last.time),
+            time: last_applied_fields.as_ref().and_then(|last| last.time),
         };
 
         let mut object = merge(self.shape, live, manifest);
-        if let Some(last) = &last {
+        if let Some(last) = &last_applied_fields {
+            // Pruning must see the applier's new fields. The search for conflicts below must see only those of others.
             managers.0.insert(applier.clone(), owned.clone());
             let pruned = prune(self.kind, &object, self.api_version, last, &managers);
             object = pruned.ok_or_else(|| not_convertible(&last.api_version))?;
@@ -124,6 +128,7 @@ impl Writer<'_> {
 
         let mut conflicts = self.take_changed_fields(&mut managers, live, &object);
         if self.manager == last_applied::SERVER_SIDE {
+            // kubectl may take over what its own client-side apply has set.
             let own = client_side.unwrap_or_default();
             for fields in conflicts.values_mut() {
                 *fields = fields.without(&own);
@@ -151,8 +156,8 @@ impl Writer<'_> {
         }
         check(self.shape, manifest).map_err(|misfit| {
             let namespace = metadata["namespace"].as_str().unwrap_or_default();
-let name = metadata["name"].as_str().unwrap_or_default();
-let kind = manifest["kind"].as_str().unwrap_or_default();
+            let name = metadata["name"].as_str().unwrap_or_default();
+            let kind = manifest["kind"].as_str().unwrap_or_default();
             ApiError::bad_request(format!(
                 "failed to create typed patch object ({namespace}/{name}; {}, Kind={kind}): {misfit}",
                 self.api_version
@@ -216,6 +221,7 @@ let kind = manifest["kind"].as_str().unwrap_or_default();
         conflicts
     }
 
+    /// The changes with the paths that they have in another version. Returns `None` if an object cannot be converted.
     fn changes_in(&self, version: &str, old: &Value, new: &Value) -> Option<Changes> {
         let old = self.kind.convert(old, self.api_version, version)?;
         let new = self.kind.convert(new, self.api_version, version)?;
@@ -237,6 +243,7 @@ let kind = manifest["kind"].as_str().unwrap_or_default();
         fields
     }
 
+    /// Records that this manager has written these fields in an update.
     fn add_update(&self, managers: &mut Managers, written: &FieldSet) {
         let owned = Owned {
             fields: written.without(&UNOWNED),
@@ -245,11 +252,12 @@ let kind = manifest["kind"].as_str().unwrap_or_default();
         };
         if owned.fields.has_parts() {
             let operation = Operation::Update(owned.api_version.clone());
-            managers.add(self.identity(operation), owned);
+            managers.add(self.manager_for(operation), owned);
         }
     }
 
-    fn identity(&self, operation: Operation) -> Manager {
+    /// The key of this writer's entry in `managedFields` for an operation.
+    fn manager_for(&self, operation: Operation) -> Manager {
         Manager {
             name: self.manager.to_owned(),
             operation,

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
 use super::entry::{Entry, EntryError};
-use super::kind_cache::{Change, ChangeKind, HistoryLimits, KindCache};
+use super::kind_cache::{Change, HistoryLimits, KindCache};
 use crate::error::ApiError;
 use crate::shares::Shares;
 use crate::store::{self, Batch, Compare, Op, Revision, SERVED_PREFIX, Store};
@@ -38,13 +38,16 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The watch cache of a store.
 pub struct StoreCache {
     store: Arc<dyn Store>,
-    /// By key prefix.
+    /// The cache of each kind, by the prefix of its keys.
     kinds: RwLock<HashMap<String, Arc<KindCache>>>,
     /// Bytes of the stored objects, by namespace.
     stored_bytes: Mutex<Shares>,
     limits: HistoryLimits,
+    /// The cache has all changes up to this revision.
     revision: watch::Sender<Revision>,
+    /// Why the cache no longer follows the store, once that has happened.
     failure: watch::Sender<Option<String>>,
+    /// The writes that are under way, for which a shutdown waits.
     writes: TaskTracker,
 }
 
@@ -57,7 +60,7 @@ impl StoreCache {
         Self::start_with(store, HistoryLimits::default()).await
     }
 
-    /// As [`Self::start`], with these limits on the history of each kind.
+    /// Starts the cache like [`Self::start`], with these limits on the history of each kind.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -66,11 +69,12 @@ impl StoreCache {
         limits: HistoryLimits,
     ) -> Result<Arc<Self>, ApiError> {
         if store.revision() == 0 {
-            // For clients the resourceVersion 0 means any state.
+            // Clients read the resourceVersion 0 as "any state", so the store must be past that revision.
             let compare = Compare::Version(FIRST_KEY.into(), 0);
             let op = Op::Put(FIRST_KEY.into(), Bytes::new());
             store.txn(vec![compare], vec![op]).await?;
         }
+        // Load the objects at an earlier revision, and follow the store from there. That fills the history for watches.
         let from = store.revision().saturating_sub(RELOADED_REVISIONS).max(1);
         let list_at = |at| store.list(SERVED_PREFIX, Some(at), None, Some(RECORDS_PER_READ));
         let mut listing = match list_at(from).await {
@@ -112,7 +116,7 @@ impl StoreCache {
         let target = store.revision();
         let batches = store.watch(SERVED_PREFIX, revision);
         drop(tokio::spawn(follow_store(Arc::downgrade(&cache), batches)));
-        // Without the timeout of a read: on a busy node, the history takes longer.
+        // This wait has no timeout, because on a busy node the history takes longer than `CATCH_UP_TIMEOUT`.
         let mut reached = cache.revision.subscribe();
         tokio::select! {
             biased;
@@ -174,6 +178,7 @@ impl StoreCache {
         Arc::clone(kind)
     }
 
+    /// Applies the events of a batch to the caches of their kinds, and advances all caches to the batch's revision.
     fn apply(&self, batch: &Batch) -> Result<(), EntryError> {
         let mut by_kind: HashMap<&str, Vec<Arc<Change>>> = HashMap::new();
         // The objects after earlier events of this batch. The caches of the kinds do not have them yet.
@@ -192,23 +197,10 @@ impl StoreCache {
                 .transpose()?
                 .map(Arc::new);
             self.count_stored_bytes(previous.as_deref(), current.as_deref());
-            let revision = event.revision;
-            let (kind, entry) = match (&current, &previous) {
-                (Some(current), None) => (ChangeKind::Added, Arc::clone(current)),
-                (Some(current), Some(_)) => (ChangeKind::Modified, Arc::clone(current)),
-                (None, Some(previous)) => (
-                    ChangeKind::Deleted,
-                    Arc::new(previous.with_revision(revision)),
-                ),
-                (None, None) => continue,
+            let Some(change) = Change::between(event.revision, previous, current.clone()) else {
+                continue;
             };
-            let change = Arc::new(Change {
-                revision,
-                kind,
-                entry,
-                previous,
-            });
-            by_kind.entry(prefix).or_default().push(change);
+            by_kind.entry(prefix).or_default().push(Arc::new(change));
             latest.insert(&event.key, current);
         }
         // This creates the cache of each kind that has none yet.
@@ -326,7 +318,7 @@ impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
     }
 }
 
-/// `/registry/<group>/<resource>/` of a key.
+/// The part of a key that all objects of its kind share: `/registry/<group>/<resource>/`.
 fn kind_prefix(key: &str) -> &str {
     let mut slashes = key.match_indices('/').map(|(at, _)| at);
     slashes.nth(3).map_or(key, |at| &key[..=at])

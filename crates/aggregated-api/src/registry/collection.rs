@@ -1,4 +1,7 @@
-//! Typed access to the objects of one kind, for strategies and controllers of the server.
+//! Typed reads and writes of the stored objects of one kind, for the server's own code.
+//!
+//! Its users are controllers, and strategies, which are the hooks with which a kind customises its requests. Writes
+//! through a [`Collection`] skip validation and admission.
 
 use std::sync::Arc;
 
@@ -114,7 +117,7 @@ impl<T: Object> Collection<T> {
         self.try_iter().collect()
     }
 
-    /// As [`Self::try_list`], but decodes one object at a time. A decoded object takes several times the memory of a
+    /// Iterates over all objects, and decodes one at a time. A decoded object takes several times the memory of a
     /// cached one, so use this for large collections.
     pub fn try_iter(&self) -> impl Iterator<Item = Result<T, ApiError>> {
         let entries: Vec<_> = self.kind.snapshot().objects.values().cloned().collect();
@@ -123,7 +126,7 @@ impl<T: Object> Collection<T> {
             .map(|entry| self.versions.decode(&entry))
     }
 
-    /// As [`Self::try_list`], but objects that cannot be decoded are logged and left out.
+    /// All objects from the cache. Unlike [`Self::try_list`], it logs and leaves out those that cannot be decoded.
     pub fn list(&self) -> Vec<T> {
         self.kind
             .snapshot()
@@ -159,11 +162,12 @@ impl<T: Object> Collection<T> {
         let read_at = revision_of(&object)?;
         let key = self.key_of(&object);
         if is_tracked(&object) {
-            let read = || self.kind.get(&key).filter(|old| old.revision == read_at);
-            if read().is_none() {
+            // `managedFields` needs the old object. The cache may not have reached its revision yet.
+            let cached_old = || self.kind.get(&key).filter(|old| old.revision == read_at);
+            if cached_old().is_none() {
                 self.cache.wait_until_fresh().await?;
             }
-            let Some(old) = read() else {
+            let Some(old) = cached_old() else {
                 return Ok(Written::Conflict);
             };
             self.track_own_change(&self.versions.decode(&old)?, &mut object)?;
@@ -277,8 +281,9 @@ async fn write(
         None => Op::Delete(Arc::clone(&key)),
     });
     let puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
-    let deletion = (deletes && puts).then(|| compares.clone());
-    let outcome = match (store.txn(compares, ops).await, deletion) {
+    let compares_for_retry = (deletes && puts).then(|| compares.clone());
+    let result = store.txn(compares, ops).await;
+    let outcome = match (result, compares_for_retry) {
         // A full etcd rejects every put, but deletions free space. So the object is deleted without the extras, whose
         // hook is dropped.
         (Err(store::Error::NoSpace), Some(compares)) => {

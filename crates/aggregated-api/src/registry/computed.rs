@@ -29,7 +29,7 @@ pub trait ReadStrategy<T: Object>: Send + Sync + 'static {
     /// returns all objects in one page.
     async fn list(&self, ctx: &RequestCtx) -> Result<Vec<T>, ApiError>;
 
-    /// Like `list`, for a request whose field selector requires this name. Objects with other names may be left out.
+    /// Lists the objects for a request whose field selector requires this name. Objects with other names may be left out.
     async fn list_named(&self, ctx: &RequestCtx, _name: &str) -> Result<Vec<T>, ApiError> {
         self.list(ctx).await
     }
@@ -76,6 +76,7 @@ impl<T: Object> ComputedResource<T> {
         self
     }
 
+    /// Encodes a computed object for the response. Its revision is 0, so it gets no resourceVersion.
     fn entry(&self, mut object: T) -> Result<Arc<Entry>, ApiError> {
         let unencodable = |error: &dyn std::fmt::Display| {
             ApiError::internal("a computed object cannot be encoded", error)

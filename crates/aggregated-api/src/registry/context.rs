@@ -1,4 +1,6 @@
-//! The request, as strategies see it.
+//! The context of a request: its user, its time and its warnings.
+//!
+//! It is passed to strategies, which are the hooks with which a kind customises its creates, updates and deletes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +23,7 @@ pub struct RequestCtx {
     pub user: Arc<User>,
     /// Namespace in the path, empty at cluster scope.
     pub namespace: String,
-    /// Whether the request must not change anything. `plan` must not reserve anything then.
+    /// Whether the request must not change anything. The strategy's `plan` must not reserve anything then.
     pub dry_run: bool,
     /// Time of the request.
     pub now: Timestamp,
@@ -29,14 +31,15 @@ pub struct RequestCtx {
     pub clock: Arc<dyn Clock>,
     /// Value of [`Clock::elapsed`] at which the request times out.
     pub deadline: Duration,
-    /// `None` if no policy and no webhook can match the request.
+    /// The admission by the cluster's policies and webhooks. It is `None` if none of them can match the request.
     pub(crate) validation: Option<Box<Validation>>,
     pub(crate) authorizer: Arc<dyn Authorizer>,
     pub(crate) warnings: Warnings,
-    /// Owns the fields that the request writes.
+    /// The name under which `managedFields` records the fields that the request writes.
     pub(crate) field_manager: String,
-    /// The most values in the body, and in the object after a patch.
+    /// The largest number of JSON values that the body may have, and the object after a patch.
     pub(crate) max_values: usize,
+    /// The values of [`Self::kept`].
     pub(crate) kept: Mutex<Extensions>,
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct Entry {
     labels: Labels,
     /// Whether it was deleted, and finalizers keep it.
     pub(super) is_terminating: bool,
-    /// Boxed, because most objects are never asked for in another form.
+    /// The forms that are computed on demand. They are boxed, because most objects never need them.
     other_forms: OnceLock<Box<OtherForms>>,
 }
 
@@ -207,9 +207,8 @@ impl Entry {
     pub(crate) fn memory(&self) -> usize {
         const LABEL_OVERHEAD: usize = 48;
         const ENTRY_OVERHEAD: usize = 256;
-        let labels: usize = self
-            .labels
-            .0
+        let Labels(pairs) = &self.labels;
+        let labels: usize = pairs
             .iter()
             .map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD)
             .sum();
@@ -270,12 +269,13 @@ pub(crate) fn encode(
     Ok(json.into())
 }
 
-/// Position behind `"metadata":{`.
+/// The position after `"metadata":{` in an encoded object.
 fn metadata_start(object: &[u8]) -> Option<usize> {
     let start = object.windows(METADATA.len()).position(|w| w == METADATA)?;
     Some(start + METADATA.len())
 }
 
+/// Inserts the resourceVersion as the first field of the metadata. It edits the bytes, so the object is not parsed.
 fn insert_resource_version(
     key: &Arc<str>,
     value: &[u8],
@@ -296,6 +296,7 @@ fn insert_resource_version(
     Ok(body.freeze())
 }
 
+/// Replaces the resourceVersion that [`insert_resource_version`] has inserted. A body without it stays unchanged.
 fn replace_resource_version(body: &Bytes, from: Revision, to: Revision) -> Bytes {
     let old = format!("{RESOURCE_VERSION}\"{from}\"");
     let parts = metadata_start(body).and_then(|start| {
@@ -322,7 +323,8 @@ mod tests {
         let entry = Entry::decode(&"/registry/g/ks/s/n".into(), stored, 42).unwrap();
         assert_eq!(entry.value()["metadata"]["resourceVersion"], "42");
         assert_eq!(entry.value()["metadata"]["name"], "n");
-        assert_eq!((&*entry.namespace, &*entry.name), ("s", "n"));
+        assert_eq!(&*entry.namespace, "s");
+        assert_eq!(&*entry.name, "n");
         assert_eq!(entry.labels.get("a"), Some("b"));
         let partial: Value = serde_json::from_slice(entry.metadata_body()).unwrap();
         assert_eq!(partial["kind"], "PartialObjectMetadata");

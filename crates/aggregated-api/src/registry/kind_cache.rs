@@ -48,6 +48,29 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// The change from `previous` to `current`. Returns `None` if the object existed neither before nor after it.
+    pub(super) fn between(
+        revision: Revision,
+        previous: Option<Arc<Entry>>,
+        current: Option<Arc<Entry>>,
+    ) -> Option<Self> {
+        let (kind, entry) = match (current, &previous) {
+            (Some(current), None) => (ChangeKind::Added, current),
+            (Some(current), Some(_)) => (ChangeKind::Modified, current),
+            (None, Some(previous)) => {
+                let last_state = Arc::new(previous.with_revision(revision));
+                (ChangeKind::Deleted, last_state)
+            },
+            (None, None) => return None,
+        };
+        Some(Self {
+            revision,
+            kind,
+            entry,
+            previous,
+        })
+    }
+
     /// Estimated memory, in bytes.
     fn memory(&self) -> usize {
         let previous = self.previous.as_ref().map_or(0, |entry| entry.memory());
@@ -85,7 +108,7 @@ pub struct ObjectCounts {
 
 struct State {
     snapshot: Snapshot,
-    /// By namespace.
+    /// The numbers of objects, by namespace.
     counts: HashMap<Box<str>, ObjectCounts>,
     history: VecDeque<Arc<Change>>,
     history_bytes: usize,
@@ -101,7 +124,9 @@ impl State {
         if let Some(entry) = &entry {
             let counts = self.counts.entry(entry.namespace.clone()).or_default();
             counts.all += 1;
-            counts.terminating += usize::from(entry.is_terminating);
+            if entry.is_terminating {
+                counts.terminating += 1;
+            }
         }
         let before = match entry {
             Some(entry) => objects.insert(Arc::clone(key), entry),
@@ -111,13 +136,16 @@ impl State {
             && let Some(counts) = self.counts.get_mut(&before.namespace)
         {
             counts.all -= 1;
-            counts.terminating -= usize::from(before.is_terminating);
+            if before.is_terminating {
+                counts.terminating -= 1;
+            }
             if counts.all == 0 {
                 self.counts.remove(&before.namespace);
             }
         }
     }
 
+    /// Adds a change, and drops the oldest ones while the history exceeds its limits. The latest change always stays.
     fn add_to_history(&mut self, change: Arc<Change>) {
         self.history_bytes += change.memory();
         self.history.push_back(change);
@@ -136,6 +164,7 @@ impl State {
     }
 }
 
+/// The objects and the recent changes of one kind. One task writes to it, and all requests read it.
 pub(crate) struct KindCache {
     state: RwLock<State>,
     changed: watch::Sender<()>,
@@ -178,6 +207,11 @@ impl KindCache {
     /// Notifies of each change of this kind.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+
+    /// Whether the history still has all changes after this revision.
+    pub(super) fn has_history_after(&self, revision: Revision) -> bool {
+        revision >= self.state.read().history_start
     }
 
     /// At most `limit` changes after the revision `after`.
@@ -228,8 +262,11 @@ impl KindCache {
         {
             let mut state = self.state.write();
             for change in changes {
-                let entry = Some(&change.entry).filter(|_| change.kind != ChangeKind::Deleted);
-                state.set(&change.entry.key, entry.cloned());
+                let current = match change.kind {
+                    ChangeKind::Added | ChangeKind::Modified => Some(Arc::clone(&change.entry)),
+                    ChangeKind::Deleted => None,
+                };
+                state.set(&change.entry.key, current);
                 state.snapshot.changed = change.revision;
                 state.add_to_history(change);
             }
@@ -277,7 +314,10 @@ mod tests {
                 .map(|entry| entry.body.len())
                 .sum();
             assert!(kept <= LIMIT, "{kept} bytes at revision {revision}");
-            assert!(kept > LIMIT / 2 || revision < 30, "the limit is used");
+            // The first changes are too few to fill half of the limit.
+            if revision >= 30 {
+                assert!(kept > LIMIT / 2, "the limit is used");
+            }
         }
         assert!(
             kind.changes_after(1, 10).is_err(),

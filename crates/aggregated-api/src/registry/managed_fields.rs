@@ -1,5 +1,8 @@
-//! Keeps `metadata.managedFields` of typed objects up to date. An object has none until it is first applied. Until
-//! then, this module costs nothing.
+//! Keeps `metadata.managedFields` of typed objects up to date.
+//!
+//! That field records for server-side apply which client, called a manager, owns which fields. The rules are in
+//! `crate::apply`, which works on JSON, and this module connects them to the Rust types of a kind. An object has no
+//! `managedFields` until it is first applied. Until then, this module costs nothing.
 
 use std::borrow::Cow;
 
@@ -22,7 +25,7 @@ impl<T: Object> Versions<T> {
             .map(|version| &**version)
     }
 
-    /// A manager that can write all fields of an object in this version.
+    /// Describes a write by `manager` in this version, which may change all fields of the object.
     pub(super) fn writer<'a>(
         &'a self,
         version: &'a Version<T>,
@@ -40,7 +43,8 @@ impl<T: Object> Versions<T> {
         }
     }
 
-    /// Sets the `managedFields` of `new`: `managers`, after `writer` has changed `old` to `new`.
+    /// Records in the `managedFields` of `new` that `writer` has changed it from `old`. `managers` are the owners of the
+    /// fields before the change.
     pub(super) fn track(
         &self,
         writer: &Writer<'_>,
@@ -98,6 +102,7 @@ impl<T: Object> Collection<T> {
     }
 }
 
+/// Whether the owners of the object's fields are recorded.
 pub(super) fn is_tracked<T: Object>(object: &T) -> bool {
     object.meta().managed_fields.is_some()
 }

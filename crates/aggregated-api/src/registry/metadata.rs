@@ -1,4 +1,5 @@
-//! Functions that change `ObjectMeta`.
+//! What the server does to `metadata` in a create or update: it generates names, protects the fields that only it may
+//! set, and removes empty fields and repeated owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! The resources of a server. A [`Collection`] has the objects of a kind. A [`Resource`] says which operations clients
-//! can use, and has a strategy for each of them. A [`ComputedResource`] has objects that are not stored.
+//! can use, and has a strategy for each of them, which is a set of hooks such as `validate`. A [`ComputedResource`] has
+//! objects that are not stored.
 
 pub(crate) mod cache;
 pub(crate) mod collection;

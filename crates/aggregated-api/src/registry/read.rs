@@ -1,4 +1,8 @@
-//! Get and list. The current objects come from the cache, older ones from the history of the store.
+//! The verbs `get` and `list` of stored objects. Current objects come from the cache, and older ones from the history of
+//! the store.
+//!
+//! A list with a `limit` comes in pages. Each page has a continue token, with which the client reads the next page at the
+//! same revision.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -51,12 +55,13 @@ impl dyn StoredResource + '_ {
         let namespaced = self.info().namespaced;
         let selected = options.fields.exact_namespace();
         let namespace = match selected.filter(|name| path_segment_errors(name).is_empty()) {
-            // As upstream, so that a page of one namespace does not read all others.
+            // As in kube-apiserver, a field selector for one namespace narrows the range, so that no others are read.
             Some(selected) if namespaced && namespace.is_empty() => selected,
             _ => namespace,
         };
         let prefix = self.key_prefix(namespace);
         let token = options.continue_from.as_ref();
+        // A token with a negative revision continues in the latest state.
         let read_at = token.map_or(options.read_at, |token| {
             Revision::try_from(token.rv).map_or(ReadAt::Latest, ReadAt::Exact)
         });
@@ -64,6 +69,7 @@ impl dyn StoredResource + '_ {
             start: format!("{prefix}{}", token.map_or("", |token| &token.start)),
             prefix,
             limit: match options.read_at {
+                // As in kube-apiserver, a first page with `resourceVersion=0` ignores the limit.
                 ReadAt::Any if token.is_none() => usize::MAX,
                 ReadAt::Any | ReadAt::Latest | ReadAt::NotOlderThan(_) | ReadAt::Exact(_) => {
                     options.limit.unwrap_or(usize::MAX)
@@ -77,7 +83,8 @@ impl dyn StoredResource + '_ {
             },
             (page, _) => page?,
         };
-        if options.fields.exact_name().is_some() && (!namespace.is_empty() || !namespaced) {
+        let are_names_unique = !namespace.is_empty() || !namespaced;
+        if options.fields.exact_name().is_some() && are_names_unique {
             // No other object can have this name.
             page.continue_token = None;
         }
@@ -108,6 +115,7 @@ impl dyn StoredResource + '_ {
         }
     }
 
+    /// Reads a page from the cache, or from the store if the kind has changed since the requested revision.
     async fn page(&self, read_at: ReadAt, range: &Range<'_>) -> Result<Page, ApiError> {
         self.wait_for(read_at).await?;
         let snapshot = self.kind_cache().snapshot();
@@ -133,7 +141,7 @@ impl dyn StoredResource + '_ {
     ) -> Result<(Objects, Option<usize>), store::Error> {
         let needs_count = range.options.continue_from.is_none() && range.options.selects_all();
         let mut count = 0;
-        let at_once = range
+        let records_per_read = range
             .limit
             .saturating_add(1)
             .clamp(MIN_RECORDS_PER_READ, MAX_RECORDS_PER_READ);
@@ -143,9 +151,15 @@ impl dyn StoredResource + '_ {
         loop {
             let store = self.store_cache().store();
             let listing = store
-                .list(&range.prefix, Some(revision), Some(&start), Some(at_once))
+                .list(
+                    &range.prefix,
+                    Some(revision),
+                    Some(&start),
+                    Some(records_per_read),
+                )
                 .await?;
             count += listing.records.len();
+            // Once the page is full, further records are only counted.
             let needed = if selected > range.limit {
                 &[]
             } else {
@@ -154,7 +168,9 @@ impl dyn StoredResource + '_ {
             for record in needed {
                 let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
                     .map_err(|e| store::Error::Corrupt(e.to_string()))?;
-                selected += usize::from(entry.matches(range.options));
+                if entry.matches(range.options) {
+                    selected += 1;
+                }
                 objects.insert(Arc::clone(&record.key), Arc::new(entry));
             }
             match listing.records.last() {
@@ -167,7 +183,8 @@ impl dyn StoredResource + '_ {
     }
 }
 
-/// 410 with a token that continues at the same key, but in the latest state.
+/// The error 410 for a continue token whose revision is compacted. It has a new
+/// token that continues at the same key, but in the latest state.
 fn expired_token(token: &ContinueToken) -> ApiError {
     ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",

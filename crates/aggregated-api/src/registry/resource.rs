@@ -1,4 +1,6 @@
 //! A kind with the operations that clients can use. Discovery and OpenAPI documents are generated from it.
+//!
+//! Each operation that writes has a strategy, which is a set of hooks with the kind's own rules.
 
 use std::sync::Arc;
 
@@ -203,7 +205,7 @@ pub(crate) trait AnyResource: Send + Sync {
     fn info(&self) -> &Arc<ResourceInfo>;
     fn describe(&self) -> ServedKind;
 
-    /// The same resource, if its objects are stored. Only then they can be watched.
+    /// The same resource, if its objects are stored. Only such objects can be watched.
     fn stored(self: Arc<Self>) -> Option<Arc<dyn StoredResource>>;
 
     async fn get(
@@ -236,7 +238,7 @@ pub(crate) trait StoredResource: AnyResource {
     /// Converts a stored object to this version.
     fn convert(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, ApiError>;
 
-    /// As [`Self::convert`], but caches the result in the entry. For watch events, which many clients get.
+    /// Converts an object and caches the result in the entry. It is meant for watch events, which many clients get.
     fn convert_cached(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, ApiError>;
 }
 
@@ -318,12 +320,13 @@ impl<T: Object> AnyResource for ServedVersion<T> {
                 run(&write, Create::new(strategy, namespaces, body)).await?
             },
             WriteRequest::Update(part, change) => {
-                let of_part = match part {
+                let strategy_of_part = match part {
                     Part::Main | Part::Scale => resource.update.as_deref(),
                     Part::Status => resource.status.as_deref(),
                 };
-                let strategy = of_part.ok_or_else(not_allowed)?;
+                let strategy = strategy_of_part.ok_or_else(not_allowed)?;
                 if let Change::Apply(manifest) = change {
+                    // An apply creates a missing object, if the kind has the operation `create`.
                     let create = resource
                         .create
                         .as_deref()

@@ -1,5 +1,6 @@
-//! Changes that are older than the history in the cache. They come from the store, which has them until it is compacted.
-//! So a client can resume its watch after several minutes.
+//! Reads the changes that a watch needs, but that are too old for the history in memory.
+//!
+//! They come from the store, which has them until it is compacted. So a client can resume its watch after several minutes.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 
 use super::entry::{Entry, EntryError};
-use super::kind_cache::{Change, ChangeKind};
+use super::kind_cache::Change;
 use crate::error::ApiError;
 use crate::store::{self, Batch, Event, Record, Revision, Store};
 
@@ -43,7 +44,7 @@ impl StoreHistory {
         let changes = batch
             .events
             .iter()
-            .filter_map(change)
+            .filter_map(|event| change(event).transpose())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| ApiError::internal("the store holds an unreadable object", e))?;
         Ok((changes, batch.revision))
@@ -51,32 +52,16 @@ impl StoreHistory {
 }
 
 /// Converts an event of the store. Returns `None` if the key existed neither before nor after it.
-fn change(event: &Event) -> Option<Result<Change, EntryError>> {
+fn change(event: &Event) -> Result<Option<Change>, EntryError> {
     let read = |record: &Record| {
         Entry::decode(&record.key, &record.value, record.mod_revision).map(Arc::new)
     };
-    let previous = event.previous.as_ref().map(read).transpose();
-    let current = event.current.as_ref().map(read).transpose();
-    let revision = event.revision;
-    let (kind, entry, previous) = match (current, previous) {
-        (Err(error), _) | (_, Err(error)) => return Some(Err(error)),
-        (Ok(None), Ok(None)) => return None,
-        (Ok(Some(current)), Ok(None)) => (ChangeKind::Added, current, None),
-        (Ok(Some(current)), Ok(previous)) => (ChangeKind::Modified, current, previous),
-        (Ok(None), Ok(Some(previous))) => {
-            let last = Arc::new(previous.with_revision(revision));
-            (ChangeKind::Deleted, last, Some(previous))
-        },
-    };
-    Some(Ok(Change {
-        revision,
-        kind,
-        entry,
-        previous,
-    }))
+    let current = event.current.as_ref().map(read).transpose()?;
+    let previous = event.previous.as_ref().map(read).transpose()?;
+    Ok(Change::between(event.revision, previous, current))
 }
 
-/// 410: a watch can no longer begin at `requested`.
+/// The error 410, which says that a watch can no longer begin at `requested`.
 pub(super) fn too_old(requested: Revision, oldest: Revision) -> ApiError {
     ApiError::expired(format!("too old resource version: {requested} ({oldest})"))
 }

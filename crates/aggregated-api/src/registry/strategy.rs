@@ -1,5 +1,8 @@
-//! Strategies change how a kind is created, updated and deleted, as those of `k8s.io/apiserver`. There is one trait for
-//! each operation.
+//! Strategies are the hooks with which a kind customises how it is created, updated and deleted, as in
+//! `k8s.io/apiserver`. There is one trait for each operation.
+//!
+//! A method whose documentation says "Pure" must have no side effects, because the request may still fail or be repeated.
+//! Only `plan` may wait or reserve something.
 
 use async_trait::async_trait;
 use kube::CustomResourceExt;
@@ -57,7 +60,7 @@ pub struct TxnExtras {
 }
 
 impl TxnExtras {
-    /// Only a hook.
+    /// Extras that have only a hook, and no conditions or changes.
     pub fn with_hook(hook: impl CommitHook + 'static) -> Self {
         Self {
             on_commit: Some(Box::new(hook)),

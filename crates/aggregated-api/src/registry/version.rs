@@ -34,6 +34,7 @@ pub(crate) struct Version<T> {
     index: usize,
     /// The first bytes of an object that is stored in this version.
     stored_prefix: Box<[u8]>,
+    // These functions convert between the JSON of this version and the hub's type.
     decode: fn(&[u8]) -> Result<T, serde_json::Error>,
     from_value: fn(Value) -> Result<T, serde_json::Error>,
     encode: fn(T) -> Result<Bytes, serde_json::Error>,
@@ -141,6 +142,7 @@ impl<T: Object> Versions<T> {
 
     /// The version in which an object is stored.
     pub(crate) fn stored_version(&self, entry: &Entry) -> Result<&Version<T>, ApiError> {
+        // Usually the first bytes tell. Only if they do not, the JSON is parsed.
         if let Some(version) = self
             .all()
             .find(|v| entry.body.starts_with(&v.stored_prefix))

@@ -1,4 +1,8 @@
-//! Watches. The module `http::watch` encodes their events.
+//! Decides which events a client's watch gets. The module `http::watch` encodes them.
+//!
+//! A watch sends up to three things in order: the initial events, which are the objects that already exist; old changes
+//! from the store, if the cache no longer has them; and the changes from the cache. In between come bookmarks, which are
+//! events that only tell the client which revision it has reached.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -57,6 +61,7 @@ pub(crate) struct Watcher {
     end: Duration,
     /// When the next bookmark is due, by [`Clock::elapsed`].
     next_bookmark: Duration,
+    /// The revision of the last bookmark. The next one is only sent if the watch has advanced since.
     last_bookmark: Revision,
     ended: bool,
 }
@@ -84,7 +89,7 @@ impl Watcher {
         let mut error = None;
         let mut initial = None;
         let sent = if options.initial_events {
-            // As upstream, this error is sent as an event.
+            // As in kube-apiserver, this error is sent as an event.
             error = resource.wait_for(options.read_at).await.err();
             let snapshot = resource.kind_cache().snapshot();
             let revision = snapshot.revision;
@@ -107,7 +112,7 @@ impl Watcher {
             MIN_DURATION + Duration::from_secs(rand::rng().random_range(0..MIN_DURATION.as_secs()))
         });
         let end = now + duration;
-        let in_cache = initial.is_some() || resource.kind_cache().changes_after(sent, 0).is_ok();
+        let in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent);
         let store = resource.store_cache().store();
         let store_history = (!in_cache).then(|| StoreHistory::new(&**store, &prefix, sent));
         Ok(Self {
@@ -147,7 +152,7 @@ impl Watcher {
                 }
                 continue;
             }
-            // Before the history is read, so that no change in between is missed.
+            // This comes before the history is read, so that no change in between is missed.
             self.changed.mark_unchanged();
             match self.send_changes(send) {
                 Ok(true) => return,
@@ -161,7 +166,8 @@ impl Watcher {
             if self.options.bookmarks && now >= self.next_bookmark {
                 self.next_bookmark = next_bookmark(now, self.end);
                 if self.sent > self.last_bookmark {
-                    return self.send_bookmark(false, send);
+                    let ends_initial_events = false;
+                    return self.send_bookmark(ends_initial_events, send);
                 }
             }
             let wake = if self.options.bookmarks {
@@ -227,7 +233,8 @@ impl Watcher {
         }
         if !sent_any && self.initial_bookmark {
             self.initial_bookmark = false;
-            self.send_bookmark(true, send);
+            let ends_initial_events = true;
+            self.send_bookmark(ends_initial_events, send);
             return true;
         }
         sent_any
@@ -264,12 +271,7 @@ impl Watcher {
             }
         }
         self.sent = revision;
-        if self
-            .resource
-            .kind_cache()
-            .changes_after(revision, 0)
-            .is_ok()
-        {
+        if self.resource.kind_cache().has_history_after(revision) {
             self.store_history = None;
         }
         sent_any
@@ -317,19 +319,22 @@ impl Watcher {
             .previous
             .as_ref()
             .filter(|previous| previous.matches(&self.options));
-        match (matches, previous) {
-            (true, Some(_)) => Some((ChangeKind::Modified, Arc::clone(entry))),
-            (true, None) => Some((ChangeKind::Added, Arc::clone(entry))),
-            (false, Some(_)) if deleted => Some((ChangeKind::Deleted, Arc::clone(entry))),
-            (false, Some(previous)) => {
-                let last = Arc::new(previous.with_revision(change.revision));
-                Some((ChangeKind::Deleted, last))
-            },
-            (false, None) => None,
+        // The client knows the object only if its previous state matched.
+        let Some(previous) = previous else {
+            return matches.then(|| (ChangeKind::Added, Arc::clone(entry)));
+        };
+        if matches {
+            Some((ChangeKind::Modified, Arc::clone(entry)))
+        } else if deleted {
+            Some((ChangeKind::Deleted, Arc::clone(entry)))
+        } else {
+            let last_matching = Arc::new(previous.with_revision(change.revision));
+            Some((ChangeKind::Deleted, last_matching))
         }
     }
 }
 
+/// When the next bookmark is due: after the usual interval, or shortly before the `end` of the watch if that is earlier.
 fn next_bookmark(now: Duration, end: Duration) -> Duration {
     let regular = now + BOOKMARK_INTERVAL;
     let last = end.saturating_sub(LAST_BOOKMARK_BEFORE_END);

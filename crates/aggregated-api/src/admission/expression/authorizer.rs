@@ -1,4 +1,8 @@
-//! The variable `authorizer`, as in `authorizer.group('apps').resource('deployments').check('get').allowed()`.
+//! The CEL variable `authorizer`, with which an admission policy asks what a user may do, as in
+//! `authorizer.group('apps').resource('deployments').check('get').allowed()`.
+//!
+//! An evaluation cannot wait. So `check` ends it with [`Error::Ask`], the caller asks the cluster, and the expression is
+//! evaluated again with the answer.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +27,10 @@ struct AuthorizerCalls {
 
 /// Asks whether a user may make a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct AuthorizerQuestion(Arc<User>, Attributes);
+pub(super) struct AuthorizerQuestion {
+    user: Arc<User>,
+    attributes: Attributes,
+}
 
 /// A decision, or why the authorizer made none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +50,12 @@ impl Opaque for AuthorizerAnswer {
 
 impl AuthorizerQuestion {
     pub(super) async fn ask(&self, authorizer: &dyn Authorizer) -> AuthorizerAnswer {
-        let decision = authorizer.authorize(&self.0, &self.1).await;
+        let decision = authorizer.authorize(&self.user, &self.attributes).await;
         AuthorizerAnswer(decision.map_err(|error| error.to_string()))
     }
 }
 
+/// The value of `authorizer`, which asks about this user.
 pub(super) fn of_user(user: &Arc<User>) -> Value {
     Value::Opaque(Arc::new(AuthorizerCalls {
         user: Arc::clone(user),
@@ -55,7 +63,7 @@ pub(super) fn of_user(user: &Arc<User>) -> Value {
     }))
 }
 
-/// `authorizer.requestResource`.
+/// The value of `authorizer.requestResource`, in which the resource of the request is already named.
 pub(super) fn of_request(request: &Request<'_>) -> Value {
     let target = &request.target;
     let named = [
@@ -135,6 +143,9 @@ impl AuthorizerCalls {
                 name: named("name").unwrap_or_default(),
             },
         };
-        AuthorizerQuestion(Arc::clone(&self.user), attributes)
+        AuthorizerQuestion {
+            user: Arc::clone(&self.user),
+            attributes,
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Parses an expression, and refuses it if it has anything that cannot be evaluated.
+//! Parses a CEL expression of an admission policy or webhook, and refuses it if it has anything that cannot be evaluated.
 
 use kube_cel::cel::IdedExpr;
 use kube_cel::cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue};
@@ -14,12 +14,13 @@ use super::{functions, macros, source};
 const PARSER_STACK_BYTES: usize = 256 << 20;
 const MAX_BRACKET_DEPTH: u16 = 48;
 
-/// The syntax tree of an expression, and the patterns that it has as literals.
+/// The syntax tree of an expression, and the compiled regular expressions that it has as literals.
 pub(super) struct Program {
     pub(super) tree: IdedExpr,
     pub(super) patterns: ConstantPatterns,
 }
 
+/// Parses and checks an expression. This runs in a thread of its own, which has a stack large enough for the parser.
 pub(super) fn compile(source: &str) -> Result<Program, String> {
     let source = source::normalize(source)?;
     let parse = move || {
@@ -43,7 +44,8 @@ pub(super) fn compile(source: &str) -> Result<Program, String> {
         .unwrap_or_else(|_| Err("the CEL library cannot parse it".to_owned()))
 }
 
-/// Checks that a node and all below it can be evaluated, and compiles their literal patterns.
+/// Checks that a node and all below it can be evaluated, and compiles their literal patterns. `locals` has the variables
+/// that the macros around the node define, such as `x` in `list.all(x, x > 0)`.
 fn check<'a>(
     node: &'a IdedExpr,
     locals: &mut Vec<&'a str>,
@@ -53,7 +55,7 @@ fn check<'a>(
     if depth >= MAX_DEPTH {
         return Err(format!("it has more than {MAX_DEPTH} levels"));
     }
-    let outer = locals.len();
+    let outer_locals = locals.len();
     let children: Vec<&IdedExpr> = match &node.expr {
         Expr::Literal(_) => Vec::new(),
         Expr::Ident(name) => {
@@ -80,7 +82,7 @@ fn check<'a>(
         Expr::Call(call) => match macros::Macro::of(call) {
             Some(found) => {
                 check(found.target, locals, patterns, depth + 1)?;
-                locals.extend([found.first, found.second]);
+                locals.extend([found.key_variable, found.value_variable]);
                 found.filter.into_iter().chain([found.body]).collect()
             },
             None => operands(call, patterns)?,
@@ -90,7 +92,7 @@ fn check<'a>(
     for child in children {
         check(child, locals, patterns, depth + 1)?;
     }
-    locals.truncate(outer);
+    locals.truncate(outer_locals);
     Ok(())
 }
 

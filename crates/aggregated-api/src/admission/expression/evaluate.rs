@@ -1,4 +1,8 @@
-//! Evaluates a syntax tree, by the [definition of CEL](https://github.com/google/cel-spec/blob/master/doc/langdef.md).
+//! The interpreter for the CEL expressions of admission policies and webhooks. It evaluates a syntax tree by the
+//! [definition of CEL](https://github.com/google/cel-spec/blob/master/doc/langdef.md).
+//!
+//! Each step is paid from a budget, so that no expression can take much time or memory. To *weigh* a value means to pay
+//! for its size.
 
 use std::collections::HashMap;
 
@@ -15,7 +19,10 @@ use super::{Scope, authorizer, functions};
 
 /// The most levels of recursion, those of variables included.
 pub(super) const MAX_DEPTH: usize = 128;
+/// The length to which the error of a function is cut.
+const MAX_ERROR_BYTES: usize = 30 * BYTES_PER_UNIT;
 
+/// The variables that Kubernetes gives to every expression.
 pub(super) const GLOBALS: [&str; 7] = [
     "authorizer",
     "namespaceObject",
@@ -26,7 +33,14 @@ pub(super) const GLOBALS: [&str; 7] = [
     "variables",
 ];
 
+/// Whether a node is the variable in which a macro such as `map` collects its result. The parser gives it a name that
+/// begins with `@`.
+fn is_accumulator(node: &IdedExpr) -> bool {
+    matches!(&node.expr, Expr::Ident(name) if name.starts_with('@'))
+}
+
 impl<'a> Scope<'a> {
+    /// Evaluates a whole expression. This may happen within another one, which needs a variable of the policy.
     pub(super) fn run(&mut self, program: &'a Program) -> EvalResult {
         let outer = self.patterns.replace(&program.patterns);
         let outcome = self.eval(&program.tree);
@@ -94,6 +108,7 @@ impl<'a> Scope<'a> {
         })
     }
 
+    /// Evaluates `a.b`, or `has(a.b)` if `select.test` is set.
     fn select(&mut self, select: &'a SelectExpr) -> EvalResult {
         let field = select.field.as_str();
         if let Expr::Ident(name) = &select.operand.expr
@@ -102,6 +117,7 @@ impl<'a> Scope<'a> {
             match name.as_str() {
                 "variables" if select.test => return self.variable(field).map(|_| true.into()),
                 "variables" => return self.variable(field),
+                // Its only field is `requestResource`.
                 "authorizer" => return Ok(authorizer::of_request(self.request)),
                 _ => {},
             }
@@ -115,7 +131,7 @@ impl<'a> Scope<'a> {
         operators::look_up(&operand, &field.into(), lookup)
     }
 
-    /// A variable of the policy is evaluated when it is first needed.
+    /// The value of one of the policy's `variables`. It is evaluated when it is first needed, and then kept.
     fn variable(&mut self, name: &'a str) -> EvalResult {
         if let Some(outcome) = self.results.get(name) {
             return outcome.clone();
@@ -178,20 +194,24 @@ impl<'a> Scope<'a> {
 
     fn call(&mut self, call: &'a CallExpr) -> EvalResult {
         match (call.func_name.as_str(), call.target.as_deref(), &*call.args) {
-            (op::LOGICAL_AND, _, [left, right]) => self.logic(left, right, false),
-            (op::LOGICAL_OR, _, [left, right]) => self.logic(left, right, true),
+            (op::LOGICAL_AND, _, [left, right]) => {
+                let deciding = false;
+                self.logic(left, right, deciding)
+            },
+            (op::LOGICAL_OR, _, [left, right]) => {
+                let deciding = true;
+                self.logic(left, right, deciding)
+            },
             (op::CONDITIONAL, _, [condition, yes, no]) => {
                 let is_true = self.eval_bool(condition)?;
                 self.eval(if is_true { yes } else { no })
             },
+            // The parser uses this operator for the loop condition of `all` and `exists`, which go on after an error.
             (op::NOT_STRICTLY_FALSE, _, [operand]) => match self.eval(operand) {
                 Err(Error::Failed(_)) => Ok(true.into()),
                 other => other,
             },
-            // The parser gives the result of a comprehension a name that begins with `@`.
-            (op::ADD, _, [result, item]) if matches!(&result.expr, Expr::Ident(name) if name.starts_with('@')) => {
-                self.accumulate(item)
-            },
+            (op::ADD, _, [result, item]) if is_accumulator(result) => self.accumulate(item),
             (name @ ("or" | "orValue"), Some(target), [other]) => {
                 let first = self.eval(target)?;
                 match as_optional(&first) {
@@ -208,7 +228,8 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// `&&` or `||`. An operand with the `deciding` value outweighs an error of the other one.
+    /// Evaluates `&&` or `||`. `deciding` is the value that decides the result alone: false for `&&`, and true for `||`.
+    /// An operand with that value outweighs an error of the other one.
     fn logic(&mut self, left: &'a IdedExpr, right: &'a IdedExpr, deciding: bool) -> EvalResult {
         let mut outcome = Ok(Value::Bool(!deciding));
         for operand in [left, right] {
@@ -241,7 +262,7 @@ impl<'a> Scope<'a> {
         };
         // An error may quote an operand, and is copied like a value.
         outcome.map_err(|error| match error {
-            Error::Failed(why) => failed(runtime_kit::shortened(&why, 30 * BYTES_PER_UNIT)),
+            Error::Failed(why) => failed(runtime_kit::shortened(&why, MAX_ERROR_BYTES)),
             other => other,
         })
     }

@@ -1,5 +1,8 @@
-//! The functions that kube-apiserver has. Most come from `cel` and kube-cel. This module implements those that these
-//! crates evaluate differently from kube-apiserver, and those that policies call often.
+//! The functions that CEL expressions of admission policies can call, with the results that they have in kube-apiserver.
+//!
+//! Most come from the crates `cel` and kube-cel, which this file calls *the library*. This module implements those that
+//! the library evaluates differently from kube-apiserver, and those that policies call often. Each call is paid from the
+//! expression's [`Budget`], by the size of its operands and its result.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -13,6 +16,11 @@ use runtime_kit::shortened;
 use super::patterns::ConstantPatterns;
 use super::value::{self, BYTES_PER_UNIT, Budget, EvalResult, as_optional, failed, no_overload};
 use super::{operators, patterns, urls};
+
+/// Matches a quantity with ten or more decimals, or with an exponent of -10 or less.
+const TOO_FINE_QUANTITY: &str = r"\.\d{10}|[eE]-0*[1-9]\d";
+/// Quantities of this size or more are refused.
+const MAX_QUANTITY: f64 = 1e19;
 
 static LIBRARY: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 
@@ -60,6 +68,8 @@ pub(super) fn resolve(call: &CallExpr) -> (Cow<'_, str>, Vec<&IdedExpr>) {
     (call.func_name.as_str().into(), operands)
 }
 
+/// Calls a function. For a method, the receiver is the first operand. `constants` has the regular expressions that were
+/// compiled with the expression.
 pub(super) fn call(
     name: &str,
     operands: &[Value],
@@ -67,6 +77,7 @@ pub(super) fn call(
     budget: &mut Budget,
 ) -> EvalResult {
     use Value::{Bool, Bytes, Duration, Int, List, Map, String, Timestamp};
+    // These functions take constant time, so their operands cost nothing.
     match (name, operands) {
         ("dyn", [value]) => return Ok(value.clone()),
         ("type", [value]) => return Ok(value::type_of(value)),
@@ -88,7 +99,8 @@ pub(super) fn call(
     budget.spend(extra_cost(name, operands, &weights))?;
     if let Some(outcome) = urls::call(name, operands) {
         let result = outcome?;
-        return budget.weigh(&result).map(|_| result);
+        budget.weigh(&result)?;
+        return Ok(result);
     }
     match (name, operands) {
         ("size", [String(text)]) => Ok(value::int(text.chars().count())),
@@ -118,10 +130,7 @@ pub(super) fn call(
                 [Int(n)] => count(*n),
                 _ => usize::MAX,
             };
-            let starts: Vec<_> = text.char_indices().map(|(i, _)| i).take(limit).collect();
-            let ends = starts.iter().skip(1).copied().chain([text.len()]);
-            let parts = starts.iter().zip(ends).map(|(&a, b)| text[a..b].into());
-            Ok(value::list(parts.collect()))
+            Ok(split_into_characters(text, limit))
         },
         ("join", [List(items), ..]) if !items.iter().all(|item| matches!(item, String(_))) => {
             Err(no_overload())
@@ -170,13 +179,17 @@ pub(super) fn call(
         },
         // The library overflows when it compares quantities with very different exponents.
         ("quantity", [String(text)]) => {
-            let quantity = [library(name, operands, budget)?];
-            let size = library("asApproximateFloat", &quantity, budget)?;
-            let is_too_fine = patterns::compile(r"\.\d{10}|[eE]-0*[1-9]\d", budget)?.is_match(text);
-            if is_too_fine || !matches!(size, Value::Float(size) if size.abs() < 1e19) {
+            let quantity = library(name, operands, budget)?;
+            let size = library(
+                "asApproximateFloat",
+                std::slice::from_ref(&quantity),
+                budget,
+            )?;
+            let is_too_fine = patterns::compile(TOO_FINE_QUANTITY, budget)?.is_match(text);
+            let is_in_range = matches!(size, Value::Float(size) if size.abs() < MAX_QUANTITY);
+            if is_too_fine || !is_in_range {
                 return Err(failed("the quantity is too large or has too many digits"));
             }
-            let [quantity] = quantity;
             Ok(quantity)
         },
         ("format.named", _) => {
@@ -194,6 +207,21 @@ pub(super) fn call(
     }
 }
 
+/// Splits a text into its characters. The result has at most `limit` items, and the last one has the rest of the text.
+fn split_into_characters(text: &str, limit: usize) -> Value {
+    let starts: Vec<_> = text
+        .char_indices()
+        .map(|(start, _)| start)
+        .take(limit)
+        .collect();
+    let ends = starts.iter().skip(1).copied().chain([text.len()]);
+    let parts = starts
+        .iter()
+        .zip(ends)
+        .map(|(&start, end)| text[start..end].into());
+    value::list(parts.collect())
+}
+
 /// A limit as a number. A negative one is no limit.
 fn count(limit: i64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
@@ -203,7 +231,8 @@ fn conversion_error(to: &str) -> value::Error {
     failed(format!("type conversion error from 'string' to '{to}'"))
 }
 
-/// The cost of functions whose work or result can be much larger than their operands.
+/// The cost of functions whose work or result can be much larger than their operands. `weights` has the cost of each
+/// operand's size.
 fn extra_cost(name: &str, operands: &[Value], weights: &[usize]) -> usize {
     use Value::{Int, List, String};
     let product = |a: usize, b: usize| a.saturating_mul(b);
@@ -236,7 +265,8 @@ fn extra_cost(name: &str, operands: &[Value], weights: &[usize]) -> usize {
     }
 }
 
-/// Calls a function of `cel` or kube-cel, which can only be done by an expression.
+/// Calls a function of `cel` or kube-cel. They offer no direct call, so this builds a small expression whose variables are
+/// the operands, and lets the library evaluate it.
 fn library(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
     let node = |expr| IdedExpr { id: 0, expr };
     let mut context = LIBRARY.new_inner_scope();

@@ -1,4 +1,7 @@
-//! Macros: expressions with variables of their own, such as `list.all(x, x > 0)`.
+//! Evaluates the macros of CEL, which are expressions with variables of their own, such as `list.all(x, x > 0)`.
+//!
+//! The parser turns the standard macros into loops, called comprehensions. It does not know the newer ones, such as
+//! `map.all(key, value, value > 0)`, and leaves them as calls, which [`Macro`] recognises.
 
 use std::collections::HashMap;
 
@@ -8,19 +11,20 @@ use kube_cel::cel::{IdedExpr, Value};
 use super::value::{self, Error, EvalResult, as_optional, failed, no_overload};
 use super::{Scope, operators};
 
-/// A macro that the parser takes for a function. It turns the others into a [`ComprehensionExpr`].
+/// A macro that the parser has left as a call: `target.name(key_variable, value_variable, filter, body)`.
 pub(super) struct Macro<'a> {
     name: &'a str,
     pub(super) target: &'a IdedExpr,
     /// The variable for an index or key. Empty if the macro has only one variable.
-    pub(super) first: &'a str,
+    pub(super) key_variable: &'a str,
     /// The variable for a value.
-    pub(super) second: &'a str,
+    pub(super) value_variable: &'a str,
     pub(super) filter: Option<&'a IdedExpr>,
     pub(super) body: &'a IdedExpr,
 }
 
 impl<'a> Macro<'a> {
+    /// Reads a call as a macro. Returns `None` if it is an ordinary call.
     pub(super) fn of(call: &'a CallExpr) -> Option<Self> {
         let ident = |node: &'a IdedExpr| match &node.expr {
             Expr::Ident(name) => Some(name.as_str()),
@@ -29,7 +33,7 @@ impl<'a> Macro<'a> {
         let name = call.func_name.as_str();
         let transforms = matches!(name, "transformList" | "transformMap" | "transformMapEntry");
         let tests = matches!(name, "all" | "exists" | "existsOne" | "exists_one");
-        let (first, second, filter, body) = match &*call.args {
+        let (key_variable, value_node, filter, body) = match &*call.args {
             [value, body] if matches!(name, "optMap" | "optFlatMap" | "sortBy") => {
                 ("", value, None, body)
             },
@@ -40,8 +44,8 @@ impl<'a> Macro<'a> {
         Some(Self {
             name,
             target: call.target.as_deref()?,
-            first,
-            second: ident(second)?,
+            key_variable,
+            value_variable: ident(value_node)?,
             filter,
             body,
         })
@@ -70,6 +74,8 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Runs a loop that the parser has made of a standard macro. It has one variable for the current item, and one, the
+    /// accumulator, for the result so far.
     pub(super) fn comprehension(&mut self, each: &'a ComprehensionExpr) -> EvalResult {
         let range = self.eval(&each.iter_range)?;
         let entries = self.entries(&range)?;
@@ -77,16 +83,21 @@ impl<'a> Scope<'a> {
         let outer = self.locals.len();
         self.locals.push((&each.iter_var, Ok(Value::Null)));
         self.locals.push((&each.accu_var, Ok(initial)));
+        let item_index = outer;
+        let accumulator_index = outer + 1;
         let run = || {
             for (key, value) in entries {
                 if !self.eval_bool(&each.loop_cond)? {
                     break;
                 }
                 let is_map = matches!(range, Value::Map(_));
-                self.locals[outer].1 = Ok(if is_map { key } else { value });
+                let item = if is_map { key } else { value };
+                self.set_local(item_index, Ok(item));
                 // An error is not final: in `all` and `exists`, a later element that decides the result replaces it.
                 match self.eval(&each.loop_step) {
-                    result @ (Ok(_) | Err(Error::Failed(_))) => self.locals[outer + 1].1 = result,
+                    result @ (Ok(_) | Err(Error::Failed(_))) => {
+                        self.set_local(accumulator_index, result)
+                    },
                     Err(error) => return Err(error),
                 }
             }
@@ -95,6 +106,12 @@ impl<'a> Scope<'a> {
         let outcome = run();
         self.locals.truncate(outer);
         outcome
+    }
+
+    /// Changes the value of the local variable at this index.
+    fn set_local(&mut self, index: usize, new_value: EvalResult) {
+        let (_, value) = &mut self.locals[index];
+        *value = new_value;
     }
 
     /// Adds to the result of the innermost comprehension, without copying that result.
@@ -109,12 +126,20 @@ impl<'a> Scope<'a> {
     }
 
     /// The body of a macro for one entry; `None` if the filter leaves the entry out.
-    fn body(&mut self, of: &Macro<'a>, key: &Value, value: &Value) -> Result<Option<Value>, Error> {
+    fn body(
+        &mut self,
+        call: &Macro<'a>,
+        key: &Value,
+        value: &Value,
+    ) -> Result<Option<Value>, Error> {
         let outer = self.locals.len();
-        self.locals.push((of.first, Ok(key.clone())));
-        self.locals.push((of.second, Ok(value.clone())));
-        let outcome = match of.filter.map_or(Ok(true), |filter| self.eval_bool(filter)) {
-            Ok(true) => self.eval(of.body).map(Some),
+        self.locals.push((call.key_variable, Ok(key.clone())));
+        self.locals.push((call.value_variable, Ok(value.clone())));
+        let outcome = match call
+            .filter
+            .map_or(Ok(true), |filter| self.eval_bool(filter))
+        {
+            Ok(true) => self.eval(call.body).map(Some),
             other => other.map(|_| None),
         };
         self.locals.truncate(outer);
@@ -124,35 +149,42 @@ impl<'a> Scope<'a> {
         outcome
     }
 
-    pub(super) fn expand(&mut self, of: &Macro<'a>) -> EvalResult {
-        let target = self.eval(of.target)?;
-        if matches!(of.name, "optMap" | "optFlatMap") {
+    /// Evaluates a macro that the parser has left as a call.
+    pub(super) fn expand(&mut self, call: &Macro<'a>) -> EvalResult {
+        let target = self.eval(call.target)?;
+        if matches!(call.name, "optMap" | "optFlatMap") {
             let Some(value) = as_optional(&target).ok_or_else(no_overload)? else {
                 return Ok(target);
             };
-            return Ok(match self.body(of, &Value::Null, value)? {
-                Some(optional) if of.name == "optFlatMap" => optional,
+            return Ok(match self.body(call, &Value::Null, value)? {
+                Some(optional) if call.name == "optFlatMap" => optional,
                 result => value::optional(result),
             });
         }
         let entries = self.entries(&target)?;
-        if matches!(of.name, "all" | "exists") {
-            return self.search(of, &entries, of.name == "exists");
+        if matches!(call.name, "all" | "exists") {
+            return self.search(call, &entries, call.name == "exists");
         }
         let mut results = Vec::new();
         for (key, value) in entries {
-            if let Some(result) = self.body(of, &key, &value)? {
+            if let Some(result) = self.body(call, &key, &value)? {
                 results.push(EntryResult { key, value, result });
             }
         }
-        combine(of.name, results)
+        combine(call.name, results)
     }
 
-    /// Looks for an entry with the `deciding` result, which outweighs the errors of the others.
-    fn search(&mut self, of: &Macro<'a>, entries: &[(Value, Value)], deciding: bool) -> EvalResult {
+    /// Evaluates `exists` or `all`. It looks for an entry with the `deciding` result, which is true for `exists` and false
+    /// for `all`. Such an entry outweighs the errors of the others.
+    fn search(
+        &mut self,
+        call: &Macro<'a>,
+        entries: &[(Value, Value)],
+        deciding: bool,
+    ) -> EvalResult {
         let mut outcome = Ok(Value::Bool(!deciding));
         for (key, value) in entries {
-            match self.body(of, key, value) {
+            match self.body(call, key, value) {
                 Ok(Some(Value::Bool(result))) if result == deciding => return Ok(result.into()),
                 Ok(Some(Value::Bool(_))) => {},
                 Ok(_) => outcome = outcome.and(Err(no_overload())),
@@ -197,6 +229,7 @@ fn combine(name: &str, mut results: Vec<EntryResult>) -> EvalResult {
             Ok(value::map(merged))
         },
         "sortBy" => {
+            // Fail for keys that cannot be compared, because the sort below cannot return an error.
             for pair in results.windows(2) {
                 operators::compare(&pair[0].result, &pair[1].result)?;
             }
@@ -211,12 +244,14 @@ fn combine(name: &str, mut results: Vec<EntryResult>) -> EvalResult {
         },
         // The macro is `existsOne` or `exists_one`.
         _ => {
-            let mut found = 0;
+            let mut found = 0_usize;
             for EntryResult { result, .. } in results {
                 let Value::Bool(result) = result else {
                     return Err(no_overload());
                 };
-                found += usize::from(result);
+                if result {
+                    found += 1;
+                }
             }
             Ok((found == 1).into())
         },

@@ -1,4 +1,4 @@
-//! The CEL expressions of policies and match conditions.
+//! Compiles and evaluates the CEL expressions of admission policies, and the match conditions of webhooks.
 //!
 //! The crate `cel` parses them, and kube-cel has Kubernetes' functions. The syntax tree is evaluated here, because the
 //! interpreter of `cel` has no cost limit, and its results differ from those of cel-go: for example, any field of `null` is
@@ -45,7 +45,7 @@ pub(super) struct Expression {
 }
 
 impl Expression {
-    /// Blocks the thread for some milliseconds.
+    /// Compiles an expression, and keeps the error if that fails. It blocks the thread for some milliseconds.
     pub(super) fn compile(source: &str) -> Self {
         Self {
             source: source.to_owned(),
@@ -80,10 +80,11 @@ pub(super) struct Scope<'a> {
     variables: &'a [(String, Expression)],
     /// The results of those `variables` that were needed.
     results: HashMap<&'a str, EvalResult>,
+    /// What the cluster has answered to the `authorizer` checks so far.
     answers: HashMap<AuthorizerQuestion, AuthorizerAnswer>,
     /// The variables of the macros around the current node.
     locals: Vec<(&'a str, EvalResult)>,
-    /// The patterns of the expression that is being evaluated.
+    /// The compiled regular expressions of the expression that is being evaluated.
     patterns: Option<&'a ConstantPatterns>,
     budget: Budget,
     depth: usize,

@@ -1,4 +1,6 @@
-//! Operators, and the access to fields and elements.
+//! The operators of CEL expressions, and their access to fields and elements.
+//!
+//! `&&`, `||` and `?:` are in the module `evaluate`, because they do not always evaluate all operands.
 
 use std::cmp::Ordering;
 
@@ -18,6 +20,7 @@ pub(super) enum Lookup {
     Presence,
 }
 
+/// Applies the operator `name`, and pays from `budget` for the size of the operands that it reads.
 pub(super) fn apply(name: &str, operands: &[Value], budget: &mut Budget) -> EvalResult {
     match (name, operands) {
         (op::LOGICAL_NOT, [Value::Bool(value)]) => Ok(Value::Bool(!value)),
@@ -37,7 +40,14 @@ pub(super) fn apply(name: &str, operands: &[Value], budget: &mut Budget) -> Eval
             look_up(map, key, Lookup::Presence)
         },
         (op::EQUALS | op::NOT_EQUALS, [other, Value::Null] | [Value::Null, other]) => {
-            Ok((matches!(other, Value::Null) == (name == op::EQUALS)).into())
+            // A comparison with null does not read the other value, so that costs nothing.
+            let is_null = matches!(other, Value::Null);
+            let holds = if name == op::EQUALS {
+                is_null
+            } else {
+                !is_null
+            };
+            Ok(holds.into())
         },
         (_, [left, right]) => {
             budget.weigh(left)?;
@@ -89,6 +99,7 @@ pub(super) fn arithmetic(name: &str, left: Value, right: Value) -> EvalResult {
     })
 }
 
+/// Looks up a field of a map or an element of a list. `lookup` says what the result is, above all for a missing one.
 pub(super) fn look_up(container: &Value, key: &Value, mut lookup: Lookup) -> EvalResult {
     // After `.?`, all further steps are optional.
     let container = match as_optional(container) {
@@ -100,6 +111,7 @@ pub(super) fn look_up(container: &Value, key: &Value, mut lookup: Lookup) -> Eva
         },
         None => container,
     };
+    // A whole number such as `1.0` is a valid index.
     let converted = match key {
         Value::Float(number) => number.to_string().parse().map(Key::Int).ok(),
         other => other.clone().try_into().ok(),

@@ -1,10 +1,13 @@
-//! Rewrites what the parser of `cel` misreads. It takes `!!x` for `!x` and `--x` for `-x`, keeps the backslash of `'\"'`,
-//! and loses quotes in raw and triple-quoted strings.
+//! Rewrites the text of a CEL expression so that the parser of the crate `cel` reads it correctly.
+//!
+//! That parser takes `!!x` for `!x` and `--x` for `-x`, keeps the backslash of `'\"'`, and loses quotes in raw and
+//! triple-quoted strings.
 
 /// The most operators and brackets in an expression. The parser's stack grows with their number.
 const MAX_OPERATORS: usize = 4096;
 
-/// An expression with the same meaning.
+/// Returns an expression with the same meaning, but without comments and double negations, and with all strings in one
+/// simple form.
 pub(super) fn normalize(source: &str) -> Result<String, String> {
     let mut out = String::with_capacity(source.len());
     let mut rest = source;
@@ -19,6 +22,7 @@ pub(super) fn normalize(source: &str) -> Result<String, String> {
             continue;
         }
         rest = &rest[next.len_utf8()..];
+        // Two negations in a row cancel each other, but `a - -b` is a subtraction.
         if matches!(next, '!' | '-')
             && let Some(before) = out.trim_end().strip_suffix(next)
             && !ends_with_operand(before)
@@ -26,7 +30,10 @@ pub(super) fn normalize(source: &str) -> Result<String, String> {
             out.truncate(before.len());
             continue;
         }
-        operators += usize::from(next.is_ascii_punctuation() && !matches!(next, ',' | '_'));
+        let is_operator = next.is_ascii_punctuation() && !matches!(next, ',' | '_');
+        if is_operator {
+            operators += 1;
+        }
         out.push(next);
     }
     if operators > MAX_OPERATORS {
@@ -41,7 +48,8 @@ fn ends_with_operand(text: &str) -> bool {
     text.trim_end().ends_with(is_end)
 }
 
-/// Copies the literal at the start of `text` in double quotes, and returns the text after it. Its prefix is in `out`.
+/// Writes the string literal at the start of `text` to `out`, in double quotes, and returns the text after it. A prefix
+/// such as `r` for raw or `b` for bytes has already been copied to `out`, and is taken back from there.
 fn copy_string<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
     let is_triple = text.starts_with("'''") || text.starts_with("\"\"\"");
     let (quote, mut rest) = text.split_at(if is_triple { 3 } else { 1 });
@@ -68,6 +76,7 @@ fn copy_string<'a>(text: &'a str, out: &mut String) -> Result<&'a str, String> {
     }
 }
 
+/// Writes a character as an escape sequence.
 fn push_escaped(out: &mut String, c: char, is_bytes: bool) {
     if is_bytes || c.is_ascii() {
         out.extend(c.to_string().bytes().map(|byte| format!("\\x{byte:02x}")));

@@ -1,4 +1,6 @@
-//! The limits of an evaluation. Its results are compared with those of kube-apiserver in tests/integration/admission.
+//! Tests of the limits that keep a CEL expression from exhausting the server's time, memory or stack.
+//!
+//! The results of expressions are compared with those of kube-apiserver in tests/integration/admission.
 
 use std::sync::Arc;
 
@@ -9,7 +11,8 @@ use super::{Expression, Scope, Value};
 use crate::auth::User;
 use crate::auth::testing::ListAuthorizer;
 
-/// `variables` are named `v0`, `v1`, and so on.
+/// Evaluates `source` for an object whose field `text` has 100,000 letters. The policy's `variables` are
+/// named `v0`, `v1`, and so on.
 async fn evaluate(variables: &[String], source: &str) -> Result<Value, String> {
     let request = Request {
         target: Target {
@@ -38,7 +41,8 @@ async fn evaluate(variables: &[String], source: &str) -> Result<Value, String> {
     scope.evaluate(&expression).await
 }
 
-/// Variables of which each is made of the one before, `X`.
+/// The expressions of a chain of variables. The first is the object's text, and each further one is `step`, with the
+/// variable before it in the place of `X`.
 fn chain(length: usize, step: &str) -> Vec<String> {
     let steps = (0..length).map(|before| step.replace('X', &format!("variables.v{before}")));
     std::iter::once("object.text".to_owned())
@@ -74,7 +78,7 @@ async fn work_and_memory_are_limited() {
     }
 }
 
-/// A test has as much stack as a thread of the server.
+/// A test has as much stack as a thread of the server, so it would overflow where the server does.
 #[tokio::test]
 async fn depth_is_limited() {
     let sum = |terms: usize| format!("1{} > 0", " + 1".repeat(terms));

@@ -1,4 +1,6 @@
-//! URLs as Go reads them. kube-cel reads them as a browser does: it drops the port 443, and gives `/path` a host.
+//! The URL functions of CEL expressions, such as `url(text).getHost()`, which read URLs as Go does.
+//!
+//! Those of the crate kube-cel read them as a browser does: they drop the port 443, and give `/path` a host.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -24,6 +26,7 @@ const ESCAPED_IN_PATH: &AsciiSet = &CONTROLS
 
 /// The parts of a URL reference, as in appendix B of RFC 3986.
 const PARTS: &str = r"^(?:([a-zA-Z][a-zA-Z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?";
+/// The part between `//` and the path. Its groups are the host with its port, an IPv6 address, a host name, and the port.
 const AUTHORITY: &str = r"^(?:[0-9A-Za-z._:~!$&'()*+,;=%@-]*@)?((?:\[([0-9A-Fa-f:.]+)\]|([0-9A-Za-z._~!$&'()*+,;=[^\x00-\x7f]-]*))(?::([0-9]*))?)$";
 
 static PATTERNS: LazyLock<Option<(Regex, Regex)>> =
@@ -32,6 +35,7 @@ static PATTERNS: LazyLock<Option<(Regex, Regex)>> =
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Url {
     scheme: String,
+    /// The host with its port, whereas `hostname` has neither a port nor the brackets of an IPv6 address.
     host: String,
     hostname: String,
     port: String,
@@ -46,7 +50,7 @@ impl Opaque for Url {
 }
 
 impl Url {
-    /// An absolute URL or an absolute path.
+    /// Parses an absolute URL or an absolute path. Returns `None` for anything else.
     fn parse(text: &str) -> Option<Self> {
         let (parts, authority) = PATTERNS.as_ref()?;
         let parts = parts.captures(text)?;
@@ -78,10 +82,12 @@ impl Url {
         })
     }
 
+    /// The approximate size of the URL, for the cost of an expression.
     pub(super) fn bytes(&self) -> usize {
         2 * self.host.len() + self.scheme.len() + self.path.len() + self.query.len()
     }
 
+    /// The values of each query parameter. Like Go, it skips pairs that contain a semicolon.
     fn query(&self) -> Value {
         let mut values: HashMap<Key, Vec<Value>> = HashMap::new();
         let pairs = self.query.split('&').filter(|pair| !pair.contains(';'));

@@ -1,4 +1,4 @@
-//! Values, errors, and the limit of work.
+//! What all parts of the CEL interpreter share: helpers for values, its errors, and the budget that limits its work.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use serde_json::Value as Json;
 use super::authorizer::AuthorizerQuestion;
 use super::urls::Url;
 
-/// The cost of one expression, as in kube-apiserver. A unit is a node, an element, or [`BYTES_PER_UNIT`] of text.
+/// The highest cost of one expression, as in kube-apiserver. A unit is a node, an element, or [`BYTES_PER_UNIT`] of text.
 const MAX_EXPRESSION_COST: usize = 1_000_000;
-/// The cost of all expressions of a scope. It also limits the memory of their variables.
+/// The highest cost of all expressions of one policy or webhook together. It also limits the memory of their variables.
 const MAX_COST: usize = 2_500_000;
 pub(super) const BYTES_PER_UNIT: usize = 10;
 /// The deepest nesting of a value. Values are compared, copied and dropped by recursion.
@@ -35,11 +35,12 @@ pub(super) fn failed(why: impl Into<String>) -> Error {
     Error::Failed(why.into())
 }
 
+/// CEL's error for a function or operator that does not accept the types of its operands.
 pub(super) fn no_overload() -> Error {
     failed("no such overload")
 }
 
-/// Counts the work of the expressions of one scope, and limits it.
+/// Counts the work of the expressions of one policy or webhook, and limits it.
 #[derive(Default)]
 pub(super) struct Budget {
     spent: usize,
@@ -47,6 +48,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
+    /// Allows the next expression its own cost, as far as the total allows.
     pub(super) fn start_expression(&mut self) {
         self.limit = MAX_COST.min(self.spent + MAX_EXPRESSION_COST);
     }
@@ -135,7 +137,7 @@ pub(super) fn optional(value: Option<Value>) -> Value {
     Value::Opaque(Arc::new(value))
 }
 
-/// `None` if the value is no optional.
+/// The content of an optional value of CEL. The outer `None` means that the value has another type.
 #[expect(clippy::option_option, reason = "the inner one is the optional of CEL")]
 pub(super) fn as_optional(value: &Value) -> Option<Option<&Value>> {
     downcast(value).map(OptionalValue::value)

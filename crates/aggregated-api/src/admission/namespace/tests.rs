@@ -1,4 +1,4 @@
-//! Tests of the check of namespaces, against a scripted API server.
+//! Tests of the check that a new object's namespace exists and is not being deleted, against a scripted API server.
 
 use axum::body::Body;
 use http::Response;
@@ -17,9 +17,11 @@ fn namespace(name: &str, phase: &str) -> Value {
     })
 }
 
+/// Sends events to the client's watch, once the client has opened one.
 type Feed = Arc<Mutex<Option<WatchFeed>>>;
 
-/// Lists `listed`; a live read of `late` finds it, of any other name 404.
+/// An API server whose list has the namespaces `listed`. A `get` of the namespace "late", which is not in the list, is
+/// answered with the response `late`. Any other `get` fails with 404.
 fn api_server(listed: Vec<Value>, late: Response<Body>) -> (Client, Calls, Feed) {
     let feed = Feed::default();
     let late = Arc::new(Mutex::new(Some(late)));
@@ -54,6 +56,7 @@ struct Running {
     _stop: tokio_util::sync::DropGuard,
 }
 
+/// Starts the watch of namespaces against an [`api_server`], and waits until it is open.
 async fn run(listed: Vec<Value>, late: Response<Body>) -> Running {
     let (client, calls, feed) = api_server(listed, late);
     let namespaces = KubeNamespaces::new(client);
@@ -71,6 +74,7 @@ async fn run(listed: Vec<Value>, late: Response<Body>) -> Running {
     }
 }
 
+/// The response for an active namespace "late", which the watch has not delivered yet.
 fn late() -> Response<Body> {
     json_answer(200, &namespace("late", "Active"))
 }
@@ -79,13 +83,13 @@ fn late() -> Response<Body> {
 async fn a_watched_namespace_needs_no_call() {
     let listed = vec![namespace("a", "Active"), namespace("going", "Terminating")];
     let running = run(listed, late()).await;
-    let asked = running.calls.count();
+    let calls_before = running.calls.count();
     assert_eq!(running.namespaces.check_create("a").await, Ok(()));
     assert_eq!(
         running.namespaces.check_create("going").await,
         Err(NamespaceError::Terminating("going".to_owned()))
     );
-    assert_eq!(running.calls.count(), asked);
+    assert_eq!(running.calls.count(), calls_before);
 }
 
 #[tokio::test]
@@ -129,7 +133,7 @@ async fn a_failed_read_is_not_reported_as_not_found() {
 #[tokio::test(start_paused = true)]
 async fn a_namespace_that_the_watch_delivers_late_is_not_read() {
     let running = run(Vec::new(), late()).await;
-    let asked = running.calls.count();
+    let calls_before = running.calls.count();
     let (answer, ()) = tokio::join!(running.namespaces.check_create("new"), async {
         running
             .feed
@@ -139,7 +143,7 @@ async fn a_namespace_that_the_watch_delivers_late_is_not_read() {
             .send("ADDED", &namespace("new", "Active"));
     });
     assert_eq!(answer, Ok(()));
-    assert_eq!(running.calls.count(), asked);
+    assert_eq!(running.calls.count(), calls_before);
 }
 
 #[tokio::test]

@@ -29,7 +29,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 const DEFAULT_TIMEOUT_SECONDS: u64 = 10;
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
-/// How often a review is sent, after redirects or because the webhook asks for it.
+/// The largest number of times that one AdmissionReview is sent, after redirects or because the webhook asks for it.
 const MAX_ATTEMPTS: usize = 10;
 /// How long [`Endpoint::connect`] waits at most, because a person waits for its result.
 const MAX_CONNECT_SECONDS: u64 = 5;
@@ -177,7 +177,7 @@ fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
     seconds.parse().ok().map(Duration::from_secs)
 }
 
-/// A Service is called by the name that its certificate must have, which the DNS of the cluster resolves.
+/// The URL of a webhook. A Service is called by the name that its certificate must have, which the DNS of the cluster resolves.
 fn url(config: &WebhookClientConfig) -> String {
     let Some(service) = &config.service else {
         return config.url.clone().unwrap_or_default();

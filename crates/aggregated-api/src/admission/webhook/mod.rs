@@ -1,4 +1,4 @@
-//! Validating webhooks, with the verdicts and messages of kube-apiserver.
+//! Calls validating admission webhooks, with the decisions and messages of kube-apiserver.
 
 mod endpoint;
 mod review;
@@ -26,7 +26,7 @@ pub(super) struct Webhook {
     pub(super) check: Check,
     pub(super) matcher: Matcher,
     pub(super) conditions: Vec<Expression>,
-    /// Without the name of its configuration.
+    /// The webhook's own name. The name in `check` also has that of its configuration.
     name: String,
     /// The `apiVersion` of its AdmissionReviews.
     api_version: Option<String>,
@@ -65,6 +65,7 @@ impl Webhook {
             .collect()
     }
 
+    /// Asks the webhook about a request. Fails if it denies, or if the call fails and the `failurePolicy` is `Fail`.
     pub(super) async fn validate(
         &self,
         request: &Request<'_>,
@@ -178,6 +179,7 @@ fn verify(review: Review, uid: &str, is_v1: bool) -> Result<Response, String> {
         ));
     }
     if review.api_version != V1 || review.kind != "AdmissionReview" {
+        // kube-apiserver prints a version without a group as `/v1`.
         let slash = if review.api_version.contains('/') {
             ""
         } else {
@@ -201,6 +203,7 @@ fn verify(review: Review, uid: &str, is_v1: bool) -> Result<Response, String> {
     Ok(response)
 }
 
+/// The error for the client, from the `status` with which a webhook has denied the request.
 fn denial(webhook: &str, status: Status) -> ApiError {
     let code = u16::try_from(status.code)
         .ok()

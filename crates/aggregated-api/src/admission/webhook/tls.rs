@@ -1,4 +1,4 @@
-//! Which certificates of a webhook are trusted.
+//! Decides which TLS certificates of an admission webhook are trusted. It accepts those that kube-apiserver accepts.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use rustls_pki_types::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
-/// Without a `caBundle`, the CAs of the system are trusted.
+/// The TLS configuration for calls to a webhook with this `caBundle`. If that is empty, the CAs of the system are trusted.
 pub(super) fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
     let bundle: Vec<_> = CertificateDer::pem_slice_iter(ca_bundle)
         .flatten()
@@ -162,6 +162,7 @@ impl ServerCertVerifier for Verifier {
             self.verify_chain(certificate, intermediates, now)?;
             return Ok(ServerCertVerified::assertion());
         }
+        // The certificate itself is in the bundle, so only its dates remain to be checked.
         let parsed = parse(certificate)?;
         let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         if now < parsed.validity().not_before.timestamp() {

@@ -1,4 +1,6 @@
-//! The step of a write that shows it to the cluster's policies and webhooks.
+//! The step of a write in which the cluster's validating admission policies and webhooks check it.
+//!
+//! This module turns the typed objects of the write into the JSON that they expect, in every version of the kind.
 
 use serde_json::Value;
 
@@ -10,7 +12,7 @@ use crate::admission::Validation;
 use crate::admission::request::{Operation, Request, Target, Variant};
 use crate::error::ApiError;
 
-/// What a write does.
+/// The operation and the objects that policies and webhooks are asked about.
 pub(crate) enum Subject<T> {
     Create(T),
     Update {
@@ -31,7 +33,7 @@ impl<T: Object> Write<'_, T> {
         let Some(validation) = &self.ctx.validation else {
             return Ok(());
         };
-        // Boxed, so that the futures of other writes stay small.
+        // The future is boxed, so that the futures of other writes stay small.
         let check = subject()?.map(|subject| Box::pin(self.check_subject(validation, subject)));
         match check {
             Some(check) => check.await,
@@ -53,9 +55,10 @@ impl<T: Object> Write<'_, T> {
             Subject::Delete(_) => (Operation::Delete, None),
             Subject::Subresource(_) => (Operation::Create, None),
         };
+        // With `matchPolicy: Equivalent`, a policy for another version of the kind gets the objects in that version.
         let others = self.collection.versions.all().filter(|other| {
-            other.info.version != info.version
-                && (subresource != SCALE || other.info.scale_paths.is_some())
+            let has_subresource = subresource != SCALE || other.info.scale_paths.is_some();
+            other.info.version != info.version && has_subresource
         });
         let equivalents = others
             .map(|other| subject.variant(other, subresource))
@@ -82,6 +85,7 @@ impl<T: Object> Write<'_, T> {
 }
 
 impl<T: Object> Subject<T> {
+    /// The new and the old object as JSON in one version. For the subresource `scale`, both are a `Scale`.
     fn variant(&self, version: &Version<T>, subresource: &str) -> Result<Variant, ApiError> {
         let json = |object: &T| {
             let mut json = version.to_json(object.clone())?;

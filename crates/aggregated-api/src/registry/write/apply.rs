@@ -1,4 +1,6 @@
-//! `PATCH` with a manifest: server-side apply. It is an [`Update`], or a [`Create`] if the object does not exist.
+//! Handles a server-side apply, which is a `PATCH` whose body, the manifest, has the fields that the client wants to own.
+//!
+//! It runs as an [`Update`], or as a [`Create`] if the object does not exist. The merging itself is in `crate::apply`.
 
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -34,16 +36,19 @@ pub(crate) async fn run_apply<'a, T: Object>(
     // Others may create or delete the object meanwhile.
     for _ in 0..MAX_ATTEMPTS {
         write.collection.cache.wait_until_fresh().await?;
-        let revision = || write.get_stored().ok().map(|stored| stored.revision);
-        let found = revision();
-        let Some(create) = create.as_ref().filter(|_| found.is_none()) else {
+        let stored_revision = || write.get_stored().ok().map(|stored| stored.revision);
+        let revision_before = stored_revision();
+        let create_if_missing = create.as_ref().filter(|_| revision_before.is_none());
+        let Some(create) = create_if_missing else {
             let update = Update::new(strategy, part, Change::Apply(manifest.clone()));
-            match run(write, update).await {
-                Err(error) if error.code() == StatusCode::NOT_FOUND && revision() != found => {
-                    continue;
-                },
-                other => return other,
+            let result = run(write, update).await;
+            let is_not_found =
+                matches!(&result, Err(error) if error.code() == StatusCode::NOT_FOUND);
+            if is_not_found && stored_revision() != revision_before {
+                // The object was deleted or created during the update.
+                continue;
             }
+            return result;
         };
         authorize_create(write).await?;
         let (body, managers) = manifest.new_object(write, strategy)?;
@@ -56,7 +61,7 @@ pub(crate) async fn run_apply<'a, T: Object>(
     Err(write.too_many_conflicts(write.name))
 }
 
-/// The request was authorized only as a patch.
+/// Checks that the user may create the object. So far, the request has only been authorized as a patch.
 async fn authorize_create<T: Object>(write: &Write<'_, T>) -> Result<(), ApiError> {
     let Write { ctx, version, .. } = write;
     let attributes = Attributes::Resource {
@@ -78,11 +83,13 @@ impl Manifest {
         let api_version = manifest["apiVersion"].as_str().unwrap_or_default();
         let kind = manifest["kind"].as_str().unwrap_or_default();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-        let expected = match part {
-            Part::Scale => (scale::GROUP_VERSION, scale::KIND),
-            Part::Main | Part::Status => ((&*info.resource.group, &*info.version), &*info.kind),
+        let has_expected_type = match part {
+            Part::Scale => (group, version) == scale::GROUP_VERSION && kind == scale::KIND,
+            Part::Main | Part::Status => {
+                group == info.resource.group && version == info.version && kind == info.kind
+            },
         };
-        if ((group, version), kind) != expected {
+        if !has_expected_type {
             let message = format!("invalid object type: {group}/{version}, Kind={kind}");
             return Err(ApiError::bad_request(message));
         }
@@ -107,7 +114,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Merges it into `live`. The result has a resourceVersion only if the client has sent one as a precondition.
+    /// Merges the manifest into `live`, the stored object, and returns the new object with its managers.
+    /// That object has a resourceVersion only if the client has sent one as a precondition.
     pub(super) fn apply<T: Object>(
         &self,
         write: &Write<'_, T>,
@@ -140,7 +148,7 @@ impl Manifest {
         Ok((Decoded { value, duplicates }, managers))
     }
 
-    /// The body of the create that it stands for.
+    /// Applies the manifest to an empty object. Returns the body for a create, and the managers of its fields.
     fn new_object<T: Object>(
         &self,
         write: &Write<'_, T>,

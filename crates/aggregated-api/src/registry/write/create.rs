@@ -1,4 +1,6 @@
-//! `POST` on a collection, and an apply to an object that does not exist.
+//! The steps of a create, which is a `POST` on a collection or a server-side apply to an object that does not exist.
+//!
+//! [`run`](super::run) calls them in order. The kind's own rules come from its [`CreateStrategy`].
 
 use http::StatusCode;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -19,6 +21,7 @@ use crate::schema::object_meta;
 /// The number of names that are tried for one `generateName`.
 const MAX_GENERATED_NAMES: usize = 8;
 
+/// One create request.
 pub(crate) struct Create<'a, T> {
     strategy: &'a dyn CreateStrategy<T>,
     namespaces: &'a dyn NamespaceLifecycle,
@@ -27,8 +30,9 @@ pub(crate) struct Create<'a, T> {
     given_version: Option<String>,
     /// Names generated so far; 0 if the client chose the name.
     generated_names: usize,
+    /// The validated object, which is kept so that only `plan` has to run again after a conflict.
     prepared: Option<T>,
-    /// The manager of an apply.
+    /// The owners of the new object's fields, if the request is a server-side apply.
     applied_by: Option<Managers>,
 }
 
@@ -137,7 +141,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
     }
 
     async fn plan(&mut self, write: &Write<'_, T>, mut new: T, (): ()) -> Result<Plan, ApiError> {
-        // As upstream, this is checked last, and the error has no reason.
+        // As in kube-apiserver, this is checked last, and the error has no reason.
         if let Some(given) = self.given_version.take()
             && parse_uint(&given).is_ok_and(|revision| revision > 0)
         {
@@ -161,6 +165,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             let resource = collection.resource();
             return Err(ApiError::generate_name_exhausted(resource, &name));
         } else if self.generated_names > 0 {
+            // The generated name is taken, so try another one.
             self.generated_names += 1;
             generate_name(new.meta_mut());
             self.prepared = Some(new);
@@ -185,19 +190,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                 return Err(ApiError::already_exists(collection.resource(), &name));
             },
             CreatePlan::Existing { object, response } => {
-                let mut entry = collection
-                    .kind
-                    .get(&collection.key_of(&object))
-                    .ok_or_else(|| {
-                        let why = "the object was just deleted; try again";
-                        ApiError::conflict(collection.resource(), &name, why)
-                    })?;
-                if let Some(mut response) = response {
-                    let value = encoded(&mut *response)?;
-                    let meta = std::mem::take(response.meta_mut());
-                    entry = stored_entry(&entry.key, value, entry.revision, meta)?;
-                }
-                return Ok(Plan::Respond(WriteResponse::Stored(entry)));
+                return existing_response(collection, &name, &object, response).map(Plan::Respond);
             },
             CreatePlan::Write { .. } if exists => {
                 let error = ApiError::already_exists(collection.resource(), &name);
@@ -215,10 +208,11 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                 }
                 let transaction = Transaction::put(key, 0, object, extras)?;
                 match response {
-                    Some(mut response) => transaction.show(encoded(&mut *response)?),
+                    Some(mut response) => transaction.respond_with_object(encoded(&mut *response)?),
                     None => transaction,
                 }
             },
+            // The old object is deleted first. After that commit, `plan` runs again and stores the new one.
             CreatePlan::Replace { old, extras } => {
                 Transaction::delete(key, revision_of(&old)?, extras)
             },
@@ -230,6 +224,26 @@ impl<T: Object> Operation<T> for Create<'_, T> {
     fn take_prepared(&mut self) -> Option<T> {
         self.prepared.take()
     }
+}
+
+/// The response to a create that repeats an earlier one. It has the `stored` object, or else the `substitute` that the
+/// strategy wants the client to get.
+fn existing_response<T: Object>(
+    collection: &Collection<T>,
+    name: &str,
+    stored: &T,
+    substitute: Option<Box<T>>,
+) -> Result<WriteResponse, ApiError> {
+    let Some(mut entry) = collection.kind.get(&collection.key_of(stored)) else {
+        let why = "the object was just deleted; try again";
+        return Err(ApiError::conflict(collection.resource(), name, why));
+    };
+    if let Some(mut substitute) = substitute {
+        let value = encoded(&mut *substitute)?;
+        let meta = std::mem::take(substitute.meta_mut());
+        entry = stored_entry(&entry.key, value, entry.revision, meta)?;
+    }
+    Ok(WriteResponse::Stored(entry))
 }
 
 /// The stored object of this key. Waits for the latest state only if the cache has an object, because the commit checks
@@ -257,7 +271,7 @@ fn generate_name(meta: &mut ObjectMeta) {
     }
 }
 
-/// Replaces `AlreadyExists` by upstream's error for an object with `generateName`, or for one that is being deleted.
+/// Replaces `AlreadyExists` by kube-apiserver's error for an object with `generateName`, or for one that is being deleted.
 fn name_taken_error(
     error: ApiError,
     resource: &GroupResource,

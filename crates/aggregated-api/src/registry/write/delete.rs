@@ -1,4 +1,4 @@
-//! `DELETE` of an object.
+//! The steps of a `DELETE`. An object without finalizers is removed, and one with finalizers gets a `deletionTimestamp`.
 
 use std::sync::Arc;
 
@@ -73,6 +73,7 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
 }
 
 impl<T: Object> Delete<'_, T> {
+    /// Fails if the request requires another uid or resourceVersion than the object has.
     fn check_preconditions(
         &self,
         write: &Write<'_, T>,
@@ -80,7 +81,7 @@ impl<T: Object> Delete<'_, T> {
         entry: &Entry,
     ) -> Result<(), ApiError> {
         let info = &write.collection.info;
-        // Upstream's error names the kind instead of the resource.
+        // kube-apiserver's error names the kind instead of the resource.
         let kind = GroupResource {
             group: info.resource.group.clone(),
             resource: info.kind.clone(),

@@ -1,5 +1,7 @@
-//! Creates, updates and deletes objects, as `k8s.io/apiserver/pkg/registry/generic/registry`. [`run`] calls the steps of
-//! an [`Operation`] in order. There is one operation for each kind of request.
+//! Creates, updates and deletes objects, as `k8s.io/apiserver/pkg/registry/generic/registry` does.
+//!
+//! Each kind of request is an [`Operation`], whose steps [`run`] calls in order. The steps in turn call the strategy, which
+//! has the rules of the object's kind. The last step, `plan`, decides what is committed to the store.
 
 use std::sync::Arc;
 
@@ -141,7 +143,7 @@ pub(super) trait Operation<T: Object>: Send + Sync {
         Vec::new()
     }
 
-    /// Runs admission checks.
+    /// Runs the admission checks that are built in, such as that the namespace exists.
     fn admit(
         &self,
         write: &Write<'_, T>,
@@ -206,17 +208,7 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
         let new = if let Some(prepared) = operation.take_prepared() {
             prepared
         } else {
-            let mut new = match operation.mutate(write, &old)? {
-                Draft::Stored(object) => object,
-                Draft::Body(body) => {
-                    let checks = write.body_checks();
-                    let mut value = checks.prune(body)?;
-                    operation.restore_other_parts(write, &mut value, &old);
-                    write.version.info.schema.set_defaults(&mut value);
-                    checks.validate_schema(&value)?;
-                    write.version.decode_body(value)?
-                },
-            };
+            let mut new = draft_object(write, &mut operation, &old)?;
             operation.prepare(write, &mut new, &old)?;
             let errors = operation.validate(write, &new, &old);
             if !errors.is_empty() {
@@ -242,6 +234,26 @@ pub(super) async fn run<T: Object, O: Operation<T>>(
     let created = operation.take_prepared();
     let name = created.as_ref().and_then(|new| new.meta().name.as_deref());
     Err(write.too_many_conflicts(name.unwrap_or(write.name)))
+}
+
+/// Applies the request to the stored object. A result in JSON is pruned, defaulted and validated by the schema, and then
+/// decoded.
+fn draft_object<T: Object, O: Operation<T>>(
+    write: &Write<'_, T>,
+    operation: &mut O,
+    old: &O::Old,
+) -> Result<T, ApiError> {
+    match operation.mutate(write, old)? {
+        Draft::Stored(object) => Ok(object),
+        Draft::Body(body) => {
+            let checks = write.body_checks();
+            let mut value = checks.prune(body)?;
+            operation.restore_other_parts(write, &mut value, old);
+            write.version.info.schema.set_defaults(&mut value);
+            checks.validate_schema(&value)?;
+            write.version.decode_body(value)
+        },
+    }
 }
 
 impl<T: Object> Write<'_, T> {

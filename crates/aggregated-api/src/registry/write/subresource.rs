@@ -1,4 +1,7 @@
-//! `POST` on a named subresource.
+//! The steps of a `POST` on a subresource, such as `pods/eviction`.
+//!
+//! Its body has a kind of its own and is not stored. The subresource's strategy decides how the request changes the
+//! parent, which is the object in the URL, and what the client gets.
 
 use std::sync::Arc;
 
@@ -163,6 +166,7 @@ impl<T: Object, S: SubresourceStrategy<T>> Operation<T> for CreateSubresource<'_
             let transaction = Transaction::put(key, old.revision, parent, extras)?;
             return Ok(Plan::Commit(transaction.respond_with(response)));
         }
+        // The parent is unchanged, so there is no transaction. The hook still learns that the request succeeded.
         if let Some(hook) = extras.on_commit
             && !write.ctx.dry_run
         {

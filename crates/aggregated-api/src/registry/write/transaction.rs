@@ -22,12 +22,15 @@ pub(crate) struct Transaction {
     after_commit: AfterCommit,
 }
 
+/// What happens after a successful commit.
 enum AfterCommit {
     /// Respond with the stored object, which has this metadata.
     RespondStored(Box<ObjectMeta>),
     /// Respond with this object, which differs from the stored one, but has the same metadata.
     RespondChanged(Bytes, Box<ObjectMeta>),
+    /// Send this response.
     Respond(WriteResponse),
+    /// Go on with the request, for example to create the object whose predecessor was just deleted.
     PlanAgain,
 }
 
@@ -79,7 +82,7 @@ impl Transaction {
         Ok(Self::put_encoded(key, read_at, value, meta, extras))
     }
 
-    /// As [`Self::put`], for an object with this JSON and this metadata.
+    /// Stores an object that is already encoded as `value`. The response is the stored object.
     pub(super) fn put_encoded(
         key: Arc<str>,
         read_at: Revision,
@@ -108,7 +111,7 @@ impl Transaction {
     }
 
     /// Responds with this object instead of the stored one.
-    pub(super) fn show(self, object: Bytes) -> Self {
+    pub(super) fn respond_with_object(self, object: Bytes) -> Self {
         let after_commit = match self.after_commit {
             AfterCommit::RespondStored(meta) => AfterCommit::RespondChanged(object, meta),
             other @ (AfterCommit::RespondChanged(..)

@@ -1,4 +1,7 @@
-//! `PUT` and `PATCH`, of an object, its status or its scale.
+//! The steps of a `PUT` or `PATCH` of an object, its status or its scale.
+//!
+//! [`run`](super::run) calls them in order, and again after a conflict. The kind's own rules come from its
+//! [`UpdateStrategy`].
 
 use std::sync::Arc;
 
@@ -24,7 +27,7 @@ pub(crate) struct Update<'a, T> {
     strategy: &'a dyn UpdateStrategy<T>,
     part: Part,
     change: Change,
-    /// The managers after an apply, from `mutate` until `prepare`.
+    /// The owners of the fields after a server-side apply. `mutate` computes them, and `prepare` stores them.
     applied: Option<Managers>,
 }
 
@@ -78,6 +81,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         let Some(scale_paths) = scale_paths else {
             return Ok(Draft::Body(body));
         };
+        // The body is a `Scale`, so its replicas are copied into the stored object.
         let mut scale = body.value;
         let mut value = with_identity(old.json.clone(), &mut scale);
         scale_paths.set_replicas(&mut value, &scale)?;
@@ -188,7 +192,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
             let transaction = Transaction::put_encoded(key, read_at, value, meta, extras);
             return Ok(Plan::Commit(transaction));
         }
-        // The update removes the last finalizer of an object that is being deleted. As upstream, the response
+        // The update removes the last finalizer of an object that is being deleted. As in kube-apiserver, the response
         // is the object of the request.
         let last = stored_entry(&key, value, read_at, meta)?;
         let transaction = Transaction::delete(key, read_at, extras);
@@ -222,7 +226,7 @@ impl<'a, T: Object> Update<'a, T> {
         if replaces && matches!(given, "" | "0") {
             let why = "must be specified for an update";
             let error = FieldError::invalid("metadata.resourceVersion", &0, why);
-            // Upstream's error names the resource instead of the kind.
+            // kube-apiserver's error names the resource instead of the kind.
             let GroupResource { group, resource } = write.collection.resource();
             return Err(ApiError::invalid(group, resource, write.name, &[error]));
         }
@@ -290,6 +294,7 @@ fn patched(
             patch.value.pointer("/metadata/resourceVersion").cloned(),
             patch.duplicates.clone(),
         ),
+        // The patched document began with the stored resourceVersion, so only another one comes from the client.
         Patch::Json(_) => {
             let given = value
                 .pointer("/metadata/resourceVersion")

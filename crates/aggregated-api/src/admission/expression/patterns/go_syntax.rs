@@ -1,4 +1,4 @@
-//! Translates a pattern from [Go's syntax](https://pkg.go.dev/regexp/syntax) into that of the crate `regex`.
+//! Translates a regular expression from [Go's syntax](https://pkg.go.dev/regexp/syntax) into that of the crate `regex`.
 //!
 //! The two look alike, but differ in classes, braces, escapes and flags. So no part of a pattern is passed on as it is: all
 //! of it is parsed by Go's rules, and written again in a form that has only one reading.
@@ -48,7 +48,7 @@ struct Flags {
 struct Operand {
     /// Where it begins in the output.
     start: usize,
-    /// The product of the nested counts in it.
+    /// The product of the nested counts in it, such as 6 for `(a{2}){3}`.
     copies: u32,
     is_repetition: bool,
 }
@@ -60,7 +60,9 @@ struct OpenGroup {
     outer_copies: u32,
 }
 
+/// Reads a pattern from left to right, and writes its translation.
 struct Translator<'a> {
+    /// The part of the pattern that has not been read yet.
     rest: &'a str,
     out: String,
     flags: Flags,
@@ -141,6 +143,7 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
+    /// Ends the last operand, so that no repetition can apply to it any more.
     fn end_operand(&mut self) {
         if let Some(operand) = self.operand.take() {
             self.copies = self.copies.max(operand.copies);
@@ -197,6 +200,7 @@ impl<'a> Translator<'a> {
         Some(counts)
     }
 
+    /// Applies a repetition to the last operand. Without `max`, it has no upper limit.
     fn repeat(&mut self, min: u32, max: Option<u32>) -> Result<()> {
         let mut operand = self.operand.ok_or(SyntaxError::Repetition)?;
         operand.copies = match max {
@@ -216,6 +220,7 @@ impl<'a> Translator<'a> {
         self.operand = Some(operand);
         let max = max.map(|max| max.to_string()).unwrap_or_default();
         let has_question_mark = self.skip("?");
+        // A question mark makes the repetition lazy, and the flag `U` reverses that.
         let lazy = if has_question_mark == self.flags.is_lazy {
             ""
         } else {
@@ -234,9 +239,13 @@ impl<'a> Translator<'a> {
                 return Err(SyntaxError::Group);
             }
         } else if self.skip("?") {
-            self.read_flags(true);
-            if self.skip("-") && !self.read_flags(false) {
-                return Err(SyntaxError::Group);
+            // In `(?i-s)`, the flags before the minus are switched on, and those after it off.
+            self.set_flags_to(true);
+            if self.skip("-") {
+                let has_flags = self.set_flags_to(false);
+                if !has_flags {
+                    return Err(SyntaxError::Group);
+                }
             }
             // Flags without a group last until the end of the group around them.
             if self.skip(")") {
@@ -257,7 +266,7 @@ impl<'a> Translator<'a> {
     }
 
     /// Sets the flags at the start of the rest to `value`. Returns whether there were any.
-    fn read_flags(&mut self, value: bool) -> bool {
+    fn set_flags_to(&mut self, value: bool) -> bool {
         let before = self.rest.len();
         loop {
             let flag = match self.rest.as_bytes().first() {

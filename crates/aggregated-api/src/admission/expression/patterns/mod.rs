@@ -1,4 +1,4 @@
-//! Regular expressions, with the meaning that they have in Go.
+//! The regular expressions in CEL expressions, here called patterns, with the meaning that they have in Go.
 //!
 //! A pattern that is a literal is compiled once, with its expression. Others, such as those in parameters, are compiled
 //! when a request needs them, and are kept in a cache.
@@ -15,12 +15,17 @@ use regex::{Regex, RegexBuilder};
 
 use super::value::{Budget, Error, failed};
 
-/// The most that a compiled pattern may take. `\pL{1,253}` needs three quarters of it.
+/// The most memory that a compiled pattern may take. `\pL{1,253}` needs three quarters of it.
 const MAX_BYTES: usize = 16 << 20;
-/// A request tries these limits in turn, so that it pays for about the size that its pattern has.
+/// The size limits with which a request tries to compile a pattern. The crate `regex` does not tell the size of the result,
+/// so each try is paid from the expression's budget by its limit.
 const SIZE_LIMITS: [usize; 4] = [32 << 10, 256 << 10, 2 << 20, MAX_BYTES];
 /// The bytes of a size limit for which a compilation costs one unit.
 const COMPILED_BYTES_PER_UNIT: usize = 128;
+/// The cost of each byte of the pattern's text.
+const COST_PER_PATTERN_BYTE: usize = 10;
+/// The most memory that a pattern may use to speed up its searches.
+const MAX_SEARCH_CACHE_BYTES: usize = 2 << 20;
 const MAX_CACHED: usize = 256;
 const MAX_CACHED_BYTES: usize = 2 * MAX_BYTES;
 
@@ -69,7 +74,8 @@ pub(super) fn compile(pattern: &str, budget: &mut Budget) -> Result<Arc<Regex>, 
         return Ok(Arc::clone(regex));
     }
     for size_limit in SIZE_LIMITS {
-        budget.spend(size_limit / COMPILED_BYTES_PER_UNIT + 10 * pattern.len())?;
+        budget
+            .spend(size_limit / COMPILED_BYTES_PER_UNIT + COST_PER_PATTERN_BYTE * pattern.len())?;
         if let Some(regex) = build(pattern, size_limit).map_err(failed)? {
             CACHE.lock().insert(pattern, Arc::clone(&regex), size_limit);
             return Ok(regex);
@@ -78,12 +84,12 @@ pub(super) fn compile(pattern: &str, budget: &mut Budget) -> Result<Arc<Regex>, 
     Err(failed(too_large(pattern)))
 }
 
-/// Returns `None` if the compiled pattern would be larger than the limit.
+/// Translates and compiles a pattern. Returns `None` if the compiled pattern would be larger than the limit.
 fn build(pattern: &str, size_limit: usize) -> Result<Option<Arc<Regex>>, String> {
     let translated = go_syntax::translate(pattern)
         .map_err(|why| format!("invalid regular expression {pattern:?}: {why}"))?;
     let mut builder = RegexBuilder::new(&translated);
-    let search_cache = size_limit.min(2 << 20);
+    let search_cache = size_limit.min(MAX_SEARCH_CACHE_BYTES);
     match builder
         .size_limit(size_limit)
         .dfa_size_limit(search_cache)
