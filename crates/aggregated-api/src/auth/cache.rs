@@ -1,6 +1,8 @@
-//! A bounded cache for TokenReviews and SubjectAccessReviews. Concurrent requests for the same review share one call.
+//! A bounded cache for the answers to TokenReviews and SubjectAccessReviews, the calls with which the server asks the
+//! cluster who a user is and what they may do. Concurrent requests for the same review share one call.
 //!
-//! Entries are in two generations. When the young one is full, it replaces the old one.
+//! The entries are in two maps, called generations. New ones go into the young generation. When that is full, it replaces
+//! the old one, whose entries are dropped.
 
 use std::{
     collections::HashMap,
@@ -26,7 +28,7 @@ type SharedCall<V> = Shared<BoxFuture<'static, Result<V, AuthError>>>;
 struct Entry<K, V> {
     key: Arc<K>,
     value: V,
-    /// Reading of [`Clock::elapsed`].
+    /// When the entry expires, by [`Clock::elapsed`].
     expires: Duration,
 }
 
@@ -55,6 +57,7 @@ impl<K, V> Drop for RemoveRunningCall<K, V> {
     }
 }
 
+/// The maps have the hash of a request as their key, so that a lookup need not copy the request.
 struct State<K, V> {
     young: HashMap<u64, Entry<K, V>>,
     old: HashMap<u64, Entry<K, V>>,
@@ -117,6 +120,7 @@ where
         call.await
     }
 
+    /// Registers a call that others can share. When it ends, it stores its result.
     fn start_call<F>(
         &self,
         state: &mut State<K, V>,
@@ -143,9 +147,9 @@ where
             let result = review.await;
             drop(running);
             let mut state = cache.lock();
-            let (value, keep) = result?;
-            if let Some(keep) = keep {
-                let expires = clock.elapsed() + keep;
+            let (value, lifetime) = result?;
+            if let Some(lifetime) = lifetime {
+                let expires = clock.elapsed() + lifetime;
                 state.store(
                     hash,
                     Entry {

@@ -1,6 +1,8 @@
 //! Follows ConfigMap `kube-system/extension-apiserver-authentication`, in which kube-apiserver publishes the CA
 //! of its clients, the CA of its front proxy, and the headers that the front proxy sets.
 //!
+//! The front proxy is kube-apiserver itself, when it passes a user's request on to this server.
+//!
 //! Authenticators use the current [`DelegatedConfig`] for every request, so a rotation needs no restart.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -48,6 +50,7 @@ impl ConfigState {
 #[derive(Debug)]
 pub struct DelegatedConfig {
     trust: ArcSwap<Trust>,
+    /// Counts the changes of `trust`.
     revision: watch::Sender<u64>,
     state: watch::Sender<ConfigState>,
     clock: Arc<dyn Clock>,
@@ -113,6 +116,7 @@ impl DelegatedConfig {
         let mut reread = tokio::time::interval(REREAD);
         reread.set_missed_tick_behavior(MissedTickBehavior::Delay);
         reread.reset();
+        // Whether the current list has had the ConfigMap. A list that ends without it means that it does not exist.
         let mut listed = false;
         loop {
             tokio::select! {

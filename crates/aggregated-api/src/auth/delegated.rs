@@ -1,5 +1,7 @@
-//! Tries the authenticators in order: front proxy, client certificate, bearer token. The first one that knows the user
-//! wins. Requests without credentials are anonymous. Wrong credentials are an error.
+//! Authenticates a request in the ways that the cluster does, in this order: by the headers of the front proxy, which is
+//! kube-apiserver passing a request on; by a client certificate; and by a bearer token.
+//!
+//! The first way that knows the user wins. Requests without credentials are anonymous. Wrong credentials are an error.
 
 use std::sync::Arc;
 
@@ -73,17 +75,22 @@ impl Authenticator for DelegatedAuthenticator {
                 },
                 Ok(None) => {},
                 // An authenticator that is unavailable might know the user, so its error replaces a rejection.
-                Err(err) => match (&failed, &err) {
-                    (None, _) | (Some(_), AuthError::Unavailable { .. }) => failed = Some(err),
-                    (Some(_), AuthError::Unauthenticated(_)) => {},
+                Err(err) => {
+                    if failed.is_none() || matches!(err, AuthError::Unavailable { .. }) {
+                        failed = Some(err);
+                    }
                 },
             }
         }
-        // Otherwise a client with a valid certificate would get 401 or 403, and give up. Probes have no credentials.
+        // Until the authorities are known, a client with a valid certificate must not get 401 or 403, or it would give up.
+        // The kubelet's health probes have no credentials anyway.
         if !is_always_allowed(req.uri.path()) {
             self.check_synced()?;
         }
-        failed.map_or_else(|| Ok(Some((User::anonymous(), Origin::Direct))), Err)
+        match failed {
+            Some(error) => Err(error),
+            None => Ok(Some((User::anonymous(), Origin::Direct))),
+        }
     }
 
     fn strip_credentials(&self, headers: &mut HeaderMap) {

@@ -1,6 +1,7 @@
-//! Authenticates requests that come through the aggregator. kube-apiserver has authenticated the user, and sends the
-//! identity in headers. They are valid only with a client certificate of the front proxy's CA, because every pod can
-//! send headers.
+//! Authenticates requests that come through the front proxy, which is kube-apiserver passing a request on.
+//!
+//! kube-apiserver has authenticated the user, and sends the identity in headers. They are valid only with a client
+//! certificate of the front proxy's CA, because every pod can send headers.
 
 use std::sync::Arc;
 

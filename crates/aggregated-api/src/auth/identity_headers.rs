@@ -1,4 +1,6 @@
-//! Headers that contain the identity of a user.
+//! Reads and writes the headers in which one server tells another who the user is, such as `X-Remote-User`.
+//!
+//! kube-apiserver sends such headers to this server, and so does a replica that forwards a request.
 
 use std::borrow::Cow;
 
@@ -60,18 +62,18 @@ impl IdentityHeaders {
             headers.append(name, HeaderValue::from_bytes(value.as_bytes())?);
             http::Result::Ok(())
         };
-        for name in self.username.iter().take(1) {
+        if let Some(name) = self.username.first() {
             add(name, &user.name)?;
         }
-        for name in self.uid.iter().take(1) {
+        if let Some(name) = self.uid.first() {
             add(name, &user.uid)?;
         }
-        for name in self.group.iter().take(1) {
+        if let Some(name) = self.group.first() {
             for group in &user.groups {
                 add(name, group)?;
             }
         }
-        for prefix in self.extra_prefixes.iter().take(1) {
+        if let Some(prefix) = self.extra_prefixes.first() {
             for (key, values) in &user.extra {
                 let name = HeaderName::try_from(format!("{prefix}{}", escape(key)))?;
                 for value in values {
@@ -146,6 +148,7 @@ fn unescape(key: &str) -> Cow<'_, str> {
         .map_or(Cow::Borrowed(key), Cow::Owned)
 }
 
+/// Decodes all escapes such as `%2f`. Returns `None` if one is invalid.
 fn decode(escaped: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(escaped.len());
     let mut rest = escaped;

@@ -167,7 +167,7 @@ pub trait Authenticator: Send + Sync {
     /// [`AuthError::Unavailable`] when they cannot be checked.
     async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError>;
 
-    /// As [`Self::authenticate`], and also says where the request comes from. By default, that is [`Origin::Direct`].
+    /// Authenticates like [`Self::authenticate`], and also says where the request comes from. By default, that is [`Origin::Direct`].
     ///
     /// # Errors
     /// The same as those of [`Self::authenticate`].
@@ -194,8 +194,8 @@ pub trait Authorizer: Send + Sync {
     /// [`AuthError::Unavailable`] when the cluster's API server does not respond.
     async fn authorize(&self, user: &User, attrs: &Attributes) -> Result<Decision, AuthError>;
 
-    /// As [`Self::authorize`], for a caller that takes something away after a denial. The decision comes from no cache,
-    /// and a denial is certain.
+    /// Authorizes without a cache, and denies only if that is certain. It is for a caller that takes something away from
+    /// the user after a denial.
     ///
     /// # Errors
     /// [`AuthError::Unavailable`] also when the authorizer could not evaluate all of its rules.

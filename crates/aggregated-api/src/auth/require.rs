@@ -16,8 +16,10 @@ pub(crate) async fn require(
     }
 }
 
-/// As [`require`], for a batch or one of its items. It first asks without the name, because a user who may act on every name
-/// then needs only one review, which is cached.
+/// Fails with 403 if the user is not authorized for a batch of requests, or for one of its items.
+///
+/// It first asks without the object's name. A user who may act on every name then needs only one SubjectAccessReview,
+/// which is cached.
 pub(crate) async fn require_for_item(
     authorizer: &dyn Authorizer,
     user: &User,
@@ -30,8 +32,10 @@ pub(crate) async fn require_for_item(
     }
 }
 
-/// As [`require`], for a request that the cluster's API server has just authorized with its name. An authorizer that denies
-/// this one name has had its say there. So a permission for every name is enough, which needs only one cached review.
+/// Fails with 403 if the user is not authorized for a request that kube-apiserver, the front proxy, has passed on.
+///
+/// kube-apiserver has just authorized the request with its name, and would have refused a name that is denied. So a
+/// permission for every name is enough here, which needs only one cached review.
 pub(crate) async fn require_behind_front_proxy(
     authorizer: &dyn Authorizer,
     user: &User,
@@ -54,14 +58,14 @@ fn for_any_name(attributes: &Attributes) -> Attributes {
     nameless
 }
 
-/// Messages are those of `k8s.io/apiserver/pkg/endpoints/handlers/responsewriters`.
+/// The error 403, with the messages of `k8s.io/apiserver/pkg/endpoints/handlers/responsewriters`.
 fn forbidden(user: &User, attributes: &Attributes, reason: &str) -> ApiError {
     let suffix = if reason.is_empty() {
         String::new()
     } else {
         format!(": {reason}")
     };
-    // As upstream, the text of the request never looks like HTML.
+    // As in kube-apiserver, texts from the request are escaped, so that no browser takes them for HTML.
     let why = |what: String| {
         let text = format!("User {:?} cannot {what}", user.name).replace('&', "&amp;");
         text.replace('<', "&lt;").replace('>', "&gt;") + &suffix

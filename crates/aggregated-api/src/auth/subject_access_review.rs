@@ -78,6 +78,7 @@ fn needs_no_review(user: &User, attrs: &Attributes) -> bool {
         || matches!(attrs, Attributes::NonResource { path, .. } if is_always_allowed(path))
 }
 
+/// Asks the cluster. Returns the decision, and how long it may be cached.
 async fn review_for_cache(
     client: Client,
     request: Arc<Request>,
@@ -158,6 +159,7 @@ fn non_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
+/// The size of a request's texts in bytes, which is about what it takes in the cache.
 fn length(user: &User, attrs: &Attributes) -> usize {
     let user_len = user.name.len()
         + user.uid.len()

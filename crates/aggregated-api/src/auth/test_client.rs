@@ -11,6 +11,7 @@ use kube::Client;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+/// A request that the client has sent.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) method: String,
@@ -42,6 +43,7 @@ impl Calls {
     }
 }
 
+/// A client whose requests `answer` responds to, and the record of these requests.
 pub(crate) fn client<F, A>(answer: F) -> (Client, Calls)
 where
     F: Fn(Call) -> A + Clone + Send + Sync + 'static,
@@ -95,6 +97,7 @@ impl WatchFeed {
     }
 }
 
+/// The handle with which a test sends the events of a watch, and the response that carries them.
 pub(crate) fn watch() -> (WatchFeed, Response<Body>) {
     let (sender, events) = mpsc::unbounded();
     (WatchFeed(sender), Response::new(Body::from_stream(events)))

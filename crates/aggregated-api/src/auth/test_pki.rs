@@ -46,7 +46,7 @@ impl Authority {
         Arc::new(CaBundle::from_pem(&self.pem(), clock()).unwrap())
     }
 
-    /// A client certificate with everything right.
+    /// Issues a valid client certificate.
     pub(crate) fn client(&self, common_name: &str) -> Issued {
         self.issue(&client_params(common_name))
     }
@@ -98,7 +98,7 @@ pub(crate) fn clock() -> Arc<dyn Clock> {
     SystemClock::shared()
 }
 
-/// The front proxy as kube-apiserver describes itself.
+/// The settings for requests that kube-apiserver passes on as the front proxy, with its usual header names.
 pub(crate) fn front_proxy(ca: Arc<CaBundle>, allowed_names: &[&str]) -> Arc<RequestHeaderConfig> {
     Arc::new(RequestHeaderConfig {
         ca,

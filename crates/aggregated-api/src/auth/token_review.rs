@@ -15,7 +15,7 @@ use super::{AuthError, Authenticator, User, cache::ReviewCache, delegated_call};
 /// How long a result is cached.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 const CACHE_SIZE: usize = 4096;
-/// Browsers cannot set headers for a WebSocket and send the token as a subprotocol.
+/// The prefix of a WebSocket subprotocol that carries a token. Browsers use it, because they cannot set headers there.
 pub(crate) const TOKEN_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// Authenticates bearer tokens by TokenReview; needs `system:auth-delegator`.
@@ -58,8 +58,10 @@ impl Authenticator for TokenReviewAuthenticator {
     }
 }
 
+/// The user of a token, or why the token is refused.
 type TokenResult = Result<User, Arc<str>>;
 
+/// Asks the cluster about a token. Returns its answer, and how long that may be cached.
 async fn review(
     client: Client,
     token: String,

@@ -1,4 +1,7 @@
 //! Parses ConfigMap `kube-system/extension-apiserver-authentication`, which [`super::config_map`] reads.
+//!
+//! It says whom the server trusts: the CA of users' certificates, and the CA and headers of the front proxy, which is
+//! kube-apiserver when it passes a request on.
 
 use std::{collections::BTreeMap, sync::Arc};
 

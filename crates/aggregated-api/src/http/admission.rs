@@ -1,4 +1,6 @@
-//! Decides whether a request needs validating admission, and collects its options.
+//! Decides whether the cluster's admission policies and webhooks have to check a request.
+//!
+//! If so, it collects the request's options, such as `dryRun`, which they see as `request.options`.
 
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use crate::admission::request::{Operation, Target};
 use crate::admission::{ValidatingAdmission, Validation};
 use crate::codec::decode::decode;
 use crate::codec::negotiate::body_format;
+use crate::options::Query;
 
 const WRITE_OPTIONS: [&str; 3] = ["dryRun", "fieldManager", "fieldValidation"];
 const DELETE_OPTIONS: [&str; 5] = [
@@ -32,7 +35,8 @@ pub(super) fn validation(
     })
 }
 
-/// As [`validation`], with a function that returns the options. Its argument says whether the request deletes.
+/// The admission that a request needs, for a caller that builds the options itself. `options` is only called if there is
+/// an admission, and its argument says whether the request deletes.
 pub(super) fn validation_with(
     admission: &Arc<ValidatingAdmission>,
     request: &ResourceRequest,
@@ -55,13 +59,29 @@ pub(super) fn validation_with(
             namespace: &request.namespace,
         })
     });
-    is_concerned.then(|| {
-        Box::new(Validation {
-            admission: Arc::clone(admission),
-            subresource: request.subresource.clone(),
-            options: options(operations == [Operation::Delete]),
-        })
-    })
+    if !is_concerned {
+        return None;
+    }
+    let is_delete = operations == [Operation::Delete];
+    Some(Box::new(Validation {
+        admission: Arc::clone(admission),
+        subresource: request.subresource.clone(),
+        options: options(is_delete),
+    }))
+}
+
+/// Converts a parameter of the query to the JSON type that the option has in a body.
+fn option_from_query(query: &Query, name: &str) -> Option<Value> {
+    let text = query.get(name)?;
+    match name {
+        "dryRun" => Some(query.all(name).collect()),
+        "gracePeriodSeconds" => text.parse::<i64>().ok().map(Value::from),
+        // A query cannot have preconditions.
+        "preconditions" => None,
+        _ if text.is_empty() => None,
+        "orphanDependents" => Some(query.flag(name).into()),
+        _ => Some(text.into()),
+    }
 }
 
 /// The options of a request, as policies and webhooks see them. The handler refuses invalid ones before admission.
@@ -71,20 +91,19 @@ fn options(request: &AuthorizedRequest, is_delete: bool, max_values: usize) -> M
     } else {
         &WRITE_OPTIONS
     };
+    // The options of a delete are in its body, if it has one. All others are in the query.
     let has_options_in_body = is_delete && !request.body.is_empty();
     let body = body_format(&request.parts.headers)
         .ok()
         .filter(|_| has_options_in_body)
         .and_then(|format| decode(&request.body, format, max_values).ok());
-    let query = &request.info.query;
-    let given = |name: &str| query.get(name).filter(|value| !value.is_empty());
-    let option = |name: &str| match (&body, name) {
-        (Some(body), _) => body.value.get(name).filter(|v| !v.is_null()).cloned(),
-        (None, "dryRun") => query.get(name).map(|_| query.all(name).collect()),
-        (None, "gracePeriodSeconds") => query.get(name)?.parse::<i64>().ok().map(Value::from),
-        (None, "orphanDependents") => given(name).map(|_| query.flag(name).into()),
-        (None, "preconditions") => None,
-        (None, _) => given(name).map(Value::from),
+    let option = |name: &str| match &body {
+        Some(body) => body
+            .value
+            .get(name)
+            .filter(|value| !value.is_null())
+            .cloned(),
+        None => option_from_query(&request.info.query, name),
     };
     names
         .iter()

@@ -1,4 +1,5 @@
-//! Batches: many creates on subresources in one request, which spares kube-apiserver the single ones.
+//! Batches, with which a client sends many creates on subresources, such as renewals of leases, in one request. That
+//! spares kube-apiserver, through which every request passes, the single ones.
 //!
 //! A batch is only a transport. Each item is authorized, admitted and validated like its single request, and fails alone.
 //! The audit log and `apiserver_request_total` see only the whole batch, so this module counts the items and logs their failures.
@@ -45,7 +46,9 @@ const FIELDS: [&str; 4] = ["items", "apiVersion", "kind", "metadata"];
 const MAX_QUOTED_BYTES: usize = 1024;
 
 /// The metric `apiserver_batch_items_total`. The replica that carries out a batch counts its items.
-pub(super) struct ItemCounter(IntCounterVec);
+pub(super) struct ItemCounter {
+    items: IntCounterVec,
+}
 
 impl ItemCounter {
     /// # Errors
@@ -69,7 +72,7 @@ impl ItemCounter {
                 }
             }
         }
-        Ok(Self(items))
+        Ok(Self { items })
     }
 }
 
@@ -95,6 +98,8 @@ struct Batch<'a> {
 }
 
 impl Router {
+    /// Carries out a batch. The items of one object run in their order, and different objects run concurrently. The
+    /// response has an answer for each item, in the order of the request.
     pub(super) async fn batch(
         &self,
         served: &RegisteredKind,
@@ -102,7 +107,8 @@ impl Router {
         authorized: &AuthorizedRequest,
     ) -> HandlerResult {
         let representation = authorized.representation.clone()?;
-        let options = WriteOptions::parse(&authorized.info.query, "CreateOptions", false)?;
+        let is_apply = false;
+        let options = WriteOptions::parse(&authorized.info.query, "CreateOptions", is_apply)?;
         let format = body_format(&authorized.parts.headers)?;
         let max_values = self.max_values.saturating_add(MAX_ITEMS * VALUES_PER_ITEM);
         let mut body = decode(&authorized.body, format, max_values)?.value;
@@ -128,7 +134,10 @@ impl Router {
             let name = item["name"].as_str().unwrap_or_default().to_owned();
             by_name.entry(name).or_default().push((index, item));
         }
-        let objects: Vec<_> = by_name.into_values().map(|it| batch.in_order(it)).collect();
+        let objects: Vec<_> = by_name
+            .into_values()
+            .map(|items| batch.in_order(items))
+            .collect();
         let mut done = futures::stream::iter(objects).buffer_unordered(CONCURRENT_OBJECTS);
         while let Some(of_object) = done.next().await {
             for (index, answer) in of_object {
@@ -157,6 +166,7 @@ fn check_fields(body: &Value) -> Result<(), ApiError> {
 }
 
 impl Batch<'_> {
+    /// Carries out items one after the other. Each item and its answer come with the item's index in the batch.
     async fn in_order(&self, items: Vec<(usize, Value)>) -> Vec<(usize, Value)> {
         let mut answers = Vec::new();
         for (index, item) in items {
@@ -191,7 +201,11 @@ impl Batch<'_> {
             },
         };
         let labels = [resource.resource.as_str(), subresource, code.as_str()];
-        self.router.batch_items.0.with_label_values(&labels).inc();
+        self.router
+            .batch_items
+            .items
+            .with_label_values(&labels)
+            .inc();
         let mut answer = json!({"code": code.as_u16()});
         answer["body"] = body;
         let warnings = limit(warnings.take(), self.share);
@@ -238,7 +252,8 @@ impl Batch<'_> {
             return Err(ApiError::bad_request("name: must be the name of an object"));
         }
         let subresource = description.subresource(&item.subresource);
-        let Some(subresource) = subresource.filter(|it| description.batched.contains(&it.name))
+        let Some(subresource) =
+            subresource.filter(|found| description.batched.contains(&found.name))
         else {
             let why = format!("subresource: must be one of {:?}", description.batched);
             return Err(ApiError::bad_request(why));
@@ -246,6 +261,7 @@ impl Batch<'_> {
         Ok((item, subresource))
     }
 
+    /// Authorizes an item and runs it as a single create on its subresource. Returns the body of the response.
     async fn write(
         &self,
         item: Item,
@@ -277,7 +293,8 @@ impl Batch<'_> {
             now: router.clock.now(),
             clock: Arc::clone(&router.clock),
             deadline: authorized.deadline,
-            validation: admission.and_then(|it| validation_with(it, &request, options)),
+            validation: admission
+                .and_then(|admission| validation_with(admission, &request, options)),
             authorizer: Arc::clone(&router.authorizer),
             warnings,
             field_manager: field_manager(&authorized.info.query, &authorized.parts.headers),
@@ -289,9 +306,9 @@ impl Batch<'_> {
             duplicates: Vec::new(),
         };
         let write = WriteRequest::CreateSubresource(subresource.name, body);
-        let checks = self.options.field_validation;
+        let field_validation = self.options.field_validation;
         match kind
-            .write(&ctx, &*router.namespaces, name, checks, write)
+            .write(&ctx, &*router.namespaces, name, field_validation, write)
             .await?
         {
             WriteResponse::Subresource(body) => Ok(body),

@@ -1,4 +1,4 @@
-//! Bodies of delete requests and subresources.
+//! Reads and checks the request bodies that are not stored objects: the options of a delete, and the body of a subresource.
 
 use serde_json::Value;
 
@@ -7,6 +7,7 @@ use crate::codec::negotiate::body_format;
 use crate::error::ApiError;
 use crate::options::{DeleteOptions, Query};
 
+/// Reads the options of a delete from its body, or from the query if the body is empty.
 pub(super) fn delete_options(
     query: &Query,
     body: &[u8],

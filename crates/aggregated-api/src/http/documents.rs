@@ -1,4 +1,6 @@
-//! Discovery and OpenAPI documents: encoded once, served with entity tags.
+//! Serves the discovery and OpenAPI documents, which tell clients what the API has.
+//!
+//! They are built once at the start. The large ones have an `ETag`, so that clients need not download them again.
 
 use std::collections::HashMap;
 
@@ -61,6 +63,7 @@ pub(super) struct Documents {
     openapi_v3: HashMap<String, Document>,
     openapi_v3_index: Document,
     created: Timestamp,
+    /// The document that lists all paths of the server.
     paths: Value,
 }
 
@@ -133,26 +136,29 @@ impl Documents {
                         only_get(&info.method)?;
                         self.groups(request)
                     },
-                    path => {
-                        let Some(document) = self.unaggregated.get(path) else {
-                            return match path.rsplit_once('/') {
-                                Some((group, _))
-                                    if group != "/apis"
-                                        && self.unaggregated.contains_key(group) =>
-                                {
-                                    Err(ApiError::unknown_resource())
-                                },
-                                _ => Ok(raw_json(StatusCode::NOT_FOUND, &self.paths)),
-                            };
-                        };
-                        only_get(&info.method)?;
-                        value(StatusCode::OK, document, request.representation.clone()?)
-                    },
+                    path => self.group_or_version(path, request),
                 }
             },
         }
     }
 
+    /// Responds with the discovery document of one group or version, or with 404.
+    fn group_or_version(&self, path: &str, request: &AuthorizedRequest) -> HandlerResult {
+        if let Some(document) = self.unaggregated.get(path) {
+            only_get(&request.info.method)?;
+            return value(StatusCode::OK, document, request.representation.clone()?);
+        }
+        let is_in_served_group = path
+            .rsplit_once('/')
+            .is_some_and(|(group, _)| group != "/apis" && self.unaggregated.contains_key(group));
+        if is_in_served_group {
+            return Err(ApiError::unknown_resource());
+        }
+        Ok(raw_json(StatusCode::NOT_FOUND, &self.paths))
+    }
+
+    /// Responds to `/apis`: with all groups and their resources if the client asks for aggregated discovery, and otherwise
+    /// with the list of groups.
     fn groups(&self, request: &AuthorizedRequest) -> HandlerResult {
         let headers = &request.parts.headers;
         if wants_aggregated_discovery(headers) {
@@ -198,6 +204,8 @@ impl Documents {
         response
     }
 
+    /// Responds with the document of one version. If the URL has the document's hash, the client may cache it for ever. An
+    /// outdated hash is redirected to the current one.
     fn openapi_v3(
         &self,
         path: &str,

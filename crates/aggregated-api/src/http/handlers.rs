@@ -34,6 +34,7 @@ use crate::schema::resource_info::ResourceInfo;
 use crate::schema::scale;
 
 impl Router {
+    /// Handles a request for an API object or collection: as a batch, as a watch, or as a [`Call`].
     pub(super) async fn resource(
         &self,
         request: &ResourceRequest,
@@ -110,7 +111,8 @@ impl Router {
     ) -> HandlerResult {
         let representation = authorized.representation?;
         let selectable = &resource.info().selectable_fields;
-        let mut options = ListOptions::parse(&authorized.info.query, true, selectable)?;
+        let is_watch = true;
+        let mut options = ListOptions::parse(&authorized.info.query, is_watch, selectable)?;
         if !request.name.is_empty() {
             let selected = options.fields.exact_name();
             if selected.is_some_and(|selected| selected != request.name) {
@@ -124,7 +126,7 @@ impl Router {
             .parts
             .extensions
             .get::<ShutdownToken>()
-            .map_or_else(CancellationToken::new, |token| token.0.clone());
+            .map_or_else(CancellationToken::new, |ShutdownToken(token)| token.clone());
         let watcher = Watcher::start(
             Arc::clone(resource),
             &request.namespace,
@@ -149,6 +151,7 @@ fn check_route<'a>(
     if request.namespaced && !info.namespaced {
         return Err(ApiError::unknown_resource());
     }
+    // Without a namespace in the path, a namespaced kind can only be listed and watched.
     if info.namespaced && !request.namespaced {
         if !name.is_empty() {
             return Err(ApiError::unknown_resource());
@@ -229,8 +232,7 @@ impl Call<'_> {
 
     async fn list(&self) -> HandlerResult {
         let representation = self.representation.clone()?;
-        let selectable = &self.resource.info().selectable_fields;
-        let options = ListOptions::parse(self.query, false, selectable)?;
+        let options = self.list_options()?;
         let page = self.resource.list(&self.ctx, &options).await?;
         list(&page, self.resource.info(), representation, self.ctx.now)
     }
@@ -320,8 +322,7 @@ impl Call<'_> {
 
     async fn delete_collection(&mut self) -> HandlerResult {
         let representation = self.representation.clone()?;
-        let selectable = &self.resource.info().selectable_fields;
-        let list_options = ListOptions::parse(self.query, false, selectable)?;
+        let list_options = self.list_options()?;
         let options = self.delete_options()?;
         let page = self.resource.list(&self.ctx, &list_options).await?;
         for entry in &page.entries {
@@ -347,10 +348,20 @@ impl Call<'_> {
         decode(&self.body, body_format(self.headers)?, self.ctx.max_values)
     }
 
-    fn write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
-        self.parse_options(kind, false)
+    fn list_options(&self) -> Result<ListOptions, ApiError> {
+        let is_watch = false;
+        let selectable = &self.resource.info().selectable_fields;
+        ListOptions::parse(self.query, is_watch, selectable)
     }
 
+    /// Reads the options of a create or update, as [`Self::parse_options`] does.
+    fn write_options(&mut self, kind: &str) -> Result<FieldValidation, ApiError> {
+        let is_apply = false;
+        self.parse_options(kind, is_apply)
+    }
+
+    /// Reads the options of a write from the query. It puts the field manager and `dryRun` into the context, and returns
+    /// `fieldValidation`. `kind` is the name of the options in error messages.
     fn parse_options(&mut self, kind: &str, is_apply: bool) -> Result<FieldValidation, ApiError> {
         let options = WriteOptions::parse(self.query, kind, is_apply)?;
         self.ctx.field_manager = field_manager(self.query, self.headers);
@@ -358,6 +369,7 @@ impl Call<'_> {
         Ok(options.field_validation)
     }
 
+    /// Reads the options of a delete, and puts `dryRun` into the context.
     fn delete_options(&mut self) -> Result<DeleteOptions, ApiError> {
         let options = delete_options(self.query, &self.body, self.headers, self.ctx.max_values)?;
         self.ctx.dry_run = options.dry_run;
@@ -380,6 +392,7 @@ impl Call<'_> {
             .await
     }
 
+    /// Encodes the result of a write.
     fn written(
         &self,
         status: StatusCode,

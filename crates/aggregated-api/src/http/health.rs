@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez` and `/readyz`, after `k8s.io/apiserver/pkg/server/healthz`.
+//! Serves `/healthz`, `/livez` and `/readyz`, with the texts of `k8s.io/apiserver/pkg/server/healthz`.
 
 use std::sync::Arc;
 
@@ -22,12 +22,14 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// `role_checks` need not pass before the server handles requests.
+    /// All `checks` must pass before the server handles requests. `role_checks` only say whether this replica should get
+    /// requests, so they affect nothing but `/readyz`.
     pub(super) fn new(
         checks: Vec<(String, ReadyCheck)>,
         role_checks: Vec<(String, ReadyCheck)>,
     ) -> Self {
         let ping: ReadyCheck = Arc::new(|| Ok(()));
+        // The first check is `ping`.
         let required = 1 + checks.len();
         let checks = std::iter::once((PING.to_owned(), ping))
             .chain(checks)
@@ -44,6 +46,7 @@ impl Health {
             .all(|(_, check)| check().is_ok())
     }
 
+    /// The paths of the three endpoints and of each of their checks, such as `/readyz/ping`.
     pub(super) fn paths(&self) -> Vec<String> {
         ["healthz", "livez", "readyz"]
             .into_iter()
@@ -55,6 +58,7 @@ impl Health {
             .collect()
     }
 
+    /// The checks of the endpoint with this name: all for `readyz`, and otherwise only `ping`.
     fn checks(&self, name: &str) -> &[(String, ReadyCheck)] {
         if name == "readyz" {
             &self.checks
@@ -168,7 +172,7 @@ mod tests {
         assert_eq!(readyz.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
-    /// Texts of `handleRootHealth` and `adaptCheckToHandler`.
+    /// The expected texts are those of `handleRootHealth` and `adaptCheckToHandler` in `k8s.io/apiserver`.
     #[tokio::test]
     async fn a_failed_check_affects_only_readyz() {
         for (path, query, expected) in [

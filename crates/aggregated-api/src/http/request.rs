@@ -1,4 +1,5 @@
-//! Parses requests, as `k8s.io/apiserver/pkg/endpoints/request`.
+//! Reads the verb, resource, namespace and name of a request from its method and URL, as
+//! `k8s.io/apiserver/pkg/endpoints/request` does.
 
 use http::{Method, Uri};
 use percent_encoding::percent_decode_str;
@@ -118,7 +119,7 @@ impl ResourceRequest {
         }
     }
 
-    /// Whether this has the path of a batch.
+    /// Whether this is a batch: a POST to `RESOURCE/_batch/SUBRESOURCE`, which has many requests in its body.
     pub(crate) fn is_batch(&self) -> bool {
         self.verb == "create" && self.name == BATCH_NAME && !self.subresource.is_empty()
     }
@@ -143,10 +144,10 @@ impl ResourceRequest {
         let name = rest.first().copied().unwrap_or_default();
         let subresource = rest.get(1..).unwrap_or_default().join("/");
         let is_collection = name.is_empty();
-        // As upstream, a GET of a name is never a watch.
+        // As in kube-apiserver, a GET of a name is never a watch.
         let is_watch = is_collection && query.flag("watch");
         let verb = match *method {
-            // For every method, as upstream. So a DELETE deletes nothing: watches must be GET.
+            // As in kube-apiserver, this holds for every method. The handler then refuses all but GET.
             _ if watch_prefix => "watch",
             Method::POST => "create",
             Method::PUT => "update",

@@ -1,4 +1,7 @@
-//! Encodes responses in the negotiated representation.
+//! Encodes responses in the representation that the client has asked for.
+//!
+//! A representation is a format, such as JSON or YAML, and a view: whole objects, only their metadata, or a table. The
+//! cache has objects as compact JSON, so that case is sent without parsing them.
 
 use axum::body::Body;
 use axum::response::IntoResponse;
@@ -92,10 +95,10 @@ pub(super) fn object(
     representation: Representation,
     now: Timestamp,
 ) -> HandlerResult {
-    let plain = representation.format == Format::Json && !representation.pretty;
+    let is_compact_json = representation.format == Format::Json && !representation.pretty;
     match representation.view {
-        View::Whole if plain => Ok(json_bytes(status, with_newline(&entry.body))),
-        View::Metadata(MetaVersion::V1) if plain => {
+        View::Whole if is_compact_json => Ok(json_bytes(status, with_newline(&entry.body))),
+        View::Metadata(MetaVersion::V1) if is_compact_json => {
             Ok(json_bytes(status, with_newline(entry.metadata_body())))
         },
         View::Whole => value(status, &entry.value(), representation),
@@ -106,19 +109,19 @@ pub(super) fn object(
         View::Table(version) => {
             let metadata = list_metadata(entry.revision);
             let rows = vec![entry.value()];
-            value(
-                status,
-                &table(
-                    version,
-                    &info.columns,
-                    rows,
-                    &metadata,
-                    representation.include,
-                    now,
-                    true,
-                ),
-                representation,
-            )
+            let columns = &info.columns;
+            let include = representation.include;
+            let with_definitions = true;
+            let table = table(
+                version,
+                columns,
+                rows,
+                &metadata,
+                include,
+                now,
+                with_definitions,
+            );
+            value(status, &table, representation)
         },
     }
 }
@@ -146,7 +149,16 @@ pub(super) fn list(
             let rows = entries.map(|entry| entry.value()).collect();
             let columns = &info.columns;
             let include = representation.include;
-            let table = table(version, columns, rows, &metadata, include, now, true);
+            let with_definitions = true;
+            let table = table(
+                version,
+                columns,
+                rows,
+                &metadata,
+                include,
+                now,
+                with_definitions,
+            );
             return value(StatusCode::OK, &table, representation);
         },
         View::Metadata(version) => (
@@ -156,10 +168,10 @@ pub(super) fn list(
         View::Whole => (info.api_version.as_str(), format!("{}List", info.kind)),
     };
     let mut list = json!({"kind": kind, "apiVersion": api_version, "metadata": metadata});
-    let is_plain = representation.format == Format::Json && !representation.pretty;
+    let is_compact_json = representation.format == Format::Json && !representation.pretty;
     let encoded: Option<Vec<&Bytes>> = match representation.view {
-        View::Whole if is_plain => Some(entries.clone().map(|entry| &entry.body).collect()),
-        View::Metadata(MetaVersion::V1) if is_plain => {
+        View::Whole if is_compact_json => Some(entries.clone().map(|entry| &entry.body).collect()),
+        View::Metadata(MetaVersion::V1) if is_compact_json => {
             Some(entries.clone().map(|entry| entry.metadata_body()).collect())
         },
         View::Whole | View::Metadata(_) | View::Table(_) => None,
@@ -175,7 +187,7 @@ pub(super) fn list(
     value(StatusCode::OK, &list, representation)
 }
 
-/// Objects that are not stored have the revision 0, and no resourceVersion.
+/// The metadata of a list or table. Objects that are not stored have the revision 0, and no resourceVersion.
 fn list_metadata(revision: Revision) -> Value {
     match revision {
         0 => json!({}),

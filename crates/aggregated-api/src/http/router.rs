@@ -45,7 +45,7 @@ pub(super) struct Router {
     pub(super) namespaces: Arc<dyn NamespaceLifecycle>,
     pub(super) admission: Option<Arc<ValidatingAdmission>>,
     pub(super) clock: Arc<dyn Clock>,
-    /// The most values in a body.
+    /// The largest number of JSON values in a body.
     pub(super) max_values: usize,
 }
 
@@ -127,6 +127,7 @@ pub(super) async fn route(
 }
 
 impl Router {
+    /// Handles a request that is not for an API object or collection.
     async fn other(&self, request: &AuthorizedRequest) -> HandlerResult {
         let path = request.info.path.as_str();
         let method = &request.parts.method;

@@ -1,10 +1,12 @@
-//! The response of a watch: a stream of events in the negotiated representation.
+//! The response of a watch: a stream of events, encoded in the format and view that the client has asked for.
+//!
+//! The events are collected into chunks, and each chunk is one write to the connection.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use runtime_kit::clock::Clock;
@@ -36,28 +38,47 @@ pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body
         Format::Protobuf => protobuf::STREAM_MEDIA_TYPE,
         Format::Json | Format::Yaml => "application/json",
     };
-    let chunks = futures::stream::unfold(
-        (watcher, encoder, None),
-        |(mut watcher, mut encoder, pause_end)| async move {
-            if let Some(end) = pause_end {
-                sleep_until(end).await;
-            }
-            if !encoder.failed {
-                watcher.next(&mut |event| encoder.add(&event)).await;
-            }
-            let chunk = std::mem::take(&mut encoder.chunk).freeze();
-            let pauses = watcher.is_up_to_date();
-            let pause_end = pauses.then(|| Instant::now() + BATCH_PAUSE);
-            (!chunk.is_empty()).then(|| (Ok::<_, Infallible>(chunk), (watcher, encoder, pause_end)))
-        },
-    );
+    let stream = WatchStream {
+        watcher,
+        encoder,
+        pause_end: None,
+    };
+    let chunks = futures::stream::unfold(stream, |mut stream| async move {
+        let chunk = stream.next_chunk().await?;
+        Some((Ok::<_, Infallible>(chunk), stream))
+    });
     let mut response = Response::new(Body::from_stream(chunks));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
-/// Encodes events.
+/// The state of a response between two chunks.
+struct WatchStream {
+    watcher: Watcher,
+    encoder: EventEncoder,
+    /// The end of the [`BATCH_PAUSE`], if the last chunk had all events.
+    pause_end: Option<Instant>,
+}
+
+impl WatchStream {
+    /// Waits for events and encodes them. Returns `None` when the watch has ended.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        if let Some(end) = self.pause_end {
+            sleep_until(end).await;
+        }
+        let encoder = &mut self.encoder;
+        if !encoder.failed {
+            self.watcher.next(&mut |event| encoder.add(&event)).await;
+        }
+        let chunk = std::mem::take(&mut encoder.chunk).freeze();
+        let pauses = self.watcher.is_up_to_date();
+        self.pause_end = pauses.then(|| Instant::now() + BATCH_PAUSE);
+        if chunk.is_empty() { None } else { Some(chunk) }
+    }
+}
+
+/// Encodes events into the next chunk.
 pub(super) struct EventEncoder {
     resource: Arc<dyn StoredResource>,
     representation: Representation,
@@ -164,7 +185,7 @@ impl EventEncoder {
         }
     }
 
-    /// `object` is JSON.
+    /// Adds an event that has only the metadata of `object`, which is JSON.
     fn add_metadata(
         &mut self,
         event: &str,
@@ -183,6 +204,8 @@ impl EventEncoder {
     }
 
     fn add_table(&mut self, version: MetaVersion, event: &str, object: Value, revision: Revision) {
+        let with_definitions = self.column_definitions;
+        self.column_definitions = false;
         let table = table(
             version,
             &self.resource.info().columns,
@@ -190,7 +213,7 @@ impl EventEncoder {
             &json!({"resourceVersion": revision.to_string()}),
             self.representation.include,
             self.clock.now(),
-            std::mem::take(&mut self.column_definitions),
+            with_definitions,
         );
         self.add_line(&json!({"type": event, "object": table}));
     }

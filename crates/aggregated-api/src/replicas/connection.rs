@@ -1,4 +1,4 @@
-//! The HTTP/2 connection to the leader, which all forwarded requests share.
+//! The HTTP/2 connection to the leader, the replica to which this one forwards requests. All of them share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl LeaderConnection {
         }
     }
 
-    /// Connects if there is no open connection to this leader.
+    /// Returns a handle for requests to this leader. It connects unless there already is an open connection.
     pub(super) async fn to(&self, leader: &Replica) -> Result<Sender, BoxError> {
         let mut current = self.current.lock().await;
         if let Some((replica, sender)) = &*current

@@ -1,4 +1,4 @@
-//! Sends requests to the leader.
+//! Forwards a client's request to the leader, which is the one replica of the server that can handle it.
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, USER_AGENT};

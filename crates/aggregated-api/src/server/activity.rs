@@ -43,7 +43,9 @@ impl Activity {
 
     pub(super) fn begin(self: &Arc<Self>) -> OpenRequest {
         self.open_requests.fetch_add(1, Ordering::AcqRel);
-        OpenRequest(Arc::clone(self))
+        OpenRequest {
+            activity: Arc::clone(self),
+        }
     }
 
     /// Waits until the connection has had no open request for `limit`.
@@ -63,8 +65,10 @@ impl Activity {
     }
 }
 
-/// An open request.
-pub(super) struct OpenRequest(Arc<Activity>);
+/// A request that counts as open until this value is dropped.
+pub(super) struct OpenRequest {
+    activity: Arc<Activity>,
+}
 
 impl OpenRequest {
     /// Removes the header `Connection`, which HTTP/2 forbids, and closes the connection if its value is `close`.
@@ -72,16 +76,16 @@ impl OpenRequest {
         if let Some(value) = headers.remove(header::CONNECTION)
             && value.as_bytes().eq_ignore_ascii_case(b"close")
         {
-            self.0.close.notify_one();
+            self.activity.close.notify_one();
         }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let millis = u64::try_from(self.0.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.0.idle_from.store(millis, Ordering::Release);
-        self.0.open_requests.fetch_sub(1, Ordering::AcqRel);
+        let millis = u64::try_from(self.activity.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.activity.idle_from.store(millis, Ordering::Release);
+        self.activity.open_requests.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

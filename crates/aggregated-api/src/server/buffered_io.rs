@@ -1,6 +1,6 @@
 //! Sends the HTTP/2 responses that are ready at the same time with one system call.
 //!
-//! h2 flushes after each response. kube-apiserver sends all requests through one connection, so under load there are many
+//! The crate `h2` flushes after each response. kube-apiserver sends all requests through one connection, so under load there are many
 //! responses that could share a TLS record and a TCP segment.
 
 use std::{
@@ -38,6 +38,7 @@ impl<T: AsyncWrite + Unpin> BufferedIo<T> {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
             let ended = connection.as_mut().poll(cx);
+            // A failed flush ends a connection that is still running. Otherwise the connection's own result counts.
             match Pin::new(&mut *self.0.lock()).poll_flush(cx) {
                 Poll::Ready(Err(error)) if ended.is_pending() => Poll::Ready(Err(error)),
                 Poll::Ready(_) | Poll::Pending => ended.map(Ok),

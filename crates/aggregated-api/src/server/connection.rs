@@ -41,7 +41,7 @@ use crate::http::request::ShutdownToken;
 
 /// How long a connection without requests may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of headers of an HTTP/1.1 request. The front proxy sends one for each group of the user.
+/// Maximum number of headers of an HTTP/1.1 request. kube-apiserver sends one for each group of the user.
 const MAX_HEADERS: usize = 2048;
 
 /// Bytes of a response that hyper takes before the client reads them.
@@ -101,6 +101,10 @@ impl ConnectionContext {
         TlsAcceptor::from(self.tls.current()).accept(stream).await
     }
 
+    /// Serves HTTP/2 or HTTP/1.1, whichever the TLS handshake has chosen.
+    ///
+    /// Around `service`, it adds the facts of the connection to each request, counts the open requests, and limits the time
+    /// that the client has for reading a response.
     async fn serve_http<S, B>(
         &self,
         stream: TlsStream<TcpStream>,
@@ -121,6 +125,7 @@ impl ConnectionContext {
         });
         let activity = Activity::new();
         let connection_timer = Arc::<ResponseTimer>::default();
+        // If the API accepts a watch as a WebSocket, it leaves the watch here. Only HTTP/1.1 connections can become one.
         let websocket_slot = WebSocketSlot::default();
         let service = {
             let websocket_slot = (!is_h2).then(|| websocket_slot.clone());

@@ -1,4 +1,6 @@
-//! Tests how a follower forwards requests to the leader. Both replicas run in this process, and speak TLS on loopback.
+//! Tests how a replica of the server forwards requests to the leader, the one replica that handles them.
+//!
+//! The other replicas are called followers. All run in this process, speak TLS on loopback, and serve a test kind `Ticket`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -95,12 +97,14 @@ impl Authenticator for Users {
 
 /// The fingerprints of the certificates whose forwarded requests a replica accepts.
 #[derive(Default)]
-struct KnownFollowers(Mutex<HashSet<String>>);
+struct KnownFollowers {
+    fingerprints: Mutex<HashSet<String>>,
+}
 
 #[async_trait]
 impl Followers for KnownFollowers {
     async fn contains(&self, fingerprint: &str) -> Result<bool, store::Error> {
-        Ok(self.0.lock().contains(fingerprint))
+        Ok(self.fingerprints.lock().contains(fingerprint))
     }
 }
 
@@ -197,7 +201,7 @@ impl TestReplica {
 
     fn accept(&self, follower: &Self) {
         let fingerprint = follower.address.fingerprint.clone();
-        self.followers.0.lock().insert(fingerprint);
+        self.followers.fingerprints.lock().insert(fingerprint);
     }
 
     /// Returns the sum of `apiserver_request_total` over all of its labels.
@@ -232,6 +236,12 @@ async fn read(response: Response<Body>) -> (u16, HeaderMap, Value) {
     (parts.status.as_u16(), parts.headers, json)
 }
 
+/// Waits for the response to a [`TestReplica::create`], and returns its status code.
+async fn code_of(create: JoinHandle<(u16, HeaderMap, Value)>) -> u16 {
+    let (code, ..) = in_time(create).await.unwrap();
+    code
+}
+
 async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future).await.unwrap()
 }
@@ -264,7 +274,8 @@ async fn the_leader_gets_the_user_and_the_client_gets_the_response_as_it_is() {
     let (code, _, refused) = in_time(follower.create("a", &[(USER_HEADER, "jane")]))
         .await
         .unwrap();
-    assert_eq!((code, &refused["reason"]), (409, &"AlreadyExists".into()));
+    assert_eq!(code, 409);
+    assert_eq!(refused["reason"], "AlreadyExists");
 
     // A read needs no leader, so the follower authorizes it.
     let get = Request::get(format!("{TICKETS}/a"))
@@ -280,6 +291,7 @@ async fn the_leader_gets_the_user_and_the_client_gets_the_response_as_it_is() {
 async fn the_leader_learns_from_its_follower_and_not_from_the_client_where_a_request_comes_from() {
     let (leader, follower) = TestReplica::start_two().await;
     for replica in [&follower, &leader] {
+        // Only a request through the front proxy, kube-apiserver, is first authorized without the object's name.
         for (user, reviewed_name) in [("proxied", ""), ("jane", "a")] {
             let request = Request::post(format!("{TICKETS}/a/status"))
                 .header(USER_HEADER, user)
@@ -303,13 +315,13 @@ async fn the_leader_learns_from_its_follower_and_not_from_the_client_where_a_req
 async fn a_request_is_counted_once_by_the_replica_that_the_client_talks_to() {
     let (leader, follower) = TestReplica::start_two().await;
     let jane = [(USER_HEADER, "jane")];
-    assert_eq!(in_time(follower.create("a", &jane)).await.unwrap().0, 201);
+    assert_eq!(code_of(follower.create("a", &jane)).await, 201);
     let counted = || [&leader, &follower].map(TestReplica::counted_requests);
     assert_eq!(counted(), [0, 1]);
-    assert_eq!(in_time(leader.create("b", &jane)).await.unwrap().0, 201);
+    assert_eq!(code_of(leader.create("b", &jane)).await, 201);
     assert_eq!(counted(), [1, 1]);
     let forged = [("x-replica-user", "admin"), (USER_HEADER, "jane")];
-    assert_eq!(in_time(leader.create("c", &forged)).await.unwrap().0, 401);
+    assert_eq!(code_of(leader.create("c", &forged)).await, 401);
     assert_eq!(counted(), [2, 1]);
 }
 
@@ -320,7 +332,7 @@ async fn only_a_known_replica_can_name_the_user() {
     let (code, ..) = in_time(leader.create("a", &forged)).await.unwrap();
     assert_eq!(code, 401);
 
-    leader.followers.0.lock().clear();
+    leader.followers.fingerprints.lock().clear();
     let create = follower.create("a", &[(USER_HEADER, "jane")]);
     let refused = async {
         while !create.is_finished() {
@@ -330,10 +342,8 @@ async fn only_a_known_replica_can_name_the_user() {
         create.await.unwrap()
     };
     let (code, headers, body) = in_time(refused).await;
-    assert_eq!(
-        (code, &headers["retry-after"]),
-        (503, &"1".parse().unwrap())
-    );
+    assert_eq!(code, 503);
+    assert_eq!(headers["retry-after"], "1");
     let message = body["message"].as_str().unwrap();
     assert!(message.contains("no longer the leader"), "{message}");
     assert!(leader.recorder.users.lock().is_empty());
@@ -353,14 +363,14 @@ async fn a_request_waits_until_there_is_a_leader() {
     tokio::task::yield_now().await;
     assert!(!create.is_finished());
     follower.follow(&leader);
-    assert_eq!(in_time(create).await.unwrap().0, 201);
-    assert_eq!(in_time(other).await.unwrap().0, 201);
+    assert_eq!(code_of(create).await, 201);
+    assert_eq!(code_of(other).await, 201);
 
     follower.leader.send_replace(Leader::Unknown);
     let create = follower.create("c", &[(USER_HEADER, "jane")]);
     tokio::task::yield_now().await;
     follower.leader.send_replace(Leader::This);
-    assert_eq!(in_time(create).await.unwrap().0, 201);
+    assert_eq!(code_of(create).await, 201);
     assert_eq!(follower.recorder.users.lock().len(), 1);
 }
 
@@ -372,7 +382,8 @@ async fn a_write_is_not_repeated_if_the_leader_ends_before_its_response() {
     leader.stop.cancel();
     assert_eq!(in_time(leader.served).await.unwrap(), 1);
     let (code, headers, body) = in_time(create).await.unwrap();
-    assert_eq!((code, &body["reason"]), (500, &"ServerTimeout".into()));
+    assert_eq!(code, 500);
+    assert_eq!(body["reason"], "ServerTimeout");
     assert!(!headers.contains_key("retry-after"));
     let message = body["message"].as_str().unwrap();
     assert!(message.contains("may have been carried out"), "{message}");

@@ -258,7 +258,7 @@ impl Server {
         self.run_with_layer(Identity::new(), shutdown).await
     }
 
-    /// As [`Server::run`], with a tower layer around the [`ApiService`].
+    /// Handles requests like [`Server::run`], with a tower layer around the [`ApiService`].
     ///
     /// # Errors
     /// As [`Server::run`].
@@ -306,6 +306,8 @@ impl Server {
             namespaces,
             tls: Arc::clone(&tls),
         };
+        // Two futures run together. `serving` handles connections until `close` is cancelled. `stop` runs the background
+        // tasks, and cancels `close` at the shutdown or when one of them fails.
         let close = CancellationToken::new();
         let serving = async {
             // Before the authorities are known, valid certificates would be rejected.

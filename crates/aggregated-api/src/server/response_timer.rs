@@ -39,6 +39,7 @@ impl ResponseTimer {
         *self.deadline.lock() = None;
     }
 
+    /// Completes when the timer has been started and was not stopped in time.
     pub(super) async fn timed_out(&self) {
         loop {
             let deadline = *self.deadline.lock();

@@ -66,7 +66,7 @@ impl ServingTls {
     pub async fn run(&self, stop: CancellationToken) {
         let mut clients = self.clients.subscribe();
         loop {
-            // Also before the first wait: the authorities may have changed before the subscription.
+            // This also runs before the first wait, because the authorities may have changed before the subscription.
             match build_config(Arc::clone(&self.certificate), &self.clients) {
                 Ok(config) => self.current.store(Arc::new(config)),
                 Err(err) => tracing::error!(
@@ -107,17 +107,13 @@ impl AskForCertificate {
     fn new(provider: &CryptoProvider, clients: &DelegatedConfig) -> Self {
         let trust = clients.trust();
         let proxy_ca = trust.request_header.as_ref().map(|config| &config.ca);
-        let mut acceptable = Vec::new();
-        for subject in trust
-            .client_ca
-            .iter()
-            .chain(proxy_ca)
-            .flat_map(|ca| ca.subjects())
-        {
-            if !acceptable
+        let bundles = trust.client_ca.iter().chain(proxy_ca);
+        let mut acceptable: Vec<DistinguishedName> = Vec::new();
+        for subject in bundles.flat_map(|ca| ca.subjects()) {
+            let is_known = acceptable
                 .iter()
-                .any(|known: &DistinguishedName| known.as_ref() == subject.as_ref())
-            {
+                .any(|known| known.as_ref() == subject.as_ref());
+            if !is_known {
                 acceptable.push(subject.clone());
             }
         }

@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::{self, Message, Utf8Bytes};
 use super::limits::Limits;
 use crate::http::{AcceptedWebSocket, EventMessages};
 
-/// The largest message that a client may send, in bytes. Its messages are ignored, as upstream.
+/// The largest message that a client may send, in bytes. Its messages are ignored, as in kube-apiserver.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// The number of bytes that are read at once. Most clients send only pings and pongs.
 const READ_BUFFER_BYTES: usize = 1 << 10;

@@ -1,4 +1,6 @@
-//! Tests of how the ConfigMap with the authorities is followed.
+//! Tests of how the server follows the ConfigMap in which kube-apiserver publishes its certificate authorities.
+//!
+//! A scripted API server plays the cluster. The front proxy is kube-apiserver in its role of passing requests on.
 
 use axum::body::Body;
 use http::Response;
@@ -73,6 +75,7 @@ fn run(client: Client) -> Running {
     }
 }
 
+/// Whether the configuration accepts a front proxy whose certificate this authority has signed.
 fn trusts(config: &DelegatedConfig, ca: &Authority) -> bool {
     let proxy = ca.client("front-proxy-client").peer();
     config
@@ -131,6 +134,7 @@ async fn a_config_map_that_is_deleted_leaves_the_trust_in_force() {
 async fn forbidden_is_told_apart_and_ends_when_the_role_is_bound() {
     let ca = Authority::new("proxy-ca");
     let items = list(&[config_map(&ca, "1")]);
+    // Every call is forbidden until the test puts the response to a list here.
     let bound = Arc::new(Mutex::new(None::<Response<Body>>));
     let answers = Arc::clone(&bound);
     let (client, _) = client(move |call: Call| {

@@ -1,4 +1,6 @@
 //! Tests who the delegated authenticator takes a request for, given its certificate, its token and its headers.
+//!
+//! The front proxy is kube-apiserver when it passes a request on. Only it may name the user in `X-Remote-User`.
 
 use serde_json::json;
 

@@ -1,4 +1,6 @@
-//! Tests of requests that come through the aggregator.
+//! Tests of the authentication of requests that kube-apiserver, as the front proxy, passes on to this server.
+//!
+//! It names the user in headers. They count only with a certificate of its CA that has one of the allowed names.
 
 use std::collections::BTreeMap;
 

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::auth::test_client::{Call, Calls, client, failure, json_answer};
 
+/// An authorizer whose cluster responds with `answer`, with the calls that it has made and the clock of its cache.
 fn authorizer<A>(
     answer: impl Fn(Call) -> A + Clone + Send + Sync + 'static,
 ) -> (Arc<SubjectAccessReviewAuthorizer>, Calls, SteppedClock)
@@ -23,6 +24,7 @@ where
     (Arc::new(authorizer), calls, clock)
 }
 
+/// The cluster's response to a review, with this status.
 fn status(status: &Value) -> Response<Body> {
     json_answer(201, &json!({"spec": {}, "status": status}))
 }
@@ -210,7 +212,7 @@ async fn equal_questions_at_the_same_time_are_asked_once() {
     };
     let asked: Vec<_> = (0..64).map(|_| ask()).collect();
     crate::auth::test_client::eventually("one call", || calls.count() == 1).await;
-    // The one that happens to carry the call may go away; the others are still answered.
+    // Even if the request that has started the call is cancelled, the others get their answer.
     let mut asked = asked.into_iter();
     asked.next().unwrap().abort();
     gate.add_permits(64);
@@ -228,8 +230,9 @@ async fn a_passing_failure_is_tried_again() {
         matches!(answer, Err(AuthError::Unavailable { .. })),
         "{answer:?}"
     );
+    // A review has five attempts.
     assert_eq!(calls.count(), 5);
-    // What failed is asked again by the next request.
+    // The failure is not cached, so the next request makes five more.
     let answer = authorizer.authorize(&bob(), &create_in("default")).await;
     assert!(answer.is_err());
     assert_eq!(calls.count(), 10);

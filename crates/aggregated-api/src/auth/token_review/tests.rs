@@ -9,6 +9,7 @@ use crate::auth::{
     test_pki::request,
 };
 
+/// An authenticator whose cluster answers every review with `status`, with its calls and the clock of its cache.
 fn reviewer(audiences: &[&str], status: Value) -> (TokenReviewAuthenticator, Calls, SteppedClock) {
     let (client, calls) = client(move |_| {
         let answer = json_answer(201, &json!({"spec": {"token": ""}, "status": status}));
@@ -47,10 +48,8 @@ async fn the_review_carries_token_and_audience_and_names_the_user() {
         .unwrap()
         .unwrap();
     assert_eq!(user.name, "system:serviceaccount:a:b");
-    assert_eq!(
-        (user.uid.as_str(), user.groups),
-        ("1", vec!["g".to_owned()])
-    );
+    assert_eq!(user.uid, "1");
+    assert_eq!(user.groups, ["g"]);
     assert_eq!(user.extra["authentication.kubernetes.io/pod-name"], ["p"]);
     let call = &calls.all()[0];
     assert_eq!(call.path, "/apis/authentication.k8s.io/v1/tokenreviews?");

@@ -28,6 +28,7 @@ fn complete() -> BTreeMap<String, String> {
     )
 }
 
+/// Parses the data as a server does that has no earlier configuration.
 fn parse_first(data: &BTreeMap<String, String>) -> Trust {
     parse(data, &Trust::default(), &clock())
 }
@@ -49,15 +50,18 @@ fn absent_keys_switch_their_method_off() {
     let mut without_client_ca = complete();
     without_client_ca.remove("client-ca-file");
     let trust = parse_first(&without_client_ca);
-    assert!(trust.client_ca.is_none() && trust.request_header.is_some());
+    assert!(trust.client_ca.is_none());
+    assert!(trust.request_header.is_some());
 
     let mut without_proxy_ca = complete();
     without_proxy_ca.remove("requestheader-client-ca-file");
     let trust = parse_first(&without_proxy_ca);
-    assert!(trust.client_ca.is_some() && trust.request_header.is_none());
+    assert!(trust.client_ca.is_some());
+    assert!(trust.request_header.is_none());
 
     let trust = parse_first(&BTreeMap::new());
-    assert!(trust.client_ca.is_none() && trust.request_header.is_none());
+    assert!(trust.client_ca.is_none());
+    assert!(trust.request_header.is_none());
 }
 
 #[test]
@@ -92,6 +96,7 @@ fn an_invalid_key_keeps_its_last_valid_value() {
         bad.insert(key.to_owned(), value.to_owned());
         assert!(before.is_same(&parse(&bad, &before, &clock())), "{key}");
         let never_known = parse_first(&bad);
+        // Without an earlier value, the way to authenticate that the key belongs to is off.
         let both = never_known.client_ca.is_some() && never_known.request_header.is_some();
         assert!(!both, "{key}");
     }

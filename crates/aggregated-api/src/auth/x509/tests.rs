@@ -12,10 +12,11 @@ async fn the_subject_of_a_client_certificate_is_the_user() {
     params
         .distinguished_name
         .push(DnType::OrganizationName, "system:masters");
-    // The same attribute by number, because a name of this library holds each type once.
+    // A second organization needs the number of that attribute, because rcgen keeps only one value for each `DnType`.
     params
         .distinguished_name
         .push(DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
+    // This is the attribute in which Kubernetes expects the UID.
     params.distinguished_name.push(
         DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]),
         "a-uid",

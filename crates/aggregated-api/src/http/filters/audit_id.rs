@@ -20,7 +20,7 @@ pub(in crate::http) async fn add_audit_id(mut request: Request, next: Next) -> R
         .cloned();
     let id = sent.or_else(|| HeaderValue::from_str(&Uuid::new_v4().to_string()).ok());
     if let Some(id) = &id {
-        // The leader gets it with a forwarded request.
+        // If the request is forwarded to another replica, that one must use the same ID.
         request.headers_mut().insert(AUDIT_ID, id.clone());
     }
     let mut response = next.run(request).await;

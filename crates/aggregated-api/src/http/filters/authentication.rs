@@ -1,4 +1,4 @@
-//! Authenticates requests.
+//! The filter that finds out who has sent a request, and responds with 401 if the credentials are wrong.
 
 use std::sync::Arc;
 
@@ -20,25 +20,30 @@ pub(in crate::http) async fn authenticate(
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    let (mut response, close) = match find_user(&*authenticator, &parts).await {
-        Ok(Some((user, origin))) => {
-            let close = user.is_anonymous() && parts.version == Version::HTTP_2;
-            authenticator.strip_credentials(&mut parts.headers);
-            parts.extensions.insert(Arc::new(user));
-            parts.extensions.insert(origin);
-            (next.run(Request::from_parts(parts, body)).await, close)
-        },
-        Ok(None) => (ApiError::unauthorized().into_response(), true),
-        Err(error) => (error.into_response(), false),
+    let (user, origin) = match find_user(&*authenticator, &parts).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return with_connection_close(ApiError::unauthorized().into_response()),
+        Err(error) => return error.into_response(),
     };
-    if close {
-        let headers = response.headers_mut();
-        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    // On HTTP/2, one connection would let an anonymous client send very many requests at once.
+    let must_close = user.is_anonymous() && parts.version == Version::HTTP_2;
+    authenticator.strip_credentials(&mut parts.headers);
+    parts.extensions.insert(Arc::new(user));
+    parts.extensions.insert(origin);
+    let response = next.run(Request::from_parts(parts, body)).await;
+    if must_close {
+        return with_connection_close(response);
     }
     response
 }
 
-/// Returns `None` if the credentials are missing or wrong.
+fn with_connection_close(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
+/// The user and the way by which the request came. Returns `None` if the credentials are missing or wrong.
 async fn find_user(
     authenticator: &dyn Authenticator,
     request: &Parts,

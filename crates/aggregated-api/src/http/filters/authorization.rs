@@ -1,4 +1,7 @@
-//! Authorizes requests.
+//! The filter that asks the authorizer whether the user may make a request.
+//!
+//! A request comes either directly from its client, or through the front proxy, which is kube-apiserver. In the second
+//! case it has already been authorized once, so a cached permission for all names of the resource is enough.
 
 use std::sync::Arc;
 
@@ -56,7 +59,13 @@ mod tests {
     use crate::auth::testing::ListAuthorizer;
     use crate::http::filters::testing::{get, run, with};
 
-    /// The filter, and a cluster that answers its reviews.
+    /// Adds what the authentication filter adds for an anonymous user.
+    fn from_anonymous(request: Request, origin: Origin) -> Request {
+        let with_user = with(request, Arc::new(User::anonymous()));
+        with(with_user, origin)
+    }
+
+    /// The filter, and a cluster that answers its SubjectAccessReviews.
     struct Cluster {
         authorizer: Arc<dyn Authorizer>,
         reviews: Calls,
@@ -87,7 +96,7 @@ mod tests {
         /// Returns the status of a GET. `rest` follows the path of the collection.
         async fn status(&self, origin: Origin, rest: &str) -> u16 {
             let request = get(&format!("/apis/example.com/v1/namespaces/n/tickets{rest}"));
-            let request = with(with(request, Arc::new(User::anonymous())), origin);
+            let request = from_anonymous(request, origin);
             let filter = from_fn_with_state(Arc::clone(&self.authorizer), authorize);
             let (response, _) = run(filter, request).await;
             response.status().as_u16()
@@ -107,6 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_role_with_resource_names_allows_just_these_on_both_ways() {
+        // There are four different questions. Through the front proxy, `get` and `list` are also asked without a name.
         for (origin, reviews) in [(Origin::FrontProxy, 6), (Origin::Direct, 4)] {
             let cluster = Cluster::new(|name| Some(name == "mine"));
             for (rest, status) in [
@@ -161,7 +171,7 @@ mod tests {
     async fn probes_need_no_authorization() {
         for (path, status) in [("/readyz", 200), ("/readyz/store", 403), ("/apis", 403)] {
             let authorizer: Arc<dyn Authorizer> = Arc::new(ListAuthorizer::deny_all());
-            let request = with(with(get(path), Arc::new(User::anonymous())), Origin::Direct);
+            let request = from_anonymous(get(path), Origin::Direct);
             let filter = from_fn_with_state(authorizer, authorize);
             let (response, seen) = run(filter, request).await;
             assert_eq!(response.status(), status, "{path}");

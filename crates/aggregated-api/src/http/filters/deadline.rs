@@ -1,4 +1,4 @@
-//! The timeout of requests.
+//! The filter that ends a request when its time is up. The client can choose that time with the parameter `timeout`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub(in crate::http) async fn enforce_deadline(
     let timeout = match info.verb() {
         // Only `timeoutSeconds` limits a watch.
         "watch" => return Ok(next.run(request).await),
+        // The verb is empty for paths such as discovery.
         "" | "get" | "list" | "deletecollection" => info.query.timeout()?,
         _ => info.query.timeout()?.min(MAX_WRITE),
     };

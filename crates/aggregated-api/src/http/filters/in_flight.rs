@@ -1,5 +1,5 @@
 //! Limits the number of concurrent requests, and the memory of their bodies and responses, as
-//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, all users get a share of the limits.
+//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, no user can take all of a limit.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,6 +37,12 @@ const MAX_RESPONSES_BYTES: usize = 128 << 20;
 const SMALL_RESPONSE_BYTES: usize = 16 << 10;
 /// Estimated memory of a request without its body, in bytes.
 const REQUEST_BYTES: usize = 8 << 10;
+
+// What each user may have in flight even when others have used up the limits above.
+const GUARANTEED_READS: usize = 4;
+const GUARANTEED_WRITES: usize = 2;
+const GUARANTEED_BODY_BYTES: usize = 64 << 10;
+const GUARANTEED_RESPONSE_BYTES: usize = 2 << 20;
 
 /// The limits of a server, and how much of them is in use.
 pub(in crate::http) struct InFlightLimits {
@@ -208,10 +214,10 @@ fn too_many_requests() -> Response {
 impl Default for InFlightLimits {
     fn default() -> Self {
         Self {
-            reads: Limit::new(MAX_READS, 4),
-            writes: Limit::new(MAX_WRITES, 2),
-            body_bytes: Limit::new(MAX_BODIES_BYTES, 64 << 10),
-            response_bytes: Limit::new(MAX_RESPONSES_BYTES, 2 << 20),
+            reads: Limit::new(MAX_READS, GUARANTEED_READS),
+            writes: Limit::new(MAX_WRITES, GUARANTEED_WRITES),
+            body_bytes: Limit::new(MAX_BODIES_BYTES, GUARANTEED_BODY_BYTES),
+            response_bytes: Limit::new(MAX_RESPONSES_BYTES, GUARANTEED_RESPONSE_BYTES),
         }
     }
 }
@@ -274,6 +280,7 @@ mod tests {
             let body = Body::from(vec![0; size * SMALL_RESPONSE_BYTES]);
             limit_response(Response::new(body), limit.share(&Arc::new(user)))
         };
+        // Sizes are multiples of a small response, and the limit is 10. The first response is exempt from it.
         let large = respond("alice", 20).unwrap();
         assert_eq!(respond("bob", 2).unwrap_err().code(), 429);
         respond("bob", 1).unwrap();

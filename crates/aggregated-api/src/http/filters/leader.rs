@@ -1,4 +1,5 @@
-//! Forwards requests that only the leader can handle.
+//! The filter that forwards a request to the leader, which is the one replica of the server that handles certain requests,
+//! such as writes.
 
 use std::sync::Arc;
 use std::time::Duration;

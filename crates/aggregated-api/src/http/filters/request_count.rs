@@ -1,4 +1,4 @@
-//! Metric `apiserver_request_total`.
+//! The filter that counts requests in the metric `apiserver_request_total`.
 
 use std::sync::Arc;
 
@@ -54,9 +54,10 @@ pub(in crate::http) async fn count_request(
 ) -> Response {
     let is_forwarded = counter.has_replicas && is_forwarded(request.headers());
     let response = next.run(request).await;
+    // A 401 means that the claim to be forwarded was not accepted, so the request counts like one from a client.
     let is_counted = !is_forwarded || response.status() == StatusCode::UNAUTHORIZED;
     if let Some(request) = info.resource.as_ref().filter(|_| is_counted) {
-        // Only names that exist, because each new label value needs memory.
+        // Only names that exist become labels, because each new label value needs memory.
         let served = counter.kinds.get(request);
         let resource = served.map_or("", |_| request.resource.as_str());
         let subresource = served

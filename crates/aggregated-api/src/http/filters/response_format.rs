@@ -11,6 +11,7 @@ use crate::error::ApiError;
 use crate::http::compress::{accepts_gzip, compress};
 use crate::http::response::value;
 
+/// Finishes a response. A handler's error arrives with a JSON body, and with the [`ApiError`] in its extensions.
 pub(in crate::http) async fn format_response(
     Extension(negotiated): Extension<Negotiated>,
     request: Request,

@@ -1,4 +1,4 @@
-//! Runs a single filter, with a handler that records the request.
+//! Helpers for the tests of filters. They run a single filter in front of a handler that records the request.
 
 use std::convert::Infallible;
 use std::sync::Arc;

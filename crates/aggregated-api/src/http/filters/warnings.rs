@@ -1,4 +1,4 @@
-//! `Warning` headers, which kubectl prints.
+//! The filter that sends the warnings of a handler as `Warning` headers, which kubectl prints.
 
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -12,6 +12,7 @@ const WARNING: HeaderName = HeaderName::from_static("warning");
 /// Characters of all warnings of a response. If there are more, each is cut to [`MAX_CUT`], as in
 /// `k8s.io/apiserver/pkg/endpoints/filters/warning.go`.
 const MAX_TOTAL: usize = 4096;
+/// The number of characters to which each warning is then cut.
 const MAX_CUT: usize = 256;
 
 /// Adds [`Warnings`] to the extensions, and sends them as headers of the response.
@@ -21,6 +22,7 @@ pub(in crate::http) async fn add_warnings(mut request: Request, next: Next) -> R
     let mut response = next.run(request).await;
     for text in limit(warnings.take(), MAX_TOTAL) {
         let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
+        // 299 is HTTP's code for a general warning, and the dash stands for an unnamed sender.
         if let Ok(line) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
             response.headers_mut().append(WARNING, line);
         }
@@ -37,13 +39,15 @@ pub(in crate::http) fn limit(mut texts: Vec<String>, max_total: usize) -> Vec<St
         }
     }
     let mut total = 0;
-    texts
-        .into_iter()
-        .take_while(|text| {
-            total += length(text);
-            total <= max_total
-        })
-        .collect()
+    let mut kept = Vec::new();
+    for text in texts {
+        total += length(&text);
+        if total > max_total {
+            break;
+        }
+        kept.push(text);
+    }
+    kept
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ impl WebSocketSlot {
     }
 }
 
-/// Responds with 101 to a watch that asks for a WebSocket. As upstream does, it ignores the header `Upgrade` of other requests,
+/// Responds with 101 to a watch that asks for a WebSocket. Like kube-apiserver, it ignores the header `Upgrade` of other requests,
 /// and reports an invalid handshake only if the watch itself is allowed and valid.
 pub(in crate::http) async fn accept_websocket(
     Extension(info): Extension<Arc<RequestInfo>>,
@@ -139,7 +139,7 @@ fn handshake(request: &HeaderMap) -> Result<HeaderMap, ApiError> {
     Ok(response)
 }
 
-/// Whether the header `Origin` is a URL or an absolute path. Upstream accepts any of these, and so refuses only a missing
+/// Whether the header `Origin` is a URL or an absolute path. kube-apiserver accepts any of these, and so refuses only a missing
 /// header and the `null` of a sandboxed page.
 fn has_origin(request: &HeaderMap) -> bool {
     request

@@ -1,4 +1,6 @@
-//! Real sockets on loopback. Limits are shortened where their passing is waited for.
+//! Tests of the server's TLS port: client certificates, HTTP versions, limits and the shutdown.
+//!
+//! They use real sockets on loopback, with small handlers in place of the API. A test of a timeout shortens that timeout.
 
 use std::{
     net::SocketAddr,
@@ -37,9 +39,10 @@ use crate::{
 
 mod websocket;
 
-/// No wait in these tests is longer; none is meant to be long.
+/// The time after which a test fails instead of waiting any longer.
 const DEADLINE: Duration = Duration::from_secs(20);
 
+/// A running port.
 struct Server {
     address: SocketAddr,
     ca: Authority,
@@ -50,6 +53,7 @@ struct Server {
     done: JoinHandle<usize>,
 }
 
+/// The settings with which a test starts a [`Server`].
 struct Setup {
     clients: Arc<DelegatedConfig>,
     limits: Limits,
@@ -107,20 +111,14 @@ fn write_pair(folder: &Path, pair: &Issued) {
     std::fs::write(folder.join("tls.key"), &pair.key_pem).unwrap();
 }
 
-/// Says who the peer is.
+/// An application whose path `/` says whether the client has sent a certificate.
 fn app() -> Router {
     Router::new().route(
         "/",
         get(async |request: AxumRequest| {
             let extensions = request.extensions();
-            assert!(
-                extensions
-                    .get::<PeerAddress>()
-                    .unwrap()
-                    .0
-                    .ip()
-                    .is_loopback()
-            );
+            let PeerAddress(peer) = extensions.get::<PeerAddress>().unwrap();
+            assert!(peer.ip().is_loopback());
             let chain = extensions.get::<PeerCertificates>();
             chain.map_or("no certificate", |_| "a certificate")
         }),
@@ -129,12 +127,12 @@ fn app() -> Router {
 
 /// A client certificate resolver that remembers which authorities the server asked for.
 #[derive(Debug)]
-struct Asked {
+struct RecordingResolver {
     subjects: Mutex<Vec<Vec<u8>>>,
     identity: Option<Arc<CertifiedKey>>,
 }
 
-impl ResolvesClientCert for Asked {
+impl ResolvesClientCert for RecordingResolver {
     fn resolve(&self, hints: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         *self.subjects.lock() = hints.iter().map(|&hint| hint.to_vec()).collect();
         self.identity.clone()
@@ -190,10 +188,10 @@ impl Server {
         &self,
         identity: Option<Arc<CertifiedKey>>,
         versions: &[&'static rustls::SupportedProtocolVersion],
-    ) -> (ClientConfig, Arc<Asked>) {
+    ) -> (ClientConfig, Arc<RecordingResolver>) {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.certificate()).unwrap();
-        let asked = Arc::new(Asked {
+        let asked = Arc::new(RecordingResolver {
             subjects: Mutex::default(),
             identity,
         });
@@ -218,6 +216,7 @@ impl Server {
         }
     }
 
+    /// Shuts the port down, and returns the number of connections that were cut off with open requests.
     async fn stop(self) -> usize {
         self.stop.cancel();
         within("the server to stop", self.done).await.unwrap()
@@ -274,7 +273,7 @@ async fn text(response: Response<Incoming>) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Waits until the server closes, with or without a word.
+/// Waits until the server closes the connection, whatever it sends before.
 async fn closes(mut stream: impl tokio::io::AsyncRead + Unpin) {
     let mut rest = Vec::new();
     drop(within("the server to close", stream.read_to_end(&mut rest)).await);
@@ -319,7 +318,8 @@ fn elements(der: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-/// Length of the header, and of what follows it.
+/// The lengths of the header and of the contents of a DER element. From 0x80 on, the second byte does not have the length
+/// itself, but the number of the bytes that have it.
 fn lengths(der: &[u8]) -> (usize, usize) {
     match usize::from(der[1]) {
         short @ 0..0x80 => (2, short),
@@ -338,11 +338,13 @@ fn contents(der: &[u8]) -> &[u8] {
     &der[header..header + length]
 }
 
+/// The bytes after the first DER element.
 fn after(der: &[u8]) -> &[u8] {
     let (header, length) = lengths(der);
     &der[header + length..]
 }
 
+/// Encodes a DER sequence, with a length of two bytes.
 fn sequence(elements: &[&[u8]]) -> Vec<u8> {
     let contents = elements.concat();
     let length = u16::try_from(contents.len()).unwrap().to_be_bytes();
@@ -352,12 +354,14 @@ fn sequence(elements: &[&[u8]]) -> Vec<u8> {
 #[tokio::test]
 async fn a_version_1_certificate_completes_the_handshake() {
     let mut old = Authority::new("client-ca").client("old");
-    let outer = elements(&old.certificate);
-    // Version and extensions are what version 1 has not. The signature no longer fits, which is
-    // not the handshake's business.
-    let inner = elements(outer[0]);
-    let inner = sequence(&inner[1..inner.len() - 1]);
-    old.certificate = sequence(&[&inner, outer[1], outer[2]]).into();
+    let [signed_part, algorithm, signature] = elements(&old.certificate)[..] else {
+        panic!("a certificate has three parts");
+    };
+    // Version 1 lacks the first and the last field, which are the version and the extensions. The signature then no
+    // longer fits, but the handshake does not check it.
+    let fields = elements(signed_part);
+    let version_1_part = sequence(&fields[1..fields.len() - 1]);
+    old.certificate = sequence(&[&version_1_part, algorithm, signature]).into();
 
     let server = Setup::default().start(app()).await;
     let stream = server.connect(&["http/1.1"], Some(&old)).await.stream;
@@ -375,9 +379,7 @@ async fn a_client_that_does_not_hold_the_key_is_not_taken_for_the_owner() {
     let key = provider.key_provider.load_private_key(thief.key()).unwrap();
     let stolen = Arc::new(CertifiedKey::new(vec![owner.certificate], key));
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
-        let config = server
-            .client_config(Some(Arc::clone(&stolen)), &[version])
-            .0;
+        let (config, _) = server.client_config(Some(Arc::clone(&stolen)), &[version]);
         let tcp = TcpStream::connect(server.address).await.unwrap();
         let name = ServerName::try_from("localhost").unwrap();
         // In TLS 1.3, the client's handshake ends before the server rejects the certificate. The client gets the error
@@ -429,13 +431,12 @@ async fn alpn_offers_http2_and_http1() {
         (&[], None),
     ] {
         let connected = server.connect(offered, None).await;
-        assert_eq!(connected.stream.get_ref().1.alpn_protocol(), chosen);
+        let (_, session) = connected.stream.get_ref();
+        assert_eq!(session.alpn_protocol(), chosen);
     }
     let response = server.h2().await.get("/").await;
-    assert_eq!(
-        (response.status(), response.version()),
-        (StatusCode::OK, Version::HTTP_2)
-    );
+    assert_eq!(response.status(), StatusCode::OK);
+    assert_eq!(response.version(), Version::HTTP_2);
     assert_eq!(text(response).await, "no certificate");
 }
 
@@ -468,6 +469,12 @@ async fn five_hundred_requests_run_at_once_on_one_connection() {
 /// The attack "rapid reset" (CVE-2023-44487): the handler of a cancelled request must stop.
 #[tokio::test]
 async fn a_request_that_is_taken_back_at_once_is_not_begun() {
+    // The numbers of HTTP/2 for kinds of frames, flags and an error code.
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const END_STREAM_AND_HEADERS: u8 = 0x05;
+    const CANCEL: u32 = 8;
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
         let mut frame = length[1..].to_vec();
@@ -480,7 +487,7 @@ async fn a_request_that_is_taken_back_at_once_is_not_begun() {
     fn get_frame(stream: u32, path: &str) -> Vec<u8> {
         let mut block = vec![0x82, 0x87, 0x04, u8::try_from(path.len()).unwrap()];
         block.extend(path.as_bytes());
-        frame(1, 0x05, stream, &block)
+        frame(HEADERS, END_STREAM_AND_HEADERS, stream, &block)
     }
     let begun = Arc::new(AtomicUsize::new(0));
     let last = Arc::new(Notify::new());
@@ -504,11 +511,10 @@ async fn a_request_that_is_taken_back_at_once_is_not_begun() {
     let server = Setup::default().start(app).await;
     let mut connected = server.connect(&["h2"], None).await;
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    sent.extend(frame(4, 0, 0, &[]));
+    sent.extend(frame(SETTINGS, 0, 0, &[]));
     for stream in (1..20).step_by(2) {
         sent.extend(get_frame(stream, "/taken-back"));
-        // CANCEL
-        sent.extend(frame(3, 0, stream, &8_u32.to_be_bytes()));
+        sent.extend(frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes()));
     }
     sent.extend(get_frame(21, "/last"));
     connected.stream.write_all(&sent).await.unwrap();
@@ -520,7 +526,8 @@ async fn a_request_that_is_taken_back_at_once_is_not_begun() {
 async fn a_replaced_serving_certificate_is_used_for_new_connections() {
     let server = Setup::default().start(app()).await;
     let served = |connected: &Connected| {
-        connected.stream.get_ref().1.peer_certificates().unwrap()[0].clone()
+        let (_, session) = connected.stream.get_ref();
+        session.peer_certificates().unwrap()[0].clone()
     };
     let before = served(&server.connect(&["h2"], None).await);
     let mut open = server.h2().await;
@@ -609,17 +616,21 @@ async fn an_idle_connection_ends_and_one_that_streams_does_not() {
     drop(watch);
 }
 
-struct NotifyOnDrop(Vec<u8>, Arc<Notify>);
+/// The bytes of a response, which tell the test when they are freed.
+struct NotifyOnDrop {
+    bytes: Vec<u8>,
+    freed: Arc<Notify>,
+}
 
 impl AsRef<[u8]> for NotifyOnDrop {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
-        self.1.notify_one();
+        self.freed.notify_one();
     }
 }
 
@@ -629,7 +640,12 @@ async fn start_with_large_response() -> (Server, Arc<Notify>) {
     let large = Arc::clone(&freed);
     let respond = move || {
         let large = Arc::clone(&large);
-        async move { Bytes::from_owner(NotifyOnDrop(vec![0; 32 << 20], large)) }
+        async move {
+            Bytes::from_owner(NotifyOnDrop {
+                bytes: vec![0; 32 << 20],
+                freed: large,
+            })
+        }
     };
     let setup = Setup {
         limits: Limits {
@@ -691,7 +707,8 @@ async fn a_user_of_a_thousand_groups_fits_and_headers_over_a_mebibyte_do_not() {
         );
     }
     let stream = server.connect(&["http/1.1"], None).await.stream;
-    assert_eq!(get_h1(stream, groups).await.0, StatusCode::OK);
+    let (status, _) = get_h1(stream, groups).await;
+    assert_eq!(status, StatusCode::OK);
 
     let mut stream = server.connect(&["http/1.1"], None).await.stream;
     let head = format!(

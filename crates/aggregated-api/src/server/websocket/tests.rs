@@ -1,4 +1,6 @@
-//! A WebSocket on a connection in memory. The clock is paused, so it jumps to the next timer whenever both sides wait.
+//! Tests of how the server keeps a watch's WebSocket alive and closes it, on a connection in memory.
+//!
+//! The clock is paused, so it jumps to the next timer whenever both sides wait.
 
 use std::io;
 use std::sync::Arc;
@@ -12,6 +14,13 @@ use super::*;
 
 /// The number of bytes that the connection holds in each direction.
 const CONNECTION_BYTES: usize = 1024;
+
+// The close codes of RFC 6455, section 7.4.1.
+const NORMAL_CLOSURE: u16 = 1000;
+const PROTOCOL_ERROR: u16 = 1002;
+const INVALID_DATA: u16 = 1007;
+const MESSAGE_TOO_BIG: u16 = 1009;
+const INTERNAL_ERROR: u16 = 1011;
 
 type Client = WebSocketStream<DuplexStream>;
 type Served = JoinHandle<Result<(), WebSocketError>>;
@@ -43,8 +52,10 @@ async fn a_client_that_responds_to_pings_stays_and_one_that_has_vanished_does_no
     let (mut client, served) = connect(no_events()).await;
     for _ in 0..10 {
         assert!(client.next().await.unwrap().unwrap().is_ping());
+        // This sends the pong.
         client.flush().await.unwrap();
     }
+    // From here on, the client no longer reads.
     assert!(matches!(served.await.unwrap(), Err(WebSocketError::NoPong)));
 }
 
@@ -72,7 +83,7 @@ async fn a_slow_client_gets_every_event_although_it_sends_nothing() {
         tokio::time::advance(Limits::default().ping_timeout).await;
         assert_eq!(client.next().await.unwrap().unwrap(), event);
     }
-    assert_eq!(received_close_code(&mut client).await, 1000);
+    assert_eq!(received_close_code(&mut client).await, NORMAL_CLOSURE);
     served.await.unwrap().unwrap();
 }
 
@@ -89,7 +100,6 @@ async fn pongs_do_not_pile_up_for_a_client_that_only_writes() {
     assert!(matches!(ended, Err(WebSocketError::NotReading)));
 }
 
-/// The codes are those of RFC 6455, section 7.4.1.
 #[tokio::test(start_paused = true)]
 async fn a_message_that_is_too_large_or_malformed_closes_the_socket_with_its_code() {
     let (mut client, served) = connect(no_events()).await;
@@ -99,12 +109,15 @@ async fn a_message_that_is_too_large_or_malformed_closes_the_socket_with_its_cod
     assert!(client.next().await.unwrap().unwrap().is_pong());
     let too_large = Message::binary(vec![0; MAX_MESSAGE_BYTES + 1]);
     client.send(too_large).await.unwrap();
-    assert_eq!(received_close_code(&mut client).await, 1009);
+    assert_eq!(received_close_code(&mut client).await, MESSAGE_TOO_BIG);
     served.await.unwrap().unwrap();
 
     let unmasked_text = b"\x81\x01a".as_slice();
     let invalid_utf8 = b"\x81\x81\0\0\0\0\xff".as_slice();
-    for (frame, code) in [(unmasked_text, 1002), (invalid_utf8, 1007)] {
+    for (frame, code) in [
+        (unmasked_text, PROTOCOL_ERROR),
+        (invalid_utf8, INVALID_DATA),
+    ] {
         let (mut client, served) = connect(no_events()).await;
         client.get_mut().write_all(frame).await.unwrap();
         assert_eq!(received_close_code(&mut client).await, code);
@@ -116,7 +129,7 @@ async fn a_message_that_is_too_large_or_malformed_closes_the_socket_with_its_cod
 async fn a_watch_that_breaks_off_is_not_closed_as_one_that_has_ended() {
     let broken = vec![Err(io::ErrorKind::UnexpectedEof.into())];
     let (mut client, served) = connect(stream::iter([broken]).boxed()).await;
-    assert_eq!(received_close_code(&mut client).await, 1011);
+    assert_eq!(received_close_code(&mut client).await, INTERNAL_ERROR);
     served.await.unwrap().unwrap();
 }
 

@@ -1,4 +1,6 @@
-//! Watches over a WebSocket, with the whole API behind the port. The conformance cases compare the protocol with upstream's.
+//! Tests of watches over a WebSocket, with the whole API behind a real TLS port.
+//!
+//! The helpers for the port are in the parent module. The conformance cases compare the protocol with kube-apiserver's.
 
 use axum::middleware::map_response;
 use futures::StreamExt;
@@ -82,7 +84,8 @@ async fn a_websocket_is_counted_has_an_audit_id_and_is_closed_before_the_server_
         matches!(&last, Message::Close(Some(frame)) if frame.code == CloseCode::Normal),
         "{last:?}"
     );
-    assert_eq!(stopped.await.unwrap(), 0);
+    let aborted_connections = stopped.await.unwrap();
+    assert_eq!(aborted_connections, 0);
 }
 
 #[tokio::test]
