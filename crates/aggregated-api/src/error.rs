@@ -225,6 +225,7 @@ struct Inner {
     message: String,
     details: Option<Details>,
     continue_token: Option<String>,
+    /// The cause that goes only to the log.
     internal: Option<String>,
     /// The store did not respond, so the result of a write is unknown.
     store_unavailable: bool,

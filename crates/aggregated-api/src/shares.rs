@@ -50,6 +50,7 @@ impl Shares {
 mod tests {
     use super::*;
 
+    /// Lets `name` take as much of a capacity of 200 as it may, and returns what it then holds.
     fn take_all(shares: &mut Shares, name: &str) -> usize {
         while shares.allows(name, 1, 200) {
             shares.add(name, 1);

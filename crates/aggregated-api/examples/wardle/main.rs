@@ -1,4 +1,5 @@
-//! An aggregated API server like `k8s.io/sample-apiserver`.
+//! An example of an aggregated API server. It serves the same made-up API group, `wardle.example.com`, as Kubernetes' own
+//! example `k8s.io/sample-apiserver`.
 //!
 //! ```text
 //! cargo run -p aggregated-api --example wardle -- --kubeconfig FILE --secure-port 8443 \

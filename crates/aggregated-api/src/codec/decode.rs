@@ -1,4 +1,6 @@
-//! Parses JSON and YAML bodies, and finds duplicate keys.
+//! Parses request bodies in JSON and YAML, and finds duplicate keys.
+//!
+//! It limits the depth, the number of values and the expansion of YAML aliases, so that a small body cannot take much memory.
 
 use std::fmt;
 
@@ -79,6 +81,7 @@ fn read_json(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
 fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
     let read = |progress: &mut Progress, merge_keys, budget| {
+        // Each attempt counts from zero.
         *progress = Progress::new(progress.max_values);
         let options = serde_saphyr::options! {
             duplicate_keys: DuplicateKeyPolicy::PassThrough,
@@ -103,6 +106,7 @@ fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
         max_recorded_anchor_bytes: MAX_TEXT_BYTES,
         max_total_scalar_bytes: 2 * MAX_TEXT_BYTES,
     };
+    // Try it as a small document with merge keys first, and then as a large one without.
     read(progress, MergeKeyPolicy::Merge, small)
         .or_else(|_| read(progress, MergeKeyPolicy::Error, large))
 }
@@ -292,6 +296,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
 mod tests {
     use super::*;
 
+    /// Decodes without a limit of values.
     fn decode(body: &[u8], format: Format) -> Result<Decoded, ApiError> {
         super::decode(body, format, usize::MAX)
     }

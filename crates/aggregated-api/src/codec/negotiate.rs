@@ -1,5 +1,5 @@
-//! Chooses the representation of a response, after
-//! `k8s.io/apiserver/pkg/endpoints/handlers/negotiation`.
+//! Chooses the format of a response from the `Accept` header and the query, as
+//! `k8s.io/apiserver/pkg/endpoints/handlers/negotiation` does. It also reads the format of a request's body.
 
 use std::borrow::Cow;
 
@@ -158,18 +158,7 @@ fn negotiate(
     kind: ResponseKind,
 ) -> Result<Representation, ApiError> {
     let include = include_object(query)?;
-    let pretty = match query.get("pretty").filter(|text| !text.is_empty()) {
-        // The true values of Go's `strconv.ParseBool`.
-        Some(text) => matches!(text, "1" | "t" | "T" | "true" | "TRUE" | "True"),
-        None => headers
-            .get(USER_AGENT)
-            .and_then(|v| v.to_str().ok())
-            .is_some_and(|agent| {
-                ["curl", "Wget", "Mozilla/5.0"]
-                    .iter()
-                    .any(|p| agent.starts_with(p))
-            }),
-    };
+    let pretty = wants_indentation(headers, query);
     let accept = accept_header(headers);
     if accept.is_empty() {
         return Ok(Representation {
@@ -187,6 +176,7 @@ fn negotiate(
             _ => continue,
         };
         if let Some(view) = view_of(&clause, kind)? {
+            // Only metadata is available in protobuf.
             if format == Format::Protobuf && !matches!(view, View::Metadata(_)) {
                 continue;
             }
@@ -206,6 +196,21 @@ fn negotiate(
     Err(ApiError::not_acceptable(format!(
         "only the following media types are accepted: {accepted}"
     )))
+}
+
+/// Whether JSON is indented. Without the parameter `pretty`, it is for curl, wget and browsers, whose output people read.
+fn wants_indentation(headers: &HeaderMap, query: &Query) -> bool {
+    if let Some(text) = query.get("pretty").filter(|text| !text.is_empty()) {
+        // These are the true values of Go's `strconv.ParseBool`.
+        return matches!(text, "1" | "t" | "T" | "true" | "TRUE" | "True");
+    }
+    let agent = headers
+        .get(USER_AGENT)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    ["curl", "Wget", "Mozilla/5.0"]
+        .iter()
+        .any(|program| agent.starts_with(program))
 }
 
 fn include_object(query: &Query) -> Result<IncludeObject, ApiError> {
@@ -317,6 +322,7 @@ mod tests {
         use Format::{Json, Protobuf, Yaml};
         use MetaVersion::{V1, V1Beta1};
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
+        // This is what the garbage collector accepts.
         let gc = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
         for (accept, kind, expected) in [
             ("*/*", ResponseKind::List, Ok((Json, View::Whole))),

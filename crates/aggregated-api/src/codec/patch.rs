@@ -17,7 +17,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 /// Most operations in a JSON patch.
 const MAX_OPERATIONS: usize = 10_000;
 
-/// Most bytes that all `copy` operations of a patch may add, as `JSONPatchMaxCopyBytes` upstream. Each operation can
+/// Most bytes that all `copy` operations of a patch may add, as kube-apiserver's `JSONPatchMaxCopyBytes`. Each operation can
 /// double the document.
 const MAX_COPIED: usize = 3 * 1024 * 1024;
 /// Deepest nesting of a patched document. serde_json cannot read deeper ones from the store.
@@ -108,13 +108,13 @@ pub(crate) fn decode_json_patch(
     }
     let patch: json_patch::Patch = serde_json::from_slice(body)
         .map_err(|e| ApiError::bad_request(format!("invalid JSON patch: {e}")))?;
-    if patch.0.len() > MAX_OPERATIONS {
+    let operations = patch.0.len();
+    if operations > MAX_OPERATIONS {
         return Err(ApiError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "RequestEntityTooLarge",
             format!(
-                "Request entity too large: The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
-                patch.0.len()
+                "Request entity too large: The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {operations}"
             ),
         ));
     }
@@ -132,7 +132,7 @@ fn apply(
 ) -> Result<(), ApiError> {
     let mut copied = 0;
     let mut copied_values = 0;
-    // An upper bound. The exact depth is computed only when the bound exceeds the limit.
+    // `depth` is an upper bound of the document's depth. The exact depth is computed only when the bound exceeds the limit.
     let mut depth = depth_of(document);
     for (index, operation) in patch.0.iter().enumerate() {
         if let PatchOperation::Copy(copy) = operation

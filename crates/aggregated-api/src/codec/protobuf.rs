@@ -1,8 +1,8 @@
 //! Protobuf for `PartialObjectMetadata` and `Status`, which are the same for all kinds. Whole objects are always JSON
 //! or YAML.
 //!
-//! kube-controller-manager needs metadata in protobuf. With JSON, client-go sets the type of the items of a list but
-//! not of a watch. Its check for inconsistent caches would compare them, find a difference and end the process.
+//! kube-controller-manager needs metadata in protobuf. With JSON, client-go fills in the kind of the objects in a list, but
+//! not of those in a watch. The controller manager compares the two to detect inconsistent caches, and would end its process.
 //!
 //! Fields are numbered as in `k8s.io/apimachinery/pkg/apis/meta/v1/generated.proto` and
 //! `k8s.io/apimachinery/pkg/runtime/generated.proto`.
@@ -50,7 +50,7 @@ fn envelope(api_version: String, kind: String, raw: Vec<u8>) -> Vec<u8> {
 /// Encodes a watch event, preceded by its length.
 ///
 /// # Errors
-/// As of [`encode`].
+/// The same as those of [`encode`].
 pub(crate) fn encode_event(kind: &str, object: &Value) -> Result<Bytes, serde_json::Error> {
     event_frame(kind, encode(object)?.into())
 }
@@ -320,7 +320,7 @@ mod tests {
 
     use super::*;
 
-    fn owned() -> Value {
+    fn full_metadata() -> Value {
         json!({
             "kind": "PartialObjectMetadata",
             "apiVersion": "meta.k8s.io/v1",
@@ -360,7 +360,7 @@ mod tests {
             "kind": "PartialObjectMetadataList",
             "apiVersion": "meta.k8s.io/v1",
             "metadata": {"resourceVersion": "12", "continue": "c", "remainingItemCount": 7},
-            "items": [owned(), {"metadata": {"name": "b"}}],
+            "items": [full_metadata(), {"metadata": {"name": "b"}}],
         })
     }
 
@@ -387,7 +387,10 @@ mod tests {
 
     /// Decodes our encoding and that of apimachinery, and compares them. The bytes differ, because apimachinery also
     /// writes empty fields.
-    fn same<M: Message + Default + PartialEq + std::fmt::Debug>(value: &Value, apimachinery: &str) {
+    fn assert_same<M: Message + Default + PartialEq + std::fmt::Debug>(
+        value: &Value,
+        apimachinery: &str,
+    ) {
         let kind = value["kind"].as_str().unwrap();
         let theirs = BASE64_STANDARD.decode(apimachinery).unwrap();
         let ours = encode(value).unwrap();
@@ -396,9 +399,9 @@ mod tests {
 
     #[test]
     fn messages_equal_those_of_apimachinery() {
-        same::<PartialObjectMetadata>(&owned(), OWNED);
-        same::<PartialObjectMetadataList>(&list(), LIST);
-        same::<Status>(&status(), STATUS);
+        assert_same::<PartialObjectMetadata>(&full_metadata(), FULL_METADATA);
+        assert_same::<PartialObjectMetadataList>(&list(), LIST);
+        assert_same::<Status>(&status(), STATUS);
     }
 
     #[test]
@@ -426,7 +429,7 @@ mod tests {
 
     // Made with `protobuf.NewSerializer(nil, nil)`, and `protobuf.NewRawSerializer(nil, nil)` on a
     // `protobuf.LengthDelimitedFramer` for the event, of k8s.io/apimachinery v0.36.3.
-    const OWNED: &str = "azhzAAonCg5tZXRhLms4cy5pby92MRIVUGFydGlhbE9iamVjdE1ldGFkYXRhErwBCrkBCgFhEgJhLRoCbnMiAi94KgN1LTEy\
+    const FULL_METADATA: &str = "azhzAAonCg5tZXRhLms4cy5pby92MRIVUGFydGlhbE9iamVjdE1ldGFkYXRhErwBCrkBCgFhEgJhLRoCbnMiAi94KgN1LTEy\
         AjEyOANCCAil69zKBhAASggIpuvcygYQAFAAWggKA2FwcBIBeFoFCgFiEgBiBwoBbhICw6lqGwoJQ29uZmlnTWFwGgFvIgN1\
         LTIqAnYxMAA4AXIDZi8xcgNmLzKKAUUKAW0SBUFwcGx5GgRnL3YxIggIp+vcygYQADIIRmllbGRzVjE6FwoVeyJmOnNwZWMi\
         OnsiZjp4Ijp7fX19QgZzdGF0dXMaACIA";

@@ -1,16 +1,16 @@
-//! The limits that keep a refusal small, however large its request was.
+//! The limits that keep an error response small, however large its request was, and the functions that shorten texts to them.
 
 use std::fmt::Display;
 
-/// The most bytes of a value, a name or the path of a field that a refusal quotes. Every valid name and label key is shorter.
+/// The most bytes of a value, a name or the path of a field that an error quotes. Every valid name and label key is shorter.
 pub(crate) const MAX_QUOTED_BYTES: usize = 400;
 /// The most bytes of the message of one cause.
 pub(super) const MAX_CAUSE_BYTES: usize = 2 * 1024;
 /// The most bytes of all causes together, and of a list in a message.
 pub(crate) const MAX_LIST_BYTES: usize = 4 * 1024;
-/// The most bytes of the message of a refusal. It has room for a full list.
+/// The most bytes of the message of an error. It has room for a full list.
 pub(super) const MAX_MESSAGE_BYTES: usize = 6 * 1024;
-/// The most causes of a refusal, and the most duplicate and most unknown fields that are reported.
+/// The most causes of an error, and the most duplicate and most unknown fields that are reported.
 pub(crate) const MAX_REPORTED: usize = 100;
 
 /// Replaces the middle of a text that is longer than `max_bytes` by `…`. The end stays, because it usually has the reason or
@@ -26,7 +26,7 @@ pub(crate) fn abridged(text: &str, max_bytes: usize) -> String {
     format!("{start}{GAP}{end}")
 }
 
-/// A text of the client, in the length in which a refusal quotes it.
+/// A text of the client, in the length in which an error quotes it.
 pub(crate) fn excerpt(text: &str) -> String {
     abridged(text, MAX_QUOTED_BYTES)
 }

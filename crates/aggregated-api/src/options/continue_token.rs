@@ -1,4 +1,4 @@
-//! The continue token: where the next page of a list starts.
+//! The continue token, which tells where the next page of a list starts. It is JSON in base64, and opaque to clients.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,6 +8,7 @@ use crate::error::ApiError;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContinueToken {
+    /// The version of the token's format.
     v: String,
     /// Revision of the first page. It is -1 for the latest revision, after the history of the first page was compacted.
     pub(crate) rv: i64,
@@ -104,10 +105,10 @@ mod tests {
             assert_eq!(error.code(), 400, "{bad}");
             let message = error.to_string();
             assert!(
-                message.starts_with("invalid continue token: continue key is not valid: ")
-                    && message.ends_with(why),
+                message.starts_with("invalid continue token: continue key is not valid: "),
                 "{message}"
             );
+            assert!(message.ends_with(why), "{message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Options of delete and deletecollection.
+//! Reads the options of `delete` and `deletecollection`, which are in the request's body or in its query.
 
 use serde::Deserialize;
 
@@ -7,7 +7,7 @@ use super::write::parse_dry_run;
 use super::{META_GROUP, Query};
 use crate::error::{ApiError, FieldError};
 
-/// What happens to dependents.
+/// What happens to the dependents of a deleted object, which are the objects that name it as their owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Propagation {
     /// The garbage collector deletes them afterwards.
@@ -101,14 +101,17 @@ impl DeleteOptions {
                 "orphanDependents and deletionPropagation cannot be both set",
             ));
         }
-        let propagation = match (raw.propagation_policy.as_deref(), raw.orphan_dependents) {
-            (None | Some(""), None) => None,
-            (None | Some(""), Some(true)) | (Some("Orphan"), _) => Some(Propagation::Orphan),
-            (None | Some(""), Some(false)) | (Some("Background"), _) => {
-                Some(Propagation::Background)
+        let propagation = match raw.propagation_policy.as_deref() {
+            // Without a policy, the deprecated option `orphanDependents` decides.
+            None | Some("") => match raw.orphan_dependents {
+                None => None,
+                Some(true) => Some(Propagation::Orphan),
+                Some(false) => Some(Propagation::Background),
             },
-            (Some("Foreground"), _) => Some(Propagation::Foreground),
-            (Some(other), _) => {
+            Some("Orphan") => Some(Propagation::Orphan),
+            Some("Background") => Some(Propagation::Background),
+            Some("Foreground") => Some(Propagation::Foreground),
+            Some(other) => {
                 let supported = ["Foreground", "Background", "Orphan", "nil"].map(str::to_owned);
                 errors.push(FieldError::not_supported(
                     "propagationPolicy",
@@ -148,7 +151,8 @@ mod tests {
         );
         let body = serde_json::json!({"kind": "DeleteOptions", "preconditions": {"uid": "u"}, "dryRun": ["All"]});
         let options = parse("", Some(body)).unwrap();
-        assert_eq!((options.uid.as_deref(), options.dry_run), (Some("u"), true));
+        assert_eq!(options.uid.as_deref(), Some("u"));
+        assert!(options.dry_run);
         assert_eq!(parse("dryRun=x", None).unwrap_err().code(), 422);
         assert_eq!(
             parse("", Some(serde_json::json!({"kind": "Flunder"})))

@@ -1,4 +1,6 @@
-//! Options of list, watch and deletecollection.
+//! Reads and checks the query parameters of `list`, `watch` and `deletecollection`, by the rules of `k8s.io/apimachinery`.
+//!
+//! In this file, `rv` is the parameter `resourceVersion`, and `rv_match` is `resourceVersionMatch`.
 
 use std::time::Duration;
 
@@ -99,7 +101,7 @@ impl ListOptions {
             (None, _) => ReadAt::Latest,
             (Some(0), _) => ReadAt::Any,
             (Some(n), EXACT) => ReadAt::Exact(n),
-            // Without a match rule, a page is always of exactly this revision, as in upstream's `ListPredicate`.
+            // Without a match rule, a page is always of exactly this revision, as in kube-apiserver's `ListPredicate`.
             (Some(n), "") if limit.is_some() && !watch => ReadAt::Exact(n),
             (Some(n), _) => ReadAt::NotOlderThan(n),
         };
@@ -213,7 +215,11 @@ pub(crate) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
 mod tests {
     use super::*;
 
-    fn list(text: &str, watch: bool) -> Result<ListOptions, ApiError> {
+    // The values of the argument `watch`.
+    const LIST: bool = false;
+    const WATCH: bool = true;
+
+    fn parse(text: &str, watch: bool) -> Result<ListOptions, ApiError> {
         ListOptions::parse(&Query::parse(text), watch, &[])
     }
 
@@ -234,9 +240,9 @@ mod tests {
                 ReadAt::Exact(7),
             ),
         ] {
-            assert_eq!(list(text, false).unwrap().read_at, expected, "{text}");
+            assert_eq!(parse(text, LIST).unwrap().read_at, expected, "{text}");
         }
-        assert_eq!(list("resourceVersion=abc", false).unwrap_err().code(), 400);
+        assert_eq!(parse("resourceVersion=abc", LIST).unwrap_err().code(), 400);
     }
 
     // Rows of `ValidateListOptions` of apimachinery.
@@ -249,14 +255,14 @@ mod tests {
         for (text, watch, causes) in [
             (
                 "resourceVersionMatch=Exact",
-                false,
+                LIST,
                 vec![
                     "Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided",
                 ],
             ),
             (
                 "resourceVersionMatch=Foo&resourceVersion=1&continue=abc",
-                false,
+                LIST,
                 vec![
                     CONTINUE,
                     r#"Unsupported value: "Foo": supported values: "Exact", "NotOlderThan", """#,
@@ -264,21 +270,21 @@ mod tests {
             ),
             (
                 "resourceVersionMatch=Exact&resourceVersion=0",
-                false,
+                LIST,
                 vec![
                     r#"Forbidden: resourceVersionMatch "exact" is forbidden for resourceVersion "0""#,
                 ],
             ),
             (
                 "sendInitialEvents=true",
-                false,
+                LIST,
                 vec!["Forbidden: sendInitialEvents is forbidden for list"],
             ),
-            ("sendInitialEvents=true", true, vec![REQUIRES]),
-            ("sendInitialEvents=", true, vec![REQUIRES]),
+            ("sendInitialEvents=true", WATCH, vec![REQUIRES]),
+            ("sendInitialEvents=", WATCH, vec![REQUIRES]),
             (
                 "sendInitialEvents=true&resourceVersionMatch=Exact&resourceVersion=5",
-                true,
+                WATCH,
                 vec![
                     REQUIRES,
                     r#"Unsupported value: "Exact": supported values: "NotOlderThan""#,
@@ -286,20 +292,17 @@ mod tests {
             ),
             (
                 "resourceVersionMatch=NotOlderThan",
-                true,
+                WATCH,
                 vec![
                     "Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
                 ],
             ),
             // Without a resourceVersion, a watch sends initial events, and then `continue` is forbidden.
-            ("continue=abc", true, vec![CONTINUE]),
+            ("continue=abc", WATCH, vec![CONTINUE]),
         ] {
-            let error = list(text, watch).expect_err(text);
-            assert_eq!(
-                (error.code().as_u16(), error.reason()),
-                (422, "Invalid"),
-                "{text}"
-            );
+            let error = parse(text, watch).expect_err(text);
+            assert_eq!(error.code(), 422, "{text}");
+            assert_eq!(error.reason(), "Invalid", "{text}");
             let status: serde_json::Value = serde_json::from_slice(&error.to_json()).unwrap();
             let messages: Vec<_> = status["details"]["causes"]
                 .as_array()
@@ -333,12 +336,9 @@ mod tests {
                 false,
             ),
         ] {
-            let options = list(text, true).expect(text);
-            assert_eq!(
-                (options.read_at, options.initial_events),
-                (read_at, initial_events),
-                "{text}"
-            );
+            let options = parse(text, WATCH).expect(text);
+            assert_eq!(options.read_at, read_at, "{text}");
+            assert_eq!(options.initial_events, initial_events, "{text}");
         }
     }
 
@@ -354,20 +354,19 @@ mod tests {
                 r#"strconv.ParseInt: parsing "": invalid syntax"#,
             ),
         ] {
-            let error = list(text, true).unwrap_err();
-            assert_eq!(
-                (error.code().as_u16(), error.to_string()),
-                (400, why.to_owned())
-            );
+            let error = parse(text, WATCH).unwrap_err();
+            assert_eq!(error.code(), 400);
+            assert_eq!(error.to_string(), why);
         }
-        let options = list("limit=-1&timeoutSeconds=0", false).unwrap();
-        assert_eq!((options.limit, options.watch_timeout), (None, None));
+        let options = parse("limit=-1&timeoutSeconds=0", LIST).unwrap();
+        assert_eq!(options.limit, None);
+        assert_eq!(options.watch_timeout, None);
     }
 
     #[test]
     fn continue_and_resource_version_exclude_each_other() {
         let token = ContinueToken::new(9, "ns/x".to_owned());
         let both = format!("continue={}&resourceVersion=9", token.encode());
-        assert_eq!(list(&both, false).unwrap_err().code(), 400);
+        assert_eq!(parse(&both, LIST).unwrap_err().code(), 400);
     }
 }

@@ -20,6 +20,7 @@ pub(crate) fn parse_uint(text: &str) -> Result<u64, String> {
     parse("ParseUint", text, text)
 }
 
+/// Parses `text`, of which `digits` is the part after the sign. `function` is the Go function that an error names.
 fn parse<T: FromStr>(function: &str, text: &str, digits: &str) -> Result<T, String> {
     let refuse = |why: &str| format!("strconv.{function}: parsing {text:?}: {why}");
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -55,16 +56,16 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(end);
-        total += number
-            * match unit {
-                "h" => 3600.0,
-                "m" => 60.0,
-                "s" => 1.0,
-                "ms" => 1e-3,
-                "us" | "µs" => 1e-6,
-                "ns" => 1e-9,
-                _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
-            };
+        let seconds_per_unit = match unit {
+            "h" => 3600.0,
+            "m" => 60.0,
+            "s" => 1.0,
+            "ms" => 1e-3,
+            "us" | "µs" => 1e-6,
+            "ns" => 1e-9,
+            _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
+        };
+        total += number * seconds_per_unit;
         rest = tail;
     }
     if text.starts_with('-') {

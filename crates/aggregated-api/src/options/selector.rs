@@ -178,6 +178,7 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// The number after `>` or `<`.
     fn bound(&mut self, key: &str) -> Result<i64, String> {
         let text = self.value()?;
         let Ok(bound) = text.parse() else {
@@ -236,6 +237,7 @@ fn checked<'a>(
     }
 }
 
+/// Joins errors as Go's aggregate errors do: a single one stays as it is, and several become a list in brackets.
 fn aggregate(first: String, others: impl IntoIterator<Item = String>) -> String {
     let mut others = others.into_iter().peekable();
     if others.peek().is_none() {
@@ -320,6 +322,7 @@ impl FieldSelector {
         Ok(())
     }
 
+    /// The selector for the object with this name.
     pub(crate) fn name(name: &str) -> Self {
         Self(vec![Term {
             field: Field::Name,
@@ -610,10 +613,8 @@ mod tests {
             let error = FieldSelector::parse(bad)
                 .and_then(|selector| selector.check_fields(&[]))
                 .expect_err(bad);
-            assert_eq!(
-                (error.code().as_u16(), error.to_string()),
-                (400, why.to_owned())
-            );
+            assert_eq!(error.code(), 400);
+            assert_eq!(error.to_string(), why);
         }
     }
 }

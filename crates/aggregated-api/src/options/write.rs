@@ -1,4 +1,6 @@
-//! Options of create, update and patch.
+//! Reads the query parameters of `create`, `update` and `patch`.
+//!
+//! One of them is the field manager, the name under which `metadata.managedFields` records what the client has written.
 
 use http::HeaderMap;
 use http::header::USER_AGENT;
@@ -29,7 +31,7 @@ pub(crate) struct WriteOptions {
 }
 
 impl WriteOptions {
-    /// `kind` is the name of the options for errors, such as `PatchOptions`.
+    /// Reads and checks the options. `kind` is the name of the options for errors, such as `PatchOptions`.
     ///
     /// # Errors
     /// 422 for invalid parameters.

@@ -1,6 +1,7 @@
-//! Discovery documents: unaggregated (`APIGroupList`, `APIGroup`, `APIResourceList`) and aggregated v2.
+//! Builds the discovery documents, from which clients learn the groups, versions and resources of the server.
 //!
-//! They are built once, in sorted order, so that all replicas serve the same bytes.
+//! There are two forms. The older one has a document for each level: `APIGroupList`, `APIGroup` and `APIResourceList`.
+//! Aggregated discovery has everything in one document. All are sorted, so that all replicas serve the same bytes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ pub(crate) struct ServedKind {
     pub(crate) verbs: Vec<&'static str>,
     /// Named subresources, sorted by name.
     pub(crate) subresources: Vec<ServedSubresource>,
-    /// The names of those that a batch may have.
+    /// The names of the subresources for which clients may send many requests as one batch.
     pub(crate) batched: &'static [&'static str],
 }
 
@@ -116,11 +117,13 @@ impl GroupVersionDiscovery {
         })
     }
 
+    /// A short hash of the stored version, by which a client can notice that objects need a migration.
     fn storage_version_hash(&self, version: &str, kind: &str) -> String {
         let text = format!("{}/{version}/{kind}", self.group);
         BASE64.encode(Sha256::digest(text).get(..8).unwrap_or_default())
     }
 
+    /// The entry of this version in aggregated discovery.
     fn aggregated_version(&self) -> Value {
         let response_kind =
             |kind: &str| json!({"group": self.group, "version": self.version, "kind": kind});
@@ -170,7 +173,9 @@ impl GroupVersionDiscovery {
 
 /// The versions of one group, the preferred one first.
 #[derive(Debug)]
-pub(crate) struct GroupDiscovery<'a>(Vec<&'a GroupVersionDiscovery>);
+pub(crate) struct GroupDiscovery<'a> {
+    versions: Vec<&'a GroupVersionDiscovery>,
+}
 
 impl<'a> GroupDiscovery<'a> {
     /// The groups, sorted by name. Their versions have the order of Kubernetes' version priority: stable, beta, alpha,
@@ -184,13 +189,13 @@ impl<'a> GroupDiscovery<'a> {
             .into_values()
             .map(|mut versions| {
                 versions.sort_by_key(|gv| Reverse(Version::parse(&gv.version).priority()));
-                Self(versions)
+                Self { versions }
             })
             .collect()
     }
 
     pub(crate) fn name(&self) -> &str {
-        self.0.first().map_or("", |gv| &gv.group)
+        self.versions.first().map_or("", |gv| &gv.group)
     }
 
     /// `GET /apis/<group>`.
@@ -204,7 +209,7 @@ impl<'a> GroupDiscovery<'a> {
     /// The group in the list of groups.
     fn entry(&self) -> Value {
         let versions: Vec<_> = self
-            .0
+            .versions
             .iter()
             .map(|gv| {
                 json!({
@@ -221,7 +226,11 @@ impl<'a> GroupDiscovery<'a> {
     }
 
     fn aggregated(&self) -> Value {
-        let versions: Vec<_> = self.0.iter().map(|gv| gv.aggregated_version()).collect();
+        let versions: Vec<_> = self
+            .versions
+            .iter()
+            .map(|gv| gv.aggregated_version())
+            .collect();
         json!({
             "metadata": {"name": self.name(), "creationTimestamp": null},
             "versions": versions,
@@ -255,7 +264,7 @@ pub(crate) fn aggregated_list(groups: &[GroupDiscovery<'_>]) -> Value {
     })
 }
 
-/// The entity tag of a document: upper-case hex SHA-512, as upstream.
+/// The entity tag of a document: upper-case hex SHA-512, as in kube-apiserver.
 pub(crate) fn etag(document: &[u8]) -> String {
     HEXUPPER.encode(&Sha512::digest(document))
 }

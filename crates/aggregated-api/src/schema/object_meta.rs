@@ -1,4 +1,4 @@
-//! Validation of `ObjectMeta`, after `k8s.io/apimachinery/pkg/api/validation`.
+//! Validates the metadata of objects, with the rules and messages of `k8s.io/apimachinery/pkg/api/validation`.
 
 use std::collections::BTreeSet;
 
@@ -120,7 +120,9 @@ fn validate_owners(meta: &ObjectMeta, errors: &mut FieldErrors) {
                 "/v1, Kind=Event is disallowed from being an owner",
             ));
         }
-        controllers += usize::from(owner.controller == Some(true));
+        if owner.controller == Some(true) {
+            controllers += 1;
+        }
     }
     if controllers > 1 {
         errors.push(FieldError::invalid(

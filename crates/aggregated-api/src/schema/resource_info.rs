@@ -224,10 +224,10 @@ fn strip_constraints(mut schema: Value) -> Value {
         ] {
             object.remove(constraint);
         }
-        let open = object.get("type") == Some(&json!("object"))
+        let declares_no_fields = object.get("type") == Some(&json!("object"))
             && !object.contains_key("properties")
             && !object.contains_key("additionalProperties");
-        if open {
+        if declares_no_fields {
             object.insert(
                 "x-kubernetes-preserve-unknown-fields".to_owned(),
                 json!(true),

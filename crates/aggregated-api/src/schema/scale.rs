@@ -54,9 +54,10 @@ impl ScalePaths {
         .into_iter()
         .filter_map(|name| Some((name.to_owned(), object["metadata"].get(name)?.clone())))
         .collect();
+        let (group, version) = GROUP_VERSION;
         let mut scale = json!({
             "kind": KIND,
-            "apiVersion": format!("{}/{}", GROUP_VERSION.0, GROUP_VERSION.1),
+            "apiVersion": format!("{group}/{version}"),
             "metadata": metadata,
             "spec": {},
             "status": {"replicas": current.unwrap_or_default()},

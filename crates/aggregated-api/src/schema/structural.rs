@@ -1,5 +1,7 @@
-//! Structural schemas: pruning, defaulting and validation as kube-apiserver does them for
-//! CustomResourceDefinitions.
+//! Applies the schema of a kind to an object, as kube-apiserver does for CustomResourceDefinitions: it removes unknown
+//! fields, sets defaults and validates.
+//!
+//! The schema must be *structural*, which is Kubernetes' word for a schema that states the type of every field.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +60,7 @@ pub(crate) struct Schema {
     int_or_string: bool,
     preserve_unknown: bool,
     default: Option<Value>,
+    /// The allowed values, from `enum`.
     options: Option<Vec<Value>>,
     minimum: Option<f64>,
     maximum: Option<f64>,
@@ -70,6 +73,7 @@ pub(crate) struct Schema {
     is_time: bool,
     properties: BTreeMap<String, Self>,
     required: Vec<String>,
+    /// The schema of all fields that `properties` does not name.
     additional: Option<Box<Self>>,
     items: Option<Box<Self>>,
 }
@@ -156,6 +160,7 @@ impl Schema {
                 "x-kubernetes-preserve-unknown-fields" => {
                     parsed.preserve_unknown = value == &Value::Bool(true);
                 },
+                // These keys do not affect pruning, defaults or validation.
                 "description"
                 | "title"
                 | "example"
@@ -196,7 +201,7 @@ impl Schema {
                     for name in names {
                         object.remove(&name);
                         if unknown.paths.len() < MAX_REPORTED {
-                            // Like Go's server, a warning quotes a long name whole while there is room for it.
+                            // As in kube-apiserver, a warning quotes a long name whole while there is room for it.
                             unknown.paths.push(join_within(path, &name, MAX_LIST_BYTES));
                         } else {
                             unknown.omitted += 1;
@@ -419,6 +424,7 @@ fn join_within(path: &str, name: &str, max_bytes: usize) -> String {
     }
 }
 
+/// How a message names the value at a path.
 fn place(path: &str) -> &str {
     if path.is_empty() { "value" } else { path }
 }

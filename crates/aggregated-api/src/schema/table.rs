@@ -1,4 +1,4 @@
-//! Tables of `meta.k8s.io`, from the printer columns of a kind.
+//! Builds the tables that `kubectl get` prints, from the printer columns of a kind.
 
 use jiff::Timestamp;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceColumnDefinition;
@@ -87,7 +87,7 @@ impl Column {
     fn cell(&self, object: &Value, now: Timestamp) -> Value {
         let found: Vec<_> = self.path.query(object).into_iter().collect();
         let Some(first) = found.first() else {
-            // A bookmark has no name.
+            // The object of a watch's bookmark event has no name, so its name is shown as empty.
             let named = self.definition.format == "name";
             return if named { Value::from("") } else { Value::Null };
         };

@@ -1,7 +1,8 @@
-//! The kinds of the group. Flunders are stored in `v1beta1` and also served in `v1alpha1`. Fischers have only `v1alpha1`.
+//! The two made-up kinds of the example, `Flunder` and `Fischer`, as `k8s.io/sample-apiserver` defines them.
 //!
-//! `#[derive(kube::CustomResource)]` cannot declare them, because the spec of a flunder is optional, and a fischer has
-//! none.
+//! Flunders are stored in `v1beta1`, which makes that version the *hub*, and are also served in `v1alpha1`. Fischers have
+//! only `v1alpha1`. `#[derive(kube::CustomResource)]` cannot declare them, because the spec of a flunder is optional, and
+//! a fischer has none.
 
 use std::borrow::Cow;
 
@@ -136,7 +137,7 @@ impl Convert<Flunder> for FlunderV1alpha1 {
         }
     }
 
-    /// As upstream, a reference without a type refers to a flunder, and one with an unknown type is removed.
+    /// As in `sample-apiserver`, a reference without a type refers to a flunder, and one with an unknown type is removed.
     fn into_hub(self) -> Flunder {
         let FlunderSpecV1alpha1 {
             reference,
@@ -192,7 +193,8 @@ struct FischerSchema {
     disallowed_flunders: Vec<String>,
 }
 
-/// Implements the traits that a kind needs.
+/// Implements the traits that a kind needs. The arguments are the Rust type, its version and kind, the type of its schema,
+/// its scope, its plural and singular names, the name of its CustomResourceDefinition, and its description.
 macro_rules! declare {
     ($type:ident, $version:expr, $kind:expr, $schema:ident, $scope:ty, $plural:literal, $singular:literal, $crd:literal, $about:literal) => {
         impl Resource for $type {
@@ -284,6 +286,7 @@ declare!(
     "A cluster-scoped kind."
 );
 
+/// The CustomResourceDefinition with the schema `S`, from which the library reads the description of a kind.
 fn definition<S: JsonSchema>(
     names: CustomResourceDefinitionNames,
     version: &str,
@@ -300,7 +303,7 @@ fn definition<S: JsonSchema>(
         object.remove("title");
         object.insert("description".to_owned(), about.into());
     }
-    // Upstream declares no defaults.
+    // `sample-apiserver` declares no defaults.
     for name in ["spec", "status"] {
         if let Some(property) = schema
             .pointer_mut(&format!("/properties/{name}"))

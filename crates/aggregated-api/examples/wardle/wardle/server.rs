@@ -8,7 +8,7 @@ use aggregated_api::server::{Server, ServerConfig};
 use crate::wardle::kinds::{Fischer, Flunder, FlunderV1alpha1};
 use crate::wardle::strategy::FlunderStrategy;
 
-/// A server for flunders and fischers.
+/// A server for the two made-up kinds of `k8s.io/sample-apiserver`, `Flunder` and `Fischer`.
 pub(crate) async fn sample_server(config: ServerConfig) -> anyhow::Result<Server> {
     let server = Server::start(config).await?;
     let flunders: Collection<Flunder> =
@@ -18,7 +18,7 @@ pub(crate) async fn sample_server(config: ServerConfig) -> anyhow::Result<Server
         flunders: flunders.resource().clone(),
         fischers: fischers.clone(),
     };
-    // Not `Resource::crud`, because upstream's flunders have no subresource `status`.
+    // `Resource::crud` would add the subresource `status`, which the flunders of `sample-apiserver` do not have.
     let flunders = Resource::new(flunders)
         .create(Arc::new(strategy))
         .update(Arc::new(DefaultStrategy))

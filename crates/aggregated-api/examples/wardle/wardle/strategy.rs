@@ -1,4 +1,6 @@
-//! The rules for creating a flunder.
+//! The rules for creating a `Flunder`, one of the example's two made-up kinds, as in `k8s.io/sample-apiserver`.
+//!
+//! A flunder may refer to another flunder or to a `Fischer`, and each fischer lists names that no flunder may have.
 
 use aggregated_api::error::{ApiError, FieldError, GroupResource};
 use aggregated_api::registry::{Collection, CreatePlan, CreateStrategy, RequestCtx};
@@ -57,7 +59,7 @@ impl CreateStrategy<Flunder> for FlunderStrategy {
         check(&flunder.spec)
     }
 
-    // Upstream accepts any path segment.
+    // `sample-apiserver` accepts any path segment.
     fn name_errors(&self, _: &str) -> Vec<String> {
         Vec::new()
     }

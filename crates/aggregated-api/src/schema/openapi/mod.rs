@@ -29,6 +29,7 @@ fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
+/// A reference to a standard type of `meta.k8s.io`, such as `Status`.
 fn meta(name: &str) -> Value {
     reference(&format!("{META}.{name}"))
 }
@@ -69,17 +70,19 @@ pub(crate) fn v2(versions: &[GroupVersionDiscovery]) -> Value {
     })
 }
 
+/// Adds the schemas of a kind, of its list, and of the bodies of its subresources.
 fn add_schemas(schemas: &mut Map<String, Value>, gv: &GroupVersionDiscovery, kind: &ServedKind) {
     let info = &kind.info;
     let gvk = |kind: &str| json!([{"group": gv.group, "version": gv.version, "kind": kind}]);
-    let standard = |description: &str, name: &str| {
+    let metadata_schema = |description: &str, name: &str| {
         json!({
             "description": description,
             "default": {},
             "allOf": [meta(name)],
         })
     };
-    let typed = |mut schema: Value, kind: &str, metadata: Value| {
+    // Adds what every kind has: `apiVersion`, `kind` and `metadata`.
+    let with_standard_fields = |mut schema: Value, kind: &str, metadata: Value| {
         schema["x-kubernetes-group-version-kind"] = gvk(kind);
         schema["properties"]["apiVersion"] = json!({"type": "string", "description": API_VERSION});
         schema["properties"]["kind"] = json!({"type": "string", "description": KIND});
@@ -87,13 +90,13 @@ fn add_schemas(schemas: &mut Map<String, Value>, gv: &GroupVersionDiscovery, kin
         schema
     };
     let name = definition_name(&gv.group, &gv.version, &info.kind);
-    let object = typed(
+    let object = with_standard_fields(
         collapse(info.openapi.clone()),
         &info.kind,
-        standard("Standard object metadata.", "ObjectMeta"),
+        metadata_schema("Standard object metadata.", "ObjectMeta"),
     );
     let list_kind = format!("{}List", info.kind);
-    let list = typed(
+    let list = with_standard_fields(
         json!({
             "type": "object",
             "description": format!("A list of {}.", info.resource.resource),
@@ -103,16 +106,16 @@ fn add_schemas(schemas: &mut Map<String, Value>, gv: &GroupVersionDiscovery, kin
             },
         }),
         &list_kind,
-        standard("Standard list metadata.", "ListMeta"),
+        metadata_schema("Standard list metadata.", "ListMeta"),
     );
     schemas.insert(name, object);
     schemas.insert(definition_name(&gv.group, &gv.version, &list_kind), list);
     for sub in &kind.subresources {
         if let Some(schema) = &sub.schema {
-            let body = typed(
+            let body = with_standard_fields(
                 collapse(schema.clone()),
                 &sub.kind,
-                standard("Name and namespace of the parent.", "ObjectMeta"),
+                metadata_schema("Name and namespace of the parent.", "ObjectMeta"),
             );
             schemas.insert(definition_name(&gv.group, &gv.version, &sub.kind), body);
         }

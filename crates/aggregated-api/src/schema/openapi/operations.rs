@@ -1,4 +1,4 @@
-//! The paths of a kind, and a table of the operations for each path.
+//! Describes the paths of a kind for the OpenAPI documents. The constants list the operations that each path can have.
 
 use serde_json::{Map, Value, json};
 
@@ -24,12 +24,15 @@ struct Operation {
     /// The verb in discovery. Kinds without this verb do not have the operation.
     verb: &'static str,
     method: &'static str,
+    /// The value of `x-kubernetes-action`.
     action: &'static str,
-    /// The parts of the operation id before and after the group-version.
+    /// The parts of the operation id before and after the group-version, such as `delete` and `Collection`.
     id: (&'static str, &'static str),
+    /// A text in which `{kind}` and `{subresource}` are replaced.
     description: &'static str,
     query: &'static [Parameter],
     request: Body,
+    /// The status code and the body of a successful response.
     response: (&'static str, Body),
 }
 
@@ -276,12 +279,13 @@ struct Endpoint<'a> {
 }
 
 impl Endpoint<'_> {
+    /// The OpenAPI description of an operation at this path.
     fn render(&self, operation: &Operation) -> Value {
         let Self { gv, kind, body, .. } = self;
         let kind = &kind.info.kind;
         let (code, response) = operation.response;
         let (group, version) = self.group_version.unwrap_or((&gv.group, &gv.version));
-        let prefixed: String = format!("{}.{}", gv.group, gv.version)
+        let group_version_in_id: String = format!("{}.{}", gv.group, gv.version)
             .split(['.', '-'])
             .map(capitalised)
             .collect();
@@ -296,9 +300,17 @@ impl Endpoint<'_> {
             }),
         );
         let query: Vec<_> = operation.query.iter().map(query_parameter).collect();
+        let id = format!(
+            "{prefix}{group_version_in_id}{middle}{}{kind}{}",
+            self.scope, self.suffix
+        );
+        let description = operation
+            .description
+            .replace("{kind}", kind)
+            .replace("{subresource}", &self.suffix.to_lowercase());
         let mut rendered = json!({
-            "operationId": format!("{prefix}{prefixed}{middle}{}{kind}{}", self.scope, self.suffix),
-            "description": operation.description.replace("{kind}", kind).replace("{subresource}", &self.suffix.to_lowercase()),
+            "operationId": id,
+            "description": description,
             "tags": [format!("{}_{}", gv.group.replace(['.', '-'], ""), gv.version)],
             "parameters": query,
             "responses": responses,

@@ -1,8 +1,8 @@
-//! The definitions that all API servers have in common, such as `ObjectMeta`.
+//! The OpenAPI definitions that all API servers have in common, such as `ObjectMeta`.
 //!
-//! They must equal those of kube-apiserver. The aggregator merges the OpenAPI v2 documents of all servers, and renames
-//! different definitions of the same name to `…_v2` (`kube-openapi/pkg/aggregator`). So this module adds what
-//! k8s-openapi's schemas lack.
+//! They must equal those of kube-apiserver. That server merges the OpenAPI v2 documents of all aggregated servers, and
+//! renames different definitions of the same name to `…_v2` (`kube-openapi/pkg/aggregator`). So this module starts from
+//! the schemas of the crate k8s-openapi, and adds what they lack.
 
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{
@@ -23,13 +23,13 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     let mut generator = SchemaSettings::openapi3()
         .with(|settings| settings.definitions_path = "/components/schemas".into())
         .into_generator();
-    let scaled = |gv: &GroupVersionDiscovery| {
+    let has_scale = |gv: &GroupVersionDiscovery| {
         gv.kinds()
             .iter()
             .flat_map(|kind| &kind.subresources)
             .any(|sub| sub.group_version == Some(scale::GROUP_VERSION))
     };
-    if versions.iter().any(scaled) {
+    if versions.iter().any(has_scale) {
         drop(generator.subschema_for::<Scale>());
     }
     // Each call adds the type to the definitions.
@@ -42,9 +42,10 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
         generator.subschema_for::<Patch>(),
     ]);
     let mut definitions = generator.take_definitions(true);
-    let mut complete = |name: &str, how: &dyn Fn(&mut Value)| {
+    // Changes the definition of a type of `meta.k8s.io`.
+    let mut complete = |name: &str, change: &dyn Fn(&mut Value)| {
         if let Some(definition) = definitions.get_mut(&format!("{META}.{name}")) {
-            how(definition);
+            change(definition);
         }
     };
     complete("Status", &|status| require_nothing(status, &["metadata"]));
@@ -57,14 +58,16 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     ] {
         complete(name, &|definition| add_merge_rules(name, definition));
     }
-    for (kind, of) in [
+    // These types name the groups and versions in which they exist: the core group, and perhaps ours.
+    for (kind, our_versions) in [
         ("DeleteOptions", versions),
         ("WatchEvent", versions),
         ("Status", &[]),
     ] {
         let mut kinds = vec![json!({"group": "", "version": "v1", "kind": kind})];
         kinds.extend(
-            of.iter()
+            our_versions
+                .iter()
                 .map(|gv| json!({"group": gv.group, "version": gv.version, "kind": kind})),
         );
         complete(kind, &|definition| {
@@ -78,46 +81,47 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     definitions
 }
 
-/// Adds how apply merges the fields of the type `name` to its schema.
+/// Adds the extensions to the schema of the type `name` that say how server-side apply merges its fields.
 pub(crate) fn add_merge_rules(name: &str, definition: &mut Value) {
     if name == "OwnerReference" {
         definition["x-kubernetes-map-type"] = json!("atomic");
     }
-    for (_, property, list) in lists().into_iter().filter(|(of, ..)| *of == name) {
-        if let (Some(Value::Object(property)), Value::Object(list)) =
-            (definition["properties"].get_mut(property), list)
-        {
-            property.extend(list);
+    for (property, rules) in list_merge_rules(name) {
+        let schema = definition["properties"].get_mut(property);
+        if let (Some(Value::Object(schema)), Value::Object(rules)) = (schema, rules) {
+            schema.extend(rules);
         }
     }
 }
 
-/// How apply merges lists: definition, property, extensions.
-fn lists() -> [(&'static str, &'static str, Value); 5] {
+/// The lists of the type `name`, each with the extensions that say how it is merged.
+fn list_merge_rules(name: &str) -> Vec<(&'static str, Value)> {
     let atomic = json!({"x-kubernetes-list-type": "atomic"});
-    [
-        ("DeleteOptions", "dryRun", atomic.clone()),
-        ("StatusDetails", "causes", atomic.clone()),
-        ("ObjectMeta", "managedFields", atomic),
-        (
-            "ObjectMeta",
-            "finalizers",
-            json!({"x-kubernetes-list-type": "set", "x-kubernetes-patch-strategy": "merge"}),
-        ),
-        (
-            "ObjectMeta",
-            "ownerReferences",
-            json!({
+    match name {
+        "DeleteOptions" => vec![("dryRun", atomic)],
+        "StatusDetails" => vec![("causes", atomic)],
+        "ObjectMeta" => {
+            let set =
+                json!({"x-kubernetes-list-type": "set", "x-kubernetes-patch-strategy": "merge"});
+            let by_uid = json!({
                 "x-kubernetes-list-type": "map",
                 "x-kubernetes-list-map-keys": ["uid"],
                 "x-kubernetes-patch-merge-key": "uid",
                 "x-kubernetes-patch-strategy": "merge",
-            }),
-        ),
-    ]
+            });
+            vec![
+                ("managedFields", atomic),
+                ("finalizers", set),
+                ("ownerReferences", by_uid),
+            ]
+        },
+        _ => Vec::new(),
+    }
 }
 
-/// k8s-openapi requires these fields, because their types are not `Option`s. In Go their defaults are empty structs.
+/// Makes all fields optional, and gives the fields in `structs` the default `{}`, as they have in Go.
+///
+/// k8s-openapi requires these fields, because their types are not `Option`s.
 fn require_nothing(definition: &mut Value, structs: &[&str]) {
     if let Some(definition) = definition.as_object_mut() {
         definition.remove("required");
@@ -141,7 +145,7 @@ fn complete_scale(definitions: &mut Map<String, Value>) {
     }
 }
 
-/// k8s-openapi merges the description of `object` into that of the event, and sorts the required fields.
+/// Corrects `WatchEvent`. k8s-openapi merges the description of `object` into that of the event, and sorts the required fields.
 fn complete_event(event: &mut Value) {
     let text = event["description"].as_str().unwrap_or_default().to_owned();
     if let Some((whole, object)) = text.split_once("\n\n") {

@@ -1,4 +1,4 @@
-//! Converts OpenAPI v3 to v2.
+//! Converts the schemas and paths of an OpenAPI v3 document to their form in OpenAPI v2.
 
 use serde_json::{Map, Value, json};
 
@@ -12,13 +12,16 @@ pub(super) fn downgrade(schema: &mut Value) {
             node.remove(unknown);
         }
         // Clients that validate with v2, such as kubectl for a List, refuse every field that `properties` does not name.
-        if node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true))
-            && node.remove("properties").is_some()
-        {
+        let keeps_unknown =
+            node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
+        if keeps_unknown && node.contains_key("properties") {
+            node.remove("properties");
             node.remove("required");
             node.remove("type");
         }
-        if let Some(Value::Array(all)) = node.remove("allOf")
+        // An `allOf` only wraps a reference, which moves back into the node.
+        let all_of = node.remove("allOf");
+        if let Some(Value::Array(all)) = all_of
             && let Some(Value::Object(first)) = all.into_iter().next()
         {
             node.extend(first);
@@ -43,6 +46,7 @@ pub(super) fn downgrade_path(item: &mut Value) {
     }
 }
 
+/// Converts an operation. In v2, the request body is a parameter, and the media types are listed beside the schemas.
 fn downgrade_operation(operation: &mut Map<String, Value>) {
     let body = operation.remove("requestBody");
     if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
@@ -79,7 +83,7 @@ fn content(of: &Value) -> Option<(Value, Value)> {
     Some((json!(media), schema))
 }
 
-/// In v2 the schema's fields are fields of the parameter.
+/// Moves the fields of each parameter's schema into the parameter itself, where v2 has them.
 fn downgrade_parameters(parameters: &mut [Value]) {
     for parameter in parameters.iter_mut().filter_map(Value::as_object_mut) {
         if let Some(Value::Object(schema)) = parameter.remove("schema") {

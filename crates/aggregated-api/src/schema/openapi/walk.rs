@@ -1,4 +1,4 @@
-//! Functions that change all nodes of a schema.
+//! Functions that walk through an OpenAPI schema and change all of its nodes.
 
 use serde_json::{Map, Value, json};
 
