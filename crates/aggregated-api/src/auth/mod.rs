@@ -167,7 +167,8 @@ pub trait Authenticator: Send + Sync {
     /// [`AuthError::Unavailable`] when they cannot be checked.
     async fn authenticate(&self, req: &request::Parts) -> Result<Option<User>, AuthError>;
 
-    /// Authenticates like [`Self::authenticate`], and also says where the request comes from. By default, that is [`Origin::Direct`].
+    /// Authenticates like [`Self::authenticate`], and also says where the request comes from. By default, that is
+    /// [`Origin::Direct`].
     ///
     /// # Errors
     /// The same as those of [`Self::authenticate`].

@@ -1,6 +1,7 @@
 //! Parses request bodies in JSON and YAML, and finds duplicate keys.
 //!
-//! It limits the depth, the number of values and the expansion of YAML aliases, so that a small body cannot take much memory.
+//! It limits the depth, the number of values and the expansion of YAML aliases, so that a small body cannot take much
+//! memory.
 
 use std::fmt;
 

@@ -2,7 +2,8 @@
 //! or YAML.
 //!
 //! kube-controller-manager needs metadata in protobuf. With JSON, client-go fills in the kind of the objects in a list, but
-//! not of those in a watch. The controller manager compares the two to detect inconsistent caches, and would end its process.
+//! not of those in a watch. The controller manager compares the two to detect inconsistent caches, and would
+//! end its process.
 //!
 //! Fields are numbered as in `k8s.io/apimachinery/pkg/apis/meta/v1/generated.proto` and
 //! `k8s.io/apimachinery/pkg/runtime/generated.proto`.

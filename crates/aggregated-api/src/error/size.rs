@@ -1,4 +1,4 @@
-//! The limits that keep an error response small, however large its request was, and the functions that shorten texts to them.
+//! The limits that keep an error response small, however large its request was, and functions that apply them.
 
 use std::fmt::Display;
 

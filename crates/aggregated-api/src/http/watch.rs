@@ -38,7 +38,7 @@ pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body
         Format::Protobuf => protobuf::STREAM_MEDIA_TYPE,
         Format::Json | Format::Yaml => "application/json",
     };
-    let stream = WatchStream {
+    let stream = ChunkStream {
         watcher,
         encoder,
         pause_end: None,
@@ -54,14 +54,14 @@ pub(super) fn response(watcher: Watcher, encoder: EventEncoder) -> Response<Body
 }
 
 /// The state of a response between two chunks.
-struct WatchStream {
+struct ChunkStream {
     watcher: Watcher,
     encoder: EventEncoder,
     /// The end of the [`BATCH_PAUSE`], if the last chunk had all events.
     pause_end: Option<Instant>,
 }
 
-impl WatchStream {
+impl ChunkStream {
     /// Waits for events and encodes them. Returns `None` when the watch has ended.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         if let Some(end) = self.pause_end {

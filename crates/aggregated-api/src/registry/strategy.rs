@@ -2,7 +2,7 @@
 //! `k8s.io/apiserver`. There is one trait for each operation.
 //!
 //! A method whose documentation says "Pure" must have no side effects, because the request may still fail or be repeated.
-//! Only `plan` may wait or reserve something.
+//! `plan` is the place for work that waits or reserves something.
 
 use async_trait::async_trait;
 use kube::CustomResourceExt;

@@ -1,7 +1,7 @@
 //! Sends the HTTP/2 responses that are ready at the same time with one system call.
 //!
-//! The crate `h2` flushes after each response. kube-apiserver sends all requests through one connection, so under load there are many
-//! responses that could share a TLS record and a TCP segment.
+//! The crate `h2` flushes after each response. kube-apiserver sends all requests through one connection, so under load
+//! there are many responses that could share a TLS record and a TCP segment.
 
 use std::{
     future::poll_fn,

@@ -96,7 +96,7 @@ impl<'a> Scope<'a> {
                 // An error is not final: in `all` and `exists`, a later element that decides the result replaces it.
                 match self.eval(&each.loop_step) {
                     result @ (Ok(_) | Err(Error::Failed(_))) => {
-                        self.set_local(accumulator_index, result)
+                        self.set_local(accumulator_index, result);
                     },
                     Err(error) => return Err(error),
                 }

@@ -177,7 +177,8 @@ fn retry_after(response: &Response<Incoming>) -> Option<Duration> {
     seconds.parse().ok().map(Duration::from_secs)
 }
 
-/// The URL of a webhook. A Service is called by the name that its certificate must have, which the DNS of the cluster resolves.
+/// The URL of a webhook. A Service is called by the name that its certificate must have, which
+/// the DNS of the cluster resolves.
 fn url(config: &WebhookClientConfig) -> String {
     let Some(service) = &config.service else {
         return config.url.clone().unwrap_or_default();

@@ -1,5 +1,5 @@
 //! Limits the number of concurrent requests, and the memory of their bodies and responses, as
-//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, no user can take all of a limit.
+//! `k8s.io/apiserver/pkg/server/filters/maxinflight.go`. In addition, each user gets only a share of a limit.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -58,8 +58,8 @@ impl WebSocketSlot {
     }
 }
 
-/// Responds with 101 to a watch that asks for a WebSocket. Like kube-apiserver, it ignores the header `Upgrade` of other requests,
-/// and reports an invalid handshake only if the watch itself is allowed and valid.
+/// Responds with 101 to a watch that asks for a WebSocket. Like kube-apiserver, it ignores the header `Upgrade` of other
+/// requests, and reports an invalid handshake only if the watch itself is allowed and valid.
 pub(in crate::http) async fn accept_websocket(
     Extension(info): Extension<Arc<RequestInfo>>,
     mut request: Request,
@@ -139,8 +139,8 @@ fn handshake(request: &HeaderMap) -> Result<HeaderMap, ApiError> {
     Ok(response)
 }
 
-/// Whether the header `Origin` is a URL or an absolute path. kube-apiserver accepts any of these, and so refuses only a missing
-/// header and the `null` of a sandboxed page.
+/// Whether the header `Origin` is a URL or an absolute path. kube-apiserver accepts any of these, and so refuses only a
+/// missing header and the `null` of a sandboxed page.
 fn has_origin(request: &HeaderMap) -> bool {
     request
         .get(ORIGIN)

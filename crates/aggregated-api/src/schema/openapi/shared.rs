@@ -145,7 +145,8 @@ fn complete_scale(definitions: &mut Map<String, Value>) {
     }
 }
 
-/// Corrects `WatchEvent`. k8s-openapi merges the description of `object` into that of the event, and sorts the required fields.
+/// Corrects `WatchEvent`. k8s-openapi merges the description of `object` into that of the event, and sorts the
+/// required fields.
 fn complete_event(event: &mut Value) {
     let text = event["description"].as_str().unwrap_or_default().to_owned();
     if let Some((whole, object)) = text.split_once("\n\n") {

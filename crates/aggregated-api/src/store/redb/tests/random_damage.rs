@@ -185,7 +185,8 @@ fn random_writes(rng: &mut StdRng) -> Vec<Op> {
     writes.collect()
 }
 
-/// Picks an offset in a file. It is mostly in the first blocks, and at the start of a block, because much of each file is unused.
+/// Picks an offset in a file. It is mostly in the first blocks, and at the start of a block, because much of each
+/// file is unused.
 fn random_offset(rng: &mut StdRng, length: usize) -> usize {
     let blocks = [1, 16, 16, 64, length / BLOCK][rng.random_range(0..5)];
     let bytes = [32, 320, BLOCK][rng.random_range(0..3)];
