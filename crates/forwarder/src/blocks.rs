@@ -1,4 +1,7 @@
 //! Recognises the block pages of known defences, as docs/sites/block-pages.md describes. It does no I/O.
+//!
+//! A `Sign` from the generated table lists what a response must have to be a certain block page: a status, and perhaps a
+//! header, a tag and some texts. An empty field of a sign matches everything.
 
 use http::{HeaderMap, header};
 use lease_client::BlockName;
@@ -14,6 +17,7 @@ pub fn describe_block(name: &str) -> Option<(&'static str, &'static str)> {
     Some((block.title, block.helps.advice()))
 }
 
+/// Whether a browser can pass this block page.
 pub(crate) fn is_challenge(name: BlockName) -> bool {
     Block::named(name.as_str()).is_some_and(|block| block.helps == Helps::Browser)
 }
@@ -29,10 +33,11 @@ pub(crate) fn needs_body(status: u16, headers: &HeaderMap) -> bool {
     (status >= 400 || is_html) && signs_of(status).any(reads_body)
 }
 
-/// `body` is whole and decompressed. If it is empty, only the status and the headers can match.
+/// Returns the name of the block page that this response is, if any. `body` is whole and decompressed. If it is empty, only
+/// the status and the headers can match.
 pub(crate) fn find_block(status: u16, headers: &HeaderMap, body: &[u8]) -> Option<BlockName> {
-    let counts = body.len() <= MAX_BODY_BYTES && needs_body(status, headers);
-    let body = if counts { body } else { &[] };
+    let is_body_checked = body.len() <= MAX_BODY_BYTES && needs_body(status, headers);
+    let body = if is_body_checked { body } else { &[] };
     let html = String::from_utf8_lossy(body);
     let sign = signs_of(status).find(|sign| {
         has_header(headers, sign)
@@ -56,7 +61,8 @@ fn has_header(headers: &HeaderMap, sign: &Sign) -> bool {
         })
 }
 
-/// An article that quotes the tag does not match, because it has to write `<` as `&lt;`.
+/// Whether the page has the opening tag that the sign asks for. An article that quotes the tag does not match, because it
+/// has to write `<` as `&lt;`.
 fn has_tag(html: &str, sign: &Sign) -> bool {
     let mut tags = html.split('<').skip(1).filter_map(|piece| {
         let rest = piece.strip_prefix(sign.tag)?.strip_prefix(' ')?;
@@ -78,6 +84,7 @@ mod tests {
         clippy::unwrap_in_result,
         reason = "a faulty example must not look like a good page"
     )]
+    /// Returns the block that is found in an example page of the table, after `padding` spaces were put before its body.
     fn name_of(page: &Value, padding: usize) -> Option<String> {
         let headers = page["headers"]
             .as_object()

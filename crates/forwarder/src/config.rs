@@ -25,9 +25,9 @@ pub struct Config {
     pub password: Option<String>,
     /// How many leases a site gets at most, for clients without session and site.
     pub leases_per_site: usize,
-    /// The same while connections wait for the pace of the site, and more exits would help.
+    /// How many leases a site gets at most while connections wait for its pace, and more exits would help.
     pub leases_per_paced_site: usize,
-    /// The same with extra leases, which take only free exits and make no pool grow.
+    /// How many leases such a site gets at most, including extra leases, which take only free exits and make no pool grow.
     pub leases_with_extras: usize,
     /// Whether no lease offers its exit to the server for an exchange.
     pub keeps_exits: bool,
@@ -37,13 +37,13 @@ pub struct Config {
     pub finds_known_blocks: bool,
     /// A lease without connections is released after this time.
     pub release_after: Duration,
-    /// Connections of clients at a time.
+    /// The most connections that clients may have open at a time.
     pub max_connections: usize,
-    /// User names with a session or a site that have a lease at a time.
+    /// The most user names with a session or a site that may have a lease at a time.
     pub max_sessions: usize,
-    /// For a client to say where it wants to go.
+    /// The time that a client gets to say where it wants to go.
     pub handshake_timeout: Duration,
-    /// For a leased proxy to reach the site.
+    /// The time that a leased proxy gets to reach the site.
     pub connect_timeout: Duration,
     pub(crate) connection_log: Option<Sink>,
     pub(crate) dialer: Dialer,

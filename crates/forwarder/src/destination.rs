@@ -1,4 +1,4 @@
-//! Where a client wants to go.
+//! The host and port to which a client wants to connect.
 
 use std::net::Ipv6Addr;
 
@@ -10,8 +10,10 @@ use crate::refusal::{ForwarderRefusal, RefusalKind};
 /// Requests to this host are for the forwarder itself. No DNS server resolves it (RFC 6761).
 pub(crate) const CONTROL_HOST: &str = "px.invalid";
 
-/// The proxy is asked for the host in the same form in which target lists and cooldowns see it. So no other spelling,
-/// such as `0x7f.1` or `Example.com.`, gets past them.
+/// A host and a port that have been checked and normalised.
+///
+/// The proxy is asked for the host in the same form in which target lists and cooldowns see it. So no other spelling, such
+/// as `0x7f.1` or `Example.com.`, gets past them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) host: String,
@@ -48,19 +50,20 @@ impl Destination {
         authority: &str,
         default_port: Option<u16>,
     ) -> Result<Self, ForwarderRefusal> {
-        let (host, port) = match authority.strip_prefix('[') {
+        let (host, after_host) = match authority.strip_prefix('[') {
             Some(rest) => rest.split_once(']').filter(|(host, _)| host.contains(':')),
             None => Some(authority.split_at(authority.find(':').unwrap_or(authority.len()))),
         }
         .ok_or_else(invalid)?;
-        let port = match port.strip_prefix(':') {
-            _ if matches!(port, "" | ":") => default_port,
+        let port = match after_host.strip_prefix(':') {
+            _ if matches!(after_host, "" | ":") => default_port,
             Some(digits) if digits.bytes().all(|byte| byte.is_ascii_digit()) => digits.parse().ok(),
             Some(_) | None => None,
         };
         Self::new(host, port.ok_or_else(invalid)?)
     }
 
+    /// Whether the destination is the forwarder itself. It fails if the client wants TLS there.
     pub(crate) fn is_control(&self) -> Result<bool, ForwarderRefusal> {
         match (self.host == CONTROL_HOST, self.target.port()) {
             (true, 443) => Err(RefusalKind::InvalidRequest
@@ -70,7 +73,7 @@ impl Destination {
     }
 }
 
-/// Does not repeat the text, which may have a password.
+/// Returns the refusal of an invalid destination. It does not repeat the client's text, which may have a password.
 fn invalid() -> ForwarderRefusal {
     RefusalKind::InvalidRequest.because(
         "the destination must be a host name or an IP address, and a port from 1 to 65535, without user or password",

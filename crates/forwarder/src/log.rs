@@ -1,4 +1,4 @@
-//! Warnings, of which each kind appears once in a while, however many connections cause it.
+//! Writes warnings, and limits how often each kind appears, however many connections cause it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,8 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use runtime_kit::Clock;
 
+/// The shortest time between two warnings of the same kind.
 const INTERVAL: Duration = Duration::from_secs(30);
 
+/// A function that gets each line of a log.
 pub(crate) type Sink = Arc<dyn Fn(&str) + Send + Sync>;
 
 pub(crate) struct Log {
@@ -29,6 +31,7 @@ impl Log {
         }
     }
 
+    /// Writes `text`, unless a warning of the same `kind` was written during the last [`INTERVAL`].
     pub(crate) fn warn(&self, kind: &str, text: &str) {
         let now = self.clock.elapsed();
         {

@@ -1,4 +1,4 @@
-//! What a client is told if it gets no connection.
+//! The errors with which the forwarder itself refuses a client that gets no connection.
 //!
 //! Most clients show only the status line of a refused CONNECT, so the reason is there. No refusal has the status 403 or
 //! 429, which crawlers take for a ban.
@@ -13,6 +13,7 @@ use http::StatusCode;
 pub(crate) const NAME: &str = "kubectl-px";
 const MAX_MESSAGE_BYTES: usize = 600;
 
+/// Defines [`RefusalKind`] from a table, in which each row has a name, a status and an error type of RFC 9209.
 macro_rules! kinds {
     ($($kind:ident: $status:ident, $error:literal;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,13 +56,13 @@ kinds! {
     NoResponse: SERVICE_UNAVAILABLE, "http_response_incomplete";
 }
 
-/// The forwarder's answer to a client that gets no connection or no turn.
+/// The forwarder's answer to a client that gets no connection, or whose request to the forwarder itself fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForwarderRefusal {
     pub(crate) kind: RefusalKind,
     /// Reasons that the lease API gave, such as `InCooldown`. They have only letters and digits.
     causes: Vec<String>,
-    /// Printable ASCII.
+    /// The explanation for the user, in printable ASCII.
     message: String,
     retry_after: Option<u32>,
     /// It is set if waiting for a proxy might have helped. Decisions depend on this, and never on the causes or the message.
@@ -70,10 +71,12 @@ pub(crate) struct ForwarderRefusal {
 
 impl RefusalKind {
     pub(crate) fn name(self) -> &'static str {
-        self.parts().0
+        let (name, _, _) = self.parts();
+        name
     }
 
-    /// Challenges and `--check` are no trouble, and neither are the spare connections of browsers.
+    /// Whether this refusal is part of normal use, and so is neither logged nor counted. It is caused by a client that
+    /// first connects without a user name, by `--check`, or by the unused connections of browsers.
     pub(crate) fn is_routine(self) -> bool {
         matches!(
             self,
@@ -81,6 +84,7 @@ impl RefusalKind {
         )
     }
 
+    /// Returns a refusal of this kind with this message.
     pub(crate) fn because(self, message: impl AsRef<str>) -> ForwarderRefusal {
         let message = runtime_kit::shortened(message.as_ref(), MAX_MESSAGE_BYTES);
         let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
@@ -135,7 +139,7 @@ impl ForwarderRefusal {
         self
     }
 
-    /// The header has whole seconds, so the time is rounded up.
+    /// Sets `Retry-After`. The header has whole seconds, so the time is rounded up.
     pub(crate) fn with_retry_after(mut self, time: Duration) -> Self {
         self.retry_after = (time.as_secs() + 1).try_into().ok();
         self
@@ -158,7 +162,8 @@ impl ForwarderRefusal {
     }
 
     pub(crate) fn status(&self) -> StatusCode {
-        self.kind.parts().1
+        let (_, status, _) = self.kind.parts();
+        status
     }
 
     /// The reason phrase, such as `NoProxyAvailable InCooldown`.
@@ -170,7 +175,7 @@ impl ForwarderRefusal {
 
     pub(crate) fn headers(&self) -> Vec<(&'static str, String)> {
         let details = self.to_string().replace('\\', "\\\\").replace('"', "\\\"");
-        let error = self.kind.parts().2;
+        let (_, _, error) = self.kind.parts();
         let mut headers = vec![
             (
                 "Proxy-Status",

@@ -35,14 +35,17 @@ struct Pipe {
     backlog: Vec<u8>,
     written: usize,
     needs_flush: bool,
+    /// Whether the side that it reads from has closed.
     is_at_end: bool,
+    /// Whether this direction has ended.
     is_done: bool,
     /// The number of bytes that were read since they were last counted.
     bytes: usize,
 }
 
 impl Pipe {
-    /// Fails if reading does. If writing does, only this direction ends: the other side may still have sent a response.
+    /// Copies what can be copied now, and is ready when this direction has ended. Fails if reading does. If writing does,
+    /// only this direction ends: the other side may still have sent a response.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -70,6 +73,7 @@ impl Pipe {
         Poll::Ready(Ok(()))
     }
 
+    /// Reads once, and writes as much of that as the other side accepts. The remainder becomes the backlog.
     fn poll_chunk(
         &mut self,
         context: &mut Context<'_>,
@@ -100,6 +104,7 @@ impl Pipe {
         Poll::Ready(Ok(()))
     }
 
+    /// Writes the backlog, and frees its memory.
     fn poll_backlog(
         &mut self,
         context: &mut Context<'_>,
@@ -151,16 +156,16 @@ pub(crate) async fn relay(
         {
             return (BOTH_DIRECTIONS, has_moved);
         }
-        (
-            results.iter().filter(|result| result.is_ready()).count(),
-            has_moved,
-        )
+        let ended = results.iter().filter(|result| result.is_ready()).count();
+        (ended, has_moved)
     };
+    // While both directions are open, there is no time limit.
     let mut ended = poll_fn(|context| match step(context) {
         (0, _) => Poll::Pending,
         (ended, _) => Poll::Ready(ended),
     })
     .await;
+    // Once one has ended, the other must keep moving bytes.
     while ended < BOTH_DIRECTIONS {
         let progress = poll_fn(|context| match step(context) {
             (1, false) => Poll::Pending,

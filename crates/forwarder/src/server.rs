@@ -20,12 +20,13 @@ use crate::{Config, Error, inbound, refusal};
 
 /// Length of the kernel's queue of connections.
 const BACKLOG: u32 = 4096;
-/// Connections above the limit that are being refused. Further ones wait in the kernel's queue.
+/// The most connections above the limit that are being refused at a time. Further ones wait in the kernel's queue.
 const MAX_REFUSALS: usize = 64;
-/// Files that are not for tunnels: refusals, and a watch for each lease.
+/// The number of files that are kept for other things than tunnels: refusals, and a watch for each lease.
 const SPARE_FILES: usize = 256;
-/// Scrapes that are answered at a time.
+/// The most scrapes of the metrics that are answered at a time.
 const MAX_SCRAPES: usize = 8;
+/// The wait after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -88,6 +89,7 @@ impl Port {
         self.address
     }
 
+    /// Accepts connections for ever. Each takes a permit of `served`, or one of `refused` if none of those is left.
     async fn accept(self, fleet: Arc<Fleet>, served: Arc<Semaphore>, refused: Arc<Semaphore>) {
         let scrapes = Arc::new(Semaphore::new(MAX_SCRAPES));
         loop {
@@ -159,7 +161,7 @@ pub async fn serve<T>(
     });
     let monitor = Monitor::new(metrics, config.connection_log.take(), Arc::clone(&clock));
     let fleet = Arc::new(Fleet::new(config, client, namespace, clock, log, monitor));
-    // In tasks of their own. To wake the main future of a runtime costs a system call, and polls all that it waits for.
+    // The ports get their own tasks, because waking the main future costs a system call and polls all that it waits for.
     let mut tasks: JoinSet<()> = ports
         .into_iter()
         .map(|port| {
@@ -183,7 +185,8 @@ fn allow_connections(wanted: usize) -> usize {
     let Some(files) = open_files::raise_limit(Some(2 * wanted + SPARE_FILES)) else {
         return wanted;
     };
-    wanted.min((files - SPARE_FILES.min(files / 2)) / 2)
+    let files_for_tunnels = files - SPARE_FILES.min(files / 2);
+    wanted.min(files_for_tunnels / 2)
 }
 
 /// Succeeds if a forwarder answers on this address. That needs neither a lease nor the API.

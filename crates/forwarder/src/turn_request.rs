@@ -1,5 +1,8 @@
 //! What a client says in a request to `/turn`, which docs/reference/protocol.md describes.
 //!
+//! A *turn* is the permission to send one request through one exit. A *control request* asks for a page that has worked
+//! before, to test an exit. A *hop* is a request that follows a redirect.
+//!
 //! Turns have their own path, because an older forwarder takes a `/report` without a result for a ban. A client can
 //! poll for its turn, so that a thousand waiting pages do not need a thousand sockets.
 
@@ -13,8 +16,10 @@ use crate::retry::Kind;
 /// The report of a turn, the wish for the next one, or both.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TurnRequest {
+    /// The ID of the turn that is reported.
     pub(crate) id: Option<String>,
     pub(crate) response: Response,
+    /// The host for which the client wants its next turn.
     pub(crate) next: Option<Destination>,
     /// The URL that the response redirects to, without its query. Its host is `next`.
     pub(crate) redirect: Option<String>,
@@ -31,9 +36,11 @@ pub(crate) struct Response {
     pub(crate) result: Option<ReportResult>,
     pub(crate) status: Option<u16>,
     pub(crate) retry_after: Option<u32>,
-    /// The name of the block page, and whether the client may answer it as a browser would. The result is then `Banned`.
+    /// The name of the block page. The result is then `Banned`.
     pub(crate) block: Option<BlockName>,
+    /// Whether the client may answer that block page as a browser would.
     pub(crate) is_challenge: bool,
+    /// Whether the client can send a control request.
     pub(crate) has_control_page: bool,
     /// Whether the client can send a control request through another exit, without its cookies and its login.
     pub(crate) can_omit_login: bool,
@@ -41,7 +48,9 @@ pub(crate) struct Response {
     pub(crate) can_ask_for_front_page: bool,
     /// Whether the client can request the hop of a redirect again, without the requests that have led to it.
     pub(crate) can_repeat_hop: bool,
+    /// Whether the request must not be repeated.
     pub(crate) is_last_attempt: bool,
+    /// Whether its method is not idempotent.
     pub(crate) is_post: bool,
     pub(crate) is_robots_txt: bool,
     pub(crate) is_bad_certificate: bool,
@@ -49,9 +58,11 @@ pub(crate) struct Response {
     pub(crate) is_impatient: bool,
     /// Whether the client's deadline has ended the request, although that has had most of the page's time.
     pub(crate) is_cut_off: bool,
+    /// Whether the page has loaded further resources without turns.
     pub(crate) is_of_browser: bool,
 }
 
+/// Returns what a status means if nothing else is known about the response.
 pub(crate) fn result_of(status: u16) -> ReportResult {
     match status {
         403 => ReportResult::Banned,
@@ -70,7 +81,8 @@ impl Response {
         self.retry_after = None;
     }
 
-    /// Clients without `frontPage` may send another page through each exit, or repeat a PUT.
+    /// Whether the client can send the same harmless request through several exits. Clients without `frontPage` may send
+    /// another page through each exit, or repeat a PUT.
     pub(crate) fn can_compare_exits(self) -> bool {
         self.can_omit_login && self.can_ask_for_front_page && !self.is_of_browser
     }

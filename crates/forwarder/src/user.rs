@@ -1,4 +1,4 @@
-//! The user name of a client, which selects pool or labels, session and site.
+//! Parses the proxy user name of a client, which selects pool or labels, session and site, and checks its password.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,9 +26,9 @@ pub(crate) struct Selection {
     /// The labels in the user name. They exclude a pool, and replace the forwarder's pool or selector.
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) session: Option<String>,
-    /// A host.
+    /// The host in `site=`.
     pub(crate) site: Option<String>,
-    /// The name of the exit of a turn. It stands for the user name that has asked for that turn.
+    /// The name of an exit that `/turn` has given the client. It stands for the user name that has asked for it.
     pub(crate) exit: Option<String>,
 }
 
@@ -78,7 +78,7 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
 }
 
 impl Selection {
-    /// No error repeats a part of the user name: it may be a password in the wrong place.
+    /// Parses a user name. No error repeats a part of the user name: it may be a password in the wrong place.
     fn parse(user: &str) -> Result<Self, String> {
         let mut selection = Self::default();
         if user.is_empty() || user == DEFAULT_USER {
@@ -141,8 +141,8 @@ impl Selection {
     }
 }
 
-/// Node's `URL` percent-encodes the `=` in a user name, and axios sends it like that. Taken for a session, such a name would
-/// silently get the default pool.
+/// Decodes a user name whose keys are percent-encoded. Node's `URL` percent-encodes the `=` in a user name, and axios sends
+/// it like that. Taken for a session, such a name would silently get the default pool.
 fn decode_keys(user: &str) -> Cow<'_, str> {
     let mut user = Cow::Borrowed(user);
     // A URL that was encoded already is encoded twice.
@@ -166,7 +166,8 @@ fn decode_keys(user: &str) -> Cow<'_, str> {
 #[derive(Clone, Copy)]
 pub(crate) struct Access<'a> {
     pub(crate) config: &'a Config,
-    /// Browsers and Java send their user name only after a challenge. Without it their sessions would be merged.
+    /// Whether a client without a user name gets a 407. Browsers and Java send their user name only after that, and without
+    /// it their sessions would be merged.
     pub(crate) challenges: bool,
 }
 
@@ -175,7 +176,7 @@ impl Access<'_> {
         self.challenges || self.config.password.is_some()
     }
 
-    /// `header` is the value of `Proxy-Authorization`.
+    /// Checks the value of `Proxy-Authorization`, and returns what its user name selects.
     pub(crate) fn of_header(self, header: Option<&[u8]>) -> Result<Selection, ForwarderRefusal> {
         let Some(header) = header else {
             return self.anonymous();
@@ -204,6 +205,7 @@ impl Access<'_> {
         self.of_user(user, password)
     }
 
+    /// Returns the defaults for a client without a user name, if the port allows such clients.
     pub(crate) fn anonymous(self) -> Result<Selection, ForwarderRefusal> {
         if self.needs_user() {
             return Err(RefusalKind::UserNameRequired.because(
@@ -213,6 +215,7 @@ impl Access<'_> {
         Ok(self.with_defaults(Selection::default()))
     }
 
+    /// Checks the password, and returns what the user name selects.
     pub(crate) fn of_user(
         self,
         user: &[u8],
@@ -250,7 +253,7 @@ fn decode_basic(header: &[u8]) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(unpadded).ok().filter(|_| is_basic)
 }
 
-/// Takes as long for a good guess as for a bad one.
+/// Compares two passwords. It takes as long for a good guess as for a bad one.
 fn is_equal(left: &[u8], right: &[u8]) -> bool {
     let difference = left.iter().zip(right).fold(0, |sum, (a, b)| sum | (a ^ b));
     left.len() == right.len() && std::hint::black_box(difference) == 0

@@ -1,4 +1,4 @@
-//! Tells the user and the server about block pages, and the server about the statuses of refusals.
+//! Warns the user of block pages, and tells the server which block pages and statuses a site has refused requests with.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Fleet {
         self.log.warn(&text, text.trim_end());
     }
 
-    /// Lets the server show the name of a block.
+    /// Tells the server the name of a block page, so that it can show it to users.
     pub(super) fn name_block(&self, exit: &Exit, host: &str, block: BlockName) {
         let spec = LeaseReportSpec {
             block: Some(block.to_string()),
@@ -47,7 +47,7 @@ impl Fleet {
         self.name_refusal(exit, host, block.to_string(), spec);
     }
 
-    /// Lets the server show the status of a refusal. Otherwise it would know only those that have paused an exit.
+    /// Tells the server the status of a refusal. Otherwise it would know only those that have paused an exit.
     pub(super) fn name_status(&self, exit: &Exit, host: &str, status: u16) {
         let spec = LeaseReportSpec {
             http_status: Some(status),
@@ -56,18 +56,19 @@ impl Fleet {
         self.name_refusal(exit, host, status.to_string(), spec);
     }
 
-    /// This report counts as no request, and neither pauses nor bans the exit.
+    /// Sends the report, unless the server has heard of this block or status during the last [`NOTICE_INTERVAL`]. The
+    /// report counts as no request, and neither pauses nor bans the exit.
     fn name_refusal(&self, exit: &Exit, host: &str, name: String, spec: LeaseReportSpec) {
         let grant = exit.grant();
         let now = self.clock.elapsed();
-        let mut named = exit.named_refusals.lock();
-        named.retain(|_, at| now < *at + NOTICE_INTERVAL);
+        let mut last_reported = exit.named_refusals.lock();
+        last_reported.retain(|_, time| now < *time + NOTICE_INTERVAL);
         let key = (host.to_owned(), name);
         // Servers before 0.4.0 name no pool in a lease, and would count this report as a success.
-        if grant.pool.is_none() || named.contains_key(&key) {
+        if grant.pool.is_none() || last_reported.contains_key(&key) {
             return;
         }
-        named.insert(key, now);
+        last_reported.insert(key, now);
         let spec = LeaseReportSpec {
             target: Some(host.to_owned()),
             in_traffic: Some(true),

@@ -1,4 +1,7 @@
-//! Watches `ProxyCooldown` objects. The server applies them only when it grants a lease, and only to its target.
+//! Watches `ProxyCooldown` objects, so that connections avoid an exit that a site has banned.
+//!
+//! The forwarder has to know them itself, because the server applies them only when it grants a lease, and only to the
+//! lease's target.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,22 +33,33 @@ pub(super) struct Cooldown {
     pub(super) until: Timestamp,
     /// The site has refused the exit, so open tunnels are of no use. Otherwise a user has asked for the cooldown.
     pub(super) is_reported: bool,
+    /// Whether it applies to all namespaces that use the proxy.
     is_shared: bool,
 }
 
 impl Cooldown {
-    /// With `None`, whether it is for all sites.
+    /// Whether the cooldown applies to this site. With `None`, whether it applies to all sites.
     pub(super) fn covers(&self, domain: Option<&str>) -> bool {
         self.site.is_none() || self.site.as_deref() == domain
     }
 }
 
-/// The cooldowns of a namespace, by exit IP, /64 or uid of the proxy, and by name.
+/// The cooldowns of a namespace. The outer key is the exit IP, its /64 or the uid of the proxy, and the inner key is the
+/// name of the object.
 #[derive(Default)]
-pub(super) struct NamespaceCooldowns(HashMap<String, HashMap<String, Cooldown>>);
+pub(super) struct NamespaceCooldowns {
+    by_exit: HashMap<String, HashMap<String, Cooldown>>,
+}
+
+/// What a watch says about an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Exists,
+    Deleted,
+}
 
 impl NamespaceCooldowns {
-    fn set(&mut self, cooldown: Decoded<ProxyCooldown>, exists: bool) {
+    fn set(&mut self, cooldown: Decoded<ProxyCooldown>, presence: Presence) {
         let Some(cooldown) = readable_part(cooldown) else {
             return;
         };
@@ -54,8 +68,8 @@ impl NamespaceCooldowns {
         let status = cooldown.status.unwrap_or_default();
         let site = spec.domain();
         let exit = spec.exit().or(spec.proxy_uid).unwrap_or_default();
-        let of_exit = self.0.entry(exit.clone()).or_default();
-        if exists {
+        let of_exit = self.by_exit.entry(exit.clone()).or_default();
+        if presence == Presence::Exists {
             let cooldown = Cooldown {
                 site,
                 until: spec.until.0,
@@ -67,18 +81,20 @@ impl NamespaceCooldowns {
         }
         let was_known = of_exit.remove(&name).is_some();
         if was_known && of_exit.is_empty() {
-            self.0.remove(&exit);
+            self.by_exit.remove(&exit);
         }
     }
 }
 
+/// The cooldowns of all namespaces that concern the forwarder's leases.
 pub(super) struct Cooldowns {
     client: Client,
     /// The namespace of the leases.
     namespace: String,
     log: Arc<Log>,
-    /// A namespace appears when its first list has succeeded or failed.
+    /// The cooldowns by namespace. A namespace appears when its first list has succeeded or failed.
     known: watch::Sender<HashMap<String, NamespaceCooldowns>>,
+    /// The namespaces whose watch has been started.
     watched: Mutex<Vec<String>>,
     stop: CancellationToken,
 }
@@ -132,7 +148,7 @@ impl Cooldowns {
             };
             let active = exits
                 .iter()
-                .filter_map(|exit| of_namespace.0.get(exit))
+                .filter_map(|exit| of_namespace.by_exit.get(exit))
                 .flat_map(HashMap::values)
                 .filter(applies)
                 .filter(|cooldown| now < cooldown.until);
@@ -141,27 +157,28 @@ impl Cooldowns {
         found
     }
 
+    /// Keeps the cooldowns of one namespace up to date.
     async fn watch(self: Arc<Self>, namespace: String) {
         let api = Api::namespaced(self.client.clone(), &namespace);
         let mut events = watch_decoded::<ProxyCooldown>(api, &watcher::Config::default(), &[]);
-        let change = |change: &mut dyn FnMut(&mut NamespaceCooldowns)| {
+        let change = |edit: &mut dyn FnMut(&mut NamespaceCooldowns)| {
             self.known
-                .send_modify(|known| change(known.entry(namespace.clone()).or_default()));
+                .send_modify(|known| edit(known.entry(namespace.clone()).or_default()));
         };
         let mut listed = NamespaceCooldowns::default();
         let mut has_warned = false;
         while let Some(event) = events.next().await {
             match event {
                 Ok(watcher::Event::Init) => listed = NamespaceCooldowns::default(),
-                Ok(watcher::Event::InitApply(cooldown)) => listed.set(cooldown, true),
+                Ok(watcher::Event::InitApply(cooldown)) => listed.set(cooldown, Presence::Exists),
                 Ok(watcher::Event::InitDone) => {
                     change(&mut |known| *known = std::mem::take(&mut listed));
                 },
                 Ok(watcher::Event::Apply(cooldown)) => {
-                    change(&mut |known| known.set(cooldown.clone(), true));
+                    change(&mut |known| known.set(cooldown.clone(), Presence::Exists));
                 },
                 Ok(watcher::Event::Delete(cooldown)) => {
-                    change(&mut |known| known.set(cooldown.clone(), false));
+                    change(&mut |known| known.set(cooldown.clone(), Presence::Deleted));
                 },
                 Err(error) => {
                     // The namespace now counts as listed, so that no lease waits for it.

@@ -2,6 +2,10 @@
 //!
 //! Tunnels and requests of plain HTTP differ only in their [`ConnectAttempt`]. Each destination passes through [`connect`]
 //! before a lease is sought for it.
+//!
+//! A `Usage` is a connection's hold on the exit that it has been given. It is *pinned* if its client has asked `/turn` for
+//! this exit and will report the response. A pinned connection never tries another exit, because the client retries. The
+//! *plan* is the module that decides about leases.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +29,7 @@ use crate::retry;
 
 /// The most exits that a connection tries.
 const ATTEMPTS: usize = 3;
-/// The same after a timeout, which takes long.
+/// The most exits that a connection tries if the last one has timed out, which takes long.
 const ATTEMPTS_AFTER_TIMEOUT: usize = 2;
 /// The time limit for TCP and TLS to the proxy itself.
 const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,6 +75,7 @@ pub(crate) enum ConnectError {
     Invalid(ForwarderRefusal),
 }
 
+/// What has made a connection fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Blame {
     /// The proxy fails for all sites.
@@ -98,7 +103,7 @@ impl ConnectAttempt for Tunnel {
     ) -> Result<Connection, ConnectError> {
         let tunnel = dial_proxy(usage, grant, Some(to)).await?;
         usage.record_tunnel();
-        usage.watch_tunnels(false);
+        usage.note_connection_success();
         Ok(tunnel)
     }
 
@@ -154,7 +159,8 @@ pub(crate) async fn connect<A: ConnectAttempt>(
     Err(refusal)
 }
 
-/// Leaves the last exit that was tried in `usage`.
+/// Runs the attempt on one exit after the other, until it succeeds or no further exit may be tried. Leaves the last exit
+/// that was tried in `usage`.
 async fn fail_over<A: ConnectAttempt>(
     usage: &mut Usage,
     key: &RouteKey,
@@ -163,9 +169,9 @@ async fn fail_over<A: ConnectAttempt>(
 ) -> Result<A::Output, ForwarderRefusal> {
     let to = connection.to;
     let mut failed_paths = Vec::new();
-    let mut number = 1;
+    let mut tried_exits = 1;
     loop {
-        let (refusal, blame) = match try_exit(usage, to, attempt, number == 1).await {
+        let (refusal, blame) = match try_exit(usage, to, attempt, tried_exits == 1).await {
             Ok(output) => return Ok(output),
             Err(failed) => failed,
         };
@@ -176,7 +182,7 @@ async fn fail_over<A: ConnectAttempt>(
             ATTEMPTS
         };
         let may_change_exit = retry.is_some() && !usage.is_pinned;
-        if !may_change_exit || number >= limit || !attempt.may_repeat() {
+        if !may_change_exit || tried_exits >= limit || !attempt.may_repeat() {
             return Err(refusal);
         }
         if blame == Blame::Path {
@@ -188,21 +194,22 @@ async fn fail_over<A: ConnectAttempt>(
             failure = refusal.reason(),
             "a connection tries another exit, because this one has failed"
         );
-        let again = plan::Connection {
+        let next_attempt = plan::Connection {
             retry,
             ..connection
         };
-        *usage = match Box::pin(take_turn(&usage.fleet, key, again)).await {
+        *usage = match Box::pin(take_turn(&usage.fleet, key, next_attempt)).await {
             Ok(next) if !failed_paths.contains(&next.visit.lease) => next,
             Err(no_lease) if blame == Blame::Lease => return Err(no_lease),
             Ok(_) | Err(_) => return Err(refusal),
         };
         usage.fleet.monitor.count_retry();
-        number += 1;
+        tried_exits += 1;
     }
 }
 
-/// Tries the same exit once more if it has new credentials, or before a session leaves it.
+/// Runs the attempt on the exit of `usage`. It tries that exit once more if it has new credentials, or before a session
+/// leaves it.
 async fn try_exit<A: ConnectAttempt>(
     usage: &Usage,
     to: &Destination,
@@ -223,11 +230,12 @@ async fn try_exit<A: ConnectAttempt>(
             Err(failure) => failure,
         };
         let is_timeout = matches!(failure, ConnectError::ProxyTimeout);
+        // A 402 comes from a vendor whose account is used up, or from a site that wants payment for the page.
         let may_be_paid_page = matches!(
             &failure,
             ConnectError::ErrorPage(it) if it.status() == Some(StatusCode::PAYMENT_REQUIRED)
         );
-        let is_certain = names_proxy_fault(&failure);
+        let is_surely_proxy_fault = names_proxy_fault(&failure);
         let (refusal, blame, problem) = Box::pin(judge(usage, &grant, to, failure)).await;
         let may_work_now = match blame {
             _ if is_repeated => false,
@@ -245,12 +253,12 @@ async fn try_exit<A: ConnectAttempt>(
             Blame::Nobody if refusal.kind != RefusalKind::TooManyConnections => {
                 retry::Kind::NoResponse
             },
-            Blame::Path if !is_certain => retry::Kind::NoTunnel,
+            Blame::Path if !is_surely_proxy_fault => retry::Kind::NoTunnel,
             Blame::Proxy | Blame::Credentials | Blame::Path | Blame::Lease | Blame::Nobody => {
                 retry::Kind::ProxyError
             },
         };
-        usage.watch_tunnels(true);
+        usage.note_connection_failure();
         usage.note_failure(
             to,
             kind,
@@ -258,8 +266,11 @@ async fn try_exit<A: ConnectAttempt>(
             problem,
             may_be_paid_page,
         );
-        let is_solved = may_work_now && blame == Blame::Credentials;
-        return Err((refusal, if is_solved { Blame::Nobody } else { blame }));
+        let has_new_credentials = may_work_now && blame == Blame::Credentials;
+        if has_new_credentials {
+            return Err((refusal, Blame::Nobody));
+        }
+        return Err((refusal, blame));
     }
 }
 
@@ -373,6 +384,7 @@ async fn judge(
     (kind.because(text), blame, problem)
 }
 
+/// Returns what to tell the client after an error of the proxy, and who is to blame.
 fn judge_dial_error(error: &proxy_dial::Error) -> (RefusalKind, Blame) {
     // The account at the vendor is used up, whatever the site.
     let is_used_up = error.status() == Some(StatusCode::PAYMENT_REQUIRED);

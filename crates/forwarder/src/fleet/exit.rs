@@ -1,4 +1,8 @@
-//! The proxy that a lease has, as the connections that use it see it.
+//! An [`Exit`] is the proxy that a lease has now, together with what the connections through it share.
+//!
+//! Connections watch it to learn when they must close. It also keeps the records of *turns*: a turn is the permission to
+//! send one request through this exit, which a client gets from `/turn` and ends by reporting the response. A *streak* is a
+//! run of failures without a success in between.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,10 +19,11 @@ use crate::plan::{ExitIdentity, LimitedSites, Visit};
 use crate::retry::{Attempt, ExitStreak, Kind};
 use crate::turn_request::Response;
 
-/// These name the exit in responses. A report can name it by either.
+/// The header that names the exit in a response. A report can name the exit by its value.
 pub(crate) const EXIT_HEADER: &str = "Px-Exit";
+/// The header with the exit IP, which a report can use as well.
 pub(crate) const EXIT_IP_HEADER: &str = "Px-Exit-IP";
-/// This has the earlier exit of a session in the first response that comes through another one.
+/// The header with the earlier exit of a session, in the first response that comes through another one.
 pub(crate) const MOVED_HEADER: &str = "Px-Session-Moved";
 /// In the user name of a turn, this comes between the name of the exit and [`TurnRecord::generation`].
 pub(super) const GENERATION_MARK: char = '_';
@@ -28,6 +33,7 @@ pub(super) const PAID_PAGE_MARK: &str = "_paid";
 const MAX_FAILURES: usize = 256;
 /// The most sites whose streaks of failures an exit remembers.
 const MAX_STREAKS: usize = 256;
+/// The time limit for fetching the credentials of a proxy again.
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What can change while connections use an exit.
@@ -40,11 +46,12 @@ struct View {
     banned: Vec<Option<String>>,
     /// The sites whose tunnels must close for other reasons.
     closed: Vec<Option<String>>,
-    /// Tunnels to these sites must close unless the lease was taken for them.
+    /// The sites with a ceiling or a block. Tunnels to them must close unless the lease was taken for them.
     limited: LimitedSites,
 }
 
 impl View {
+    /// Whether tunnels to this site must close. With `None`, whether all tunnels must.
     fn closes(&self, domain: Option<&str>) -> bool {
         let mut sites = self.closed.iter().chain(&self.banned);
         sites.any(|site| site.is_none() || site.as_deref() == domain)
@@ -54,18 +61,19 @@ impl View {
 /// What clients that take turns have done through an exit.
 #[derive(Default)]
 pub(super) struct TurnRecord {
+    /// The route and the site of the latest turn.
     pub(super) visit: Option<Arc<Visit>>,
     /// The number of turns whose report has not come yet.
     pub(super) open: usize,
-    /// Each of them may open one connection.
+    /// The number of connections that the open turns may still open. Each turn adds one.
     pub(super) free_connections: usize,
     /// The latest start of a request that has worked.
     pub(super) worked_from: Option<Duration>,
-    /// Whether their connections have received something since this was last reset.
+    /// Whether the connections of turns have received something since this was last reset.
     pub(super) is_receiving: bool,
-    /// It is part of their user name, so that clients open new connections when it changes.
+    /// A counter that is part of the user name of a turn, so that clients open new connections when it changes.
     pub(super) generation: u32,
-    /// Wakes their connections that are not open yet, when the last open turn has ended without a response.
+    /// Wakes the connections of turns that are not open yet, when the last open turn has ended without a response.
     pub(super) given_up: Arc<Notify>,
     /// Whether the client can send the anonymous requests that compare exits, according to its last report of a failure.
     pub(super) can_omit_login: bool,
@@ -87,7 +95,7 @@ pub(super) struct SeenFailure {
 }
 
 impl TurnRecord {
-    /// Returns the generation.
+    /// Records the start of a turn, and returns the generation for its user name.
     pub(super) fn begin(&mut self, visit: &Arc<Visit>) -> u32 {
         self.visit = Some(Arc::clone(visit));
         self.open += 1;
@@ -117,6 +125,7 @@ impl TurnRecord {
         *streak
     }
 
+    /// Keeps a failure for the report of an open turn.
     pub(super) fn add_failure(&mut self, failure: SeenFailure) {
         if self.open > 0 {
             self.failures.truncate(MAX_FAILURES - 1);
@@ -124,7 +133,8 @@ impl TurnRecord {
         }
     }
 
-    /// Returns the failure that explains the report of a turn. The turns of an exit share a user name, so any that fits will do.
+    /// Records the end of a turn. Returns the failure that explains the report of a turn. The turns of an exit share a user
+    /// name, so any that fits will do.
     pub(super) fn end(
         &mut self,
         domain: &str,
@@ -139,11 +149,11 @@ impl TurnRecord {
         if !needs_explanation {
             return None;
         }
-        let fits = |it: &SeenFailure| {
+        let fits = |failure: &SeenFailure| {
             let has_same_status = response
                 .status
-                .is_none_or(|status| it.status == Some(status));
-            it.domain == domain && it.at >= began_at && has_same_status
+                .is_none_or(|status| failure.status == Some(status));
+            failure.domain == domain && failure.at >= began_at && has_same_status
         };
         let index = self.failures.iter().rposition(fits)?;
         self.failures.remove(index)
@@ -158,8 +168,9 @@ pub(super) struct TunnelRecord {
     pub(super) keeps_bad_exit: bool,
 }
 
+/// One proxy of one lease, from the moment that the lease gets it until its last tunnel has closed.
 pub(crate) struct Exit {
-    /// After a ban the lease lives on, in another exit.
+    /// The lease, which lives on with another [`Exit`] after a ban.
     pub(super) lease: Arc<HeldLease>,
     pub(super) spec: ProxyLeaseSpec,
     /// [`EXIT_HEADER`], and [`EXIT_IP_HEADER`] if the address is known.
@@ -210,7 +221,7 @@ impl Exit {
         Arc::clone(&self.view.borrow().grant)
     }
 
-    /// Counts for this exit, even if its lease has another one by now.
+    /// Adds to the usage that the lease reports for this exit, even if the lease has another one by now.
     pub(super) fn count(&self, counts: RequestCounts) {
         self.lease.count_through(&self.view.borrow().grant, counts);
     }
@@ -219,6 +230,7 @@ impl Exit {
         self.count(RequestCounts::new(traffic, 0));
     }
 
+    /// Counts a response that is no refusal. One with a 4xx status also counts as an error page.
     pub(super) fn count_page(&self, status: Option<u16>) {
         let mut counts = RequestCounts::default();
         counts.error_status = status.filter(|it| (400..500).contains(it));
@@ -239,6 +251,7 @@ impl Exit {
             .filter(|pacer| pacer.domain() == domain)
     }
 
+    /// Takes over the server's latest news about the proxy and its cooldowns.
     pub(super) fn update(&self, grant: &Arc<Grant>, is_draining: bool, cooldowns: &[Cooldown]) {
         let reported = cooldowns.iter().filter(|cooldown| cooldown.is_reported);
         let banned: Vec<_> = reported.map(|cooldown| cooldown.site.clone()).collect();
@@ -308,7 +321,8 @@ impl Exit {
         drop(self.view.subscribe().wait_for(|view| view.is_gone).await);
     }
 
-    /// Returns when it is worse than now, so that a connection that is not open yet should use another exit.
+    /// Returns when the exit is gone or has begun to drain, so that a connection that is not open yet should use another
+    /// one.
     pub(super) async fn worsened(&self) {
         let was_draining = self.view.borrow().is_draining;
         let mut view = self.view.subscribe();

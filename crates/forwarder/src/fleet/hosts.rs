@@ -1,4 +1,7 @@
-//! What clients that take turns have learned about each host.
+//! Keeps what the forwarder has learned about each host from the responses that clients have reported to `/turn`.
+//!
+//! The *rule* is the rule for failures in [`crate::retry`], which decides about retries. Times are seconds of the monotonic
+//! clock.
 //!
 //! All ports of a host share one circuit breaker, and so do all sessions of a pool. Over plain HTTP, a site's own 402
 //! is blamed on the proxy before the first good page, and always in a browser context.
@@ -15,7 +18,9 @@ use crate::user::Selection;
 /// The number of hosts at which those without a page in progress are forgotten.
 const MAX_HOSTS: usize = 4096;
 
+/// What is known about one host in one pool.
 pub(super) struct HostRecord {
+    /// The state of the rule for failures, including the host's circuit breaker.
     pub(super) rule: Host,
     /// The server hears of the host's failures again at this time.
     pub(super) next_report: f64,
@@ -23,7 +28,7 @@ pub(super) struct HostRecord {
     pub(super) proxy_failed_at: f64,
 }
 
-/// A record is locked before the table of the fleet, and never after it.
+/// A record that all pages of a host share. It is locked before the table of the fleet, and never after it.
 pub(super) type SharedHost = Arc<Mutex<HostRecord>>;
 
 /// How much of a crawl a block is known to affect. The variants go from the smallest part to the largest.
@@ -48,29 +53,29 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
-    /// All sessions of a pool share the record of a host, so that an outage has to be discovered only once.
+    /// Returns the record of a host, which is created if there is none. All sessions of a pool share the record of a host,
+    /// so that an outage has to be discovered only once.
     pub(super) fn find(&mut self, selection: &Selection, host: &str) -> SharedHost {
-        let source = Selection {
+        let without_session = Selection {
             session: None,
             site: None,
             ..selection.clone()
         };
-        let key = (source, host.to_owned());
+        let key = (without_session, host.to_owned());
         if self.records.len() >= MAX_HOSTS && !self.records.contains_key(&key) {
             self.records.retain(|_, it| Arc::strong_count(it) > 1);
         }
-        let new = || HostRecord {
-            rule: Host::new(RETRY_DEADLINE),
-            next_report: 0.0,
-            proxy_failed_at: f64::NEG_INFINITY,
-        };
-        Arc::clone(
-            self.records
-                .entry(key)
-                .or_insert_with(|| Arc::new(Mutex::new(new()))),
-        )
+        let record = self.records.entry(key).or_insert_with(|| {
+            Arc::new(Mutex::new(HostRecord {
+                rule: Host::new(RETRY_DEADLINE),
+                next_report: 0.0,
+                proxy_failed_at: f64::NEG_INFINITY,
+            }))
+        });
+        Arc::clone(record)
     }
 
+    /// Records that a request which began at `started` has succeeded through this proxy.
     pub(super) fn record_success(&mut self, proxy: &str, started: f64) {
         if let Some(latest) = self.worked_from.get_mut(proxy) {
             *latest = latest.max(started);
@@ -81,6 +86,7 @@ impl Hosts {
         }
     }
 
+    /// Whether a request that began after `time` has succeeded through this proxy.
     pub(super) fn has_worked_since(&self, proxy: &str, time: f64) -> bool {
         self.worked_from.get(proxy).is_some_and(|at| *at > time)
     }
@@ -98,17 +104,19 @@ impl Hosts {
         true
     }
 
+    /// Records that a host is given up without having served a page, which makes it a *dead* host.
     pub(super) fn give_up(&mut self, host: &str, now: f64) {
         if self.given_up.iter().all(|(name, _)| name != host) {
             self.given_up.push_back((host.to_owned(), now));
         }
     }
 
+    /// Forgets the hosts that were given up more than [`RETRY_DEADLINE`] ago, and returns the number of the others.
     pub(super) fn count_dead(&mut self, now: f64) -> u32 {
-        let old = self
+        let expired = self
             .given_up
             .partition_point(|(_, at)| now > at + RETRY_DEADLINE);
-        self.given_up.drain(..old);
+        self.given_up.drain(..expired);
         self.given_up.len().try_into().unwrap_or_default()
     }
 }

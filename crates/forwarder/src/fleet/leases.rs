@@ -1,4 +1,7 @@
 //! Creates the leases that the plan asks for, and tells the plan what becomes of them.
+//!
+//! The *plan* ([`crate::plan`]) decides about leases without I/O. A *request* is its attempt to get one lease. A `Grant` is
+//! the proxy that a lease has got, and its *binding* tells it from the other grants of the same lease.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -21,10 +24,11 @@ use crate::refusal::{ForwarderRefusal, RefusalKind};
 
 /// How long open tunnels may go on after their lease has given up the exit.
 const GRACE: Duration = Duration::from_secs(30);
-/// The most periods of [`GRACE`] that a download gets if it has outlasted its turn and still receives bytes.
+/// The most periods of [`GRACE`] that a download gets while it still receives bytes.
 const GRACES_OF_DOWNLOAD: usize = 20;
-/// How often a new lease asks for another proxy if it gets one that has failed, and how long it waits for each.
+/// The number of times that a new lease asks for another proxy if it gets one that has failed.
 const MAX_REPLACEMENTS: usize = 3;
+/// The longest wait for each of those proxies.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between the end of a waiting lease and the create of the next one.
 const QUEUE_PAUSE: Duration = Duration::from_millis(250);
@@ -73,6 +77,7 @@ pub(super) fn start_create(
     table.requests.insert(id, AbortOnDropHandle::new(task));
 }
 
+/// Creates a lease, and waits until it has a proxy. If that proxy has just failed, the lease asks for another one.
 async fn create(
     fleet: &Fleet,
     order: &LeaseOrder,
@@ -164,6 +169,7 @@ pub(super) fn to_monotonic(fleet: &Fleet, time: Timestamp) -> Duration {
     fleet.clock.elapsed() + left.unwrap_or_default()
 }
 
+/// Describes the proxy of a lease for the plan.
 fn build_status(
     fleet: &Fleet,
     grant: &Arc<Grant>,
@@ -185,7 +191,8 @@ fn build_status(
     }
 }
 
-/// Keeps an exit and its lease in the plan up to date, and closes its tunnels in the end.
+/// Keeps an exit and its lease in the plan up to date, and closes its tunnels in the end. It ignores the cooldowns in
+/// `outdated`, which have ended although our watch still shows them.
 async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<Cooldown>) {
     let binding = exit.grant().binding.clone();
     let mut states = exit.lease.watch();
@@ -227,6 +234,13 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
             () = fleet.clock.sleep(until_next_end.unwrap_or_default()), if next_end.is_some() => {},
         }
     }
+    wait_for_downloads(&fleet, &exit).await;
+    exit.close_tunnels(None);
+    fleet.table.lock().exits.remove(&id);
+}
+
+/// Gives the open tunnels of an exit time to finish, and more while a download still receives bytes.
+async fn wait_for_downloads(fleet: &Fleet, exit: &Exit) {
     for _ in 0..GRACES_OF_DOWNLOAD {
         fleet.clock.sleep(GRACE).await;
         let has_received = std::mem::take(&mut exit.turns.lock().is_receiving);
@@ -234,8 +248,6 @@ async fn follow(fleet: Arc<Fleet>, id: LeaseId, exit: Arc<Exit>, outdated: Vec<C
             break;
         }
     }
-    exit.close_tunnels(None);
-    fleet.table.lock().exits.remove(&id);
 }
 
 /// The server has ended a lease. That changes nothing if the plan has given it up already.
@@ -260,7 +272,7 @@ async fn follow_pace(fleet: &Fleet, id: LeaseId, exit: &Exit) -> Infallible {
     std::future::pending().await
 }
 
-/// A lease has given up its exit after `Replace`. Its route keeps it, and gets the next proxy that the server gives it.
+/// Waits in a new task for the next proxy of a lease that has given up its exit with `Replace`, and hands that to the plan.
 pub(super) fn await_replacement(fleet: &Arc<Fleet>, id: LeaseId) {
     fleet.update(|table, now| {
         let Some(exit) = table.exits.get(&id) else {

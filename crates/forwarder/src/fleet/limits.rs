@@ -1,4 +1,5 @@
-//! Finds out which sites have a ceiling or a block. The server applies these only to leases that were taken for the site.
+//! Finds out which sites are *limited*, which means that a `ProxySite` sets a ceiling for them or blocks them. The server
+//! applies such a limit only to leases that were taken for the site, so the forwarder must not use other leases for it.
 //!
 //! A `LeaseReview` names them, because a tenant may not read the `ProxySite` objects of a pool's owner.
 
@@ -13,7 +14,9 @@ use kube::api::PostParams;
 
 use super::shared::Fleet;
 
+/// The time between two reads of the limited sites.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The time limit for one read.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the limited sites of the pools in use up to date, until the forwarder stops.
@@ -33,7 +36,8 @@ pub(super) async fn fetch_limits_if_unknown(fleet: &Fleet, pool: Option<&PoolRef
     }
 }
 
-/// Without an answer, the sites stay as they are. The renewals of the leases warn of an outage.
+/// Reads the limited sites of a pool, and tells the plan and the exits. Without an answer, the sites stay as they are, and
+/// the renewals of the leases warn of the outage.
 async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
     let api = Api::namespaced(fleet.client.clone(), &fleet.settings.namespace);
     let spec = LeaseReviewSpec {
@@ -43,13 +47,18 @@ async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
     };
     let params = PostParams::default();
     let review = LeaseReview::new("limits", spec);
-    let (sites, needs_sites) =
-        match tokio::time::timeout(TIMEOUT, api.create(&params, &review)).await {
-            Ok(Ok(review)) => (review.status.and_then(|status| status.limited_sites), true),
-            Ok(Err(kube::Error::Api(status))) => (None, status.code == 403),
-            Ok(Err(_)) | Err(_) => (None, false),
-        };
-    if needs_sites && sites.is_none() && fleet.table.lock().state.held_leases() > 0 {
+    let answer = tokio::time::timeout(TIMEOUT, api.create(&params, &review)).await;
+    // The sites are hidden if the server is too old to name them, or if we may not ask.
+    let (sites, are_hidden) = match answer {
+        Ok(Ok(review)) => {
+            let sites = review.status.and_then(|status| status.limited_sites);
+            let is_old_server = sites.is_none();
+            (sites, is_old_server)
+        },
+        Ok(Err(kube::Error::Api(status))) => (None, status.code == 403),
+        Ok(Err(_)) | Err(_) => (None, false),
+    };
+    if are_hidden && fleet.table.lock().state.held_leases() > 0 {
         fleet.log.warn_once(
             "cannot see which sites have a ceiling or a block, so these bind only leases that were taken for the site: \
              that needs the role crawl-leaser, access to the pool, and lease-apiserver 0.4.0",
@@ -57,10 +66,10 @@ async fn fetch_limits(fleet: &Fleet, pool: Option<&PoolRef>) {
     }
     fleet.update(|table, _| {
         let known = table.state.limited_sites(pool).cloned().unwrap_or_default();
-        let sites = sites.map_or_else(
-            || Arc::clone(&known),
-            |it| Arc::new(it.into_iter().collect()),
-        );
+        let sites = match sites {
+            Some(names) => Arc::new(names.into_iter().collect()),
+            None => Arc::clone(&known),
+        };
         if sites != known {
             for exit in table
                 .exits

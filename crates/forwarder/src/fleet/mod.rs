@@ -1,5 +1,8 @@
 //! Carries out the decisions of [`crate::plan`] with real leases, and connects through them.
 //!
+//! A *turn* is the permission to send one request through one exit. Every connection waits for one if its exit has a pace.
+//! A client *takes turns* if it asks `/turn` before each request, and reports the response there.
+//!
 //! Each module uses only those above it in this table.
 //!
 //! | module | job |

@@ -1,4 +1,5 @@
-//! Lets connections wait for their turn, and tells the pacer of their exit how the site has answered.
+//! Lets connections wait for their *turn*, which is the moment at which the pace of their exit allows a request. It also
+//! tells the exit's `Pacer`, which hands out the turns, how the site has answered.
 //!
 //! The rule itself is in lease-client. Only connections to the site of a lease are paced: a lease without a target has no
 //! pace, and neither have the other hosts of a page.
@@ -21,7 +22,7 @@ use crate::turn_request::result_of;
 
 /// The shortest time for which a connection waits for its turn, also with `--wait=0`.
 pub(super) const MIN_WAIT: Duration = Duration::from_secs(10);
-/// The time for which a client that takes turns waits for one, and for proxies that have failed.
+/// The longest wait of a client that asks `/turn` before each request, both for its turn and for proxies that have failed.
 pub(super) const PAGE_PATIENCE: Duration = Duration::from_mins(5);
 /// How often a connection that waits for its turn looks for an exit whose turn comes sooner.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,6 +39,7 @@ pub(super) async fn take_turn(
         let Some(pacer) = usage.exit.pacer_for(&connection.to.domain) else {
             return Ok(usage);
         };
+        // A session's client may have taken a turn at `/turn`, and then connect with the session's own user name.
         let is_of_session = key.selection.session.is_some() && connection.tried.is_none();
         if is_of_session && usage.exit.covers_connection(pacer.domain()) {
             return Ok(usage);
@@ -58,14 +60,18 @@ pub(super) async fn take_turn(
     }
 }
 
+/// The longest time for which a connection waits for its turn.
 fn max_wait(fleet: &Fleet, connection: Connection<'_>) -> Duration {
-    fleet
-        .settings
-        .wait
-        .max(connection.tried.map_or(MIN_WAIT, |_| PAGE_PATIENCE))
+    let is_for_turn_request = connection.tried.is_some();
+    let shortest = if is_for_turn_request {
+        PAGE_PATIENCE
+    } else {
+        MIN_WAIT
+    };
+    fleet.settings.wait.max(shortest)
 }
 
-/// Returns `None` if the connection should choose its exit again.
+/// Waits for a turn on the exit of `usage`. Returns `None` if the connection should choose its exit again.
 async fn wait_for_turn(
     usage: &Usage,
     pacer: &Pacer,
@@ -111,6 +117,7 @@ async fn wait_for_turn(
     }
 }
 
+/// Returns the refusal for a connection that has got no turn within `limit`.
 fn refuse_for_pace(pacer: &Pacer, limit: Duration, now: Duration) -> ForwarderRefusal {
     let site = pacer.domain();
     let stopped_until = pacer.outlook().unwrap_or_default().stopped_until;
@@ -123,11 +130,12 @@ fn refuse_for_pace(pacer: &Pacer, limit: Duration, now: Duration) -> ForwarderRe
 }
 
 impl Usage {
+    /// Returns the pacer and the turn of this connection, if it keeps a pace.
     pub(super) fn paced(&self) -> Option<(&Pacer, Turn)> {
         self.exit.pacer.as_deref().zip(self.turn)
     }
 
-    /// The site has answered a request of plain HTTP.
+    /// Tells the pacer how the site has answered a request of plain HTTP.
     pub(crate) fn record_response(&self, status: StatusCode, fields: &HeaderMap) {
         let Some((pacer, turn)) = self.paced() else {
             return;
@@ -152,7 +160,8 @@ impl Usage {
         }
     }
 
-    /// A tunnel has been opened. We cannot count its requests, unless its client takes a turn for each.
+    /// Tells the pacer that a tunnel has been opened. We cannot count its requests, unless its client takes a turn for
+    /// each.
     pub(super) fn record_tunnel(&self) {
         let pacer = self.exit.pacer_for(&self.visit.to.domain);
         match (pacer.filter(|_| !self.is_pinned), self.turn) {
@@ -166,7 +175,8 @@ impl Usage {
     }
 }
 
-/// `Retry-After` is a number of seconds or a date. A date is compared with the site's own clock if it has sent that.
+/// Returns the seconds that a response asks to wait. `Retry-After` is a number of seconds or a date. A date is compared
+/// with the site's own clock if it has sent that.
 pub(crate) fn read_retry_after(fields: &HeaderMap, now: Timestamp) -> Option<u32> {
     let text = |name| Some(fields.get(name)?.to_str().ok()?.trim());
     let date = |text| DateTimeParser::new().parse_timestamp(text).ok();

@@ -1,4 +1,7 @@
-//! A client reports a ban or a refusal for rate, or wants another exit.
+//! Handles `/report` and `/rotate`, with which a client reports a ban or a rate limit, or asks for another exit.
+//!
+//! A report is about a *visit*, which is the use of one exit for one site. The lease of that visit may have ended or
+//! changed its exit since. The *present* lease is the one that has the visit's exit now, if there is any.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,29 +19,40 @@ use super::usage::{Caller, choose_exit};
 use crate::plan::{Connection, LeaseId, ReportedConnection, SiteCooldown};
 use crate::refusal::ForwarderRefusal;
 
+/// What a client has sent to `/report` or `/rotate`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
-    /// Its target is a host.
+    /// The report for the lease API. Its target is a host.
     pub(crate) spec: LeaseReportSpec,
     /// The value of one of the headers that name an exit.
     pub(crate) exit: Option<String>,
     /// The local port of the client's connection that the report is about.
     pub(crate) port: Option<u16>,
-    /// It is about the exit, not about a site.
+    /// Whether it has come to `/rotate`, and so is about the exit and not about a site.
     pub(crate) is_rotation: bool,
 }
 
 /// Keeps a lease from being released while its report is on its way.
-struct Reporting<'a>(&'a Fleet, LeaseId);
+struct Reporting<'a> {
+    fleet: &'a Fleet,
+    lease: LeaseId,
+}
 
 impl Drop for Reporting<'_> {
     fn drop(&mut self) {
-        self.0.update(|table, _| table.state.end_report(self.1));
+        self.fleet
+            .update(|table, _| table.state.end_report(self.lease));
     }
 }
 
-/// Returns the body of the response. If the API does not take the report, nothing changes, except that an exit
-/// pauses anyway.
+/// Whether the site asks for a wait that a pause of the exit can cover.
+fn is_short_rate_limit(spec: &LeaseReportSpec) -> bool {
+    let asked_seconds = u64::from(spec.retry_after_seconds.unwrap_or(0));
+    spec.result == ReportResult::RateLimited && asked_seconds <= MAX_PAUSE.as_secs()
+}
+
+/// Passes a report on to the server, and returns the body of the response for the client. If the API does not take the
+/// report, nothing changes, except that an exit pauses anyway.
 pub(crate) async fn report(
     fleet: &Arc<Fleet>,
     mut caller: Caller,
@@ -57,14 +71,14 @@ pub(crate) async fn report(
         let would_return = state.would_return_to(&visit);
         (visit, domain, would_return)
     };
-    // Only a lease that has the exit can move its session. If the lease has given way, the session needs its turn first.
-    let _turn = if report.is_rotation && would_return {
+    // Only a lease that has the exit can move its session. If that was released for somebody else, get one first.
+    let _usage = if report.is_rotation && would_return {
         let connection = Connection::new(&visit.to, caller.port);
         Some(Box::pin(choose_exit(fleet, &visit.key, connection)).await?)
     } else {
         None
     };
-    let (present, visited) = {
+    let (present, visited_exit) = {
         let mut table = fleet.table.lock();
         let present = table
             .state
@@ -75,9 +89,11 @@ pub(crate) async fn report(
         }
         (present, table.exits.get(&visit.lease).cloned())
     };
-    let _reporting = present.as_ref().map(|(id, _)| Reporting(fleet, *id));
+    let _reporting = present
+        .as_ref()
+        .map(|(id, _)| Reporting { fleet, lease: *id });
     let result = report.spec.result;
-    let mut replaces = report.spec.then == Some(AfterReport::Replace);
+    let mut leaves_exit = report.spec.then == Some(AfterReport::Replace);
     let mut spec = LeaseReportSpec {
         target: report.spec.target.or_else(|| domain.clone()),
         binding: Some(visit.exit.binding.clone()),
@@ -99,21 +115,20 @@ pub(crate) async fn report(
                 fleet.publish_pace(*id, pacer);
                 let mut status = pacer.wait_for_answer().await;
                 status.counted &= is_new;
-                replaces = status.rest_until.is_some();
+                leaves_exit = status.rest_until.is_some();
                 status
             },
             None => exit.lease.report(&exit.grant(), spec).await?,
         }
     } else {
         // With a pace, the exit pauses as it would have before the rotation.
-        let is_short_limit = result == ReportResult::RateLimited
-            && u64::from(spec.retry_after_seconds.unwrap_or(0)) <= MAX_PAUSE.as_secs();
         let has_pace = fleet.config.lease.keeps_pace != Some(false)
             && domain.as_deref() == visit.site.as_deref().or(Some(&visit.to.domain));
-        if is_short_limit && has_pace && fleet.table.lock().state.has_rotated(&visit) {
+        let may_pause = has_pace && is_short_rate_limit(&spec);
+        if may_pause && fleet.table.lock().state.has_rotated(&visit) {
             spec.pace = Some(PaceReport::default());
             spec.then = None;
-            replaces = false;
+            leaves_exit = false;
         }
         fleet.leases.report(&visit.exit.lease, spec).await?
     };
@@ -125,12 +140,12 @@ pub(crate) async fn report(
         };
         fleet.update(|table, _| table.state.record_cooldown(&visit, &cooldown));
     }
-    if replaces {
+    if leaves_exit {
         if let Some((id, exit)) = &present {
             await_replacement(fleet, *id);
             exit.close_tunnels(domain.as_deref());
         }
-        if let Some(exit) = visited {
+        if let Some(exit) = visited_exit {
             exit.close_tunnels(domain.as_deref());
         }
         // The forwarder has one thread, so the tunnels close before the client gets its answer and tries again.

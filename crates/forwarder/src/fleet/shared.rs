@@ -1,4 +1,7 @@
-//! What the tasks of a forwarder share.
+//! [`Fleet`] holds everything that the tasks of a forwarder share.
+//!
+//! The *plan* ([`crate::plan`]) decides about leases, and knows them only by their IDs. A *turn* is the permission to send
+//! one request through one exit, which a client gets from `/turn`. A *page* is one URL with all attempts at it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use crate::turn_request::TurnRequest;
 /// The answer to a connection that has waited.
 pub(super) type Reply = Result<Admission, ForwarderRefusal>;
 
-/// A client that waits for its next turn at a page. If this is dropped, the page needs no further one.
+/// Sends the answer to a client that waits for its next turn at a page. If this is dropped, the page needs no further turn.
 pub(super) type TurnReply = oneshot::Sender<Result<Value, ForwarderRefusal>>;
 
 pub(crate) struct Fleet {
@@ -40,7 +43,7 @@ pub(crate) struct Fleet {
     pub(super) cooldowns: Arc<Cooldowns>,
     /// A random name by which this forwarder tells its own leases from those of other forwarders.
     pub(super) id: String,
-    /// A connection locks it twice for a moment, when it begins and when it ends.
+    /// The leases and those who wait for them. A connection locks this twice for a moment, when it begins and when it ends.
     pub(super) table: Mutex<Table>,
     pub(super) hosts: Mutex<Hosts>,
     /// Wakes the task that runs the plan.
@@ -50,8 +53,9 @@ pub(crate) struct Fleet {
 /// The state of the plan, and the real things behind its IDs. They change under one lock, so they always agree.
 pub(super) struct Table {
     pub(super) state: State,
-    /// An exit stays here until its tunnels have had their time to finish.
+    /// The exit of each lease. An exit stays here until its tunnels have had their time to finish.
     pub(super) exits: HashMap<LeaseId, Arc<Exit>>,
+    /// Where the answer to each waiting connection goes.
     pub(super) replies: HashMap<ConnectionId, oneshot::Sender<Reply>>,
     /// Where the report of each open turn goes, by its ID.
     pub(super) turns: HashMap<String, oneshot::Sender<(TurnRequest, TurnReply)>>,
@@ -130,7 +134,8 @@ impl Fleet {
         self.table.lock().state.update_pace(id, pacer.outlook());
     }
 
-    /// The server counts a crawl's further leases as demand only after a success, so the first one waits for no renewal.
+    /// Tells the server at once about the first success of a crawl. The server counts a crawl's further leases as demand
+    /// only after a success, so the first one waits for no renewal.
     pub(super) fn announce_success(&self, id: LeaseId, pacer: &Pacer) {
         let is_first = self.table.lock().state.take_first_success(id);
         if is_first {
@@ -149,7 +154,8 @@ impl Fleet {
         change(table.state.backoff_mut(id).unwrap_or(&mut unused))
     }
 
-    /// Counts a refusal, and warns of it. Many clients show neither its reason nor its message.
+    /// Counts a connection that the forwarder has refused, and warns of it, because many clients show neither the reason
+    /// nor the message.
     pub(crate) fn record_refusal(&self, refusal: &ForwarderRefusal) {
         if !refusal.kind.is_routine() {
             self.monitor.count_refusal(refusal);

@@ -1,4 +1,7 @@
-//! The task that runs the plan whenever something has happened, and carries out its effects.
+//! The task that runs the plan whenever something has happened.
+//!
+//! The *plan* ([`crate::plan`]) decides about leases without I/O, and returns *effects*, such as a lease to create or a
+//! connection to serve. This module carries them out.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -20,7 +23,7 @@ const BUSY_TICK: Duration = Duration::from_millis(50);
 /// The longest time between two runs while nobody waits.
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
-/// Runs until the forwarder stops.
+/// Runs the plan, and the watches and polls that inform it, until the forwarder stops.
 pub(crate) async fn run(fleet: Arc<Fleet>) -> Infallible {
     let has_lease = Notify::new();
     // A forwarder without a lease is in nobody's way, and sends no request.
@@ -36,6 +39,7 @@ pub(crate) async fn run(fleet: Arc<Fleet>) -> Infallible {
     }
 }
 
+/// Runs the plan after each event and each tick. It notifies `has_lease` while the forwarder holds a lease.
 async fn run_plan(fleet: &Arc<Fleet>, has_lease: &Notify) -> Infallible {
     loop {
         let tick = {
@@ -102,7 +106,8 @@ fn carry_out(fleet: &Arc<Fleet>, table: &mut Table, effect: Effect, now: Duratio
     }
 }
 
-/// If the lease leaves its exit, the task that follows the lease tells the plan.
+/// Offers the exit of a lease to the server, which may exchange it or give it to a waiting lease. If the lease leaves its
+/// exit, the task that follows the lease tells the plan.
 async fn send_offer(fleet: Arc<Fleet>, exit: Arc<Exit>, offer: Offer) {
     let lease = &exit.lease;
     let grant = exit.grant();
@@ -119,6 +124,7 @@ async fn send_offer(fleet: Arc<Fleet>, exit: Arc<Exit>, offer: Offer) {
     fleet.update(|table, now| table.state.record_answer(offer, answer, now));
 }
 
+/// Answers a waiting connection. If its client has gone meanwhile, the lease that it has got is no longer busy.
 fn reply(table: &mut Table, connection: ConnectionId, reply: Reply, now: Duration) {
     let unsent = match table.replies.remove(&connection) {
         Some(sender) => sender.send(reply).err(),

@@ -1,4 +1,7 @@
-//! Compares the exit of a session with another one by opening tunnels, if its client cannot send an anonymous request for us.
+//! Moves a session whose connections keep failing, if another exit opens a tunnel while its own does not.
+//!
+//! This test is for clients that cannot compare the exits themselves, by sending a request without their login through
+//! each.
 //!
 //! The comparison needs a second lease, so without a free slot the session keeps its exit.
 
@@ -21,7 +24,8 @@ const HTTP_PORT: u16 = 80;
 pub(super) const KEPT_BAD_EXIT: &str =
     "its exit fails while another one works, and --session-policy required forbids a move";
 
-/// Gets the result of each connection. `failed_from` is its start, if it has failed.
+/// Records the result of a session's connection, and starts a comparison if its connections have failed for long enough.
+/// `failed_from` is the start of the connection if it has failed, and `None` if it has worked.
 pub(super) fn watch_tunnels(
     fleet: &Arc<Fleet>,
     visit: &Arc<Visit>,
@@ -48,6 +52,7 @@ pub(super) fn watch_tunnels(
     }
 }
 
+/// Compares the exits, and moves the session if the other one is better and its policy allows that.
 async fn move_if_better(fleet: Arc<Fleet>, visit: Arc<Visit>, exit: Arc<Exit>) {
     let has_better_exit = Box::pin(finds_better_exit(&fleet, &exit, &visit.to)).await;
     let should_move = has_better_exit && exit.tunnels.lock().streak.is_failing();
@@ -78,7 +83,8 @@ async fn move_if_better(fleet: Arc<Fleet>, visit: Arc<Visit>, exit: Arc<Exit>) {
     }
 }
 
-/// The other exit comes first, so that the end of an outage cannot make it look better.
+/// Whether a second lease opens a tunnel that the session's exit does not. The other exit comes first, so that the end of
+/// an outage cannot make it look better.
 async fn finds_better_exit(fleet: &Fleet, exit: &Exit, failed: &Destination) -> bool {
     let spec = ProxyLeaseSpec {
         session: None,
@@ -92,16 +98,18 @@ async fn finds_better_exit(fleet: &Fleet, exit: &Exit, failed: &Destination) -> 
     let Ok(lease) = fleet.leases.hold(spec).await else {
         return false;
     };
-    let Ok(other) = lease.proxy().await else {
+    let Ok(other_grant) = lease.proxy().await else {
         return false;
     };
-    let own = exit.grant();
+    let session_grant = exit.grant();
     // Many proxies open no tunnel to a site without TLS.
     let site = Some(failed).filter(|it| it.target.port() != HTTP_PORT);
-    let probe = probe_target(&own);
+    let probe = probe_target(&session_grant);
     for to in site.into_iter().chain(&probe) {
         let config = &fleet.config;
-        if opens_tunnel(config, &other, to).await && !opens_tunnel(config, &own, to).await {
+        if opens_tunnel(config, &other_grant, to).await
+            && !opens_tunnel(config, &session_grant, to).await
+        {
             return true;
         }
     }

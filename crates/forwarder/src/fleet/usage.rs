@@ -1,5 +1,9 @@
 //! Gives a connection its exit, and counts what goes through it.
 //!
+//! A *turn* is the permission to send one request through one exit. A client that gets one from `/turn` names that exit in
+//! its user name, which *pins* the connection to it. Such a client reports the response itself, so the connection does not
+//! count it.
+//!
 //! When a lease changes its pool, the bytes of the connections that are still open count for the new pool.
 
 use std::sync::Arc;
@@ -45,16 +49,18 @@ pub(crate) struct Usage {
     pub(crate) exit: Arc<Exit>,
     pub(super) fleet: Arc<Fleet>,
     pub(super) visit: Arc<Visit>,
-    /// The exit has failed before, for this destination or for all.
+    /// Whether the exit has failed before, for this destination or for all.
     pub(super) has_failed_before: bool,
     /// It is set if the connection keeps the pace of its lease.
     pub(super) turn: Option<Turn>,
-    /// Its user name names the exit of a turn. The turn keeps the lease busy, and the connection itself does not.
+    /// Whether its user name names the exit of a turn. The turn then keeps the lease busy, and the connection itself does
+    /// not.
     pub(super) is_pinned: bool,
-    /// Its turn is for a page that is known to answer 402 itself.
+    /// Whether its turn is for a page that is known to answer 402 itself.
     pub(crate) is_for_paid_page: bool,
-    /// Its response is a proxy's own page, which has been counted as an error.
+    /// Whether its response is a proxy's own page, which has been counted as an error.
     pub(super) has_error_page: bool,
+    /// The exit that its session had before, if this connection is the first through another one.
     moved_from: Option<Arc<ExitIdentity>>,
     has_response: AtomicBool,
     /// The duration in the log begins here, because plain HTTP counts as open only when its response comes.
@@ -238,7 +244,11 @@ impl Usage {
     /// Notes the status of a response of plain HTTP for the log, and counts it as a success or a refusal.
     pub(crate) fn set_status(&mut self, status: u16, block: Option<BlockName>) {
         *self.has_response.get_mut() = true;
-        self.watch_tunnels(status >= 500);
+        if status >= 500 {
+            self.note_connection_failure();
+        } else {
+            self.note_connection_success();
+        }
         match (result_of(status), block) {
             _ if self.is_reported() || self.has_error_page => {},
             (_, Some(block)) => {
@@ -294,7 +304,10 @@ impl Usage {
 
     /// Counts bytes for the usage. A tunnel counts as a response when the first ones come back.
     pub(crate) fn count(&self, sent: usize, received: usize) {
-        let is_first = received > 0 && !self.has_response.swap(true, Ordering::Relaxed);
+        let mut is_first = false;
+        if received > 0 {
+            is_first = !self.has_response.swap(true, Ordering::Relaxed);
+        }
         if self.is_pinned && received > 0 {
             self.exit.turns.lock().is_receiving = true;
         }
@@ -336,7 +349,8 @@ impl Usage {
         });
     }
 
-    /// A response of plain HTTP has come through an HTTP proxy. A broken one answers like this without naming itself.
+    /// Keeps a 5xx of plain HTTP as a possible failure of the proxy, if no turn has worked through it yet. A broken HTTP
+    /// proxy answers like this without naming itself.
     pub(crate) fn note_unsigned_response(&self, to: &Destination, status: u16) {
         if matches!(status, 501 | 502 | 504..600) && self.exit.turns.lock().worked_from.is_none() {
             let answer = format!("the proxy or the site answers {status}");
@@ -344,11 +358,17 @@ impl Usage {
         }
     }
 
-    pub(super) fn watch_tunnels(&self, has_failed: bool) {
-        let failed_from = has_failed.then_some(self.admitted_at);
-        watch_tunnels(&self.fleet, &self.visit, &self.exit, failed_from);
+    /// Ends the streak of failures after which a session would compare its exit with another one.
+    pub(super) fn note_connection_success(&self) {
+        watch_tunnels(&self.fleet, &self.visit, &self.exit, None);
     }
 
+    /// Adds this connection to that streak.
+    pub(super) fn note_connection_failure(&self) {
+        watch_tunnels(&self.fleet, &self.visit, &self.exit, Some(self.admitted_at));
+    }
+
+    /// Counts a failed connection, unless the report of its turn will.
     pub(super) fn count_error(&self) {
         self.exit.count_traffic(Traffic {
             errors: (!self.is_reported()).into(),

@@ -1,4 +1,5 @@
-//! Finds out which other clients wait for a proxy, so that our spare leases can give way to them.
+//! Finds out which other clients wait for a proxy, so that the plan ([`crate::plan`]) can release leases for them. That
+//! concerns above all our *spare* leases, without which we can still serve all connections.
 //!
 //! The waiting leases of our own namespace are watched. Those of other namespaces show only as a number in the
 //! `LeaseDemand` of a pool.
@@ -20,12 +21,14 @@ use runtime_kit::watch::watch_decoded;
 use super::shared::Fleet;
 use crate::plan::Demand;
 
-/// An annotation of each lease, with the ID of its forwarder. Forwarders take turns only with each other.
+/// An annotation of each lease, with the ID of its forwarder. A forwarder gives up a lease that it needs only for other
+/// forwarders, because they give the slot back.
 const FORWARDER: &str = "crawl.example.com/forwarder";
 /// An annotation of a lease with a session, with the uid of the proxy that the session had before.
 const SESSION_PROXY: &str = "crawl.example.com/session-proxy";
 /// The longest random delay before a forwarder acts on a waiting lease, so that they do not all give way to it at once.
 const MAX_DELAY_MILLIS: u64 = 400;
+/// The time between two reads of a pool's demand.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while nobody waits, and at least half of the pool is free.
 const ROOMY_INTERVAL: Duration = Duration::from_secs(6);
@@ -80,38 +83,40 @@ pub(super) async fn watch_waiting_leases(fleet: &Fleet) -> Infallible {
     std::future::pending().await
 }
 
+/// Tells the plan about a waiting lease, unless it is one of ours.
 fn add_waiter(fleet: &Fleet, lease: ProxyLease) {
     let forwarder = lease.annotations().get(FORWARDER);
     if forwarder == Some(&fleet.id) {
         return;
     }
     let name = lease.name_any();
-    let takes_turns = forwarder.is_some();
+    let returns_slots = forwarder.is_some();
     let session_proxy = lease.annotations().get(SESSION_PROXY).cloned();
     let delay = Duration::from_millis(RandomState::new().hash_one(&name) % MAX_DELAY_MILLIS);
     fleet.update(|table, now| {
         let state = &mut table.state;
-        state.add_other_waiter(name, lease.spec, takes_turns, session_proxy, now + delay);
+        state.add_other_waiter(name, lease.spec, returns_slots, session_proxy, now + delay);
     });
 }
 
 /// Tells the plan whether other namespaces wait for the pools in which we have spare leases, until the forwarder stops.
 pub(super) async fn poll_demand(fleet: &Fleet) -> Infallible {
-    let mut had_tenants = HashSet::new();
+    let mut contested_now = HashSet::new();
+    // The pools that need not be read for a while, each with the end of that time.
     let mut paused: Vec<(PoolRef, Duration)> = Vec::new();
     loop {
         fleet.clock.sleep(DEMAND_INTERVAL).await;
         paused.retain(|(_, until)| fleet.clock.elapsed() < *until);
         let mut pools = fleet.table.lock().state.pools_to_observe();
         pools.retain(|pool| !paused.iter().any(|(known, _)| known == pool));
-        let earlier = std::mem::take(&mut had_tenants);
+        let contested_before = std::mem::take(&mut contested_now);
         for pool in pools {
             let (mut demand, pause) = read_demand(fleet, &pool).await;
             paused.push((pool.clone(), fleet.clock.elapsed() + pause));
             if demand == Demand::TenantsWait {
-                had_tenants.insert(pool.clone());
+                contested_now.insert(pool.clone());
                 // The count and our watch are not from the same moment, so a single difference means nothing.
-                if !earlier.contains(&pool) {
+                if !contested_before.contains(&pool) {
                     demand = Demand::NobodyWaits;
                 }
             }
@@ -120,7 +125,7 @@ pub(super) async fn poll_demand(fleet: &Fleet) -> Infallible {
     }
 }
 
-/// Also returns for how long the pool need not be read again.
+/// Returns whether other namespaces wait for a pool, and for how long the pool need not be read again.
 async fn read_demand(fleet: &Fleet, pool: &PoolRef) -> (Demand, Duration) {
     let namespace = pool.namespace.as_ref().unwrap_or(&fleet.settings.namespace);
     let api = Api::<LeaseDemand>::namespaced(fleet.client.clone(), namespace);

@@ -2,7 +2,7 @@
 //!
 //! It sends interim responses such as 103, which a proxy must pass on (RFC 9110, section 15.2). And it percent-encodes the
 //! characters in a URL that hyper refuses, but that clients send and other proxies accept. It also notices when a client
-//! that waits for a turn hangs up.
+//! that waits for the answer of `/turn` hangs up.
 
 use std::fmt::Write as _;
 use std::io;
@@ -32,11 +32,14 @@ pub(super) struct Exchange {
     is_uploading: AtomicBool,
     /// The next bytes of the client begin a request.
     expects_head: AtomicBool,
+    /// Whether the present request is dropped if the client closes its side of the connection.
     ends_at_hang_up: AtomicBool,
 }
 
+/// The interim responses of the present request.
 #[derive(Default)]
 struct Interim {
+    /// Whether the client can get one now.
     is_accepted: bool,
     unsent: Vec<u8>,
     /// A part has been sent, so the rest must follow before anything else.
@@ -107,6 +110,7 @@ impl ClientStream {
         }
     }
 
+    /// Writes the unsent interim responses. Without `may_begin`, it only completes what has been begun.
     fn poll_interim(&mut self, context: &mut Context<'_>, may_begin: bool) -> Poll<io::Result<()>> {
         let mut interim = self.exchange.interim.lock();
         while !interim.unsent.is_empty() && (may_begin || interim.is_begun) {

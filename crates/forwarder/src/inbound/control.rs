@@ -1,4 +1,7 @@
-//! Reads `POST http://px.invalid/turn`, `/report` and `/rotate`. Their fields are in the query, in a form or in a JSON object.
+//! Parses the requests that a client sends to the forwarder itself: `POST http://px.invalid/turn`, `/report` and `/rotate`.
+//!
+//! `/turn` asks for the permission to send one request and reports the last response, `/report` reports a ban or a rate
+//! limit, and `/rotate` asks for another exit. Their fields are in the query, in a form or in a JSON object.
 
 use std::time::Duration;
 
@@ -24,6 +27,7 @@ pub(super) enum Command {
     Report(Box<Report>),
 }
 
+/// Reads and parses a request. Its body must arrive within `limit`.
 pub(super) async fn read(
     request: Request<Incoming>,
     limit: Duration,
@@ -56,6 +60,7 @@ pub(super) async fn read(
     command.map_err(|problem| invalid(&problem))
 }
 
+/// Returns the names and values of all fields in the query and the body.
 fn fields(query: &str, body: &[u8]) -> Result<Vec<(String, String)>, String> {
     let form = |bytes| url::form_urlencoded::parse(bytes).into_owned();
     let mut fields: Vec<_> = form(query.as_bytes()).collect();
@@ -64,20 +69,20 @@ fn fields(query: &str, body: &[u8]) -> Result<Vec<(String, String)>, String> {
         let object: Map<String, Value> =
             serde_json::from_slice(body).map_err(|_| "the body is invalid JSON")?;
         let given = object.into_iter().filter(|(_, value)| !value.is_null());
-        fields.extend(given.map(|(name, value)| {
-            (
-                name,
-                value
-                    .as_str()
-                    .map_or_else(|| value.to_string(), str::to_owned),
-            )
-        }));
+        for (name, value) in given {
+            let text = match value {
+                Value::String(text) => text,
+                other => other.to_string(),
+            };
+            fields.push((name, text));
+        }
     } else {
         fields.extend(form(body));
     }
     Ok(fields)
 }
 
+/// Parses a request to `/report`, or with `is_rotation` one to `/rotate`.
 fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> {
     let mut report = Report {
         is_rotation,
@@ -228,7 +233,7 @@ fn parse_status(text: &str, highest: u16) -> Result<u16, String> {
 }
 
 fn parse_seconds(text: &str) -> Result<u32, &'static str> {
-    // The site has chosen it, and no exit rests for longer.
+    // The site has chosen it, and no cooldown lasts longer than a day.
     let seconds = text.parse().map(|seconds: u32| seconds.min(86_400));
     seconds.map_err(|_| "retryAfterSeconds must be a number of seconds")
 }
@@ -311,10 +316,8 @@ mod tests {
         );
         let body = br#"{"id": "1", "httpStatus": 200, "result": "Banned", "retry": false}"#;
         let captcha = parse_turn("", body).unwrap().response;
-        assert_eq!(
-            (captcha.result, captcha.is_last_attempt),
-            (Some(ReportResult::Banned), true)
-        );
+        assert_eq!(captcha.result, Some(ReportResult::Banned));
+        assert!(captcha.is_last_attempt);
     }
 
     proptest! {

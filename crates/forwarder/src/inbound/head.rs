@@ -1,11 +1,11 @@
-//! The first request of an HTTP client.
+//! Parses the head of an HTTP client's first request, to find out whether it asks for a tunnel.
 
 use super::Parsed;
 use crate::refusal::RefusalKind;
 
 /// Limit of the request line and the headers.
 pub(super) const MAX_HEAD_BYTES: usize = 64 * 1024;
-/// As in hyper.
+/// The most headers that a request may have, which is also hyper's limit.
 const MAX_HEADERS: usize = 100;
 
 #[derive(PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(super) enum Head {
         /// The value of `Proxy-Authorization`.
         authorization: Option<Vec<u8>>,
     },
-    /// Its length is given as 0, because hyper reads it again.
+    /// Any other request. Its length is given as 0, so that it stays in the buffer for hyper.
     Other,
 }
 
@@ -77,10 +77,10 @@ mod tests {
     #[test]
     fn a_head_may_have_64_kib_and_no_more() {
         let head = |length: usize| {
-            format!(
-                "CONNECT a:1 HTTP/1.1\r\nX: {}\r\n\r\n",
-                "x".repeat(length - 29)
-            )
+            let start = "CONNECT a:1 HTTP/1.1\r\nX: ";
+            let end = "\r\n\r\n";
+            let padding = "x".repeat(length - start.len() - end.len());
+            format!("{start}{padding}{end}")
         };
         for piece in [1000, 100_000] {
             let parsed = parse_in_pieces(head(65_536).as_bytes(), piece);

@@ -7,8 +7,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::blocks::BLOCK_HEADER;
 use crate::fleet::{EXIT_HEADER, EXIT_IP_HEADER, MOVED_HEADER};
 
-/// They concern one connection (RFC 9110, section 7.6.1), or only the forwarder may set them. `Transfer-Encoding` stays,
-/// because hyper frames the body by it.
+/// The headers that are dropped, because they concern one connection (RFC 9110, section 7.6.1) or only the forwarder may
+/// set them. `Transfer-Encoding` stays, because hyper frames the body by it.
 const NOT_PASSED_ON: [&str; 13] = [
     "connection",
     "keep-alive",
@@ -39,7 +39,8 @@ pub(super) fn wants_upgrade(headers: &HeaderMap) -> bool {
         && connection_options(headers).any(|option| option.eq_ignore_ascii_case("upgrade"))
 }
 
-/// Keeps the order, by which sites recognize browsers. `HeaderMap::remove` would not.
+/// Returns the headers to pass on. They are copied, because `HeaderMap::remove` would change the order, by which sites
+/// recognize browsers.
 pub(super) fn passed_on(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     let mut kept = HeaderMap::with_capacity(headers.len() + 2);

@@ -35,13 +35,16 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The time after which a client that has closed its side counts as gone. An earlier one may still want the response.
 const HANG_UP_AFTER: Duration = Duration::from_secs(1);
 
+/// A client that has connected to one of the forwarder's ports.
 pub(crate) struct Client {
     pub(crate) fleet: Arc<Fleet>,
     /// The port on the client's side of its connection.
     pub(crate) port: u16,
+    /// Whether the port answers 407 to a client that sends no user name.
     pub(crate) challenges: bool,
-    /// If not, there are too many connections, and this one is refused.
+    /// Whether there is room for this connection. Otherwise it is refused.
     pub(crate) is_admitted: bool,
+    /// Its place among the open connections, which becomes free when it is dropped.
     pub(crate) _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -49,7 +52,7 @@ pub(crate) struct Client {
 struct Inbound {
     stream: TcpStream,
     buffer: Vec<u8>,
-    /// How to refuse it.
+    /// The protocol in which a refusal has to be written.
     protocol: Protocol,
 }
 
@@ -71,6 +74,7 @@ impl From<ForwarderRefusal> for Stop {
     }
 }
 
+/// What follows a successful handshake.
 enum Next {
     Tunnel(Usage, Connection),
     /// Requests follow. With a selection they are in a tunnel to the forwarder itself.
@@ -102,7 +106,9 @@ impl Inbound {
     /// Returns if the client gives up while it waits for its tunnel.
     async fn hung_up(&self) {
         tokio::time::sleep(HANG_UP_AFTER).await;
-        if !self.buffer.is_empty() || matches!(self.stream.peek(&mut [0]).await, Ok(1..)) {
+        let has_sent_more =
+            !self.buffer.is_empty() || matches!(self.stream.peek(&mut [0]).await, Ok(1..));
+        if has_sent_more {
             std::future::pending::<()>().await;
         }
     }
@@ -155,6 +161,7 @@ impl Client {
         }
     }
 
+    /// Reads the client's first request. If that asks for a tunnel, it opens the tunnel and confirms it.
     async fn handshake(&self, inbound: &mut Inbound) -> Result<Next, Stop> {
         let limit = self.fleet.config.handshake_timeout;
         let request = timeout(limit, self.read_request(inbound))
@@ -237,6 +244,7 @@ impl Client {
     }
 }
 
+/// Copies bytes until the tunnel ends or its exit closes it. `early` is what the client has sent already.
 async fn run_tunnel(
     client: &mut impl Stream,
     proxy: &mut impl Stream,

@@ -1,4 +1,8 @@
-//! Plain HTTP. Each request chooses its exit, so a client's connection outlives a drain or a ban.
+//! Serves the requests of plain HTTP on a client's connection. Each request chooses its exit, so the connection outlives a
+//! drain or a ban.
+//!
+//! *Control* requests are those to the forwarder itself, such as `/turn` and `/report`. `OwnTurns` decides whether a failed
+//! request is retried, and through which exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +91,7 @@ impl ExitResponse {
     }
 }
 
-/// The body of a response keeps its lease and its turn until its end.
+/// Keeps the lease of a response busy until the end of its body, and counts the bytes.
 struct Download {
     usage: Usage,
     _turns: Option<OwnTurns>,
@@ -100,15 +104,18 @@ impl Download {
     }
 }
 
+/// What the requests on one connection of a client share.
 struct Requests<'a> {
     client: &'a Client,
     /// Set in a tunnel to the forwarder itself.
     control: Option<Selection>,
     exchange: Arc<Exchange>,
+    /// The connection to a proxy that the last request has used.
     upstream: Mutex<Option<Upstream>>,
     afterwards: Mutex<Option<(OnUpgrade, Afterwards)>>,
 }
 
+/// Answers requests until the connection closes or becomes a tunnel. `control` is set in a tunnel to the forwarder itself.
 pub(super) async fn serve(
     client: &Client,
     mut stream: Box<dyn Stream>,
@@ -232,6 +239,7 @@ impl Requests<'_> {
         Ok(response)
     }
 
+    /// Passes a request on to its site, and returns the response with the forwarder's own headers.
     async fn forward(
         &self,
         selection: Selection,
@@ -339,6 +347,7 @@ impl Requests<'_> {
         kept
     }
 
+    /// Makes one attempt at the request.
     async fn send(
         &self,
         selection: Selection,
@@ -359,7 +368,7 @@ impl Requests<'_> {
         })
     }
 
-    /// Returns what a client that takes turns would report.
+    /// Returns what a client of `/turn` would report about this result.
     fn describe(&self, result: &Result<ExitResponse, NoSiteResponse>) -> turn_request::Response {
         let Ok(ExitResponse { response, .. }) = result else {
             return turn_request::Response {
@@ -377,7 +386,7 @@ impl Requests<'_> {
         if let Some(block) = response.body().block {
             report.set_block(block, is_challenge(block));
         }
-        // The client's next request may be one that cannot be retried, so its lease must get no exit on trial.
+        // The client's next request may be one that cannot be retried, so its lease must not test an exit that has failed.
         report.is_last_attempt = report.result == Some(ReportResult::Ok);
         report
     }

@@ -20,7 +20,7 @@ use crate::blocks::{find_block, needs_body};
 
 /// The longest time for which a response is held back if it has announced a small body.
 const SMALL_BODY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a response without a length, which may be a stream.
+/// The longest time for which a response without a length is held back, which may be a stream.
 const STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The body of a response, whose start may have been read already.
@@ -97,7 +97,8 @@ pub(super) async fn look_for_block(response: Response<ReadAhead>) -> Response<Re
     Response::from_parts(head, body)
 }
 
-/// It stops just above the size of a block page, so that a small body cannot fill the memory.
+/// Decodes a body by its `Content-Encoding`. It stops just above the size of a block page, so that a small body cannot fill
+/// the memory.
 fn decompress(body: Vec<u8>, headers: &HeaderMap) -> Option<Vec<u8>> {
     let Some(encoding) = headers.get(header::CONTENT_ENCODING) else {
         return Some(body);

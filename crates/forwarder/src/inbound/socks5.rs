@@ -19,7 +19,16 @@ const IPV6: u8 = 4;
 const UNKNOWN_COMMAND: &str = "UnknownCommand";
 const UNKNOWN_ADDRESS_TYPE: &str = "UnknownAddressType";
 
-pub(super) const SUCCESS: [u8; 10] = reply(0);
+// The reply codes of RFC 1928, section 6.
+const SUCCEEDED: u8 = 0;
+const GENERAL_FAILURE: u8 = 1;
+const NOT_ALLOWED: u8 = 2;
+const HOST_UNREACHABLE: u8 = 4;
+const TTL_EXPIRED: u8 = 6;
+const COMMAND_NOT_SUPPORTED: u8 = 7;
+const ADDRESS_TYPE_NOT_SUPPORTED: u8 = 8;
+
+pub(super) const SUCCESS: [u8; 10] = reply(SUCCEEDED);
 
 /// The message that the client waits for an answer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,17 +42,28 @@ const fn reply(code: u8) -> [u8; 10] {
     [VERSION, code, 0, IPV4, 0, 0, 0, 0, 0, 0]
 }
 
-/// SOCKS5 has only a code. The reason is in the log.
+/// Returns the message that refuses a client at this step. SOCKS5 has only a code, so the reason is in the log.
 pub(super) fn refusal(step: Step, refusal: &ForwarderRefusal) -> Vec<u8> {
     match step {
         Step::Greeting => vec![VERSION, NO_METHOD],
         Step::Password => vec![PASSWORD_VERSION, 1],
-        Step::Request if refusal.is_about_host() || refusal.is_blocked() => reply(2).into(),
-        Step::Request if refusal.kind == RefusalKind::TargetUnreachable => reply(4).into(),
-        Step::Request if refusal.kind == RefusalKind::TargetTimeout => reply(6).into(),
-        Step::Request if refusal.has_cause(UNKNOWN_COMMAND) => reply(7).into(),
-        Step::Request if refusal.has_cause(UNKNOWN_ADDRESS_TYPE) => reply(8).into(),
-        Step::Request => reply(1).into(),
+        Step::Request => reply(reply_code(refusal)).into(),
+    }
+}
+
+fn reply_code(refusal: &ForwarderRefusal) -> u8 {
+    if refusal.is_about_host() || refusal.is_blocked() {
+        NOT_ALLOWED
+    } else if refusal.kind == RefusalKind::TargetUnreachable {
+        HOST_UNREACHABLE
+    } else if refusal.kind == RefusalKind::TargetTimeout {
+        TTL_EXPIRED
+    } else if refusal.has_cause(UNKNOWN_COMMAND) {
+        COMMAND_NOT_SUPPORTED
+    } else if refusal.has_cause(UNKNOWN_ADDRESS_TYPE) {
+        ADDRESS_TYPE_NOT_SUPPORTED
+    } else {
+        GENERAL_FAILURE
     }
 }
 
@@ -77,7 +97,7 @@ fn field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::from(*length))
 }
 
-/// What follows the version; `None` if nothing has arrived.
+/// Checks the version of a message, and returns what follows it. That is empty if nothing has arrived.
 fn after_version(bytes: &[u8], version: u8) -> Result<&[u8], ForwarderRefusal> {
     match bytes.split_first() {
         Some((first, _)) if *first != version => {
@@ -145,7 +165,8 @@ mod tests {
         [&[u8::try_from(bytes.len()).unwrap()], bytes].concat()
     }
 
-    /// Each part of a message is incomplete, and what follows it is left alone.
+    /// Asserts that each beginning of the message is incomplete, and that the whole message is parsed without the bytes in
+    /// `more`.
     fn assert_parses<T: PartialEq + Debug>(
         parse: fn(&[u8]) -> Parsed<T>,
         message: &[u8],

@@ -1,4 +1,6 @@
-//! Sends a request of plain HTTP through an exit.
+//! Sends a request of plain HTTP through an exit, and tells the responses of the site from the error pages of the proxy.
+//!
+//! A `Usage` is the request's hold on its exit, and a `Grant` has the address and the credentials of that exit's proxy.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
@@ -57,6 +59,7 @@ pub(super) struct Upstream {
     exit: Weak<Exit>,
     /// Set if it is a tunnel to a site.
     tunnel_to: Option<Target>,
+    /// Whether it has not carried a response yet.
     is_new: bool,
 }
 
@@ -76,7 +79,9 @@ pub(super) struct Forwarding {
     /// The connection that the client's last request has used.
     idle: Option<Upstream>,
     exchange: Arc<Exchange>,
+    /// Whether the last attempt has had no effect on the site, so that another exit may repeat it.
     may_repeat: bool,
+    /// The proxy's own response to the last attempt, which the client gets if no other exit does better.
     error_page: Option<Box<(Response<ReadAhead>, Upstream)>>,
     finds_known_blocks: bool,
 }
@@ -130,7 +135,8 @@ impl Forwarding {
         }
     }
 
-    /// An HTTP proxy gets the request itself, because most refuse tunnels to port 80.
+    /// Returns a connection for the request, which is the idle one if that fits. An HTTP proxy gets the request itself,
+    /// because most refuse tunnels to port 80.
     async fn open(
         &mut self,
         usage: &Usage,
@@ -161,7 +167,7 @@ impl Forwarding {
         Upstream::start(usage, connection, tunnel_to).await
     }
 
-    /// `proxy` is `None` in a tunnel, where the site itself reads the request.
+    /// Builds the request that is sent. `proxy` is `None` in a tunnel, where the site itself reads the request.
     fn build_request(
         &mut self,
         to: &Destination,
@@ -244,8 +250,9 @@ impl ConnectAttempt for Forwarding {
         };
         let status = response.status();
         let fields = response.headers();
-        if proxy.is_some() && Box::pin(refuses_credentials(usage, grant, to, status, fields)).await
-        {
+        let has_wrong_credentials = proxy.is_some()
+            && Box::pin(refuses_credentials(usage, grant, to, status, fields)).await;
+        if has_wrong_credentials {
             // The proxy has not passed the request on.
             self.may_repeat = !self.has_body;
             return Err(ConnectError::Dial(quote(&response, grant)));
@@ -277,7 +284,7 @@ impl ConnectAttempt for Forwarding {
         }
         self.may_repeat = self.is_safe();
         let error = quote(&response, grant);
-        // A client that takes turns would report a 402 as a success, so it gets our own error if it may repeat the request.
+        // A client of `/turn` would report a 402 as a success, so it gets our own error if it may repeat the request.
         let is_hidden = self.may_repeat
             && usage.is_reported()
             && result_of(status.as_u16()) == ReportResult::Ok;
@@ -294,14 +301,15 @@ impl ConnectAttempt for Forwarding {
     }
 
     fn failure_status(&self) -> Option<u16> {
-        let page = self.error_page.as_ref();
-        Some(
-            page.map_or(StatusCode::SERVICE_UNAVAILABLE, |it| it.0.status())
-                .as_u16(),
-        )
+        let status = match self.error_page.as_deref() {
+            Some((response, _)) => response.status(),
+            None => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Some(status.as_u16())
     }
 }
 
+/// Turns a proxy's response into an error that quotes it.
 fn quote(response: &Response<ReadAhead>, grant: &Grant) -> proxy_dial::Error {
     let status = response.status();
     let reason = response
@@ -355,6 +363,7 @@ fn names_proxy_as_author(status: StatusCode, fields: &HeaderMap) -> bool {
     status.as_u16() >= 400 && AUTHORS.iter().any(has)
 }
 
+/// Returns the bytes of an interim response, such as 103.
 fn build_interim(status: StatusCode, fields: &HeaderMap) -> Vec<u8> {
     let reason = status.canonical_reason().unwrap_or_default();
     let mut head = format!("HTTP/1.1 {} {reason}\r\n", status.as_u16()).into_bytes();

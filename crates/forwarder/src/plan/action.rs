@@ -1,4 +1,8 @@
-//! What a plan can ask for.
+//! The actions that the plan can choose. The *plan* looks at the state of all leases and connections, and says what to do
+//! next.
+//!
+//! A *route* is the set of leases that the connections of one user name use. A *request* is a route's attempt to get a
+//! lease, and a *waiter* is a request or another client that waits for a slot.
 
 use std::time::Duration;
 
@@ -20,10 +24,12 @@ pub(super) enum Action {
     Refuse(RouteId, ConnectionId, ForwarderRefusal),
     /// Begins a request for a lease.
     Ask(RouteId, Purpose, Destination),
-    /// Lets a request that has waited in the line go to the server.
+    /// Sends a request to the server that has waited in the forwarder, because too many others were under way.
     LeaveLine(RequestId),
-    /// Repeats the create of a request. If the flag is set, the lease gets the host of the request as its target.
-    AskAgain(RequestId, bool),
+    /// Repeats the create of a request.
+    AskAgain(RequestId),
+    /// Repeats the create of a request, with the host of the request as the target of the lease.
+    AskAgainWithTarget(RequestId),
     /// Creates a lease that waits in the queue of the server.
     Queue(RequestId),
     /// Asks the server why somebody is still waiting.
@@ -36,8 +42,10 @@ pub(super) enum Action {
     Resume(LeaseId),
     /// Releases a lease, so that the waiter gets its slot.
     GiveWay(LeaseId, WaiterId, Why),
+    /// Offers the exit of a lease to the server, which may exchange it or give it to a waiting lease.
     Offer(Offer, Why),
-    /// A lease whose connections have not ended in time is used again. The duration is the time until its next offer.
+    /// Uses a lease again that wanted to offer its exit, but whose connections have not ended in time. The duration is the
+    /// time until its next offer.
     Stay(LeaseId, Duration),
     /// Gives a lease no new connections, so that it can be released when its last one has ended.
     Retire(LeaseId, Why),

@@ -1,4 +1,9 @@
-//! Which lease is the best one for a connection, and whether a route should have more leases to choose from.
+//! Chooses the best lease for a connection, and decides whether a route should have more leases to choose from.
+//!
+//! A *route* is the set of leases that the connections of one user name use. It *spreads* if it has several equal leases,
+//! and a *spare* lease is one that it takes only to spread further. A *detour* is a session's extra lease for a site that
+//! its own exit may not be used for. A *turn* is the moment at which a lease's pace allows a request. A *reported crawl* is
+//! a route without session and site whose clients use `/turn`.
 //!
 //! A learned rate and `maxLeasesPerTarget` apply only to the site that a lease was taken for. So they cover neither the
 //! other hosts of a page, nor a connection that has to use the lease of another site in a full pool.
@@ -26,13 +31,15 @@ pub(super) enum Fitness {
     Good,
     /// The lease works, but was taken for another site, so `maxLeasesPerTarget` counts it for that site.
     Borrowed,
-    /// It may have lost its exit already, so connections wait for the answer to its offer.
+    /// It has offered its exit to the server and may have lost it already, so connections wait for the answer.
     Offered,
-    /// It is about to give way to somebody who waits, or to offer its exit.
+    /// It is about to be released for somebody who waits, or to offer its exit.
     Paused,
-    /// Its proxy is unhealthy or being drained. This and the worse ones are *fallbacks*, which serve while no other is free.
+    /// Its proxy is unhealthy or being drained. This and the worse ones are *last resorts*, which serve while no other is
+    /// free.
     Draining,
-    /// Its exit is a bad one that has not worked yet, and the connection could not be retried.
+    /// The server has granted a failed exit in order to test it. It has not worked yet, and the connection could not be
+    /// retried.
     OnTrial,
     /// Its proxy has recently failed to reach this destination.
     Avoided,
@@ -46,7 +53,8 @@ impl Fitness {
     }
 }
 
-/// Returns `None` if the lease must not carry the connection at all.
+/// Returns how well a lease suits a connection to this destination. Returns `None` if the lease must not carry the
+/// connection at all.
 pub(super) fn compute_fitness(
     route: &Route,
     lease: &Lease,
@@ -99,9 +107,11 @@ struct Rank {
     order: u64,
 }
 
-/// A route that spreads its connections takes the lease whose pace allows the connection first. Among equal ones it takes the
-/// least busy one, and then the one that it has not used for the longest time. With rotation it does not matter how busy they
-/// are. A session stays on its detour for a site, and other routes use their latest lease.
+/// Returns the best lease of a route for a new connection.
+///
+/// A route that spreads its connections takes the lease whose pace allows the connection first. Among equal ones it takes
+/// the least busy one, and then the one that it has not used for the longest time. With rotation it does not matter how
+/// busy they are. A session stays on its detour for a site, and other routes use their latest lease.
 pub(super) fn choose<'a>(
     state: &'a State,
     route: &'a Route,
@@ -111,7 +121,7 @@ pub(super) fn choose<'a>(
     choose_for_retry(state, route, Connection::new(to, 0), now)
 }
 
-/// Like [`choose`], for a connection that may have been refused through some leases.
+/// Returns the best lease for a connection whose page may already have failed through some leases.
 pub(super) fn choose_for_retry<'a>(
     state: &'a State,
     route: &'a Route,
@@ -136,7 +146,8 @@ pub(super) fn choose_for_retry<'a>(
     let spreads = state.settings.spreads(&route.key);
     // Retries add leases to a route. A client that sends one request at a time must not alternate between them, because
     // it may have logged in. So it stays on the oldest one.
-    let stays = route.is_reported_crawl() && connection.tried.is_none() && !state.settings.rotates;
+    let prefers_oldest =
+        route.is_reported_crawl() && connection.tried.is_none() && !state.settings.rotates;
     choices.min_by_key(|Choice { id, lease, fitness }| {
         if !spreads {
             return Some(Rank {
@@ -157,14 +168,19 @@ pub(super) fn choose_for_retry<'a>(
             lease.open_connections
         };
         let doubts = count_doubts(*id, lease, tried, now);
-        let is_in_doubt = !stays && lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
+        let is_in_doubt =
+            !prefers_oldest && lease.refused_at.is_some_and(|at| now < at + DOUBT_TIME);
         Some(Rank {
             fitness: *fitness,
             wait: lease.wait_for_turn(to, now) + RETRY_PATIENCE * doubts,
             is_in_doubt,
             is_main: false,
             load,
-            order: if stays { id.0 } else { lease.last_turn },
+            order: if prefers_oldest {
+                id.0
+            } else {
+                lease.last_connection
+            },
         })
     })
 }
@@ -174,14 +190,24 @@ fn count_doubts(id: LeaseId, lease: &Lease, tried: &[LeaseId], now: Duration) ->
     if !lease.backoff_left(now).is_zero() {
         return DOUBTS_OF_BACKOFF;
     }
-    let has_refused_page = u32::from(tried.contains(&id));
+    let mut doubts = 0;
+    if tried.contains(&id) {
+        doubts += 1;
+    }
     let is_likely_accepted = tried.last() != Some(&id) && lease.follows_refusal(now);
     if tried.is_empty() || is_likely_accepted {
-        return has_refused_page;
+        return doubts;
+    }
+    // For a retry, every lease is in doubt whose next request is not likely to be accepted.
+    doubts += 1;
+    if lease.is_refused() {
+        doubts += 1;
     }
     // If a page keeps failing, many exits may be banned, and so may a new one.
-    let may_be_banned = tried.len() > 1 && !lease.has_worked;
-    has_refused_page + 1 + u32::from(lease.is_refused()) + u32::from(may_be_banned)
+    if tried.len() > 1 && !lease.has_worked {
+        doubts += 1;
+    }
+    doubts
 }
 
 /// Whether a page has failed more than once, and through all leases of its route, while idle leases for other sites fill the
@@ -223,7 +249,8 @@ pub(super) fn count_present_need(state: &State, route: &Route, now: Duration) ->
         lease.open_connections.max(awaits_turn.into())
     });
     let most = state.settings.leases_with_extras;
-    most.min(1 + in_use.sum::<usize>() + state.waiting_in(route.id).take(most).count())
+    let waiting = state.waiting_in(route.id).take(most).count();
+    most.min(1 + in_use.sum::<usize>() + waiting)
 }
 
 /// The most leases that a route has needed at once during `--release-after`. With `--rotate`, or if its leases cannot
@@ -240,7 +267,8 @@ pub(super) fn count_recent_need(state: &State, route: &Route, now: Duration) -> 
         .partition_point(|at| now < *at + state.settings.release_after)
 }
 
-/// A route gets the leases that it needs, up to a limit that depends on the pace of its site.
+/// Returns how many leases a route should have. It gets those that it needs, up to a limit that depends on the pace of its
+/// site.
 fn count_wanted_leases(state: &State, route: &Route, now: Duration) -> usize {
     let settings = &state.settings;
     let has_limit_for_all_exits = || {

@@ -1,4 +1,9 @@
 //! Decides about the connections that wait: each is served, is refused, goes on waiting, or causes a request for a lease.
+//!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
+//! more. A *last resort* is a lease that can carry a connection although something is wrong with its proxy. A *detour* is a
+//! session's extra lease for a site that its own exit may not be used for, and a *spare* lease is one that only spreads the
+//! connections over more exits.
 
 use std::time::Duration;
 
@@ -16,9 +21,9 @@ use super::state::State;
 use crate::destination::Destination;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 
-/// The shortest wait of a connection without a fallback for the first answer of the API.
+/// The shortest wait for the first answer of the API, if the connection has no last resort.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection with a fallback waits for the first answer of the API, and how long a retry waits for another exit.
+/// The wait for the first answer of the API if the connection has a last resort. A retry waits as long for another exit.
 pub(super) const SHORT_WAIT: Duration = Duration::from_secs(3);
 /// The number of leases that are of no use to a connection at which its route stops asking for more. It keeps them
 /// meanwhile, because the server then grants other exits.
@@ -34,6 +39,8 @@ enum ConnectionVerdict {
     Refuse(ForwarderRefusal),
 }
 
+/// Returns the actions for all waiting connections. Once an action changes a route, its other connections wait for the next
+/// round.
 pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut changed_route = None;
@@ -61,6 +68,7 @@ pub(super) fn plan_connections(state: &State, now: Duration) -> Vec<Action> {
     actions
 }
 
+/// Decides about one waiting connection.
 fn judge(
     state: &State,
     route: &Route,
@@ -69,6 +77,7 @@ fn judge(
 ) -> ConnectionVerdict {
     let to = &connection.to;
     let settings = &state.settings;
+    // First see whether a lease that the route has will do.
     let waited = now.saturating_sub(connection.since);
     let best = choose_for_retry(state, route, connection.connection(), now);
     let needs_other = waited < SHORT_WAIT && lacks_untried_exit(state, route, &connection.tried);
@@ -99,6 +108,7 @@ fn judge(
             }
         },
     }
+    // Otherwise the connection needs a new lease, for which the route may have asked already.
     let shared_request = state
         .requests_of(route)
         .find(|request| is_for(state, route, request, to, now));
@@ -120,6 +130,18 @@ fn judge(
             ConnectionVerdict::Serve
         };
     }
+    wait_or_refuse(state, route, request, waited, now)
+}
+
+/// Decides about a connection that no lease can carry, and whose route has asked for one.
+fn wait_or_refuse(
+    state: &State,
+    route: &Route,
+    request: &Request,
+    waited: Duration,
+    now: Duration,
+) -> ConnectionVerdict {
+    let settings = &state.settings;
     // A short --wait must not refuse a connection for which a lease has just been released.
     let extension = if request.wait.expects_slot(now) {
         SHORT_WAIT
@@ -143,7 +165,7 @@ fn judge(
     }
 }
 
-/// Whether a connection that could use a fallback waits for a better lease instead.
+/// Whether a connection that could use a last resort waits for a better lease instead.
 fn prefers_to_wait(
     state: &State,
     connection: &WaitingConnection,
@@ -186,7 +208,8 @@ fn main_lease<'a>(state: &'a State, route: &'a Route, now: Duration) -> Option<&
         })
 }
 
-/// A page keeps its exit, so a route with a site refuses other hosts that its exit may not be used for.
+/// Returns the refusal for a host that the exit of a route with `site=` may not be used for. Such a route gets no second
+/// lease, because all parts of a page must come through one exit.
 fn refuse_other_host(
     state: &State,
     route: &Route,
@@ -252,6 +275,7 @@ pub(super) fn is_for(
     }
 }
 
+/// Counts the leases of a route that are of no use for this destination.
 fn count_useless_leases(state: &State, route: &Route, to: &Destination, now: Duration) -> usize {
     // Draining leases do not count, because the server grants no further one on their proxies.
     state

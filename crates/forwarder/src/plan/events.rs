@@ -1,4 +1,9 @@
-//! What happens outside the plan, and how it changes the state: connections begin and end, and the server answers.
+//! Records in the state what happens outside the plan: connections begin and end, and the server answers.
+//!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
+//! more. A *visit* is a route's use of one exit for one site. A *path* is the way from one proxy to one destination. A
+//! *spare* lease only spreads the connections over more exits, and a *detour* is a session's extra lease for a site that
+//! its own exit may not be used for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +48,7 @@ pub(crate) struct Admission {
     pub(crate) has_failed_before: bool,
 }
 
+/// What happens to a new connection.
 pub(crate) enum Arrival {
     /// `needs_plan` says that there is now something to decide.
     Admitted {
@@ -76,18 +82,21 @@ impl State {
         let need = route.map_or(0, |route| count_present_need(self, route, now));
         let tried = connection.tried.unwrap_or_default();
         if let Some(route) = self.routes.get_mut(&route_id) {
+            // Only a request to `/turn` has a list of tried leases.
             let reported = connection.tried.map(|_| connection.to.domain.clone());
             if route.reported_sites.len() > MAX_VISITS {
                 route.reported_sites.clear();
             }
             route.reported_sites.extend(reported);
             route.may_have_logged_in |= route.reported_sites.is_empty();
-            route.total_connections += usize::from(connection.retry.is_none());
+            if connection.retry.is_none() {
+                route.total_connections += 1;
+            }
             route.used_at = now;
             route.record_need(need.max(tried.len() + 1), now);
         }
         // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
-        let allowance = if self.settings.rotates || !tried.is_empty() {
+        let connections_before_wait = if self.settings.rotates || !tried.is_empty() {
             1
         } else {
             2
@@ -97,7 +106,7 @@ impl State {
             let grows = is_growth_due(self, route, now);
             // Nearly always a route neither grows nor has a request, and then nothing more has to be looked at.
             let waits_for_spare = (grows || !route.requests.is_empty())
-                && choice.lease.total_connections >= allowance
+                && choice.lease.total_connections >= connections_before_wait
                 && expects_spare_lease(self, route, now);
             let waits = waits_for_spare || lacks_untried_exit(self, route, tried);
             (choice.fitness.is_good() && !waits).then_some((choice.id, grows))
@@ -139,7 +148,9 @@ impl State {
                 "{max} sessions are in use: wait until one is idle, or raise --max-sessions"
             )));
         }
-        self.sessions += usize::from(!key.is_shared());
+        if !key.is_shared() {
+            self.sessions += 1;
+        }
         let id = RouteId(self.next_number());
         let key = Arc::new(key.clone());
         let mut route = Route::new(id, Arc::clone(&key), now);
@@ -160,13 +171,13 @@ impl State {
         connection: Connection<'_>,
         now: Duration,
     ) -> Option<Admission> {
-        let turn = self.next_number();
+        let number = self.next_number();
         let to = connection.to;
         let route = self.routes.get_mut(&route_id)?;
         let (_, lease) = self.leases.get_mut(&lease_id)?;
         lease.open_connections += 1;
         lease.total_connections += 1;
-        lease.last_turn = turn;
+        lease.last_connection = number;
         lease.reserve_turn(to, now);
         let mut moved_from = None;
         if route.has_session() {
@@ -220,7 +231,7 @@ impl State {
         self.waiting.remove(&(route, id));
     }
 
-    /// Returns whether there is now something to decide.
+    /// Records the end of a connection. Returns whether there is now something to decide.
     pub(crate) fn end_connection(&mut self, visit: &Arc<Visit>, now: Duration) -> bool {
         let route = self.routes.get_mut(&visit.route);
         let mut records = route.into_iter().flat_map(|route| &mut route.visits);
@@ -237,7 +248,7 @@ impl State {
         lease.open_connections == 0 && (may_leave || lease.pace.is_some())
     }
 
-    /// New connections avoid a lease whose proxy has failed, and new leases avoid the proxy.
+    /// Records that a proxy has failed. New connections then avoid its lease, and new leases avoid the proxy.
     pub(crate) fn record_proxy_failure(&mut self, visit: &Visit, now: Duration) {
         self.failed_proxies
             .insert(visit.exit.proxy.uid.clone(), now + AVOID_FOR);
@@ -246,7 +257,8 @@ impl State {
         }
     }
 
-    /// Returns whether the connection should try another exit. A dead site must move neither a session nor a page.
+    /// Records that a proxy has not reached a destination. Returns whether the connection should try another exit. A dead
+    /// site must move neither a session nor a page.
     pub(crate) fn record_path_failure(
         &mut self,
         visit: &Visit,
@@ -287,7 +299,8 @@ impl State {
 
 /// Answers of the server about our own leases.
 impl State {
-    /// Returns `None` if the request has been cancelled. The caller must then release the lease.
+    /// Records that a request has got a proxy. Returns `None` if the request has been cancelled. The caller must then
+    /// release the lease.
     pub(crate) fn record_grant(
         &mut self,
         id: RequestId,
@@ -330,14 +343,14 @@ impl State {
             next_offer: now,
             open_connections: 0,
             total_connections: 0,
-            last_turn: 0,
+            last_connection: 0,
             granted_at: now,
             used_at: now,
         };
         if request.purpose == Purpose::Spare {
             route.next_growth = (!lease.is_healthy()).then_some(now + GROWTH_PAUSE);
         } else if request.refusal.is_some() {
-            // The pool is full. Connections that waited for a spare lease would miss this one's turn, and line up again.
+            // The pool is full. Connections that waited for a spare lease could lose this one too, and wait again.
             route.next_growth = Some(now + GROWTH_PAUSE);
         }
         route.leases.push(lease_id);
@@ -448,7 +461,7 @@ impl State {
                 lease.status.cooldowns.push(cooldown.clone());
             }
         }
-        // The sessions on this exit need a detour now, and should not first wait for their turn on the exit itself. The
+        // The sessions on this exit need a detour now, and should not first wait for a slot on the exit itself. The
         // reporter needs none if a lease of it is replaced.
         let reporter_returns = self.would_return_to(reported);
         let others = self.routes.values_mut().filter(|route| {
@@ -504,6 +517,7 @@ impl State {
         Some(self.add_request(request))
     }
 
+    /// Gives the leases that a route has on this exit no new connections.
     fn retire_leases_on_exit(&mut self, route: RouteId, exit: &ExitIdentity) {
         let on_exit: Vec<_> = self
             .all_leases()
@@ -556,6 +570,7 @@ impl State {
         self.leases.remove(&id)
     }
 
+    /// Keeps a route from asking for spare leases for [`GROWTH_PAUSE`].
     pub(super) fn pause_growth(&mut self, route: RouteId, now: Duration) {
         if let Some(route) = self.routes.get_mut(&route) {
             route.next_growth = Some(now + GROWTH_PAUSE);
@@ -570,7 +585,7 @@ impl State {
         &mut self,
         name: String,
         mut spec: ProxyLeaseSpec,
-        takes_turns: bool,
+        returns_slots: bool,
         session_proxy: Option<String>,
         since: Duration,
     ) {
@@ -584,7 +599,7 @@ impl State {
             .entry(name)
             .or_insert_with(|| OtherWaiter {
                 spec,
-                takes_turns,
+                returns_slots,
                 wait: Wait::new(since, session_proxy),
             });
     }

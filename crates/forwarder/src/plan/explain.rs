@@ -1,4 +1,8 @@
-//! Writes the debug log of the plan: each action with its reason, and each answer of the server.
+//! Writes the debug log of the plan, which decides about leases: each action with its reason, and each answer of the
+//! server.
+//!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
+//! more.
 //!
 //! Everything here only reads the state, and returns at once if the debug level is off.
 
@@ -35,13 +39,13 @@ impl State {
                     "lets a request leave the line, because few others are at the server",
                 );
             },
-            Action::AskAgain(id, true) => {
+            Action::AskAgainWithTarget(id) => {
                 self.log_request(
                     *id,
                     "asks again with a target, because the proxies take no lease without one",
                 );
             },
-            Action::AskAgain(id, false) => {
+            Action::AskAgain(id) => {
                 self.log_request(*id, "asks again, because the quota may have room now");
             },
             Action::Queue(id) => {

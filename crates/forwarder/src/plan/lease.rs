@@ -1,4 +1,8 @@
 //! A lease that the forwarder holds, as far as decisions depend on it.
+//!
+//! A *grant* is one proxy that a lease has got. A *turn* is the permission to send one request, which comes when the
+//! lease's pace allows it. Some clients ask `/turn` for each one, and report the response. A lease *offers* its exit to the
+//! server, which may exchange it for another one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,12 +80,14 @@ pub(crate) struct ExitStatus {
 /// How far a lease has got with the offer of its exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OfferStep {
+    /// It has asked what it would get for its exit.
     DryRun,
     /// New connections avoid the lease, so that it becomes idle.
     Emptying {
         until: Duration,
         only_if_needed: bool,
     },
+    /// It has made the offer, and waits for the answer.
     Sent,
 }
 
@@ -100,10 +106,11 @@ pub(super) struct Lease {
     pub(super) status: ExitStatus,
     /// The registrable domain of its target.
     pub(super) site: Option<String>,
-    /// It is set while a rate or a pause holds back the connections to its site.
+    /// When its next turn comes. It is set while a rate or a pause holds back the connections to its site.
     pub(super) pace: Option<Outlook>,
     /// A *detour* is a further lease of a session, for one site that the exit of the session may not be used for.
     pub(super) is_detour: bool,
+    /// Whether it was taken only to spread the connections over more exits.
     pub(super) began_as_spare: bool,
     /// What its request has waited for, until a turn has told its client.
     pub(super) waited_for: Option<Bottleneck>,
@@ -111,12 +118,13 @@ pub(super) struct Lease {
     pub(super) is_in_contact: bool,
     /// The last attempt to connect to its proxy has failed.
     pub(super) has_failed: bool,
-    /// Only clients that take turns start it and wait for it.
+    /// The wait after failures of its proxy. Only clients of `/turn` start it and wait for it.
     pub(super) backoff: LeaseBackoff,
     /// The lease whose backoff it has taken over.
     pub(super) replaces: Option<LeaseId>,
     /// Whether a page of a turn has come through it.
     pub(super) has_worked: bool,
+    /// How long its pages have taken.
     pub(super) times: VisitTimes,
     /// Whether it has carried a turn that could not have been repeated through another exit.
     pub(super) had_single_attempt: bool,
@@ -124,7 +132,7 @@ pub(super) struct Lease {
     pub(super) refused_at: Option<Duration>,
     /// It gets no new connections, and is released when its last one has ended.
     pub(super) is_retired: bool,
-    /// Since when new connections avoid it, so that it can give way to somebody who waits.
+    /// Since when new connections avoid it, so that it can be released for somebody who waits.
     pub(super) paused_at: Option<Duration>,
     /// It is not paused again before this time.
     pub(super) next_pause: Duration,
@@ -133,8 +141,8 @@ pub(super) struct Lease {
     pub(super) next_offer: Duration,
     pub(super) open_connections: usize,
     pub(super) total_connections: u64,
-    /// The number of its latest connection among all connections of the forwarder, so that equal leases are used in turn.
-    pub(super) last_turn: u64,
+    /// The number of its latest connection among all connections of the forwarder, so that equal leases alternate.
+    pub(super) last_connection: u64,
     pub(super) granted_at: Duration,
     /// When its last connection ended.
     pub(super) used_at: Duration,
@@ -193,7 +201,7 @@ impl Lease {
         Duration::try_from_secs_f64(self.backoff.until() - now.as_secs_f64()).unwrap_or_default()
     }
 
-    /// A connection takes the next turn, so the one after it comes an interval later.
+    /// Gives the next turn to a connection, so that the one after it comes an interval later.
     pub(super) fn reserve_turn(&mut self, to: &Destination, now: Duration) {
         if let Some(mut pace) = self.pace.filter(|_| self.is_for_site_of(to)) {
             pace.next_turn = pace.next_turn.max(now).saturating_add(pace.interval);

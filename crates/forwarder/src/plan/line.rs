@@ -1,5 +1,8 @@
-//! In a crawl of many sites, the requests for their first leases wait in a line, and only a few of them are at the server.
-//! So the crawl slows down with a slow API, instead of sending more requests than the API can answer in time.
+//! Limits how many requests for leases are at the server at a time.
+//!
+//! In a crawl of many sites, each site has its own *route*, which is its set of leases. The requests for their first leases
+//! wait in a *line* in the forwarder, and only a few of them are at the server. So the crawl slows down with a slow API,
+//! instead of sending more requests than the API can answer in time.
 //!
 //! The head of the line waits in the server's queue. That costs one more request for each lease than waiting for a release,
 //! as the Python client does. But the forwarder need not count the pool's slots, and other clients and the autoscaler see it
@@ -31,6 +34,7 @@ fn is_pool_full(denial: &LeaseDenial) -> bool {
         && !ends.any(|it| matches!(it, EndedBy::Time | EndedBy::ReleaseForTarget))
 }
 
+/// Returns the server's answer that the pool is full, unless that is older than [`FULL_TIME`].
 fn recent_denial(line: &Line, now: Duration) -> Option<&ForwarderRefusal> {
     let (refusal, at) = line.full.as_ref()?;
     (now < *at + FULL_TIME).then_some(refusal)
@@ -44,6 +48,7 @@ fn is_under_way(request: &Request) -> bool {
         || wait.denial.as_ref().is_some_and(is_pool_full)
 }
 
+/// Lets the oldest requests leave the line, until each pool has [`MAX_UNDER_WAY`] at the server.
 pub(super) fn plan_line(state: &State) -> Vec<Action> {
     let selection = |it: &Request| Some(&state.routes.get(&it.route)?.key.selection);
     let mut under_way: HashMap<_, usize> = HashMap::new();
@@ -64,6 +69,7 @@ pub(super) fn plan_line(state: &State) -> Vec<Action> {
 }
 
 impl State {
+    /// Whether there are enough routes without session and site to need a line.
     pub(super) fn has_many_sites(&self) -> bool {
         self.routes.len() - self.sessions > MAX_UNDER_WAY
     }
@@ -76,8 +82,8 @@ impl State {
         (may_queue && self.has_many_sites()).then_some(refusal)
     }
 
-    /// A client that takes turns asks again after `--wait`, so its request keeps its place meanwhile. Otherwise the
-    /// requests at the head of a long line would all be cancelled just before their grants.
+    /// Keeps the requests of a route in the line until this time, because a client of `/turn` asks again after `--wait`.
+    /// Otherwise the requests at the head of a long line would all be cancelled just before their grants.
     pub(super) fn keep_place(&mut self, route: RouteId, until: Duration) {
         let asks_again = self
             .routes
@@ -90,7 +96,8 @@ impl State {
         }
     }
 
-    /// A request in the line has not asked the server, so it has the refusal of one that is ahead of it.
+    /// Returns why a request has no lease yet. A request in the line has not asked the server, so it has the refusal of one
+    /// that is ahead of it.
     pub(super) fn refusal_for<'a>(
         &'a self,
         route: &Route,

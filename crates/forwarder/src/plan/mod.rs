@@ -1,6 +1,9 @@
 //! Decides which lease a connection gets, and which leases the forwarder takes and gives up. Nothing here does I/O or reads a
 //! clock: [`crate::fleet`] reports events to the [`State`], calls [`State::settle`], and carries out the [`Effect`]s.
 //!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one more.
+//! A lease *gives way* if it is released so that somebody who waits gets its slot.
+//!
 //! Each module uses only those above it in this table.
 //!
 //! | module | job |

@@ -1,5 +1,9 @@
 //! What the pace and the limits of a site mean for the choice of a lease.
 //!
+//! A *turn* is the moment at which the pace of a lease allows a request, and an `Outlook` says when the next one comes. A
+//! *page* is one URL that a client loads through `/turn`. A *route* is the set of leases that the connections of one user
+//! name use. A *limited* site has a ceiling or a block.
+//!
 //! A connection first gets a lease, and then waits there for its turn. So the plan keeps no time itself. It only estimates
 //! when the next turn of each lease comes.
 
@@ -36,6 +40,7 @@ pub(crate) enum Obstacle {
 }
 
 impl State {
+    /// Returns why a page can have no turn soon, or `None` if it should line up for one.
     pub(crate) fn find_obstacle(
         &self,
         key: &RouteKey,
@@ -86,7 +91,8 @@ impl State {
         waited_for.or_else(|| lacks_leases.then_some(Bottleneck::LeasesPerSite))
     }
 
-    /// A page has come through a lease, which may have given up its exit meanwhile. That ends the backoff of its successor.
+    /// Ends the backoff of the lease or request that has replaced this lease, because a page has come through this one
+    /// after all.
     pub(crate) fn end_inherited_backoff(&mut self, id: LeaseId) {
         let leases = self
             .leases
@@ -130,7 +136,7 @@ impl State {
         self.limited_sites.insert(pool, sites);
     }
 
-    /// A client has reported a response.
+    /// Records a response that a client has reported. `refused_at` is its time if it was a refusal.
     pub(crate) fn record_response(&mut self, id: LeaseId, refused_at: Option<Duration>) {
         let Some((route, lease)) = self.leases.get_mut(&id) else {
             return;
@@ -141,6 +147,7 @@ impl State {
         lease.refused_at = refused_at;
     }
 
+    /// Records that a page has come through this lease.
     pub(crate) fn record_page(&mut self, id: LeaseId) {
         if let Some(lease) = self.lease_mut(id) {
             lease.has_worked = true;
@@ -161,6 +168,7 @@ impl State {
         is_first
     }
 
+    /// Whether the route of this visit may have a login that is tied to its exit.
     pub(crate) fn may_have_logged_in(&self, visit: &Visit) -> bool {
         self.routes
             .get(&visit.route)
@@ -176,6 +184,7 @@ impl State {
         known.is_some_and(|(route, (_, lease))| compute_fitness(route, lease, to, now).is_some())
     }
 
+    /// Records the pace of a lease. A route with a pace borrows no leases.
     pub(crate) fn update_pace(&mut self, id: LeaseId, pace: Option<Outlook>) {
         let Some((route, lease)) = self.leases.get_mut(&id) else {
             return;

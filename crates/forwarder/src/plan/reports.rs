@@ -1,4 +1,7 @@
-//! Finds the connection that a report is about.
+//! Finds the connection that a client's request to `/report` or `/rotate` is about.
+//!
+//! Connections are remembered as *visits*. A visit is the use of one exit for one site by one *route*, which is the set of
+//! leases of a user name.
 //!
 //! By default that is the latest one to the site. So the reports of all requests that met one ban replace one exit, as long as
 //! they come before the next connection. A client that names its port or the exit is always safe.
@@ -28,6 +31,7 @@ pub(crate) struct ReportedConnection<'a> {
 }
 
 impl ReportedConnection<'_> {
+    /// Whether the report names the exit of this visit, or none.
     fn has_exit_of(&self, visit: &Visit) -> bool {
         self.exit
             .is_none_or(|exit| visit.exit.ip.as_deref() == Some(exit) || visit.exit.name() == exit)
@@ -46,17 +50,12 @@ impl State {
                 .client_ports
                 .get(&port)
                 .filter(|visit| visit.key.selection == selection && reported.has_exit_of(visit))
-                .ok_or_else(|| {
-                RefusalKind::UnknownExit.because(format!(
-                    "no connection with this user name has come from port {port}: port= is the local port of your \
-                     connection to the forwarder"
-                ))
-            })?;
-            let own = visit.site.as_deref().unwrap_or(&visit.to.domain);
+                .ok_or_else(|| unknown_port(port))?;
+            let visited_site = visit.site.as_deref().unwrap_or(&visit.to.domain);
             let is_for_all_sites = reported.is_rotation && !visit.key.is_shared();
             let domain = reported
                 .domain
-                .or_else(|| (!is_for_all_sites).then_some(own));
+                .or_else(|| (!is_for_all_sites).then_some(visited_site));
             return Ok((Arc::clone(visit), domain.map(str::to_owned)));
         }
         let key = RouteKey::new(selection, reported.domain.unwrap_or_default());
@@ -94,7 +93,8 @@ impl State {
         Ok((Arc::clone(&latest.visit), domain.map(str::to_owned)))
     }
 
-    /// If connections to the site ran on several exits at once, the latest need not be the one that was banned.
+    /// Refuses a report that could be about several exits. If connections to the site ran on several exits at once, the
+    /// latest need not be the one that was banned.
     fn refuse_if_ambiguous(
         &self,
         route: &Route,
@@ -134,7 +134,8 @@ impl State {
         (is_comparable && route.last_replaced < Some(visit.lease)).then_some(id)
     }
 
-    /// For a visit without a present lease: whether its lease has exchanged that exit, or is about to.
+    /// Whether the lease of a visit has exchanged that exit, or is about to. Call it only if [`Self::find_present_lease`]
+    /// finds none.
     pub(crate) fn has_rotated(&self, visit: &Visit) -> bool {
         let mut records = self
             .routes
@@ -169,7 +170,7 @@ impl State {
     }
 }
 
-/// The site of the user name, or the only one that the session has visited.
+/// Returns the site of the user name, or the only one that the session has visited.
 fn only_site(route: &Route) -> Option<&str> {
     route.site.as_deref().or_else(|| {
         let mut domains = route.visits.iter().map(|record| &*record.visit.to.domain);
@@ -180,6 +181,13 @@ fn only_site(route: &Route) -> Option<&str> {
 
 fn needs_target() -> ForwarderRefusal {
     RefusalKind::InvalidRequest.because("name the site in target=, or the connection in port=")
+}
+
+fn unknown_port(port: u16) -> ForwarderRefusal {
+    RefusalKind::UnknownExit.because(format!(
+        "no connection with this user name has come from port {port}: port= is the local port of your \
+         connection to the forwarder"
+    ))
 }
 
 fn unknown_exit() -> ForwarderRefusal {

@@ -1,4 +1,7 @@
-//! Those who wait: connections, our requests for leases, and the leases of other clients.
+//! The records of all that wait for a proxy: connections, our requests for leases, and the leases of other clients.
+//!
+//! A *route* is the set of leases that the connections of one user name use. A *turn* is the permission to send one
+//! request, which a client gets from `/turn`. A *create* is the API call that creates a lease.
 
 use std::time::Duration;
 
@@ -93,6 +96,7 @@ pub(super) enum Purpose {
     Spare,
 }
 
+/// How far a request for a lease has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// It has sent no create yet, because many others are under way.
@@ -121,6 +125,7 @@ pub(super) struct Request {
     pub(super) wanted_until: Duration,
     /// The backoff of the lease that has given up its exit, which goes on with the next one.
     pub(super) backoff: LeaseBackoff,
+    /// The lease that has given up its exit, if this request is for its replacement.
     pub(super) replaces: Option<LeaseId>,
     pub(super) wait: Wait,
 }
@@ -136,8 +141,8 @@ pub(super) struct Line {
 /// A lease of another client that waits for a proxy.
 pub(super) struct OtherWaiter {
     pub(super) spec: ProxyLeaseSpec,
-    /// It belongs to a forwarder, which will give the slot back when we wait for it.
-    pub(super) takes_turns: bool,
+    /// Whether it belongs to a forwarder, which will give the slot back when we wait for it.
+    pub(super) returns_slots: bool,
     pub(super) wait: Wait,
 }
 
@@ -164,6 +169,7 @@ pub(super) struct Wait {
     pub(super) is_checking: bool,
     /// The uids of the proxies on which leases were released for it.
     pub(super) freed_proxies: Vec<String>,
+    /// When a lease was last released for it.
     pub(super) freed_at: Option<Duration>,
 }
 
@@ -177,6 +183,7 @@ impl Wait {
         }
     }
 
+    /// Whether this event could remove a reason for the wait.
     pub(super) fn is_ended_by(&self, event: EndedBy) -> bool {
         self.denial
             .as_ref()

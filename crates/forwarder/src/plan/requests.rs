@@ -1,4 +1,8 @@
 //! Decides the next step of each request for a lease, and when to ask the server why somebody is still waiting.
+//!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
+//! more. A *shared* route serves one site for all clients without session and site. A *spare* lease only spreads the
+//! connections over more exits. A *check* is a dry run that fetches the present reasons for a wait.
 
 use std::time::Duration;
 
@@ -19,10 +23,12 @@ use crate::refusal::RefusalKind;
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 /// The usual time that the server needs to process a release, or to bind a lease for which a proxy is free.
 const SERVER_DELAY: Duration = Duration::from_millis(200);
-/// The bounds of the interval at which the reasons for a wait are fetched again. It grows with the age of the wait.
+/// The shortest and the longest time between two checks of a wait.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(4);
-/// The part of that interval that each waiter accounts for at least, so that the requests do not grow with their number.
+/// Within these bounds, the interval is the age of the wait divided by this number.
+const AGE_PER_CHECK_INTERVAL: u32 = 8;
+/// The time that each waiter adds to the shortest interval, so that the checks do not grow with the number of waiters.
 const CHECK_INTERVAL_PER_WAITER: Duration = Duration::from_millis(500);
 /// How long a shared route waits for a lease of its own while the pool or the quota is full, but a slot may soon become free.
 /// After this time, its connections borrow the leases of other routes.
@@ -30,6 +36,7 @@ const BORROW_AFTER: Duration = Duration::from_secs(1);
 /// The time for which a spare lease stays in the queue after the last connection of its route.
 const SHARE_WAIT: Duration = Duration::from_secs(10);
 
+/// Returns the next steps of all requests, the requests for spare leases, and the check of another client's wait.
 pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
     let mut actions = Vec::new();
     let mut is_first_for_quota = true;
@@ -61,6 +68,7 @@ pub(super) fn plan_requests(state: &State, now: Duration) -> Vec<Action> {
     actions
 }
 
+/// Returns the next step of one request. `is_first_for_quota` says that no older request waits for a quota.
 fn plan_step(
     state: &State,
     route: &Route,
@@ -88,12 +96,12 @@ fn plan_step(
             .is_some_and(|denial| denial.has(Reason::TargetNotAllowed));
     if request.step == Step::Denied && needs_target {
         // A proxy with allowedTargets takes no lease without a target.
-        return Some(Action::AskAgain(id, true));
+        return Some(Action::AskAgainWithTarget(id));
     }
     if let Some(lenders) = find_lenders(state, route, id, request, now) {
         return Some(Action::Borrow(id, lenders));
     }
-    // With `--wait=0`, a lease enters the queue only for a slot that we have freed, or to replace a fallback.
+    // With `--wait=0`, a lease enters the queue only for a slot that we have freed, or to replace a lease with a bad proxy.
     let has_reason_to_queue =
         !state.settings.wait.is_zero() || wait.expects_slot(now) || !route.leases.is_empty();
     let stays_out_of_queue = request.step == Step::Denied && !has_reason_to_queue;
@@ -112,7 +120,7 @@ fn plan_step(
                 .freed_at
                 .is_some_and(|at| wait.answered_at < at + SERVER_DELAY && now >= at + SERVER_DELAY);
             let is_due = is_first_for_quota && since_answer >= 2 * SERVER_DELAY;
-            (has_room || is_due).then_some(Action::AskAgain(id, false))
+            (has_room || is_due).then_some(Action::AskAgain(id))
         },
         Step::Denied => Some(Action::Queue(id)),
         Step::Queued => {
@@ -140,8 +148,8 @@ fn is_wanted(state: &State, route: &Route, request: &Request, now: Duration) -> 
     }
 }
 
-/// A shared route that can get no lease uses those of other shared routes. Otherwise idle keep-alive connections to some
-/// sites would lock out all further sites.
+/// Returns the leases that a route should borrow, if any. A shared route that can get no lease uses those of other shared
+/// routes. Otherwise idle keep-alive connections to some sites would lock out all further sites.
 fn find_lenders(
     state: &State,
     route: &Route,
@@ -170,7 +178,7 @@ fn find_lenders(
                 && compute_fitness(route, lease, &request.to, now) == Some(Fitness::Good)
         })
         .collect();
-    lenders.sort_by_key(|(.., lease)| (lease.open_connections, lease.last_turn));
+    lenders.sort_by_key(|(.., lease)| (lease.open_connections, lease.last_connection));
     let least_busy: Vec<_> = lenders
         .into_iter()
         .map(|(id, ..)| id)
@@ -185,7 +193,7 @@ fn check_time(wait: &Wait, has_answer: bool, waiters: usize) -> Option<Duration>
         let age = wait.answered_at.saturating_sub(wait.since);
         let of_all =
             CHECK_INTERVAL_PER_WAITER.saturating_mul(waiters.try_into().unwrap_or(u32::MAX));
-        (age / 8)
+        (age / AGE_PER_CHECK_INTERVAL)
             .clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)
             .max(of_all)
     } else {

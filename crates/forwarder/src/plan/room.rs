@@ -1,7 +1,10 @@
-//! Decides which of our leases gives way to somebody who waits for its slot: one of our own routes, or another client.
+//! Decides which of our leases *gives way*, which means that it is released so that a *waiter* gets its slot. The waiter is
+//! one of our own requests for a lease, or another client.
 //!
-//! A *spare* lease is one without which its route can still serve all connections. Spare leases give way to everybody. The
-//! others give way when they are idle, and take turns with the routes of this and other forwarders.
+//! A *route* is the set of leases that the connections of one user name use. A *spare* lease is one without which its route
+//! can still serve all connections. Spare leases give way to everybody. The others give way when they are idle. A busy one
+//! gives way only to this or another forwarder, which will give the slot back. It is first *paused*: new connections avoid
+//! it, so that it becomes idle.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +21,13 @@ use super::state::State;
 
 /// The time without connections after which a needed lease gives way to a forwarder.
 const MIN_IDLE: Duration = Duration::from_millis(200);
-/// The same for other clients, which may never give the slot back.
+/// The time without connections after which a needed lease gives way to other clients, which may never give the slot back.
 const MIN_IDLE_FOR_OTHERS: Duration = Duration::from_secs(5);
-/// The time for which a lease in use is held at least, before it takes turns with a waiter.
+/// The shortest time for which a lease in use is held before it is paused for a waiter.
 const MIN_HOLD_TIME: Duration = Duration::from_millis(500);
-/// With a shorter `--wait`, a route that gave up its lease would be refused before its next turn.
-const MIN_WAIT_FOR_TURNS: Duration = Duration::from_secs(5);
+/// The shortest `--wait` with which a busy lease gives way. With less, its route would refuse connections before it got the
+/// slot back.
+const MIN_WAIT_TO_SHARE_SLOT: Duration = Duration::from_secs(5);
 /// The length of a pause after which a spare lease is released, even if connections are still open.
 const SPARE_PAUSE: Duration = Duration::from_secs(1);
 /// The length of a pause after which a needed lease is used again, if its connections have not ended.
@@ -40,7 +44,8 @@ struct Waiter<'a> {
     /// The registrable domain of its target.
     site: Option<&'a str>,
     route: Option<RouteId>,
-    takes_turns: bool,
+    /// Whether it belongs to a forwarder, which gives the slot back when we wait for it.
+    returns_slots: bool,
     wait: &'a Wait,
 }
 
@@ -67,6 +72,21 @@ impl Cost {
     }
 }
 
+/// Orders the leases that could give way. The least one is the best, and an earlier field counts before all later ones.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReleaseRank {
+    /// If we are not sure which exit a session waits for, we try one proxy after the other.
+    search_order: usize,
+    session_had_other_proxy: bool,
+    cost: Cost,
+    /// The number of leases on its proxy that were released for this waiter already.
+    earlier_releases: usize,
+    is_not_paused: bool,
+    is_for_other_site: bool,
+    open_connections: usize,
+    granted_at: Duration,
+}
+
 /// How a route could do without a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Alternative {
@@ -75,14 +95,14 @@ enum Alternative {
 }
 
 impl<'a> Waiter<'a> {
-    fn new(id: WaiterId, spec: &'a ProxyLeaseSpec, takes_turns: bool, wait: &'a Wait) -> Self {
+    fn new(id: WaiterId, spec: &'a ProxyLeaseSpec, returns_slots: bool, wait: &'a Wait) -> Self {
         Self {
             id,
             pool: spec.pool_ref.as_ref(),
             spec: Some(spec),
             site: spec.target.as_deref().map(target::domain_of),
             route: None,
-            takes_turns,
+            returns_slots,
             wait,
         }
     }
@@ -94,6 +114,7 @@ impl<'a> Waiter<'a> {
         }
     }
 
+    /// Whether it has a session, and waits for that session's exit.
     fn needs_own_exit(&self) -> bool {
         self.wait
             .denial
@@ -129,7 +150,7 @@ fn list_waiters(state: &State) -> Vec<Waiter<'_>> {
         .map(|(id, request)| Waiter::of_request(*id, request));
     let others = state.other_waiters.iter().map(|(name, other)| {
         let id = WaiterId::Other(name.clone());
-        Waiter::new(id, &other.spec, other.takes_turns, &other.wait)
+        Waiter::new(id, &other.spec, other.returns_slots, &other.wait)
     });
     let tenants = state.waiting_tenants.iter().map(|(pool, wait)| Waiter {
         id: WaiterId::Tenants(pool.clone()),
@@ -137,7 +158,7 @@ fn list_waiters(state: &State) -> Vec<Waiter<'_>> {
         spec: None,
         site: None,
         route: None,
-        takes_turns: false,
+        returns_slots: false,
         wait,
     });
     let all = own.chain(others).chain(tenants);
@@ -211,6 +232,7 @@ pub(super) fn is_candidate(
     *namespace.unwrap_or(&state.settings.namespace) == lease.exit.proxy.namespace
 }
 
+/// Returns the lease that should give way to this waiter. Those in `claimed` already give way to older waiters.
 fn find_cheapest<'a>(
     state: &'a State,
     waiter: &Waiter<'_>,
@@ -232,14 +254,16 @@ fn find_cheapest<'a>(
             .iter()
             .filter(|uid| **uid == lease.exit.proxy.uid)
             .count();
-        // If we are not sure which exit a session waits for, we try one proxy after the other.
-        let search_order = if waiter.needs_own_exit() { attempts } else { 0 };
-        // In each pair, the lesser value is the better one.
-        let chance_to_help = (search_order, waiter.had_other_proxy(lease));
-        let price = (*cost, attempts);
-        let readiness = (lease.paused_at.is_none(), !waiter.has_site_of(lease));
-        let use_and_age = (lease.open_connections, lease.granted_at);
-        (chance_to_help, price, readiness, use_and_age)
+        ReleaseRank {
+            search_order: if waiter.needs_own_exit() { attempts } else { 0 },
+            session_had_other_proxy: waiter.had_other_proxy(lease),
+            cost: *cost,
+            earlier_releases: attempts,
+            is_not_paused: lease.paused_at.is_none(),
+            is_for_other_site: !waiter.has_site_of(lease),
+            open_connections: lease.open_connections,
+            granted_at: lease.granted_at,
+        }
     })
 }
 
@@ -289,6 +313,7 @@ fn is_in_the_way(
         && waiter.spec.is_none_or(fits_spec)
 }
 
+/// Returns how a route could do without this lease and those in `claimed`.
 fn find_alternative(
     state: &State,
     id: LeaseId,
@@ -318,7 +343,7 @@ fn find_alternative(
     can_borrow.then_some(Alternative::BorrowedLease)
 }
 
-/// Returns `None` if the lease does not give way to this waiter now.
+/// Returns what it costs us if this lease gives way. Returns `None` if the lease does not give way to this waiter now.
 fn compute_cost(
     state: &State,
     waiter: &Waiter<'_>,
@@ -332,7 +357,7 @@ fn compute_cost(
         alternative.filter(|found| *found == Alternative::OwnLease || !waiter.has_site_of(lease));
     let is_paused = lease.paused_at.is_some();
     if let Some(idle) = lease.idle_for(now) {
-        let min_idle = if waiter.takes_turns || alternative.is_some() {
+        let min_idle = if waiter.returns_slots || alternative.is_some() {
             MIN_IDLE
         } else {
             MIN_IDLE_FOR_OTHERS
@@ -358,8 +383,8 @@ fn compute_cost(
                 Some(at) => now < at + NEEDED_PAUSE,
                 None => now >= (lease.granted_at + MIN_HOLD_TIME).max(lease.next_pause),
             };
-            let takes_turns = waiter.takes_turns && state.settings.wait >= MIN_WAIT_FOR_TURNS;
-            (takes_turns && may_pause && lease.is_healthy()).then_some(Cost::BusyNeeded)
+            let can_share = waiter.returns_slots && state.settings.wait >= MIN_WAIT_TO_SHARE_SLOT;
+            (can_share && may_pause && lease.is_healthy()).then_some(Cost::BusyNeeded)
         },
     }
 }

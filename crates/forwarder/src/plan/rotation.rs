@@ -1,4 +1,9 @@
-//! When a lease offers its exit to the server, which decides what the lease gets for it.
+//! Decides when a lease *offers* its exit to the server. The server then exchanges it for another exit, gives it to a
+//! waiting lease, or lets the lease keep it. That spreads a crawl over the whole pool.
+//!
+//! A *route* is the set of leases that the connections of one user name use. A *visit* is the time that a lease spends on
+//! one exit, and a *turn* is the moment at which its pace allows a request. A *spare* lease is one that its route could do
+//! without.
 //!
 //! Only a lease without connections can leave its exit. So it first asks in a dry run, and new connections avoid it only if
 //! that would lead somewhere. A refused exit stays until the server has judged it.
@@ -25,8 +30,9 @@ const LONGEST_VISIT: Duration = Duration::from_mins(1);
 const SHORTEST_VISIT_OF_SPARE: Duration = Duration::from_secs(3);
 /// The wait for its next turn above which a lease wants another exit, if connections wait for the pace.
 const LONG_WAIT: Duration = Duration::from_millis(500);
-/// While exchanges succeed, that begins before anybody waits: when fewer than one lease in `READY_SHARE` could send at
-/// once. An exchange takes up to a quarter of a second, and connections that come meanwhile would have to take a late turn.
+/// While exchanges succeed, a route wants other exits when fewer than one lease in `READY_SHARE` could send at once, even
+/// before anybody waits. An exchange takes up to a quarter of a second, and connections that come meanwhile would have to
+/// take a late turn.
 const READY_SHARE: usize = 4;
 /// The time after the beginning or end of a connection in which offers may begin.
 const ACTIVE_TIME: Duration = Duration::from_secs(1);
@@ -40,7 +46,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The most exits that a route offers at a time, while exchanges succeed. They travel together, in up to four batches a
 /// second, so this is enough for the hundred exchanges a second that the server makes.
 const MAX_OFFERS: usize = 32;
-/// With a shorter `--wait`, a route keeps its last lease, because it would refuse connections before it got another one.
+/// The shortest `--wait` with which a route gives its last exit to a waiting lease. With less, it would refuse connections
+/// before it got another one.
 const MIN_WAIT_TO_GIVE_WAY: Duration = Duration::from_secs(15);
 
 pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
@@ -53,14 +60,15 @@ pub(super) fn plan_rotation(state: &State, now: Duration) -> Vec<Action> {
         .collect()
 }
 
-/// A turn ends with its report, so none is awaited afterwards.
+/// Whether a lease has no connection, and awaits no report about its last one. A client of `/turn` has reported by then.
 fn is_idle(route: &Route, lease: &Lease, now: Duration) -> bool {
     lease
         .idle_for(now)
         .is_some_and(|idle| idle >= REPORT_TIME || route.is_reported_crawl())
 }
 
-/// A timeout is no refusal that the server would have to judge, unless the exit pauses.
+/// Whether a lease must keep its exit until the server has judged a refusal. For a slow exit, a timeout is no such refusal,
+/// unless the exit pauses.
 fn must_stay(lease: &Lease) -> bool {
     if lease.times.is_slow {
         lease.pace.is_some_and(|pace| pace.is_refused)
@@ -69,6 +77,7 @@ fn must_stay(lease: &Lease) -> bool {
     }
 }
 
+/// Builds the body of an offer. With `only_if_needed`, the lease itself has no wish for another exit.
 fn build_request(
     state: &State,
     route: &Route,
@@ -83,6 +92,7 @@ fn build_request(
     request
 }
 
+/// Sends the offer of a lease that has become idle after its dry run, or ends the offer if that takes too long.
 fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     state.leases_in(&route.leases).find_map(|(id, lease)| {
         let OfferStep::Emptying {
@@ -116,7 +126,7 @@ fn continue_offer(state: &State, route: &Route, now: Duration) -> Option<Action>
 }
 
 /// Whether connections wait for the pace of a route's exits, or soon will, and the route can get no further lease for them.
-fn needs_rested_exits(state: &State, route: &Route, now: Duration) -> bool {
+fn needs_fresh_exits(state: &State, route: &Route, now: Duration) -> bool {
     let leases = || state.leases_in(&route.leases).map(|(_, lease)| lease);
     // A further lease is cheaper than an exchange for each page.
     let most_leases = route.available_exits.min(state.settings.leases_with_extras);
@@ -140,35 +150,37 @@ fn can_offer(route: &Route, lease: &Lease, now: Duration) -> bool {
     can_exchange && is_free && is_active
 }
 
+/// Chooses the lease of a route that offers its exit next, if any is due.
 fn begin_offer(state: &State, route: &Route, now: Duration) -> Option<Action> {
     let leases = || state.leases_in(&route.leases);
-    let at_once = if route.finds_exits {
+    let most_offers = if route.finds_exits {
         (route.leases.len() / 2).clamp(1, MAX_OFFERS)
     } else {
         1
     };
     let offering = leases().filter(|(_, it)| it.offer.is_some()).count();
     let emptying = leases().filter(|(_, it)| it.is_emptying()).count();
-    if now < route.next_offer || offering - emptying >= at_once {
+    if now < route.next_offer || offering - emptying >= most_offers {
         return None;
     }
-    let needs_rested_exits = needs_rested_exits(state, route, now);
+    let needs_fresh_exits = needs_fresh_exits(state, route, now);
     // Whether an exchange would save the lease a long wait for its next turn.
     let skips_wait = |lease: &Lease| {
         let is_far = lease.pace.is_some_and(|it| it.next_turn > now + LONG_WAIT);
         let is_between_uses = is_idle(route, lease, now) && lease.total_connections > 0;
-        needs_rested_exits && is_far && is_between_uses
+        needs_fresh_exits && is_far && is_between_uses
     };
     let due = leases().filter(|(_, lease)| {
-        let visit = if lease.began_as_spare {
+        let shortest_visit = if lease.began_as_spare {
             SHORTEST_VISIT_OF_SPARE
         } else {
             SHORTEST_VISIT
         };
-        let has_room = offering < at_once || is_idle(route, lease, now);
-        let has_stayed_enough = now >= lease.granted_at + visit || skips_wait(lease);
+        let has_room = offering < most_offers || is_idle(route, lease, now);
+        let has_stayed_enough = now >= lease.granted_at + shortest_visit || skips_wait(lease);
         can_offer(route, lease, now) && has_room && has_stayed_enough
     });
+    // Leases that would skip a wait come first, and then the one whose offer is most overdue.
     let (id, lease) = due.min_by_key(|(_, lease)| (!skips_wait(lease), lease.next_offer))?;
     let is_spare = is_spare(state, id, route, now);
     let holds_up_nobody = is_spare || lease.open_connections <= 1;

@@ -6,7 +6,9 @@
 //! | only a session | one for all hosts | one without a target, and a detour for each site that its exit may not be used for |
 //! | neither | a *shared* one for each registrable domain | several. In a full pool it borrows those of other shared routes |
 //!
-//! In each of them, a site needs a lease of its own if it has a ceiling or a block, or if the client takes turns for it.
+//! A *detour* is an extra lease for one site. In each kind of route, a site needs a lease of its own if it has a ceiling or a
+//! block, or if the client *takes turns* for it, which means that it asks `/turn` before each request and reports the response.
+//! A lease *offers* its exit to the server, which may exchange it for another one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,6 +29,7 @@ pub(crate) struct RouteId(pub(super) u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RequestId(pub(super) u64);
 
+/// What selects a route: the user name, and for a shared route also the site.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RouteKey {
     pub(crate) selection: Selection,
@@ -52,7 +55,8 @@ impl RouteKey {
     }
 }
 
-/// A route has used an exit for a site. Connections share it, and it outlives the lease so that late reports find their exit.
+/// A route's use of one exit for one site. Connections share it, and it outlives the lease so that late reports find their
+/// exit.
 #[derive(Clone, Debug)]
 pub(crate) struct Visit {
     pub(crate) route: RouteId,
@@ -65,6 +69,7 @@ pub(crate) struct Visit {
     pub(crate) to: Destination,
 }
 
+/// A visit, with what changes during it.
 pub(super) struct VisitRecord {
     pub(super) visit: Arc<Visit>,
     pub(super) open_connections: usize,
@@ -102,12 +107,13 @@ pub(super) struct Route {
     pub(super) limited_sites: LimitedSites,
     /// The registrable domains for which its clients take turns, and report the responses.
     pub(super) reported_sites: BTreeSet<String>,
-    /// A turn has worked, or it had connections before its first turn.
+    /// Whether a turn has worked, or it had connections before its first turn.
     pub(super) may_have_logged_in: bool,
+    /// Whether the server has been told of its first success.
     pub(super) has_reported_success: bool,
     pub(super) page_times: PageTimes,
     pub(super) requests: Vec<RequestId>,
-    /// The latest first.
+    /// Its visits, the latest first.
     pub(super) visits: VecDeque<VisitRecord>,
     pub(super) failed_paths: VecDeque<FailedPath>,
     /// The sites for which its session has recently needed a detour, and until when that is assumed to be so.
@@ -162,6 +168,7 @@ impl Route {
         }
     }
 
+    /// Records that it needs this number of leases now.
     pub(super) fn record_need(&mut self, leases: usize, now: Duration) {
         self.needed_at.resize(leases.max(self.needed_at.len()), now);
         self.needed_at[..leases].fill(now);

@@ -1,4 +1,9 @@
 //! [`plan`] says what to do next, and [`State::settle`] applies its actions until there are none.
+//!
+//! An *action* changes the state, and may cause an *effect*, which is the I/O that the caller has to do. A *route* is the
+//! set of leases that the connections of one user name use, and a *request* is its attempt to get one more. A *spare* lease
+//! only spreads the connections over more exits, and a *detour* is a session's extra lease for a site that its own exit may
+//! not be used for.
 
 use std::time::Duration;
 
@@ -108,6 +113,7 @@ impl State {
         effects
     }
 
+    /// Changes the state as an action says, and returns its effect.
     fn apply(&mut self, action: Action, now: Duration) -> Option<Effect> {
         match action {
             Action::Serve(route, id) => self.serve(route, id, now),
@@ -118,16 +124,13 @@ impl State {
             },
             Action::Ask(route, purpose, to) => self.ask(route, purpose, to, now),
             Action::LeaveLine(id) => self.leave_line(id, now),
-            Action::AskAgain(id, adds_target) => {
+            Action::AskAgain(id) => self.send_create(id, now),
+            Action::AskAgainWithTarget(id) => {
                 let request = self.requests.get_mut(&id)?;
-                request.step = Step::Asking;
-                request.asked_at = now;
-                if adds_target {
-                    request.spec.target = Some(request.to.host.clone());
-                    request.refusal = None;
-                    request.wait.denial = None;
-                }
-                self.order(id, 0, now)
+                request.spec.target = Some(request.to.host.clone());
+                request.refusal = None;
+                request.wait.denial = None;
+                self.send_create(id, now)
             },
             Action::Queue(id) => {
                 self.requests.get_mut(&id)?.step = Step::Queued;
@@ -196,6 +199,7 @@ impl State {
         }
     }
 
+    /// Gives a waiting connection the best lease of its route.
     fn serve(&mut self, route: RouteId, id: ConnectionId, now: Duration) -> Option<Effect> {
         let waiting = self.waiting.get(&(route, id))?;
         let lease = choose_for_retry(self, self.routes.get(&route)?, waiting.connection(), now)?.id;
@@ -208,6 +212,7 @@ impl State {
         Some(Effect::Serve(id, admission))
     }
 
+    /// Begins a request for a lease. In a crawl of many sites it first waits in the line of [`super::line`].
     fn ask(
         &mut self,
         route_id: RouteId,
@@ -226,7 +231,7 @@ impl State {
         } else {
             route.session_exit.as_ref()
         };
-        let has_fallback = choose(self, route, &to, now).is_some();
+        let has_usable_lease = choose(self, route, &to, now).is_some();
         let request = Request {
             backoff: LeaseBackoff::default(),
             replaces: None,
@@ -237,7 +242,7 @@ impl State {
             step: Step::InLine,
             asked_at: now,
             refusal: None,
-            wanted_until: if has_fallback { now + LINGER } else { now },
+            wanted_until: if has_usable_lease { now + LINGER } else { now },
             wait: Wait::new(now, session_exit.map(|exit| exit.proxy.uid.clone())),
         };
         if leaves_exit {
@@ -266,12 +271,18 @@ impl State {
             self.record_refusal(id, refusal, now);
             return None;
         }
+        self.send_create(id, now)
+    }
+
+    /// Sends a create that does not wait for a proxy.
+    fn send_create(&mut self, id: RequestId, now: Duration) -> Option<Effect> {
         let request = self.requests.get_mut(&id)?;
         request.step = Step::Asking;
         request.asked_at = now;
         self.order(id, 0, now)
     }
 
+    /// Returns the spec of a new lease, from the forwarder's settings and the route's user name.
     fn build_spec(&self, route: &Route, purpose: Purpose, to: &Destination) -> ProxyLeaseSpec {
         let selection = route.key.selection.clone();
         let mut spec = self.settings.lease.clone();
@@ -312,6 +323,7 @@ impl State {
         spec
     }
 
+    /// Returns the effect that creates the lease of a request.
     fn order(&self, id: RequestId, wait_seconds: i32, now: Duration) -> Option<Effect> {
         let request = self.requests.get(&id)?;
         let route = self.routes.get(&request.route)?;
@@ -333,6 +345,7 @@ impl State {
         Some(Effect::Create(id, Box::new(order)))
     }
 
+    /// Returns the effect that asks the server in a dry run why somebody still waits.
     fn check(&mut self, waiter: WaiterId, now: Duration) -> Option<Effect> {
         self.wait_mut(&waiter)?.is_checking = true;
         let spec = match &waiter {
@@ -350,6 +363,7 @@ impl State {
         Some(Effect::Check(waiter, Box::new(spec)))
     }
 
+    /// Removes a route, and remembers the exit of its session.
     fn forget(&mut self, id: RouteId, now: Duration) {
         let Some(route) = self.routes.remove(&id) else {
             return;
@@ -359,7 +373,9 @@ impl State {
         if !self.route_ids.keys().any(|it| it.selection == *selection) {
             self.lines.remove(selection);
         }
-        self.sessions -= usize::from(!route.key.is_shared());
+        if !route.key.is_shared() {
+            self.sessions -= 1;
+        }
         if let Some(exit) = route.session_exit {
             if self.past_sessions.len() >= MAX_PAST_SESSIONS {
                 let times = self.past_sessions.values().map(|(_, at)| *at);

@@ -29,7 +29,7 @@ pub(super) struct PageTimes {
     latest: VecDeque<f64>,
 }
 
-/// What a lease has seen on its present exit.
+/// How long the requests of a lease have taken on its present exit. Its stay there is called a *visit*.
 #[derive(Default)]
 pub(super) struct VisitTimes {
     pages: usize,

@@ -1,4 +1,8 @@
 //! Everything that the forwarder's decisions depend on, except the time.
+//!
+//! A *route* is the set of leases that the connections of one user name use, and a *request* is its attempt to get one
+//! more. A *waiter* is anybody who waits for a proxy, and *tenants* are the other namespaces that use a pool. `Config`
+//! describes the settings.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,6 +39,7 @@ impl Settings {
         key.is_shared() || (self.rotates && key.selection.session.is_none())
     }
 
+    /// The most leases that a site gets, apart from the extra ones that take only free exits.
     pub(super) fn leases_without_extras(&self) -> usize {
         self.leases_per_paced_site.max(self.leases_per_site)
     }
@@ -64,7 +69,8 @@ impl Settings {
     }
 }
 
-/// The maps that decisions iterate over are sorted, so that equal states lead to equal plans.
+/// The routes and their leases, and all who wait. The maps that decisions iterate over are sorted, so that equal states
+/// lead to equal plans.
 pub(crate) struct State {
     pub(super) settings: Settings,
     pub(super) routes: BTreeMap<RouteId, Route>,
@@ -74,9 +80,10 @@ pub(crate) struct State {
     /// Each lease, with the route that has asked for it.
     pub(super) leases: BTreeMap<LeaseId, (RouteId, Lease)>,
     pub(super) requests: BTreeMap<RequestId, Request>,
+    /// What the requests have found out about each pool.
     pub(super) lines: HashMap<Selection, Line>,
     pub(super) waiting: BTreeMap<(RouteId, ConnectionId), WaitingConnection>,
-    /// By the name of the lease.
+    /// The waiting leases of other clients, by their names.
     pub(super) other_waiters: BTreeMap<String, OtherWaiter>,
     /// The next dry run for one of `other_waiters` may begin at this time.
     pub(super) next_other_check: Duration,
@@ -84,13 +91,13 @@ pub(crate) struct State {
     pub(super) waiting_tenants: Vec<(PoolRef, Wait)>,
     /// The pools in which we are not allowed to see who waits.
     pub(super) hidden_pools: Vec<PoolRef>,
-    /// The limited sites of each pool that has a route.
+    /// The sites with a ceiling or a block, for each pool that has a route.
     pub(super) limited_sites: HashMap<Option<PoolRef>, LimitedSites>,
     /// The uids of proxies that have failed, and until when new leases avoid them.
     pub(super) failed_proxies: BTreeMap<String, Duration>,
     /// The last exits of sessions whose routes were forgotten, and when that happened.
     pub(super) past_sessions: HashMap<Arc<RouteKey>, (Arc<ExitIdentity>, Duration)>,
-    /// The latest visit of each client port.
+    /// The exit and the site of the latest connection from each client port.
     pub(super) client_ports: HashMap<u16, Arc<Visit>>,
     last_number: u64,
 }
@@ -118,7 +125,7 @@ impl State {
         }
     }
 
-    /// Returns a number that is greater than all earlier ones, for IDs and turns.
+    /// Returns a number that is greater than all earlier ones, for IDs and for the order of connections.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -148,6 +155,7 @@ impl State {
         route.requests.iter().filter_map(|id| self.requests.get(id))
     }
 
+    /// The waiting connections of a route, the oldest first.
     pub(super) fn waiting_in(&self, route: RouteId) -> impl Iterator<Item = &WaitingConnection> {
         let all = (route, ConnectionId(0))..=(route, ConnectionId(u64::MAX));
         self.waiting.range(all).map(|(_, connection)| connection)

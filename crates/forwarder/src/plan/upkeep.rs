@@ -1,4 +1,7 @@
 //! Gives up the leases and routes that are no longer needed.
+//!
+//! A *route* is the set of leases that the connections of one user name use. A lease is *retired* if it gets no new
+//! connections, and is released when its last one has ended. It is *spare* if its route could do without it.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use super::route::Route;
 use super::state::State;
 
 /// The time without connections after which a lease on a draining or failed proxy is released, so that a drain can end.
-const RELEASE_FALLBACK_AFTER: Duration = Duration::from_secs(1);
+const RELEASE_UNHEALTHY_AFTER: Duration = Duration::from_secs(1);
 /// The age at which a spare lease ends if we cannot see who waits for its pool. The server then serves the waiters before
 /// our next create.
 const HIDDEN_POOL_SPARE_AGE: Duration = Duration::from_secs(10);
@@ -35,6 +38,7 @@ pub(super) fn plan_upkeep(state: &State, now: Duration) -> Vec<Action> {
     actions
 }
 
+/// Returns why an idle lease is released now, if it is. `is_awaited` says that connections of its route are waiting.
 fn reason_to_release(state: &State, lease: &Lease, is_awaited: bool, now: Duration) -> Option<Why> {
     let idle = lease.idle_for(now)?;
     if lease.is_retired {
@@ -47,10 +51,11 @@ fn reason_to_release(state: &State, lease: &Lease, is_awaited: bool, now: Durati
         let is_unused = idle >= state.settings.release_after;
         return is_unused.then_some("it has had no connection for --release-after");
     }
-    let is_unused = idle >= RELEASE_FALLBACK_AFTER && !is_awaited;
+    let is_unused = idle >= RELEASE_UNHEALTHY_AFTER && !is_awaited;
     is_unused.then_some("it has no connection, and its proxy is failing or being drained")
 }
 
+/// Returns why a lease should get no new connections, or `None` if it stays in use.
 fn reason_to_retire(
     state: &State,
     route: &Route,
@@ -75,7 +80,7 @@ fn reason_to_retire(
     let healthy = state
         .leases_in(&route.leases)
         .filter(|(_, it)| it.is_healthy());
-    // Leases are used in turn, so a route with more than it needs would have none that stays idle for long.
+    // Connections alternate between the leases, so a route with more than it needs would have none that stays idle for long.
     let can_leave = lease.status.can_rotate && lease.is_in_contact && lease.open_connections == 0;
     if can_leave && healthy.count() > count_recent_need(state, route, now) {
         return is_spare(state, id, route, now)
@@ -89,7 +94,8 @@ fn reason_to_retire(
     makes_room.then_some("it is a spare one, and we may not see who waits for its pool")
 }
 
-/// A route outlives its last connection by `--release-after`, because a report may follow.
+/// Whether a route can be forgotten. A route outlives its last connection by `--release-after`, because a report may
+/// follow.
 fn is_unused(state: &State, route: &Route, now: Duration) -> bool {
     route.leases.is_empty()
         && route.requests.is_empty()

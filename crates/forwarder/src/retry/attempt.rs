@@ -1,4 +1,9 @@
-//! What the rule for failures gets to know about one request.
+//! Describes one request for the *rule for failures*, which decides what has caused a failure and whether to retry.
+//!
+//! A *page* is one URL with all attempts at it. A *streak* is a run of failures without a success in between. A *control
+//! request* asks the same exit for a page that has worked before, and a *control CONNECT* asks its proxy for a tunnel to
+//! the target of its health check. A *comparison* sends one request without the login through the crawl's exit and through
+//! others. Times are seconds of a monotonic clock.
 
 /// The number of retries that a page gets, unless the user has chosen another one.
 pub(crate) const DEFAULT_RETRIES: u32 = 5;
@@ -6,6 +11,7 @@ pub(crate) const DEFAULT_RETRIES: u32 = 5;
 pub(crate) const RETRY_DEADLINE: f64 = 300.0;
 /// The longest gap between two attempts that counts as time, in seconds. The rest is a wait for a lease or a budget.
 const LONGEST_GAP: f64 = 20.0;
+/// The longest pause of an exit after a refusal, in seconds.
 pub(super) const MAX_PAUSE: f64 = crawl_api::pace::MAX_PAUSE.as_secs_f64();
 /// The length of a streak of failures that is worth a control request, or another exit.
 pub(crate) const SUSPECT_STREAK: u32 = 3;
@@ -41,7 +47,7 @@ pub(crate) enum Tie {
     #[default]
     Loose,
     MayHaveLoggedIn,
-    /// It is a session with that policy.
+    /// It is a session with the policy `Required`, which never moves.
     Required,
 }
 
@@ -104,9 +110,11 @@ pub(crate) struct Attempt {
     pub(crate) started: f64,
     pub(crate) ended: f64,
     pub(crate) status: Option<u16>,
+    /// The seconds in `Retry-After`, or 0.
     pub(crate) retry_after: f64,
-    /// Whether the response is a known block page, and whether only a browser can pass that. Its kind is `Forbidden`.
+    /// Whether the response is a known block page. Its kind is `Forbidden`.
     pub(crate) is_block: bool,
+    /// Whether only a browser can pass that block page.
     pub(crate) is_challenge: bool,
     /// Whether the client has not accepted the site's certificate. Its kind is `NoResponse`.
     pub(crate) is_bad_certificate: bool,
@@ -118,20 +126,25 @@ pub(crate) struct Attempt {
     pub(crate) is_redirected_too: bool,
     /// Whether each request may come from another address, so that the exit cannot pause.
     pub(crate) is_gateway: bool,
-    /// Whether the lease has a session, or belongs to a crawl that may have logged in.
+    /// Whether the lease has a session.
     pub(crate) has_session: bool,
+    /// Whether the lease belongs to a crawl that may have logged in.
     pub(crate) has_login: bool,
     pub(crate) tie: Tie,
     pub(crate) other_leases: OtherLeases,
-    /// Whether the client can send a request without its login, and whether a comparison has found a better exit.
+    /// Whether the client can send a request without its login.
     pub(crate) can_omit_login: bool,
+    /// Whether a comparison has found a better exit.
     pub(crate) has_better_exit: bool,
     /// The streak of failures of its exit, including this attempt.
     pub(crate) streak: ExitStreak,
-    /// Whether the exit is pausing by now, and whether the server has learned a rate for the host.
+    /// Whether the exit is pausing by now.
     pub(crate) is_pausing: bool,
+    /// Whether the server has learned a rate for the host.
     pub(crate) has_rate: bool,
+    /// Whether the client has a page for a control request.
     pub(crate) has_control_page: bool,
+    /// Whether the lease has a fallback pool.
     pub(crate) has_fallback: bool,
     /// Whether the request is safe to send again, and the user allows retries.
     pub(crate) may_repeat: bool,
@@ -164,6 +177,7 @@ impl Attempt {
         matches!(self.kind, Kind::RateLimited | Kind::Busy)
     }
 
+    /// Whether the crawl has a reason to stay on its exit.
     pub(crate) fn keeps_exit(&self) -> bool {
         self.has_session || self.has_login
     }
@@ -179,7 +193,7 @@ impl Attempt {
         self.keeps_exit() || self.is_error_page() || !self.may_repeat
     }
 
-    /// Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address.
+    /// Whether the program gets this challenge at once. It may answer it, and the site then accepts only this address.
     pub(crate) fn returns_challenge(&self) -> bool {
         self.is_challenge && self.keeps_exit()
     }
@@ -198,6 +212,8 @@ pub(super) struct Stopwatch {
 }
 
 impl Stopwatch {
+    /// Adds the time since the last failure, but no more than the attempt itself, [`LONGEST_GAP`] and the pause that the
+    /// site has asked for.
     pub(super) fn add(&mut self, attempt: &Attempt) {
         let last = self.last_failure.unwrap_or(attempt.started);
         let longest = attempt.ended - attempt.started + LONGEST_GAP + self.asked_pause;

@@ -1,5 +1,7 @@
-//! The exponential backoff of pages, and of leases whose proxy fails.
+//! The exponential backoff of retries, and of leases whose proxy fails. A *streak* is a run of failures without a success
+//! in between, and times are seconds.
 
+/// The longest wait.
 pub(super) const MAX_BACKOFF: f64 = 16.0;
 
 /// Returns the seconds to wait after a streak of `failures`: none after the first two, and then 1, 2, 4, 8 and 16.
@@ -27,7 +29,7 @@ impl Default for LeaseBackoff {
 }
 
 impl LeaseBackoff {
-    /// Before this time, the lease takes no request.
+    /// Returns the time before which the lease takes no request.
     pub(crate) fn until(self) -> f64 {
         if self.failures == 0 {
             return f64::NEG_INFINITY;

@@ -2,6 +2,9 @@
 //!
 //! It counts the host's streak of failures, and *trips* when that has become too long. The pages then wait, and one at a
 //! time is sent as a *probe*. If no probe works in time, the host counts as down. Any success resets the breaker.
+//!
+//! A *streak* is a run of failures without a success in between, and a *page* is one URL with all attempts at it. A *dead*
+//! host is one that the crawl has given up without getting a page. Times are seconds.
 
 use super::attempt::{Attempt, Kind, NEVER, RETRY_DEADLINE, SUSPECT_STREAK, Stopwatch};
 use super::backoff::{MAX_BACKOFF, backoff};
@@ -122,6 +125,7 @@ impl Breaker {
         }
     }
 
+    /// The seconds for which a host that has never worked may still be starting.
     pub(super) fn seconds_left_to_start(&self) -> f64 {
         (self.start_seconds - self.streak.seconds()).max(0.0)
     }
@@ -187,6 +191,7 @@ impl Breaker {
         probes.next_at = failed.ended + delay;
     }
 
+    /// Returns what a failed response says about the host's chance to recover.
     fn classify(&self, attempt: &Attempt) -> LastResponse {
         if attempt.is_block {
             let may_pass = attempt.has_rate || self.success == Success::Page;

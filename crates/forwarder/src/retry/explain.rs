@@ -1,4 +1,5 @@
-//! Puts the findings and decisions of the rule into words for the debug log.
+//! Puts the decisions of the rule for failures into words for the debug log. A *finding* is what a failed attempt shows,
+//! and a *hop* is a request that follows a redirect.
 
 use std::fmt::{self, Display, Formatter};
 

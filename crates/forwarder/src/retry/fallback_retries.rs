@@ -1,4 +1,5 @@
-//! The attempts of one page in one fallback pool. The ordinary table decides when they begin.
+//! Decides about the retries of one page in one fallback pool. They follow the same rule as in the page's own pool, but
+//! there are fewer of them, because a fallback pool usually costs more.
 
 use super::attempt::{Attempt, DEFAULT_RETRIES, Kind, RETRY_DEADLINE};
 use super::backoff::LeaseBackoff;
@@ -6,12 +7,14 @@ use super::host::Host;
 use super::retries::Retries;
 use super::table::{Decision, Limit};
 
-/// They have their own record of the host, because the page's own pool shows nothing about this one.
+/// The failed attempts at a page in one fallback pool.
 pub(crate) struct FallbackRetries {
+    /// A separate record of the host, because the page's own pool shows nothing about this one.
     host: Host,
     retries: Retries,
     cause: Kind,
-    paid_attempts: u32,
+    /// The number of attempts that count towards the page's limit in this pool.
+    counted_attempts: u32,
 }
 
 impl FallbackRetries {
@@ -21,16 +24,17 @@ impl FallbackRetries {
             host: Host::new(RETRY_DEADLINE),
             retries: Retries::new(DEFAULT_RETRIES, 0),
             cause,
-            paid_attempts: 0,
+            counted_attempts: 0,
         }
     }
 
-    /// `ration` is the number of attempts that the page is worth. Without a delay, the page leaves this pool.
+    /// Decides about a failed attempt. `most_attempts` is the page's limit in this pool. If the decision has no delay, the
+    /// page leaves this pool.
     pub(crate) fn fail(
         &mut self,
         lease: &mut LeaseBackoff,
         attempt: &Attempt,
-        ration: u32,
+        most_attempts: u32,
     ) -> Decision {
         // No control request is sent in a fallback pool, and no challenge is returned from there.
         let attempt = Attempt {
@@ -44,14 +48,17 @@ impl FallbackRetries {
         // A site that tells only this pool to wait will probably serve it later.
         let is_promising = attempt.asks_to_wait() && attempt.kind != self.cause;
         if !(is_promising || attempt.kind == Kind::ProxyError) {
-            self.paid_attempts += 1;
+            self.counted_attempts += 1;
         }
-        let is_rationed = decision.delay.is_some() && self.paid_attempts >= ration;
+        let has_used_attempts = decision.delay.is_some() && self.counted_attempts >= most_attempts;
+        let limit = if has_used_attempts {
+            Some(Limit::FallbackAttempts)
+        } else {
+            decision.limit
+        };
         Decision {
-            delay: decision.delay.filter(|_| !is_rationed),
-            limit: is_rationed
-                .then_some(Limit::FallbackAttempts)
-                .or(decision.limit),
+            delay: decision.delay.filter(|_| !has_used_attempts),
+            limit,
             // The caller has its own rule for leaving a broken proxy of a fallback pool.
             move_cause: None,
             pauses_exit: is_promising && attempt.kind == Kind::RateLimited && !attempt.is_gateway,

@@ -1,4 +1,8 @@
 //! Decides which pages of a host are worth the price of a fallback pool, and how many attempts they get there.
+//!
+//! A page *falls back* if it is tried in the fallback pools, and is *rescued* if it is loaded there. The `Breaker` has the
+//! host's *streak*, which is its run of failures in the page's own pool. `Owner` says whose fault a failure is. Times are
+//! seconds.
 
 use super::attempt::{Attempt, DEFAULT_RETRIES, MAX_PAUSE, SUSPECT_STREAK};
 use super::backoff::{MAX_BACKOFF, backoff};
@@ -10,7 +14,8 @@ const FALLBACK_ATTEMPTS: u32 = 2;
 /// The number that it gets if there is a reason to expect the page there.
 const PROMISING_FALLBACK_ATTEMPTS: u32 = 6;
 
-/// Once [`SUSPECT_STREAK`] pages have failed in the fallback pools too, only occasional probes go there.
+/// Limits how many pages fall back. Once [`SUSPECT_STREAK`] pages have failed in the fallback pools too, only an occasional
+/// page goes there, as a *probe*.
 #[derive(Debug, Default)]
 struct Ration {
     failures: u32,
@@ -18,10 +23,12 @@ struct Ration {
 }
 
 impl Ration {
+    /// Returns whether a page may fall back now, and counts it if it is a probe.
     fn take(&mut self, now: f64) -> bool {
         self.failures < SUSPECT_STREAK || self.take_probe(now)
     }
 
+    /// Returns whether a probe is due, and then schedules the next one.
     fn take_probe(&mut self, now: f64) -> bool {
         if now < self.next_probe {
             return false;
@@ -31,12 +38,14 @@ impl Ration {
     }
 }
 
+/// What the fallback pools have done for one host.
 #[derive(Debug, Default)]
 pub(super) struct Fallbacks {
     /// When a page last came through a fallback pool.
     rescued_at: Option<f64>,
-    /// One is for the pages of a failing host, and one for pages that are blocked while others work.
+    /// The limit for the pages of a failing host.
     for_streak: Ration,
+    /// The limit for pages that are blocked while others work.
     for_blocks: Ration,
 }
 
@@ -78,6 +87,7 @@ impl Fallbacks {
         seems_to_refuse_pool(breaker) && self.have_worked(now)
     }
 
+    /// Returns how many attempts a page gets in each fallback pool.
     pub(super) fn attempts(&self, breaker: &Breaker, now: f64) -> u32 {
         let streak = &breaker.streak;
         if self.have_worked(now) {
@@ -94,29 +104,35 @@ impl Fallbacks {
         }
     }
 
+    /// Records how a page has ended in the fallback pools. `was_blocked` says that it got a block page in its own pool.
     pub(super) fn end_page(
         &mut self,
         breaker: &Breaker,
         now: f64,
-        has_come: bool,
+        is_rescued: bool,
         was_blocked: bool,
     ) {
-        if has_come {
+        if is_rescued {
             self.rescued_at = Some(now);
             self.for_blocks.failures = 0;
             return;
         }
-        self.for_blocks.failures += u32::from(was_blocked);
+        if was_blocked {
+            self.for_blocks.failures += 1;
+        }
         if breaker.streak.failures > 0 {
             self.for_streak.failures += 1;
+            // Probes skip the two steps of the backoff that have no wait.
             self.for_streak.next_probe = now + backoff(self.for_streak.failures + 2);
         }
     }
 
+    /// Lifts the limit for a failing host, because its failures have ended.
     pub(super) fn end_streak(&mut self) {
         self.for_streak = Ration::default();
     }
 
+    /// Whether a page was rescued during the last [`MAX_PAUSE`].
     fn have_worked(&self, now: f64) -> bool {
         self.rescued_at.is_some_and(|at| now < at + MAX_PAUSE)
     }

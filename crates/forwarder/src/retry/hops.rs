@@ -1,4 +1,8 @@
-//! Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect.
+//! Decides where a retry begins if a request has failed behind a redirect.
+//!
+//! A *hop* is the request that follows a redirect. It is better to repeat only the hop, because the first URL may work only
+//! once, or have an effect. A *free* retry uses none of the page's retries. A *control request* asks the same exit for a
+//! page that has worked before.
 
 use super::attempt::{Attempt, MAX_PAUSE};
 use super::backoff::backoff;
@@ -7,15 +11,17 @@ use super::table::{Owner, Row};
 /// The free retries of a hop before its chain starts again at the first URL.
 const HOP_RETRIES: u32 = 3;
 
+/// Where the next attempt begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Restart {
     FirstUrl,
     /// The hop is retried as the table says.
     Hop,
-    /// The hop gets one of its free retries, after a backoff. Its strikes so far no longer count.
+    /// The hop gets one of its free retries, after a backoff. Its failures so far no longer count against the page.
     FreeHop,
 }
 
+/// Counts the free retries of the present hop.
 #[derive(Debug, Default)]
 pub(super) struct Hops {
     limit: u32,
@@ -30,6 +36,8 @@ impl Hops {
         }
     }
 
+    /// Returns where the retry of a failed attempt begins. `row` is what the table in [`super::table`] says about the
+    /// failure.
     pub(super) fn choose(
         &mut self,
         attempt: &Attempt,
@@ -62,10 +70,12 @@ impl Hops {
         Restart::FirstUrl
     }
 
+    /// The seconds before a free retry. It skips the two steps of the backoff that have no wait.
     pub(super) fn free_delay(&self, attempt: &Attempt) -> f64 {
         backoff(self.retries + 2).max(attempt.asked_pause())
     }
 
+    /// Uses a free retry if the hop has had fewer than `limit`.
     fn take_retry(&mut self, limit: u32) -> Restart {
         if self.retries >= limit {
             return Restart::FirstUrl;

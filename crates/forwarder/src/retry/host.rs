@@ -1,4 +1,8 @@
 //! What the attempts at all pages have shown about one host and its exits.
+//!
+//! A *page* is one URL with all attempts at it, and a *streak* is a run of failures without a success in between. A *cut*
+//! is a request that gets no response. A *strike* is a failure that may be due to the page or to its exit. A *control
+//! request* asks the same exit for a page that has worked before. Times are seconds.
 
 use std::collections::HashMap;
 
@@ -9,17 +13,20 @@ use super::slowdown::Slowdown;
 
 /// The seconds for which a host remembers how it has treated its exits.
 const MEMORY: f64 = 60.0;
+/// The number of exits above which those are forgotten that have not been used during [`MEMORY`].
 const MAX_EXITS: usize = 256;
 
 /// How one host has treated one exit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExitRecord {
     seen_at: f64,
-    /// When its latest successful request began, and when it was last found at fault.
+    /// When its latest successful request began.
     pub(super) worked_from: f64,
+    /// When it was last found at fault.
     pub(super) blamed_at: f64,
-    /// Its failures since that success, and those at their end that got no response.
+    /// The number of its failures since that success.
     pub(super) failures: u32,
+    /// The number of consecutive cuts at the end of those failures.
     cuts: u32,
     /// When it last had [`SUSPECT_STREAK`] such cuts.
     cut_off_at: f64,
@@ -68,6 +75,7 @@ impl ExitRecord {
     }
 }
 
+/// The record of one host.
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) breaker: Breaker,
@@ -84,9 +92,11 @@ pub(crate) struct Host {
     pub(super) longest_search: u32,
     /// When it last refused a good page to an exit that had worked.
     flaky_at: f64,
-    /// When the last attempt ended, and when two of them last overlapped.
+    /// When the last attempt ended.
     last_end: f64,
+    /// When two attempts last overlapped.
     parallel_at: f64,
+    /// Whether an exit has been blamed for a cut, which shows that the host refuses exits in this way.
     refuses_by_cuts: bool,
 }
 
@@ -109,10 +119,12 @@ impl Host {
         }
     }
 
+    /// Whether it is known to have answered this or another crawl.
     pub(crate) fn has_worked(&self) -> bool {
         self.breaker.success >= Success::Elsewhere
     }
 
+    /// Whether it has answered this crawl, if only for robots.txt.
     pub(super) fn has_served(&self) -> bool {
         self.breaker.success >= Success::Response
     }
@@ -138,6 +150,7 @@ impl Host {
         self.exits.get(name).copied().unwrap_or(ExitRecord::NEW)
     }
 
+    /// Whether it has recently refused a good page to a gateway, or to an exit that had worked.
     pub(super) fn is_flaky(&self, now: f64) -> bool {
         now < self.flaky_at + MEMORY
     }
@@ -146,7 +159,8 @@ impl Host {
         now < self.parallel_at + MEMORY
     }
 
-    /// Cuts are the fault of a proxy, unless most exits in use have them.
+    /// Whether the host has caused a failure, and not the proxy. Cuts are the fault of a proxy, unless most exits in use
+    /// have them.
     pub(super) fn has_caused(&self, failed: &Attempt, now: f64) -> bool {
         if failed.kind != Kind::NoResponse {
             return failed.has_response();
@@ -171,6 +185,7 @@ impl Host {
 
 /// When an attempt may start.
 impl Host {
+    /// Whether the circuit breaker makes the pages wait.
     pub(crate) fn holds_pages(&self, now: f64) -> bool {
         self.breaker.phase() == Phase::Holding && !self.fallbacks.rescue_pages(&self.breaker, now)
     }
@@ -210,6 +225,7 @@ impl Host {
         }
     }
 
+    /// Records that a page has been loaded after this number of strikes.
     pub(super) fn note_page(&mut self, strikes: u32, is_robots_txt: bool) {
         self.longest_search = self.longest_search.max(strikes);
         if !is_robots_txt {
@@ -221,7 +237,7 @@ impl Host {
         self.bad_status = status;
     }
 
-    /// The exit has caused this failure, and not the page.
+    /// Records that the exit has caused this failure, and not the page.
     pub(crate) fn blame(&mut self, attempt: &Attempt, now: f64) {
         self.refuses_by_cuts |= attempt.kind == Kind::NoResponse;
         let exit = self.exit_mut(&attempt.exit);

@@ -1,4 +1,5 @@
-//! The rule for failures, which docs/sites/retries.md explains. It does no I/O, and its times are seconds of a monotonic clock.
+//! The rule for failures decides what has caused a failed request, and whether it is retried. docs/sites/retries.md explains
+//! it. It does no I/O, and its times are seconds of a monotonic clock.
 //!
 //! It is a port of `_rule` of the Python client. Both pass testing/retry-cases.json.
 //!

@@ -2,6 +2,10 @@
 //!
 //! A crawl that keeps its exit moves on evidence: after a streak of failures, the same anonymous request fails through that exit
 //! and works through another one. We call that test a comparison.
+//!
+//! A crawl *keeps its exit* if it has a session or may have logged in, and its `Tie` says what a move would cost it. A
+//! *streak* is a run of failures without a success in between. An *error page* is a response with a status such as 451,
+//! which the program gets although it may be a refusal. A *control page* is one that has worked before.
 
 use super::attempt::{Attempt, Kind, MAX_PAUSE, OtherLeases, PATIENCE, SUSPECT_STREAK, Tie};
 use super::backoff::LeaseBackoff;
@@ -14,6 +18,7 @@ const SEARCH_FAILURES: std::ops::Range<u32> = 17..257;
 /// The length of a streak of error pages that is worth a comparison. The clients warn of an unknown block at this length.
 const ERROR_PAGE_STREAK: u32 = 5;
 
+/// Whether the exit should be compared with others after this attempt.
 pub(crate) fn needs_comparison(host: &Host, attempt: &Attempt) -> bool {
     is_stuck(host, attempt) && !may_skip_comparison(host, attempt)
 }
@@ -29,18 +34,20 @@ pub(crate) fn does_better(other: &Attempt, own: &Attempt) -> bool {
     own.kind != Kind::Ok || (own.is_error_page() && !other.is_error_page())
 }
 
+/// Whether the lease leaves a failing exit without a comparison, because it has little to lose.
 pub(super) fn leaves_without_comparison(host: &Host, attempt: &Attempt) -> bool {
     let leaves_at_once =
-        is_visitor_refused(attempt) && attempt.needs_same_exit() && !attempt.has_control_page;
+        is_refused_before_login(attempt) && attempt.needs_same_exit() && !attempt.has_control_page;
     (is_stuck(host, attempt) || leaves_at_once) && may_skip_comparison(host, attempt)
 }
 
-/// `lease` includes this failure.
+/// Whether the lease leaves its exit because its proxy keeps failing. `lease` includes this failure.
 pub(super) fn leaves_broken_proxy(attempt: &Attempt, lease: LeaseBackoff) -> bool {
     lease.failures >= SUSPECT_STREAK && !attempt.keeps_exit()
 }
 
-/// This is for a crawl that keeps no exit, so that its pages are retried through other leases anyway.
+/// Whether the lease leaves its exit because another one is more likely to work. This is for a crawl that keeps no exit, so
+/// that its pages are retried through other leases anyway.
 pub(super) fn spare_lease_leaves(host: &Host, attempt: &Attempt) -> bool {
     if attempt.is_bad_certificate {
         // This proxy may replace certificates.
@@ -91,7 +98,7 @@ fn patience(host: &Host, attempt: &Attempt) -> f64 {
     if attempt.asks_to_wait() {
         return MAX_PAUSE;
     }
-    if is_visitor_refused(attempt) || !attempt.keeps_exit() {
+    if is_refused_before_login(attempt) || !attempt.keeps_exit() {
         return 0.0;
     }
     if !attempt.has_control_page {
@@ -107,10 +114,12 @@ fn patience(host: &Host, attempt: &Attempt) -> f64 {
     seconds.min(host.breaker.patience)
 }
 
-fn is_visitor_refused(attempt: &Attempt) -> bool {
+/// Whether the site forbids a request of a crawl that cannot have logged in yet.
+fn is_refused_before_login(attempt: &Attempt) -> bool {
     attempt.kind == Kind::Forbidden && attempt.tie == Tie::Loose
 }
 
+/// Whether a lease that is stuck may move without evidence that another exit is better.
 fn may_skip_comparison(host: &Host, attempt: &Attempt) -> bool {
     if !attempt.keeps_exit() {
         // It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.

@@ -1,4 +1,10 @@
 //! Finds out what a page's failed attempt shows, looks that up in the table, and returns the decision.
+//!
+//! A *page* is one URL with all attempts at it. What an attempt shows is its *finding*, and [`super::table`] has a *row*
+//! for each, which says who is at fault (the `Owner`) and when to retry. A *strike* is a failure that may be due to the
+//! page or to its exit. A *control request* tells the two apart: it asks the same exit for a page that has worked before. A
+//! *streak* is a run of failures without a success in between, and a *hop* is a request that follows a redirect. Times are
+//! seconds.
 
 use std::collections::HashSet;
 
@@ -22,6 +28,7 @@ const GATEWAY_SUSPECT_STREAK: u32 = 16;
 #[derive(Clone, Copy)]
 struct Evidence {
     blames_exit: bool,
+    /// Whether other pages or a control request have worked, which points to this page.
     others_work: bool,
     is_last_strike: bool,
 }
@@ -37,12 +44,16 @@ struct Next {
 /// The failed attempts at one page.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
+    /// The user's number of retries.
     limit: u32,
+    /// The retries that another process has spent on this page.
     used: u32,
     time: Stopwatch,
-    /// All its failures, and those that were not certainly the proxy's.
+    /// The number of all its failures.
     failures: u32,
+    /// The number of its failures that were not certainly the proxy's.
     tries: u32,
+    /// The exits that it has tried.
     exits: HashSet<String>,
     pub(crate) strikes: Strikes,
     hops: Hops,
@@ -50,7 +61,7 @@ pub(crate) struct Retries {
     has_had_bad_certificate: bool,
     /// Whether its last failure was a known block page.
     was_blocked: bool,
-    /// Clients say this only when an attempt has failed.
+    /// Whether the page is robots.txt. Clients say this only when an attempt has failed.
     is_robots_txt: bool,
 }
 
@@ -168,7 +179,8 @@ impl Retries {
 
 /// The tests that come before [`Self::fail`].
 impl Retries {
-    /// If that CONNECT fails too, the kind of the attempt is [`Kind::ProxyError`].
+    /// Whether to test the proxy with a CONNECT to the target of its health check. If that fails too, the kind of the
+    /// attempt is [`Kind::ProxyError`].
     pub(crate) fn needs_control_connect(host: &Host, attempt: &Attempt) -> bool {
         if attempt.kind != Kind::NoTunnel || host.is_down() || is_unreachable(host, attempt) {
             return false;
@@ -255,6 +267,7 @@ impl Retries {
         self.examine_strike(host, attempt, evidence)
     }
 
+    /// Returns what the records and the control request say about an attempt.
     fn evidence(&self, host: &Host, attempt: &Attempt, control: Option<&Attempt>) -> Evidence {
         let (blames_exit, others_work) = match control {
             Some(control) if may_be_used_link(attempt, control) => {
@@ -273,6 +286,7 @@ impl Retries {
         }
     }
 
+    /// Whether the exit is at fault, without a control request to show it.
     fn blames_exit_at_once(&self, host: &Host, attempt: &Attempt) -> bool {
         if attempt.is_pausing {
             return true;
@@ -286,6 +300,7 @@ impl Retries {
         host.exit(&attempt.exit).is_blamed() && host.bad_status.is_none()
     }
 
+    /// Counts a failure for the page and for the host.
     fn record(&mut self, host: &mut Host, attempt: &Attempt, control: Option<&Attempt>) {
         self.failures += 1;
         self.was_blocked = attempt.is_block;
@@ -295,13 +310,15 @@ impl Retries {
             host.record(attempt, self.tries == 0);
             let is_slow =
                 attempt.status.is_none() && attempt.ended > attempt.started + SLOW_SECONDS;
-            self.tries += 1 + u32::from(is_slow && attempt.dead_hosts > 0);
+            let counts_twice = is_slow && attempt.dead_hosts > 0;
+            self.tries += if counts_twice { 2 } else { 1 };
         }
         if let Some(control) = control.filter(|it| !may_be_used_link(attempt, it)) {
             host.record(control, false);
         }
     }
 
+    /// Returns the finding if nothing can tell the exit from the page, so that the host is suspected.
     fn examine_host(&self, host: &Host, attempt: &Attempt, is_new_exit: bool) -> Finding {
         let has_retries = self.used + self.tries <= self.limit;
         if is_unreachable(host, attempt) {
@@ -338,6 +355,7 @@ impl Retries {
         }
     }
 
+    /// Returns the finding for a strike.
     fn examine_strike(&self, host: &mut Host, attempt: &Attempt, evidence: Evidence) -> Finding {
         let misses_control =
             attempt.has_control_page && !(evidence.others_work || attempt.is_robots_txt);
@@ -368,16 +386,19 @@ impl Retries {
     }
 }
 
+/// Whether a host that has never worked gets no tunnel through an exit that serves other hosts.
 fn is_unreachable(host: &Host, attempt: &Attempt) -> bool {
     attempt.kind == Kind::NoTunnel && attempt.exit_serves_others && !host.has_worked()
 }
 
-/// A control request that is refused in another way than the page proves nothing, so the page gets its retries.
+/// Whether the control request may have been forbidden only because its link works once. It then proves nothing, so the
+/// page gets its retries.
 fn may_be_used_link(attempt: &Attempt, control: &Attempt) -> bool {
     control.kind == Kind::Forbidden && attempt.kind != Kind::Forbidden
 }
 
-/// `last` is the control request, if there was one.
+/// Returns the finding for a failure of the exit. `last` is the control request if there was one, and otherwise the
+/// attempt.
 fn examine_exit(host: &mut Host, attempt: &Attempt, last: &Attempt) -> Finding {
     if !host.has_caused(last, attempt.ended) {
         return Finding::BrokenProxy;
@@ -392,7 +413,7 @@ fn examine_exit(host: &mut Host, attempt: &Attempt, last: &Attempt) -> Finding {
 
 /// The decision.
 impl Retries {
-    /// These limits hold for every row of the table.
+    /// Returns what denies the page a retry, whatever its row of the table says.
     fn find_limit(&self, host: &Host, attempt: &Attempt, owner: Owner) -> Option<Limit> {
         if !attempt.may_repeat {
             return Some(Limit::NoRepeat);
@@ -411,6 +432,7 @@ impl Retries {
         (!may_go_on).then_some(Limit::TimeIsUp)
     }
 
+    /// Returns the seconds until the next attempt, or `None` if there is none.
     fn delay(&self, host: &Host, attempt: &Attempt, retry: Retry) -> Option<f64> {
         let random_pause = 1.0 + 2.0 * attempt.jitter;
         let asked = attempt.asked_pause();
@@ -430,6 +452,7 @@ impl Retries {
         })
     }
 
+    /// Decides whether a retry goes to the fallback pools, repeats only the last hop, or begins at the first URL.
     fn retry(
         &mut self,
         host: &mut Host,
@@ -464,7 +487,7 @@ impl Retries {
         }
     }
 
-    /// The page has no ordinary retry left.
+    /// Decides whether a page without an ordinary retry tries the fallback pools before it is given up.
     fn last_resort(&self, host: &mut Host, attempt: &Attempt, owner: Owner) -> Next {
         let may_fall_back =
             attempt.has_fallback && attempt.may_repeat && !attempt.is_bad_certificate;

@@ -1,4 +1,6 @@
 //! Spaces the requests to an overloaded host through a gateway, for which the server learns no rate.
+//!
+//! An *overload* is a response with the status 502 or 504. Times are seconds.
 
 use super::attempt::{Attempt, Kind, SUSPECT_STREAK};
 
@@ -20,6 +22,7 @@ pub(super) struct Slowdown {
 }
 
 impl Slowdown {
+    /// Shortens the interval after a success.
     pub(super) fn succeed(&mut self) {
         self.overloads = 0;
         self.interval = if self.interval > NEGLIGIBLE_INTERVAL {
@@ -29,6 +32,7 @@ impl Slowdown {
         };
     }
 
+    /// Doubles the interval if overloads keep coming although the last slowdown had already begun.
     pub(super) fn fail(&mut self, attempt: &Attempt) {
         let is_overload =
             attempt.kind == Kind::ServerError && OVERLOAD_STATUS.contains(&attempt.status);
@@ -42,6 +46,7 @@ impl Slowdown {
         }
     }
 
+    /// Returns 0 and counts an attempt if one may start now, and otherwise the seconds until then.
     pub(super) fn take_turn(&mut self, now: f64) -> f64 {
         if now < self.next_start {
             return self.next_start - now;

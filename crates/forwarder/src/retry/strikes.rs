@@ -1,11 +1,14 @@
 //! A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets.
+//!
+//! A *page* is one URL with all attempts at it. It is *bad* if it fails through exits that serve other pages. A *control
+//! request* asks the same exit for a page that has worked before, and a *hop* is a request that follows a redirect.
 
 use super::attempt::{Attempt, Kind};
 use super::host::Host;
 
 /// The number of strikes with the same status that show a bad page.
 const STRIKES: u32 = 3;
-/// The same number, once another page has proved bad with that status.
+/// The number of strikes that show a bad page, once another page has proved bad with that status.
 const BAD_STATUS_STRIKES: u32 = 2;
 /// The strikes of a page that is told to wait. They use none of its retries.
 const RATE_LIMITED_STRIKES: u32 = 11;
@@ -24,9 +27,12 @@ pub(super) fn count<T>(items: impl IntoIterator<Item = T>) -> u32 {
     items.into_iter().map(|_| 1).sum()
 }
 
+/// The strikes of one page.
 #[derive(Debug, Default)]
 pub(crate) struct Strikes {
+    /// The user's number of retries.
     limit: u32,
+    /// The retries that another process has spent on this page.
     used: u32,
     all: Vec<Attempt>,
     /// Those since the last pardon, which follows a fixed exit's failed control request or a hop's free retry.
@@ -55,6 +61,7 @@ impl Strikes {
         self.recent.push(attempt.clone());
     }
 
+    /// Stops counting the strikes so far against the page.
     pub(super) fn pardon(&mut self) {
         self.recent.clear();
     }
@@ -64,6 +71,7 @@ impl Strikes {
         self.all.retain(|it| it != strike);
     }
 
+    /// Whether the page would be given up if this attempt were a strike.
     pub(super) fn would_be_last(&self, host: &Host, attempt: &Attempt) -> bool {
         if !attempt.may_repeat {
             return true;
@@ -81,8 +89,9 @@ impl Strikes {
         if used_retries >= self.limit + free {
             return true;
         }
-        let same = count(self.counted(host).filter(|it| it.status == attempt.status)) + 1;
-        enough_with_status(host, attempt).is_some_and(|enough| same >= enough)
+        let with_same_status =
+            count(self.counted(host).filter(|it| it.status == attempt.status)) + 1;
+        enough_with_status(host, attempt).is_some_and(|enough| with_same_status >= enough)
     }
 
     /// Whether other pages have served as the control, because the exit of the last strike has worked since.
@@ -100,6 +109,8 @@ impl Strikes {
         host.exit(&last.exit).worked_from > last.ended
     }
 
+    /// Returns the recent strikes that count against the page. Up to [`MAX_FORGIVEN`] do not, if their exits have been
+    /// blamed since.
     fn counted(&self, host: &Host) -> impl Iterator<Item = &Attempt> {
         let all_count = self.count_recent() >= self.limit + MAX_FORGIVEN;
         self.recent.iter().filter(move |it| {

@@ -1,6 +1,11 @@
 //! The table of the rule for failures: what a failed attempt can show, and what follows from it.
 //!
 //! `Retries::examine` chooses the first finding that applies, in the order below.
+//!
+//! A *page* is one URL with all attempts at it, and a *streak* is a run of failures without a success in between. A
+//! *strike* is a failure that may be due to the page or to its exit. A *control request* asks the same exit for a page that
+//! has worked before. A *comparison* sends one request through several exits, and a *cut* is a request without a response.
+//! A *flaky* host has recently refused good pages.
 
 /// Whose fault a failed attempt is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +25,7 @@ pub(super) enum Finding {
     WorseExit,
     /// The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
     DoubtfulCertificate,
+    /// The site's certificate is not accepted for the second time.
     BadCertificate,
     /// The proxy is unreachable or says 402, 407 or 429. Or it opens no tunnel to a host that has worked, or cuts a
     /// control request too while most exits have no cuts.
@@ -45,6 +51,7 @@ pub(super) enum Finding {
     SearchForExit,
     /// The page has retries left, or the host has been failing for less than its 15 seconds to start.
     StartingHost,
+    /// The page has no retries left, and the host has had its time to start.
     DeadHost,
 
     // The failure is a strike. strikes.rs says how many of them a page gets.
@@ -56,6 +63,7 @@ pub(super) enum Finding {
     BadLuck,
     /// The page gets a 429, or a 503 with `Retry-After`, and it has failed before or keeps its exit.
     ToldToWait,
+    /// The page has had a strike before.
     FurtherStrike,
     /// It is the first strike, another page has proved bad with this status, and the crawl has parallel requests.
     LikeBadPage,
@@ -73,11 +81,11 @@ pub(super) enum Retry {
     AfterRandomPause,
     /// At once after the first two failures, and then after 1, 2, 4, 8 and 16 seconds.
     AfterBackoff,
-    /// The same, or after `Retry-After` if that is longer.
+    /// As [`Self::AfterBackoff`], or after `Retry-After` if that is longer.
     AfterBackoffOrAsAsked,
     /// At once after the first failure, and then after 1, 2, 4, 8 and 16 seconds, or after `Retry-After`.
     AfterHostBackoff,
-    /// The same, but no later than the end of the host's time to start.
+    /// As [`Self::AfterHostBackoff`], but no later than the end of the host's time to start.
     WithinStart,
     /// After the longest of a random pause, 1, 2, 4, 8 and 16 seconds from the second strike on, and `Retry-After`.
     AfterLongPause,

@@ -1,4 +1,7 @@
-//! Runs the cases that the Python client passes too. Their file describes their format.
+//! Tests the rule for failures with the cases in testing/retry-cases.json, which the Python client passes too. That file
+//! describes its format.
+//!
+//! A case is a list of *steps*. Most steps are one request with its result, and say what the rule should decide about it.
 
 use std::collections::HashMap;
 
@@ -6,6 +9,10 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// The seconds that a request and the gap before it each take, unless a step says otherwise.
+const DEFAULT_SECONDS: f64 = 0.125;
+
+/// Each kind of result, with the status that it has unless a step gives another one.
 const KINDS: [(Kind, Option<u16>); 8] = [
     (Kind::Ok, Some(200)),
     (Kind::ProxyError, None),
@@ -21,13 +28,15 @@ fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
     value.as_u64()?.try_into().ok()
 }
 
-fn named<T: std::fmt::Debug + Default>(states: [T; 2], name: &Value) -> T {
+/// Returns the state with this name, or the default.
+fn parse_state<T: std::fmt::Debug + Default>(states: [T; 2], name: &Value) -> T {
     states
         .into_iter()
         .find(|it| *name == format!("{it:?}"))
         .unwrap_or_default()
 }
 
+/// Builds an attempt of this kind from the fields of a step.
 fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64)) -> Attempt {
     let (kind, status) = KINDS
         .into_iter()
@@ -47,8 +56,8 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
         is_gateway: step["isGateway"] == true,
         has_session: step["hasSession"] == true,
         has_login: step["hasLogin"] == true,
-        tie: named([Tie::MayHaveLoggedIn, Tie::Required], &step["tie"]),
-        other_leases: named(
+        tie: parse_state([Tie::MayHaveLoggedIn, Tie::Required], &step["tie"]),
+        other_leases: parse_state(
             [OtherLeases::AllTried, OtherLeases::None],
             &step["otherLeases"],
         ),
@@ -68,6 +77,7 @@ fn request(step: &Value, exit: &str, kind: &Value, (started, ended): (f64, f64))
     }
 }
 
+/// Plays a comparison of exits with the results that the step gives for it.
 fn is_other_better(step: &Value, failed: &Attempt) -> bool {
     let times = (failed.ended, failed.ended);
     let kind = step.get("otherExit").unwrap_or_else(|| &step["kind"]);
@@ -79,38 +89,43 @@ fn is_other_better(step: &Value, failed: &Attempt) -> bool {
     does_better(&other, own.as_ref().unwrap_or(failed))
 }
 
+/// The state of one case.
 struct Run {
     host: Host,
     now: f64,
+    /// The user's number of retries.
     retries: u32,
     pages: HashMap<String, Retries>,
+    /// The first step of each page.
     first_steps: HashMap<String, Value>,
     leases: HashMap<String, LeaseBackoff>,
     streaks: HashMap<String, ExitStreak>,
 }
 
 impl Run {
-    /// Returns what the step has shown.
+    /// Plays a step, and returns what the rule has decided. `round` counts its repetitions, and replaces `#` in names.
     fn step(&mut self, step: &Value, round: u32) -> Value {
-        let [name, exit] = ["page", "exit"].map(|key| {
+        let name_in = |key: &str| {
             step[key]
                 .as_str()
                 .unwrap_or("")
                 .replace('#', &round.to_string())
-        });
+        };
+        let name = name_in("page");
+        let exit = name_in("exit");
         let used = number(&step["usedRetries"]).unwrap_or(0);
-        let new = Retries::new(self.retries, used);
+        let new_page = Retries::new(self.retries, used);
         let first = self
             .first_steps
             .entry(name.clone())
             .or_insert_with(|| step.clone());
         let host = &mut self.host;
-        let page = self.pages.entry(name).or_insert(new);
+        let page = self.pages.entry(name).or_insert(new_page);
         let lease = self
             .leases
             .entry(step["lease"].as_str().unwrap_or(&exit).to_owned())
             .or_default();
-        self.now += step["after"].as_f64().unwrap_or(0.125);
+        self.now += step["after"].as_f64().unwrap_or(DEFAULT_SECONDS);
         if !step["fallback"].is_null() {
             page.end_fallback(host, self.now, step["fallback"] == "Ok");
             return json!({});
@@ -119,7 +134,7 @@ impl Run {
             return json!({"wait": host.take_turn(self.now)});
         }
         let started = self.now;
-        self.now += step["seconds"].as_f64().unwrap_or(0.125);
+        self.now += step["seconds"].as_f64().unwrap_or(DEFAULT_SECONDS);
         let mut sent = request(step, &exit, &step["kind"], (started, self.now));
         sent.status = number(&step["status"]).or(sent.status);
         sent.was_redirected = first["wasRedirected"] == true;
@@ -148,12 +163,12 @@ impl Run {
         let needs_control = page.needs_control(host, &sent);
         let mut control = None;
         if needs_control && step["control"].is_string() {
-            self.now += 0.25;
+            self.now += 2.0 * DEFAULT_SECONDS;
             control = Some(request(
                 step,
                 &exit,
                 &step["control"],
-                (self.now - 0.125, self.now),
+                (self.now - DEFAULT_SECONDS, self.now),
             ));
         }
         if control.as_ref().is_some_and(|it| it.kind == Kind::Ok) {
@@ -205,15 +220,16 @@ fn the_rule_passes_the_shared_cases() {
             }
             seen["isOpen"] = run.host.has_tripped_breaker().into();
             seen["fallbackAttempts"] = run.host.fallback_attempts(run.now).into();
-            let as_float = |value: &Value| {
+            // Numbers are compared to six decimal places.
+            let rounded = |value: &Value| {
                 value
                     .as_f64()
                     .map_or_else(|| value.clone(), |it| json!((it * 1e6).round()))
             };
             for (key, expected) in step["expect"].as_object().into_iter().flatten() {
                 assert_eq!(
-                    seen.get(key).map(as_float),
-                    Some(as_float(expected)),
+                    seen.get(key).map(rounded),
+                    Some(rounded(expected)),
                     "{}, step {index}: {key}",
                     case["name"]
                 );

@@ -1,4 +1,8 @@
-//! Decides whether a client that keeps its exit gets a challenge with a status such as 403, or whether that is retried.
+//! Decides whether a session gets a challenge that has a status such as 403, or whether its request is retried.
+//!
+//! A session keeps its exit, so it can answer a challenge, and usually gets it at once. But if other exits are not
+//! challenged, the challenge is a ban of this exit. To find that out, the client sends a *control request* through other
+//! exits, which is a request for a page that has worked before.
 //!
 //! The Python client does the same in `_page/challenges.py`, where it also tests the fallback pools.
 
@@ -18,8 +22,13 @@ enum OtherExits {
 }
 
 impl Attempts {
-    /// Returns whether this response is a challenge of a kept exit that is retried like any other refusal.
-    pub(super) async fn retries_challenge(&mut self, own: &Usage, last: &Reported) -> Option<bool> {
+    /// Returns whether the last response is a challenge that is retried like any other refusal, or `None` if the client has
+    /// gone. `usage` is the exit that got the response.
+    pub(super) async fn retries_challenge(
+        &mut self,
+        usage: &Usage,
+        last: &Reported,
+    ) -> Option<bool> {
         let attempt = &last.attempt;
         let response = last.report.response;
         let is_refusal = attempt
@@ -33,27 +42,28 @@ impl Attempts {
             return Some(true);
         }
         // A crawl that has only one lease reaches another exit after a few pauses.
-        let attempts = if attempt.has_session {
+        let most_attempts = if attempt.has_session {
             SUSPECT_STREAK
         } else {
             DEFAULT_RETRIES + 1
         };
         let other_exits = if response.can_omit_login {
-            self.test_other_exits(own).await?
+            self.test_other_exits(usage).await?
         } else {
             OtherExits::Unavailable
         };
         Some(match other_exits {
             OtherExits::Challenged => false,
             OtherExits::NotChallenged => true,
-            OtherExits::Unavailable => self.retries.tries() + 1 < attempts,
+            OtherExits::Unavailable => self.retries.tries() + 1 < most_attempts,
         })
     }
 
-    async fn test_other_exits(&mut self, own: &Usage) -> Option<OtherExits> {
+    /// Has the client send a control request without its login through other exits than that of `usage`.
+    async fn test_other_exits(&mut self, usage: &Usage) -> Option<OtherExits> {
         let is_good = |answer: &Attempt| answer.kind == Kind::Ok;
         let answers = self
-            .ask_other_exits(own, TestPage::OfCrawl, is_good)
+            .ask_other_exits(usage, TestPage::OfCrawl, is_good)
             .await?;
         Some(if answers.iter().any(is_good) {
             OtherExits::NotChallenged

@@ -1,4 +1,8 @@
-//! The client of one page, which gets answers and comes back with its next request.
+//! Talks to the client that loads one page through `/turn`.
+//!
+//! Each answer has an ID, and the client comes back with a request that names this ID. An answer either gives it a *turn*,
+//! which is the permission to send one request, or tells it to wait. A client that is told to wait *steps aside*: it loads
+//! other pages, and asks again later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +18,19 @@ use crate::turn_request::TurnRequest;
 
 /// The longest time for which a turn keeps its lease busy, because its client may have died.
 const REPORT_TIMEOUT: Duration = Duration::from_mins(2);
-/// The same for a turn of the forwarder itself, which lasts until the end of its download.
+/// The longest time of a turn that the forwarder takes itself for plain HTTP, which lasts until the end of the download.
 const OWN_REPORT_TIMEOUT: Duration = Duration::from_hours(6);
 /// The time after which a client that waits comes back.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time that each open turn adds to that, so that thousands of pages can wait.
+/// The time that each open turn adds to [`POLL_INTERVAL`], so that thousands of pages can wait.
 const POLL_DELAY_PER_TURN: Duration = Duration::from_millis(5);
 
 /// The client of one page. Its methods return `None` if it has gone.
 pub(super) struct Client {
     fleet: Arc<Fleet>,
+    /// Where the answer to its last request goes.
     reply: Option<TurnReply>,
+    /// Whether it understands the action `Wait`.
     pub(super) can_wait: bool,
     /// See [`TurnRequest::own_deadline`].
     pub(super) own_deadline: Option<Duration>,
@@ -62,9 +68,11 @@ impl Client {
         answer["id"] = id.clone().into();
         answer["failure"] = self.failure.take().into();
         self.fleet.table.lock().turns.insert(id.clone(), sender);
-        let timeout = self
-            .own_deadline
-            .map_or(REPORT_TIMEOUT, |_| OWN_REPORT_TIMEOUT);
+        let timeout = if self.own_deadline.is_some() {
+            OWN_REPORT_TIMEOUT
+        } else {
+            REPORT_TIMEOUT
+        };
         let is_sent = reply.send(Ok(answer)).is_ok();
         let limit = if is_sent { timeout } else { Duration::ZERO };
         let next = tokio::time::timeout(limit, next).await;
@@ -79,7 +87,8 @@ impl Client {
     /// Lets a part of `time` pass, after which the caller checks whether the page still has to wait. `fields` go into the
     /// answer `Wait`.
     pub(super) async fn pause(&mut self, time: Duration, mut fields: Value) -> Option<()> {
-        if !self.can_wait || (time <= LOOK_INTERVAL && !self.is_aside) {
+        let is_too_short_to_step_aside = time <= LOOK_INTERVAL && !self.is_aside;
+        if !self.can_wait || is_too_short_to_step_aside {
             let clock = Arc::clone(&self.fleet.clock);
             return self.unless_gone(clock.sleep(time.min(LOOK_INTERVAL))).await;
         }
@@ -102,6 +111,7 @@ impl Client {
         Some(())
     }
 
+    /// Sends the action `Wait`, and returns when the client asks again.
     async fn say_wait(&mut self, mut answer: Value) -> Option<()> {
         answer["action"] = "Wait".into();
         self.exchange(answer).await?;
@@ -110,6 +120,7 @@ impl Client {
         wants_turn.then_some(())
     }
 
+    /// Runs a task, and drops it if the client hangs up.
     pub(super) async fn unless_gone<T>(&mut self, task: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -118,12 +129,14 @@ impl Client {
         }
     }
 
+    /// Answers with an error. It returns `None`, because the page has ended.
     pub(super) fn refuse<T>(&mut self, refusal: ForwarderRefusal) -> Option<T> {
         drop(self.reply.take()?.send(Err(refusal)));
         None
     }
 
-    /// The page has ended. `message` says why, if it was given up.
+    /// Ends the page. `message` says why, if it was given up. A client that has asked for another page gets no answer here,
+    /// because its answer is the first turn of that page.
     pub(super) fn stop(self, message: Option<String>) {
         if let Some(reply) = self.reply.filter(|_| !self.has_next_page) {
             let mut answer = json!({"action": "Stop", "failure": self.failure});

@@ -1,4 +1,8 @@
-//! Has the client compare its exit with others, to find out whether a move would help.
+//! Finds out whether a crawl whose exit keeps failing should move to another one.
+//!
+//! In this *comparison*, the client sends the same request without its login through other exits and through its own. `own`
+//! is always the crawl's own exit, and `last` is the request that has failed there. A method returns `None` if the client
+//! has gone.
 //!
 //! The Python client does the same in `_page/comparison.py`. The other exits come first, so that the end of an outage cannot
 //! make them look better.
@@ -13,8 +17,9 @@ use crate::fleet::usage::Usage;
 use crate::plan::{Connection, RouteKey};
 use crate::retry::{Attempt, Kind, does_better, needs_comparison};
 
-/// The number of other exits that are tested, and the longest wait for each of them.
+/// The most other exits that are tested.
 const TESTED_EXITS: usize = 5;
+/// The longest wait for each of them.
 const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
 
 /// What the client requests without its login.
@@ -22,12 +27,13 @@ const WAIT_FOR_EXIT: Duration = Duration::from_secs(3);
 pub(super) enum TestPage {
     /// It is a page that has worked, or the one that has failed if there is none.
     OfCrawl,
-    /// A site may show this one even to an exit that it has banned.
+    /// The front page, which a site may show even to an exit that it has banned.
     Front,
 }
 
 impl Attempts {
-    /// The client has kept a response with a status such as 451, so only its next pages can gain from a move.
+    /// Compares the exits after a response with a status such as 451. The client has kept that response, so only its next
+    /// pages can gain from a move.
     pub(super) async fn judge_error_page(
         &mut self,
         mut own: Usage,
@@ -45,7 +51,7 @@ impl Attempts {
         Some(())
     }
 
-    /// Returns whether the crawl should move.
+    /// Makes a comparison if one is due, and returns whether the crawl should move.
     pub(super) async fn finds_better_exit(
         &mut self,
         own: &mut Usage,
@@ -73,6 +79,7 @@ impl Attempts {
         is_better
     }
 
+    /// Returns whether a test page does better through another exit than through the crawl's own.
     async fn compare(&mut self, own: &mut Usage, last: &Reported) -> Option<bool> {
         // If another exit gets an error page too, further exits would only get the same.
         let is_enough = |it: &Attempt| it.kind == Kind::Ok || does_better(it, &last.attempt);
@@ -101,7 +108,8 @@ impl Attempts {
         Some(false)
     }
 
-    /// Returns the answers up to the first one that is enough.
+    /// Has the client request the test page through other exits. Returns their results, up to the first one for which
+    /// `is_enough` holds.
     pub(super) async fn ask_other_exits(
         &mut self,
         own: &Usage,
@@ -144,7 +152,8 @@ impl Attempts {
     }
 }
 
-/// The page that has failed comes last, because it may be a link that works only once.
+/// Returns the test pages in the order in which they are tried. The page that has failed comes last, because it may be a
+/// link that works only once.
 fn choose_pages(last: &Reported) -> Vec<TestPage> {
     let response = last.report.response;
     if response.has_control_page {

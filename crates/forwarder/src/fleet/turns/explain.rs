@@ -1,4 +1,5 @@
-//! Writes the debug log of a page: what the rule for failures decides about it, and what it waits for.
+//! Writes the debug log of a page, which is one URL that a client loads through `/turn`. The log says what the rule for
+//! failures ([`crate::retry`]) decides about the page, and what it waits for.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use tracing::debug;
 use super::{Attempts, Reported};
 use crate::plan::Obstacle;
 
-/// What a page waits for before it asks for a turn.
+/// What a page waits for before its next request. [`WaitCause::describe`] explains each cause.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitCause {
     RetryDelay,
@@ -71,6 +72,7 @@ impl Attempts {
         );
     }
 
+    /// Logs a wait for which the leases are the cause.
     pub(super) fn log_obstacle(&mut self, obstacle: &Obstacle) {
         match obstacle {
             Obstacle::Backoff(time, exit) => {

@@ -1,4 +1,7 @@
-//! The attempts at a page through the fallback pools of its lease, as docs/sites/fallback.md describes them.
+//! Tries a page through the fallback pools of its lease, after it has failed in its own pool.
+//!
+//! A *page* is one URL that a client loads through `/turn`, and it has *come* when it has been loaded successfully. A
+//! method returns `None` if the page has ended. docs/sites/fallback.md describes the behaviour.
 
 use std::time::Duration;
 
@@ -13,7 +16,8 @@ use crate::fleet::shared::Fleet;
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::retry::{FallbackRetries, Kind, LeaseBackoff, SUSPECT_STREAK};
 
-/// Tells the client that its page is waiting for a fallback pool, so that it never gives the page up for this error.
+/// The cause in an error that tells the client that its page is waiting for a fallback pool, so that it does not give the
+/// page up.
 const WAIT_CAUSE: &str = "FallbackPool";
 /// The wait for a fallback pool after which a page tries its own pool again.
 const LONGEST_WAIT: Duration = Duration::from_mins(1);
@@ -40,6 +44,7 @@ impl Fleet {
 }
 
 impl Attempts {
+    /// Remembers the pool through which a page has come, if that is a fallback pool or has one.
     pub(super) fn record_page(&self, page: &Reported) {
         if page.is_of_fallback || page.attempt.has_fallback {
             self.fleet
@@ -47,16 +52,18 @@ impl Attempts {
         }
     }
 
+    /// Whether a page of this host has come through the pool during the last [`MAX_PAUSE`].
     fn has_recent_page(&self, pool: &str) -> bool {
         let key = (pool.to_owned(), self.to.target.clone());
         let last = self.fleet.table.lock().last_pages.get(&key).copied();
         last.is_some_and(|at| self.fleet.clock.elapsed() < at + MAX_PAUSE)
     }
 
-    /// Returns whether the page has had its attempts in the fallback pools, or `None` if it needs nothing more.
+    /// Tries the fallback pools in their order, after the failure `cause`. Returns `true` if the page has failed in all of
+    /// them, `false` if it has got no lease in one, and `None` if it has come or has ended.
     pub(super) async fn fall_back(&mut self, cause: &Reported) -> Option<bool> {
         let grant = cause.exit.grant();
-        let has_worked = grant
+        let has_fallback_worked = grant
             .fallback_pools
             .iter()
             .any(|pool| self.has_recent_page(pool));
@@ -82,9 +89,9 @@ impl Attempts {
             return Some(true);
         }
         self.last_answer = None;
-        let is_silent = !self.has_recent_page(grant.pool.as_deref()?);
+        let is_own_pool_failing = !self.has_recent_page(grant.pool.as_deref()?);
         // The first page that comes may only show that an outage has ended.
-        if has_worked && is_silent && cause.attempt.kind != Kind::RateLimited {
+        if has_fallback_worked && is_own_pool_failing && cause.attempt.kind != Kind::RateLimited {
             self.log_decision(
                 cause,
                 "the lease leaves its exit, because the page has come only through a fallback pool",
@@ -94,6 +101,7 @@ impl Attempts {
         None
     }
 
+    /// Tries the page through one fallback pool, until it comes or has used its attempts there.
     async fn try_pool(&mut self, pool: &str, cause: &Reported) -> Option<FallbackEnd> {
         let mut retries = FallbackRetries::new(cause.attempt.kind);
         let mut waits_since = self.fleet.clock.elapsed();
@@ -123,9 +131,9 @@ impl Attempts {
             if !last.attempt.may_repeat {
                 return None;
             }
-            let ration = cause.host.lock().rule.fallback_attempts(self.now());
+            let most_attempts = cause.host.lock().rule.fallback_attempts(self.now());
             let decision = self.fleet.with_backoff(last.lease, |lease| {
-                retries.fail(lease, &last.attempt, ration)
+                retries.fail(lease, &last.attempt, most_attempts)
             });
             self.log_decision(
                 &last,
@@ -144,6 +152,7 @@ impl Attempts {
         }
     }
 
+    /// Tells the server about a proxy that keeps failing. A lease without a session then leaves its exit.
     async fn report_broken_proxy(&mut self, last: &Reported) {
         let failures = self.fleet.with_backoff(last.lease, |lease| lease.failures);
         let failure = self.tell_of_proxy(last, failures);
@@ -157,7 +166,8 @@ impl Attempts {
         self.report(last, failure, leaves_exit).await;
     }
 
-    /// Returns whether the page should ask for a turn in this pool again.
+    /// Waits for a lease of the pool, until [`LONGEST_WAIT`] after `since`. Returns whether the page should ask for a turn
+    /// in this pool again.
     async fn wait_for_pool(
         &mut self,
         pool: &str,
@@ -177,7 +187,8 @@ impl Attempts {
         Some(false)
     }
 
-    /// The lease gets another exit, so that the server learns whether the site refuses that one too.
+    /// Tells the server that a fallback pool has served the page that this exit was refused. The lease gets another exit,
+    /// so that the server learns whether the site refuses that one too.
     async fn report_fallback(&self, refused: &Reported) {
         let spec = LeaseReportSpec {
             fallback_worked: Some(true),

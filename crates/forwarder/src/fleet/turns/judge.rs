@@ -1,4 +1,10 @@
-//! Hands the attempts at a page to the rule for failures, and carries out its decisions with leases, reports and logs.
+//! Hands each attempt at a page to the rule for failures ([`crate::retry`]), and carries out its decisions with leases,
+//! reports and logs.
+//!
+//! A *page* is one URL that a client loads through `/turn`, and it has *come* when it has been loaded successfully. A
+//! *strike* is a failure that may be due to the page or to the exit, and that counts against the exit if the page comes
+//! later. A *control request* tells the two apart: it asks the same exit for a page that has worked before. A *streak* is a
+//! run of failures without a success in between.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,11 +33,13 @@ const BLOCKED_SECONDS: f64 = 10.0;
 
 /// A failed attempt, which may count against an exit if the page comes.
 pub(super) struct Suspect {
+    /// The redirects that have led to the request that failed.
     redirects: Vec<Reported>,
     last: Reported,
 }
 
 impl Attempts {
+    /// Records that the page has come, and blames the exits through which it has failed before.
     pub(super) async fn succeed(&mut self, last: &Reported) {
         self.last_answer = None;
         self.confirm_redirects(last);
@@ -46,11 +54,7 @@ impl Attempts {
             last: refused,
         } in &self.suspects
         {
-            let taken = |index: usize| self.redirects.get(index).map(|it| &it.report.redirect);
-            let mut steps = redirects.iter().enumerate();
-            let Some((_, step)) =
-                steps.find(|(index, it)| taken(*index) != Some(&it.report.redirect))
-            else {
+            let Some(step) = self.find_unneeded_redirect(redirects) else {
                 continue;
             };
             // The page has come without this redirect, so the exit that fetched its target is not at fault.
@@ -87,7 +91,18 @@ impl Attempts {
         }
     }
 
-    /// The page has come, so its redirects were no refusals.
+    /// Returns the first redirect of a failed attempt that the successful attempt has not had.
+    fn find_unneeded_redirect<'a>(&self, redirects: &'a [Reported]) -> Option<&'a Reported> {
+        for (index, step) in redirects.iter().enumerate() {
+            let successful = self.redirects.get(index).map(|it| &it.report.redirect);
+            if successful != Some(&step.report.redirect) {
+                return Some(step);
+            }
+        }
+        None
+    }
+
+    /// Counts the redirects of a page that has come as successes, because they are now known to be no refusals.
     pub(super) fn confirm_redirects(&self, last: &Reported) {
         for step in &self.redirects {
             step.record_success();
@@ -101,6 +116,8 @@ impl Attempts {
         }
     }
 
+    /// Gathers the evidence about a failed attempt, lets the rule decide, and pauses or leaves the exit if it says so.
+    /// Returns `None` if the client has gone.
     pub(super) async fn fail(&mut self, mut usage: Usage, last: &mut Reported) -> Option<Decision> {
         let retries_challenge = Box::pin(self.retries_challenge(&usage, last)).await?;
         if retries_challenge {
@@ -158,22 +175,7 @@ impl Attempts {
         };
         self.log_decision(last, decision);
         if decision.owner != Owner::Proxy && last.attempt.kind != Kind::NoTunnel {
-            let redirects: Vec<_> = last
-                .attempt
-                .status
-                .map(|_| self.redirects.clone())
-                .unwrap_or_default();
-            for step in &redirects {
-                self.fleet
-                    .table
-                    .lock()
-                    .state
-                    .record_response(step.lease, Some(last.at));
-            }
-            self.suspects.push(Suspect {
-                redirects,
-                last: last.clone(),
-            });
+            self.add_suspect(last);
         }
         let is_unpaced_refusal = decision.owner == Owner::Exit && last.exit.pacer.is_none();
         if decision.pauses_exit || (is_unpaced_refusal && !last.attempt.has_better_exit) {
@@ -187,6 +189,26 @@ impl Attempts {
         let failure = self.tell(described, decision, proxy_failures);
         self.report(last, failure, decision.leaves_exit()).await;
         Some(decision)
+    }
+
+    /// Remembers a failed attempt. If it has got a response, its redirects may have been refusals too.
+    fn add_suspect(&mut self, failed: &Reported) {
+        let redirects = if failed.attempt.status.is_some() {
+            self.redirects.clone()
+        } else {
+            Vec::new()
+        };
+        for step in &redirects {
+            self.fleet
+                .table
+                .lock()
+                .state
+                .record_response(step.lease, Some(failed.at));
+        }
+        self.suspects.push(Suspect {
+            redirects,
+            last: failed.clone(),
+        });
     }
 
     /// The client's deadline has ended the attempt, so no retry will show whether its proxy hangs. The next pages of the
@@ -234,10 +256,9 @@ impl Attempts {
         if host.rule.has_tripped_breaker() {
             self.fleet.log.warn("FailingHost", &text);
         }
-        if !host.rule.has_tripped_breaker()
-            || host.rule.streak().failures < REPORTED_FAILURES
-            || now < host.next_report
-        {
+        let is_worth_reporting =
+            host.rule.has_tripped_breaker() && host.rule.streak().failures >= REPORTED_FAILURES;
+        if !is_worth_reporting || now < host.next_report {
             return None;
         }
         host.next_report = now + REPORT_SECONDS;
@@ -281,6 +302,7 @@ impl Attempts {
         Some(Failure::new(FailureOwner::Host, name, &last.answer).with_block(Some(block.as_str())))
     }
 
+    /// Records a failure of a proxy, and returns what the server should hear once it has had a streak of `failures`.
     pub(super) fn tell_of_proxy(&mut self, last: &Reported, failures: u32) -> Option<Failure> {
         let name = &self.to.host;
         let answer = &last.answer;
@@ -289,6 +311,7 @@ impl Attempts {
         (failures >= SUSPECT_STREAK).then(|| Failure::new(FailureOwner::Proxy, name, answer))
     }
 
+    /// Returns what the crawl would lose if it left its exit.
     pub(super) fn tie(&self, usage: &Usage) -> Tie {
         if self.requires_own_exit() {
             return Tie::Required;
@@ -301,6 +324,7 @@ impl Attempts {
         }
     }
 
+    /// Returns whether a retry can get a lease that the page has not tried.
     fn other_leases(&self, last: &Reported) -> OtherLeases {
         let pace = last.pacer().and_then(Pacer::outlook);
         if pace.is_some_and(|it| it.is_shared_by_exits) {
@@ -317,7 +341,8 @@ impl Attempts {
             && self.fleet.config.lease.session_policy == Some(SessionPolicy::Required)
     }
 
-    /// Pauses an exit, and lets the server decide what the refusal means. A lease that cannot pause takes another exit.
+    /// Pauses the exit of `culprit`, and lets the server decide what the response in `refusal` means. The two differ if the
+    /// culprit was redirected to the refusal. A lease that cannot pause takes another exit.
     pub(super) async fn blame(&self, culprit: &Reported, refusal: &Reported, has_page_come: bool) {
         let response = refusal.report.response;
         let kind = refusal.attempt.kind;
@@ -340,7 +365,8 @@ impl Attempts {
             .await;
     }
 
-    /// Neither the failure nor the wish for another exit starts a cooldown.
+    /// Tells the server about a failure, if there is one, and asks for another exit if `leaves_exit` is set. Neither starts
+    /// a cooldown.
     pub(super) async fn report(
         &self,
         about: &Reported,
@@ -366,7 +392,7 @@ impl Attempts {
     }
 }
 
-/// Waits for another turn on the same exit. Returns `false` if that pauses or is lost meanwhile.
+/// Waits for another turn on the same exit, for a control request. Returns `false` if the exit pauses or is lost meanwhile.
 pub(super) async fn wait_for_control(usage: &mut Usage, refused: &Reported) -> bool {
     let Some(pacer) = &refused.exit.pacer else {
         return true;

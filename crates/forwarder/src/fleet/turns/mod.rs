@@ -1,6 +1,8 @@
-//! Guides a client that reports every response through the attempts at a page, by the rule in [`crate::retry`].
+//! Serves `/turn`, through which a client lets the forwarder guide its retries, by the rule in [`crate::retry`].
 //!
-//! Each page has a task. It takes a turn, hands it to the client, and waits for the report, which arrives in another request.
+//! A *turn* is the permission to send one request through one exit. A *page* is one URL with all attempts at it, and a
+//! *hop* is a request that follows a redirect. Each page has a task. It takes a turn, hands it to the client, and waits for
+//! the client's report of the response, which arrives in the next request to `/turn`.
 
 mod challenge;
 mod client;
@@ -57,7 +59,8 @@ pub(crate) async fn next_turn(
     Ok(answer)
 }
 
-/// If the forwarder has already sent the first attempt itself, `first_turn` has the exit that it used.
+/// Passes a report to the task of its page, and starts a task for the next page if that one has ended. Returns the answer
+/// for the client. If the forwarder has already sent the first attempt itself, `first_turn` has the exit that it used.
 async fn find_answer(
     fleet: &Arc<Fleet>,
     caller: Caller,
@@ -68,10 +71,10 @@ async fn find_answer(
         return Err(RefusalKind::InvalidUserName
             .because("send /turn with your own user name, not with that of a turn"));
     }
-    let page = request
-        .id
-        .as_ref()
-        .and_then(|id| fleet.table.lock().turns.remove(id));
+    let page = match &request.id {
+        Some(id) => fleet.table.lock().turns.remove(id),
+        None => None,
+    };
     let reports_failure = request
         .response
         .result
@@ -139,6 +142,7 @@ enum NextStart {
     FirstUrl,
     /// The last hop of its redirects has got no response, so any exit may repeat it.
     Hop,
+    /// The last hop is repeated through the exit that got the redirect.
     HopThroughRedirectedExit,
 }
 
@@ -149,20 +153,24 @@ struct Attempts {
     first_turn: Option<Usage>,
     client_port: u16,
     selection: Selection,
-    /// Where the page begins, and whether a request that must not be repeated was redirected there.
+    /// Where the page begins.
     first: Destination,
+    /// Whether a request that must not be repeated was redirected there.
     was_redirected: bool,
     /// Whether the client has asked for the turn with `idempotent=false`.
     is_post: bool,
-    /// Where the present request goes, and the redirects of this attempt that have led to it.
+    /// Where the present request goes.
     to: Destination,
     host: SharedHost,
+    /// The redirects of this attempt that have led to the present request.
     redirects: Vec<Reported>,
     restart: NextStart,
     retries: Retries,
+    /// The next attempt begins no earlier than this.
     not_before: Duration,
-    /// Whether the circuit breaker of the host has let this attempt pass.
+    /// Whether the tripped circuit breaker of the host has let this attempt pass, in order to test the host.
     is_probe: bool,
+    /// When an attempt first failed because of its proxy.
     proxies_fail_since: Option<Duration>,
     /// The leases that retries avoid, each with the number of redirects before its request.
     tried: Vec<(usize, LeaseId)>,
@@ -181,7 +189,12 @@ struct Attempts {
 
 impl Attempts {
     async fn run(mut self) {
-        while Box::pin(self.attempt()).await.is_some() {}
+        loop {
+            let goes_on = Box::pin(self.attempt()).await.is_some();
+            if !goes_on {
+                break;
+            }
+        }
         self.client.stop(self.last_answer);
     }
 
@@ -189,6 +202,7 @@ impl Attempts {
         self.fleet.clock.elapsed().as_secs_f64()
     }
 
+    /// Makes one attempt at the page, and prepares the next one.
     async fn attempt(&mut self) -> Option<()> {
         let (mut usage, mut last) = match self.load(None).await? {
             Ok(loaded) => loaded,
@@ -270,7 +284,7 @@ impl Attempts {
         }
     }
 
-    /// The next attempts avoid the leases of this one.
+    /// Records a failed attempt, so that the next ones avoid its leases.
     fn note_failure(&mut self, last: &Reported) {
         // A proxy's failure says nothing about the page, so only the next attempt avoids that lease.
         self.tried.truncate(self.lasting_tried);

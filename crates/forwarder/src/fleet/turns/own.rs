@@ -1,5 +1,8 @@
-//! The forwarder takes turns itself for a client of plain HTTP. So the rule for failures retries its requests, and finds the
-//! exits that are refused.
+//! Retries the failed requests of a client of plain HTTP, which knows nothing of `/turn`.
+//!
+//! The forwarder plays the part of a client of `/turn` itself: it asks for a *turn*, which is the permission to send one
+//! request through one exit, and reports the response. So the *rule* for failures ([`crate::retry`]) retries its requests,
+//! and finds the exits that are refused.
 //!
 //! A request becomes a turn only when it has failed. Until then, no circuit breaker or backoff holds it back.
 
@@ -42,7 +45,7 @@ pub(crate) struct OwnTurns {
     began_at: Duration,
     /// No retry begins after this time.
     deadline: Duration,
-    /// It has an ID while a turn is open.
+    /// The next request to `/turn`. It has an ID while a turn is open.
     report: TurnRequest,
 }
 
@@ -104,14 +107,16 @@ impl OwnTurns {
             Some(usage) => Box::pin(self.ask(Some(usage.split_off_turn()))).await,
             None => None,
         };
+        if !keeps_login {
+            return AfterFirstAttempt::Retry;
+        }
         match same_exit {
-            _ if !keeps_login => AfterFirstAttempt::Retry,
             Some(same_exit) => AfterFirstAttempt::TestWithoutLogin(same_exit),
             None => AfterFirstAttempt::Respond,
         }
     }
 
-    /// Returns the user name for the next attempt, or `None` if there is none.
+    /// Reports a response, and returns the user name for the next attempt, or `None` if there is none.
     pub(crate) async fn retry(&mut self, response: Response) -> Option<Selection> {
         if self.report.id.is_some() {
             self.report.response = response;
@@ -122,12 +127,14 @@ impl OwnTurns {
         Box::pin(self.ask(None)).await
     }
 
+    /// Whether the lease of this exit was taken for the site of the request.
     fn is_for_site(&self, usage: &Usage) -> bool {
         let site = usage.exit.spec.target.as_deref().map(target::domain_of);
         site == Some(&self.to.domain)
     }
 
-    /// Without its successes, the rule would take a host with some forbidden pages for one that refuses everything.
+    /// Tells the rule about a first attempt that has worked. Without these, it would take a host with some forbidden pages
+    /// for one that refuses everything.
     fn record_success(&self, usage: &Usage) {
         let fleet = &self.fleet;
         let visit = &usage.visit;
@@ -160,6 +167,8 @@ impl OwnTurns {
         turns.worked_from = turns.worked_from.max(Some(self.began_at));
     }
 
+    /// Sends the report of the open turn, or asks for the first one. Returns the user name that leads to the exit of the
+    /// next turn, or `None` if none comes before the deadline.
     async fn ask(&mut self, first_turn: Option<Usage>) -> Option<Selection> {
         let fleet = &self.fleet;
         let mut request = std::mem::take(&mut self.report);
@@ -186,9 +195,14 @@ impl OwnTurns {
 
 impl Drop for OwnTurns {
     fn drop(&mut self) {
-        let id = self.report.id.as_ref();
-        if let Some(page) = id.and_then(|id| self.fleet.table.lock().turns.remove(id)) {
-            drop(page.send((std::mem::take(&mut self.report), oneshot::channel().0)));
+        let Some(id) = &self.report.id else {
+            return;
+        };
+        let page = self.fleet.table.lock().turns.remove(id);
+        if let Some(page) = page {
+            // Nobody waits for the answer to this last report.
+            let (reply, _) = oneshot::channel();
+            drop(page.send((std::mem::take(&mut self.report), reply)));
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Finds out who has sent a 402 over plain HTTP. A vendor answers so when an account is used up, and a site for a paid page.
 //!
 //! A client would take that status for a success, so it gets an error instead until the 402 is known to be the page's.
+//!
+//! That is known once *control requests*, which ask the same exit for a page that has worked before, have succeeded after
+//! it.
 
 use super::judge::wait_for_control;
 use super::{Attempts, Reported, TurnPurpose};
@@ -11,11 +14,13 @@ use crate::retry::Kind;
 const CONFIRMATIONS: u32 = 2;
 
 impl Attempts {
+    /// Whether the 402 is known to come from the site.
     pub(super) fn is_paid_page(&self) -> bool {
         self.confirmed_402s >= CONFIRMATIONS
     }
 
-    /// Whether the attempt has got a 402, and a control request then works through the same exit. It is no failure then.
+    /// Returns whether the attempt has got a 402, and a control request then works through the same exit. The attempt is no
+    /// failure then. Returns `None` if the client has gone.
     pub(super) async fn confirms_402(
         &mut self,
         usage: &mut Usage,

@@ -1,4 +1,6 @@
-//! Hands a turn to the client, and joins its report with what the forwarder has seen itself.
+//! Hands a *turn* to the client, which is the permission to send one request through one exit. It then joins the client's
+//! report of the response with what the forwarder has seen itself, and makes an `Attempt` of both for the rule for
+//! failures.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -23,8 +25,9 @@ use crate::user::EXIT_KEY;
 pub(super) enum TurnPurpose<'a> {
     Fetch,
     Retry,
+    /// The URL to which the last response has redirected.
     Follow,
-    /// A control request about this failure.
+    /// A page that has worked before, which shows whether the exit is to blame for this failure.
     Control(&'a Reported),
     /// A request that compares exits, and so must not show the session's login.
     AnonymousControl(TestPage),
@@ -37,12 +40,15 @@ pub(super) struct Reported {
     pub(super) attempt: Attempt,
     /// What the proxy or the site has answered.
     pub(super) answer: String,
+    /// Whether the response was a 402, for which the client has got an error of the forwarder.
     pub(super) has_hidden_402: bool,
     pub(super) began_at: Duration,
+    /// When the report came.
     pub(super) at: Duration,
     pub(super) host: SharedHost,
     pub(super) lease: LeaseId,
     pub(super) exit: Arc<Exit>,
+    /// The exit IP, or the name of the proxy if that is unknown.
     pub(super) address: String,
     pub(super) proxy: String,
     pub(super) is_of_fallback: bool,
@@ -110,7 +116,7 @@ impl Attempts {
         let answer = self.describe_turn(usage, purpose, generation);
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
-        let seen = exit.turns.lock().end(&self.to.domain, began_at, response);
+        let seen_failure = exit.turns.lock().end(&self.to.domain, began_at, response);
         self.fleet.monitor.count_report(response.result?);
         let was_redirected = self.was_redirected || !self.redirects.is_empty();
         // If a page that has worked is now redirected too, it has probably met the same refusal.
@@ -121,8 +127,9 @@ impl Attempts {
         } else {
             None
         };
-        let has_hidden_402 = seen.as_ref().is_some_and(|it| it.may_be_paid_page);
-        let (kind, status, answer) = match (seen, tested.filter(|_| is_redirected)) {
+        let has_hidden_402 = seen_failure.as_ref().is_some_and(|it| it.may_be_paid_page);
+        // The forwarder's own observation counts first, then the failure that a redirected control request repeats.
+        let (kind, status, answer) = match (seen_failure, tested.filter(|_| is_redirected)) {
             (Some(failure), _) => (failure.kind, None, failure.answer),
             (None, Some(it)) => (it.attempt.kind, it.attempt.status, it.answer.clone()),
             (None, None) => (response.kind(), response.status, response.quote()),
@@ -139,7 +146,7 @@ impl Attempts {
                 .breaker
                 .note_success(Success::Elsewhere);
         }
-        let random = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
+        let jitter_thousandths = u16::try_from(RandomState::new().hash_one(at) % 1000).ok()?;
         let is_block = response.block.is_some()
             || tested.is_some_and(|it| is_redirected && it.attempt.is_block);
         // Without TLS, a site's 502 may have been taken for that of the proxy.
@@ -177,7 +184,7 @@ impl Attempts {
             has_fallback: grant.pool.is_some() && !grant.fallback_pools.is_empty(),
             may_repeat: !response.is_last_attempt,
             dead_hosts: self.fleet.hosts.lock().count_dead(at.as_secs_f64()),
-            jitter: f64::from(random) / 1000.0,
+            jitter: f64::from(jitter_thousandths) / 1000.0,
             ..Attempt::default()
         };
         if !matches!(purpose, TurnPurpose::AnonymousControl(_)) {
@@ -203,6 +210,7 @@ impl Attempts {
         Some(reported)
     }
 
+    /// Whether this exit belongs to a fallback pool.
     fn is_of_fallback(&self, usage: &Usage) -> bool {
         usage.visit.key.selection.pool != self.selection.pool
     }
@@ -226,7 +234,10 @@ impl Attempts {
             user.push_str(PAID_PAGE_MARK);
         }
         let pacer = usage.exit.pacer.as_deref();
-        let may_change = pacer.map_or_else(|| exit.ip.is_none(), |it| !it.can_pause());
+        let is_gateway = match pacer {
+            Some(pacer) => !pacer.can_pause(),
+            None => exit.ip.is_none(),
+        };
         let limit = pacer.and_then(|pacer| {
             let (by, rate) = pacer.limit()?;
             Some(json!({"by": by, "requestsPerSecond": rate, "heldBack": pacer.has_held_back()}))
@@ -238,7 +249,7 @@ impl Attempts {
             "exitIP": exit.ip,
             "fallback": self.is_of_fallback(usage).then_some(true),
             "proxy": exit.proxy.name,
-            "gateway": may_change.then_some(true),
+            "gateway": is_gateway.then_some(true),
             "limit": limit,
             "bottleneck": self.describe_bottleneck(usage),
             "hop": matches!(purpose, TurnPurpose::Follow).then_some(true),
@@ -248,6 +259,7 @@ impl Attempts {
         })
     }
 
+    /// Describes which of our own limits has held this turn back, for the log of the client.
     fn describe_bottleneck(&self, usage: &Usage) -> Option<Value> {
         let has_waited = usage
             .exit
@@ -255,17 +267,14 @@ impl Attempts {
             .as_deref()
             .is_some_and(Pacer::has_held_back);
         let state = &mut self.fleet.table.lock().state;
-        Some(
-            match state.take_bottleneck(usage.visit.lease, has_waited)? {
-                Bottleneck::Slots => json!({"by": "Slots"}),
-                Bottleneck::Quota(refusal) => {
-                    json!({"by": "Quota", "message": refusal.to_string()})
-                },
-                Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
-                Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
-                Bottleneck::LeasesPerTarget => json!({"by": "LeasesPerTarget"}),
-            },
-        )
+        let bottleneck = state.take_bottleneck(usage.visit.lease, has_waited)?;
+        Some(match bottleneck {
+            Bottleneck::Slots => json!({"by": "Slots"}),
+            Bottleneck::Quota(refusal) => json!({"by": "Quota", "message": refusal.to_string()}),
+            Bottleneck::LeaseApi => json!({"by": "LeaseAPI"}),
+            Bottleneck::LeasesPerSite => json!({"by": "LeasesPerSite"}),
+            Bottleneck::LeasesPerTarget => json!({"by": "LeasesPerTarget"}),
+        })
     }
 
     /// Counts a response for the lease, its pace and the plan.

@@ -1,4 +1,7 @@
-//! Guides a page through its attempts, with a lease API in memory. No connection is opened.
+//! Tests the debug log of a client that uses `/turn`, with a lease API in memory. No connection is opened.
+//!
+//! Such a client asks for a *turn* before each request, and reports the response. The forwarder then says whether to retry
+//! or to wait.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,6 @@
-//! Lets a page wait for its backoff, the circuit breaker of its host, a lease and a turn, in this order.
+//! Lets a page wait until its next request may start. A *page* is one URL that a client loads through `/turn`. It waits for
+//! its backoff, the circuit breaker of its host, a lease and a *turn* in that lease's pace, in this order. A method returns
+//! `None` if the page has ended.
 //!
 //! Each of these waits may make an earlier one necessary again, so the page goes through them in rounds until nothing is
 //! in its way. A client that understands the action `Wait` *waits aside* during long waits, and loads other pages meanwhile.
@@ -28,6 +30,7 @@ struct Wanted {
     key: RouteKey,
     to: Destination,
     client_port: u16,
+    /// The leases through which this request has failed.
     tried: Vec<LeaseId>,
     preferred_exit: Option<String>,
     can_retry: bool,
@@ -75,6 +78,7 @@ impl ObstacleFinder {
         is_worth_waiting.then_some(obstacle)
     }
 
+    /// Whether the circuit breaker of the host holds the page back.
     fn is_held_by_breaker(&self) -> bool {
         if self.is_probe || self.is_for_fallback_pool {
             return false;
@@ -242,6 +246,7 @@ impl Attempts {
         }
     }
 
+    /// Whether the lease takes no request now, because its proxy keeps failing.
     fn backs_off(&self, usage: &Usage) -> bool {
         self.fleet
             .with_backoff(usage.visit.lease, |it| self.now() < it.until())

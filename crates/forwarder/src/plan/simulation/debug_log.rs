@@ -1,4 +1,7 @@
-//! What the debug log shows of a scenario.
+//! Tests the debug log of the forwarder's decisions about leases, in a simulated scenario.
+//!
+//! `world.run` lets simulated seconds pass, and the first argument of `add_client` is the index of the forwarder. A
+//! *stranger* is a waiting lease of a client that is no forwarder.
 
 use super::world::{World, settings};
 use super::{SHOP, add_stranger, keep_alive, sample_pool, shop_crawler};
@@ -22,7 +25,9 @@ fn crawl_beside_stranger() -> Vec<Vec<usize>> {
 #[test]
 fn the_debug_log_says_why_each_lease_was_released_and_changes_no_decision() {
     let without_log = crawl_beside_stranger();
-    let log = capture(|| assert_eq!(crawl_beside_stranger(), without_log));
+    let mut with_log = Vec::new();
+    let log = capture(|| with_log = crawl_beside_stranger());
+    assert_eq!(with_log, without_log);
     let site = "site=shop.example";
     assert_has_line(
         &log,

@@ -1,4 +1,9 @@
-//! Runs the plan with many clients against a model of the server, on simulated time.
+//! Tests the plan, which decides about the forwarder's leases, with many clients against a model of the server, on
+//! simulated time.
+//!
+//! `world.run` lets seconds pass, the first argument of `add_client` is the index of a forwarder, and `Server::new` takes
+//! the number of proxies and the slots of each. A *spare* lease is one that its crawl could do without. A lease *gives way*
+//! if it is released for somebody who waits. A *stranger* is a waiting lease of a client that is no forwarder.
 //!
 //! [`World`] checks in every scenario that no connection is refused, that a session leaves only an exit which is drained or
 //! banned, that it is told so, and that no lease is left in the end. `FORWARDER_SEEDS` sets the number of seeds.
@@ -38,6 +43,7 @@ fn sample_pool() -> Server {
     Server::new(3, 2)
 }
 
+/// A client without a session that opens one short connection after the other, each to one of these hosts.
 fn crawler(hosts: &[String]) -> Habit {
     Habit {
         session: None,
@@ -52,6 +58,7 @@ fn shop_crawler() -> Habit {
     crawler(&[SHOP.to_owned()])
 }
 
+/// Makes the connections of a client last for up to a minute.
 fn keep_alive(habit: Habit) -> Habit {
     Habit {
         connection_time: 40_000..60_000,
@@ -59,6 +66,7 @@ fn keep_alive(habit: Habit) -> Habit {
     }
 }
 
+/// A client of the shop with its own session.
 fn account(number: usize) -> Habit {
     Habit {
         session: Some(format!("account-{number}")),
@@ -74,6 +82,7 @@ fn other_sites(count: usize) -> Vec<String> {
         .collect()
 }
 
+/// Counts the different exits.
 fn count_exits(exits: &[usize]) -> usize {
     exits.iter().collect::<BTreeSet<_>>().len()
 }
@@ -278,7 +287,8 @@ fn spare_leases_give_way_to_other_namespaces_even_if_we_cannot_see_them_wait() {
         let kept = held
             .iter()
             .filter(|number| world.server.leases.contains_key(number));
-        assert!(held.len() == 3 && kept.count() <= 1, "{demand:?}");
+        assert_eq!(held.len(), 3, "{demand:?}");
+        assert!(kept.count() <= 1, "{demand:?}");
         world.finish();
     }
 }
@@ -306,6 +316,7 @@ fn a_burst_and_a_sequence_of_connections_spread_over_all_exits() {
                 .collect();
             for proxy in 0..4 {
                 let share = exits.iter().filter(|exit| ***exit == proxy).count();
+                // Each of the four exits has at least a sixth of the connections.
                 assert!(share * 6 >= exits.len(), "seed {seed}: {exits:?}");
             }
             world.finish();
@@ -425,6 +436,7 @@ fn a_crawl_of_many_sites_has_few_creates_under_way_and_remembers_a_full_pool() {
         let requests = world.forwarders[0].state.requests.values();
         assert!(requests.filter(|it| it.step != Step::InLine).count() <= MAX_UNDER_WAY);
     }
+    // On average, a site needs fewer than one and a half creates.
     assert!(world.forwarders[0].creates < 150 * 3 / 2);
     world.finish();
 }
@@ -478,6 +490,7 @@ fn connections_avoid_an_exit_that_pauses() {
     let state = &mut world.forwarders[0].state;
     let paused = *state.leases.keys().next().unwrap();
     state.update_pace(paused, Some(pause));
+    // The first nine seconds lie within the pause, and the next nine mostly after it.
     for exits in [2, 3] {
         world.clients[0].exits.clear();
         world.run(9);
@@ -497,6 +510,7 @@ fn a_retry_takes_the_turn_that_follows_the_refusal_of_another_page() {
     for id in &leases {
         state.update_pace(*id, Some(pace));
     }
+    // Two leases have just been refused: one with this page, and one with another page.
     let own = leases[2];
     let other = leases[7];
     pace.next_turn = now + pace.interval;

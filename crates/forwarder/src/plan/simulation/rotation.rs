@@ -1,4 +1,9 @@
-//! Scenarios with a server that knows rotation.
+//! Simulated scenarios for *rotation*, in which a crawl's leases offer their exits to the server and get others in
+//! exchange.
+//!
+//! `world.run` lets seconds pass, and the first argument of `add_client` is the index of the forwarder. A client's `exits`
+//! has the proxy of each of its connections. A crawl *takes turns* if it asks `/turn` before each request, so that it can
+//! retry. An exit is *on trial* if it has recently failed, and a lease *gives way* if it hands its exit to a waiting lease.
 
 use std::time::Duration;
 
@@ -10,6 +15,7 @@ use super::world::{Habit, World, settings};
 use super::{SHOP, account, add_stranger, count_exits, keep_alive, seeds, shop_crawler};
 use crate::plan::Settings;
 
+/// Returns a world with one forwarder, `exits` proxies of two slots each, and `clients` crawlers of the shop.
 fn crawl(seed: u64, exits: usize, clients: usize, settings: Settings) -> World {
     let mut world = World::new(seed, Server::new(exits, 2), &[settings]);
     world.server.knows_rotation = true;
@@ -189,7 +195,8 @@ fn a_connection_that_cannot_be_retried_uses_an_exit_on_trial_only_if_there_is_no
         world.server.proxies[0].is_on_trial = true;
         world.run(60);
         let used = &world.clients[0].exits;
-        assert!(used.len() > 20 && used.contains(&0) == uses_it, "{used:?}");
+        assert!(used.len() > 20, "{used:?}");
+        assert_eq!(used.contains(&0), uses_it, "{used:?}");
         world.finish();
     }
 }

@@ -1,4 +1,7 @@
 //! A model of lease-apiserver with one pool. It follows docs/leases/leasing.md, and `rules.rs` and `session_choice.rs` of the allocator.
+//!
+//! Proxies are known by their index, and leases by a number. In a *rotation*, a lease offers its exit, and gets another one
+//! or gives it to a waiting lease. A session's *substitute* is the proxy that it uses while its own is unusable.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +12,9 @@ use crawl_api::target;
 
 use crate::plan::Offer;
 
+/// The most free exits that the answer to an offer counts.
+const MAX_COUNTED_FREE_EXITS: usize = 16;
+
 #[derive(Clone, Default)]
 pub(super) struct Proxy {
     /// Why it accepts no leases.
@@ -18,8 +24,8 @@ pub(super) struct Proxy {
     /// The registrable domains that it cannot reach. The server does not know that.
     pub(super) blocked: Vec<String>,
     pub(super) is_on_trial: bool,
-    /// It is greater for a proxy that a rotation has left later.
-    left: u64,
+    /// When a rotation last left this proxy, on a counter that only grows.
+    left_at: u64,
 }
 
 pub(super) struct Lease {
@@ -28,6 +34,7 @@ pub(super) struct Lease {
     pub(super) proxy: Option<usize>,
     /// The index of its forwarder, if it has one.
     pub(super) holder: Option<usize>,
+    /// The uid of the proxy that its session had last, which other forwarders read.
     pub(super) session_proxy: Option<String>,
 }
 
@@ -35,7 +42,7 @@ pub(super) struct Server {
     pub(super) proxies: Vec<Proxy>,
     pub(super) max_leases: usize,
     pub(super) quota: usize,
-    /// An older server drops `spec.crawl`.
+    /// Whether it supports rotation. An older server drops `spec.crawl`.
     pub(super) knows_rotation: bool,
     /// By their number, so the oldest comes first.
     pub(super) leases: BTreeMap<u64, Lease>,
@@ -120,10 +127,11 @@ impl Server {
             .session
             .as_ref()
             .and_then(|name| self.sessions.get(name));
+        // The session's own proxy comes first, then the one that a crawl has left longest ago, then the least busy one.
         let rank = |proxy: &usize| {
             let is_own = own.is_some_and(|(own, _)| own == proxy);
-            let left = spec.crawl.as_ref().map(|_| self.proxies[*proxy].left);
-            (!is_own, left, self.leases_on(*proxy).count())
+            let left_at = spec.crawl.as_ref().map(|_| self.proxies[*proxy].left_at);
+            (!is_own, left_at, self.leases_on(*proxy).count())
         };
         let best = all()
             .filter(|proxy| check(*proxy).is_none())
@@ -138,7 +146,7 @@ impl Server {
         self.choose(spec).map(drop)
     }
 
-    /// Returns the number of the lease.
+    /// Creates a lease, which waits if it may, and returns its number.
     pub(super) fn create(&mut self, mut lease: Lease) -> Result<u64, LeaseDenial> {
         if !self.knows_rotation {
             lease.spec.crawl = None;
@@ -155,31 +163,38 @@ impl Server {
         Ok(self.last_number)
     }
 
-    /// Follows the allocator's `engine/rotation.rs`. A lease gives way only to crawls of its own site.
+    /// Answers the offer of a lease as the allocator's `engine/rotation.rs` does. A lease gives its exit only to a waiting
+    /// crawl of the same site that has fewer leases.
     pub(super) fn rotate(&mut self, number: u64, offer: Offer) -> Rotation {
         let Lease { spec, proxy, .. } = &self.leases[&number];
         let own = proxy.unwrap();
         let mut answer = Rotation::default();
-        let held = |spec: &ProxyLeaseSpec| {
+        let count_held = |spec: &ProxyLeaseSpec| {
             self.leases
                 .values()
                 .filter(|it| it.proxy.is_some() && it.spec.crawl == spec.crawl)
                 .count()
         };
-        let has_heir = self.leases.values().any(|it| {
+        let has_needier_crawl = self.leases.values().any(|it| {
             let is_waiting_crawl = it.proxy.is_none() && it.spec.crawl.is_some();
-            is_waiting_crawl && site_of(&it.spec) == site_of(spec) && held(&it.spec) < held(spec)
+            is_waiting_crawl
+                && site_of(&it.spec) == site_of(spec)
+                && count_held(&it.spec) < count_held(spec)
         });
         let free = (0..self.proxies.len()).filter(|it| self.leases_on(*it).count() == 0);
-        answer.free_exits = free.take(16).count().try_into().unwrap();
+        answer.free_exits = free
+            .take(MAX_COUNTED_FREE_EXITS)
+            .count()
+            .try_into()
+            .unwrap();
         let moves = !offer.request.only_if_needed || self.proxies[own].closed.is_some();
-        if has_heir {
+        if has_needier_crawl {
             answer.outcome = RotationOutcome::GaveWay;
         } else if let Some(next) = self.choose(spec).ok().filter(|_| moves) {
             answer.outcome = RotationOutcome::Exchanged;
             if !offer.is_dry_run {
                 self.last_number += 1;
-                self.proxies[own].left = self.last_number;
+                self.proxies[own].left_at = self.last_number;
                 self.leases.get_mut(&number).unwrap().proxy = Some(next);
             }
         }
@@ -191,6 +206,7 @@ impl Server {
         self.serve_waiting();
     }
 
+    /// Gives a proxy to each waiting lease that can get one, the oldest first.
     pub(super) fn serve_waiting(&mut self) {
         let waiting: Vec<_> = self
             .leases

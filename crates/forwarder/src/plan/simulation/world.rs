@@ -1,4 +1,8 @@
-//! Connects clients, the real plans of several forwarders and the model of the server, and checks the promises at each step.
+//! The simulated world of the tests. It connects clients, the real decision logic (the *plan*) of several forwarders and
+//! the model of the server.
+//!
+//! At each step it checks that no connection is refused or uses a banned exit, and that a session moves only if it must and
+//! is told so. An *offer* is a lease's request to exchange its exit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -24,6 +28,7 @@ use crate::plan::{
 use crate::refusal::{ForwarderRefusal, RefusalKind};
 use crate::user::Selection;
 
+/// The simulated time between two steps.
 const STEP: Duration = Duration::from_millis(50);
 const NAMESPACE: &str = "crawlers";
 
@@ -61,8 +66,10 @@ pub(super) struct Habit {
 }
 
 enum Activity {
+    /// It opens its next connection at this time.
     Pausing(Duration),
     Waiting(ConnectionId),
+    /// Its connection ends at this time.
     Connected(Arc<Visit>, Duration),
 }
 
@@ -80,17 +87,20 @@ pub(super) struct Forwarder {
     pub(super) state: State,
     /// Calls of the API that are on their way, and when they arrive.
     calls: VecDeque<(Duration, Effect)>,
-    /// The offers that wait for a batch, and when the last one has left.
+    /// The offers that wait for a batch.
     offers: Vec<Offer>,
+    /// When the last batch was sent.
     last_batch: Duration,
-    /// The numbers that the server has for the leases of requests, and for those that have a proxy.
+    /// The server's number for the lease of each request.
     requested: BTreeMap<RequestId, u64>,
+    /// The server's number for each lease that has a proxy.
     held: BTreeMap<LeaseId, u64>,
     pub(super) creates: usize,
 }
 
 impl Forwarder {
-    /// Like lease-client, it lets a quarter of a second pass between batches, and a whole one if they have only dry runs.
+    /// Sends the waiting offers if a batch is due. Like lease-client, it lets a quarter of a second pass between batches,
+    /// and a whole one if they have only dry runs.
     fn send_batch(&mut self, now: Duration, latency: Duration) {
         let gap = |it: &Offer| Duration::from_millis(if it.is_dry_run { 1000 } else { 250 });
         if self
@@ -135,6 +145,7 @@ pub(super) struct World {
     pub(super) now: Duration,
     pub(super) server: Server,
     pub(super) is_api_down: bool,
+    /// Whether the clients ask `/turn` before each request, and so can retry it.
     pub(super) takes_turns: bool,
     pub(super) latency: Duration,
     /// The pace that new leases get.
@@ -145,7 +156,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// With an odd seed, the server knows rotation in any case.
+    /// Creates a world without clients. With an odd seed, the server knows rotation in any case.
     pub(super) fn new(seed: u64, mut server: Server, forwarders: &[Settings]) -> Self {
         server.knows_rotation |= seed % 2 == 1;
         let mut rng = StdRng::seed_from_u64(seed);
@@ -179,7 +190,7 @@ impl World {
         }
     }
 
-    /// Returns the index of the client.
+    /// Adds a client of the forwarder with this index, and returns the index of the client.
     pub(super) fn add_client(&mut self, forwarder: usize, habit: Habit) -> usize {
         self.clients.push(Client {
             forwarder,
@@ -192,6 +203,7 @@ impl World {
         self.clients.len() - 1
     }
 
+    /// Lets simulated seconds pass.
     pub(super) fn run(&mut self, seconds: u64) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
@@ -228,10 +240,9 @@ impl World {
         );
         for Forwarder { state, .. } in &self.forwarders {
             assert!(state.routes.is_empty(), "seed {seed}: a route is left");
-            assert_eq!(
-                (state.sessions, state.requests.len(), state.leases.len()),
-                (0, 0, 0)
-            );
+            assert_eq!(state.sessions, 0);
+            assert_eq!(state.requests.len(), 0);
+            assert_eq!(state.leases.len(), 0);
         }
     }
 
@@ -280,6 +291,7 @@ impl World {
         }
     }
 
+    /// Lets a client use the lease that it has got, and checks that it is a proper one.
     fn admit(&mut self, index: usize, admission: Admission) {
         let seed = self.seed;
         let now = self.now;
@@ -372,7 +384,8 @@ impl World {
         self.clients.iter().position(is_it).unwrap()
     }
 
-    /// During an outage creates and offers fail, and lease-client repeats the other calls until the API is back.
+    /// Hands the server the calls that have arrived by now. During an outage creates and offers fail, and lease-client
+    /// repeats the other calls until the API is back.
     fn make_calls(&mut self, index: usize) {
         let forwarder = &mut self.forwarders[index];
         let server = &mut self.server;
@@ -399,7 +412,10 @@ impl World {
                         session_proxy: order.session_proxy,
                     };
                     match server.create(lease) {
-                        Ok(number) => assert_eq!(forwarder.requested.insert(id, number), None),
+                        Ok(number) => {
+                            let earlier = forwarder.requested.insert(id, number);
+                            assert_eq!(earlier, None);
+                        },
                         Err(denial) => forwarder.state.record_refusal(id, denied(denial), now),
                     }
                 },
