@@ -22,8 +22,11 @@ use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tokio_util::sync::CancellationToken;
 
+/// The number of leases that each crawler holds.
 const LEASES: u32 = 16;
+/// The time that a page pretends to take.
 const PAGE_TIME: Duration = Duration::from_millis(500);
+/// The traffic that each page counts as.
 const PAGE: Traffic = Traffic {
     ok: 1,
     errors: 0,
@@ -112,7 +115,7 @@ impl Crawler {
         })
     }
 
-    /// Returns the error of each lease that was not granted or was lost.
+    /// Uses all leases until `stop`, and returns the error of each lease that was not granted or was lost.
     async fn crawl(self: Arc<Self>, first_offer: Instant, stop: CancellationToken) -> Vec<String> {
         let leases = self.leases.iter().map(Result::as_ref);
         let uses = leases.map(|lease| self.use_lease(lease, first_offer, &stop));
@@ -121,6 +124,7 @@ impl Crawler {
         errors.into_iter().flatten().collect()
     }
 
+    /// Fetches pages through one lease while it rotates, and returns its error if it has one.
     async fn use_lease(
         &self,
         lease: Result<&HeldLease, &Error>,
@@ -158,7 +162,8 @@ impl Crawler {
     }
 }
 
-/// Offers the exit as docs/reference/protocol.md describes. After an error, the lease keeps it.
+/// Regularly offers the exit to the server, which may exchange it for another one, as docs/reference/protocol.md describes.
+/// After an error, the lease keeps its exit.
 async fn rotate(
     lease: &HeldLease,
     in_use: &tokio::sync::Mutex<()>,
@@ -167,10 +172,10 @@ async fn rotate(
 ) {
     let mut offers = interval_at(first_offer, OFFER_INTERVAL);
     offers.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut is_new = false;
+    let mut has_new_exit = false;
     while stop.run_until_cancelled(offers.tick()).await.is_some() {
-        if is_new {
-            is_new = false;
+        if has_new_exit {
+            has_new_exit = false;
             continue;
         }
         let Some(grant) = lease.watch().borrow().grant().cloned() else {
@@ -180,7 +185,7 @@ async fn rotate(
         if preview.is_ok_and(|it| it.outcome != RotationOutcome::Kept) {
             let _exchange = in_use.lock().await;
             let answer = lease.offer_exit(&grant, false).await;
-            is_new = answer.is_ok_and(|it| it.outcome == RotationOutcome::Exchanged);
+            has_new_exit = answer.is_ok_and(|it| it.outcome == RotationOutcome::Exchanged);
         }
     }
 }

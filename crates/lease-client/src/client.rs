@@ -37,7 +37,9 @@ use crate::{Error, Lease, Notice, obey_retry_after};
 
 /// How long failed requests are repeated. A restart of lease-apiserver usually takes less.
 pub(crate) const RETRY_FOR: Duration = Duration::from_secs(30);
+/// The number of failed attempts after which the program gets a [`Notice::Retrying`].
 const ATTEMPTS_BEFORE_NOTICE: u32 = 3;
+/// The pause between two attempts.
 pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_millis(500),
     max: Duration::from_secs(5),
@@ -56,21 +58,25 @@ const STARTUP_TIME: Duration = Duration::from_mins(2);
 const WAIT_TOLERANCE: Duration = Duration::from_secs(10);
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The leases of one namespace. Clones share connections and held leases, and one batch and one watch for these.
+/// A client for the leases of one namespace. Clones share their connections and held leases, whose reports travel in one
+/// batch and which need only one watch.
 #[derive(Clone)]
 pub struct LeaseClient {
     pub(crate) api: Api<DynamicObject>,
     pub(crate) request_timeout: Option<Duration>,
     on_notice: Arc<dyn Fn(Notice) + Send + Sync>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The tasks of held leases, and what ends all of them.
+    /// The tasks of held leases.
     pub(crate) tasks: TaskTracker,
+    /// Ends all those tasks when it is cancelled.
     pub(crate) closing: CancellationToken,
     pub(crate) release_queue: Arc<Mutex<ReleaseQueue>>,
     pub(crate) sites: Arc<Mutex<Sites>>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) shared_watch: Arc<SharedWatch>,
+    /// Whether the program itself waits for the pace before each request.
     pub(crate) has_manual_turns: bool,
+    /// When a request last showed that the API is away.
     last_outage: Arc<Mutex<Option<Duration>>>,
 }
 
@@ -95,7 +101,8 @@ impl LeaseClient {
         }
     }
 
-    /// Build `client` with `default_retry` off: this crate knows which requests are safe to repeat.
+    /// Creates a client for this namespace. Build `client` with `default_retry` off: this crate knows which requests are
+    /// safe to repeat.
     pub fn new(client: Client, namespace: &str) -> Self {
         let resource = ApiResource::erase::<ProxyLease>(&());
         Self {
@@ -130,8 +137,8 @@ impl LeaseClient {
         self
     }
 
-    /// For a program that chooses between several leases, and keeps their pace itself with [`Grant::pacer`](crate::Grant::pacer).
-    /// The methods of its held leases then neither wait for a turn nor pause an exit.
+    /// Leaves the pace to the program, which chooses between several leases and calls [`Grant::pacer`](crate::Grant::pacer)
+    /// itself. The methods of its held leases then neither wait for the pace nor pause an exit.
     pub fn with_manual_turns(mut self) -> Self {
         self.has_manual_turns = true;
         self
@@ -175,7 +182,8 @@ impl LeaseClient {
         result
     }
 
-    /// Only the answer to a create has credentials. If `lease` has none, fetches them.
+    /// Waits until a lease is Bound, and returns it with its credentials. Only the answer to a create has those, so they
+    /// are fetched unless `has_credentials` is set and the lease is Bound already.
     async fn wait_while_pending(
         &self,
         mut lease: Lease,
@@ -339,6 +347,7 @@ impl LeaseClient {
         }
     }
 
+    /// Passes a notice to the program.
     pub(crate) fn tell(&self, notice: Notice) {
         (self.on_notice)(notice);
     }
@@ -350,6 +359,7 @@ impl LeaseClient {
         }
     }
 
+    /// Sends a request, and repeats it for up to [`RETRY_FOR`] while a repeat may help.
     pub(crate) async fn retry<T, F>(
         &self,
         verb: &'static str,
@@ -360,7 +370,7 @@ impl LeaseClient {
     {
         let deadline = self.clock.elapsed() + RETRY_FOR + self.request_timeout.unwrap_or_default();
         let mut attempt = 1;
-        let mut unanswered = None;
+        let mut earlier_error = None;
         loop {
             let is_in_time = |error: &Error| self.clock.elapsed() + error.retry_after() < deadline;
             match self.once(verb, call()).await {
@@ -369,21 +379,24 @@ impl LeaseClient {
                         let problem = error.to_string();
                         self.tell(Notice::Retrying { problem });
                     }
-                    unanswered = Some(error);
+                    earlier_error = Some(error);
                 },
                 Err(error) if self.may_be_starting(&error) && is_in_time(&error) => {},
                 // The caller must learn that the server may have carried out an earlier attempt.
-                Err(error) if error.status().is_none() => return Err(unanswered.unwrap_or(error)),
+                Err(error) if error.status().is_none() => {
+                    return Err(earlier_error.unwrap_or(error));
+                },
                 result => return result,
             }
-            let asked = unanswered.as_ref().map(Error::retry_after);
+            let asked = earlier_error.as_ref().map(Error::retry_after);
             let pause = RETRY.delay(attempt).max(asked.unwrap_or_default());
             self.clock.sleep(pause).await;
             attempt += 1;
         }
     }
 
-    /// The future is boxed, because that of kube is large and a held lease has several.
+    /// Sends a request once, with the client's time limit. The future is boxed, because that of kube is large and a held
+    /// lease has several.
     pub(crate) fn once<T>(
         &self,
         verb: &'static str,
@@ -400,6 +413,7 @@ impl LeaseClient {
         }
     }
 
+    /// Runs a call, and fails with a timeout after `limit`.
     pub(crate) async fn within<T>(
         &self,
         limit: Duration,

@@ -7,7 +7,7 @@ use crawl_api::lease::denial::LeaseDenial;
 use kube::core::Status;
 use runtime_kit::{chain, tls};
 
-/// No error contains the password of a proxy.
+/// An error of the lease client. None contains the password of a proxy.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -171,7 +171,8 @@ fn is_misconfigured(error: &kube::Error) -> bool {
     })
 }
 
-/// The standard library passes on only the resolver's text. These are the texts of glibc, musl, macOS and Windows.
+/// Whether DNS does not know the name. The standard library passes on only the resolver's text. These are the texts of
+/// glibc, musl, macOS and Windows.
 fn is_unknown_name(error: &io::Error) -> bool {
     let text = error.to_string();
     [
@@ -184,14 +185,14 @@ fn is_unknown_name(error: &io::Error) -> bool {
     .any(|it| text.contains(it))
 }
 
-/// If true, the server has not received the request.
+/// Whether the connection was refused, so that the server has certainly not received the request.
 pub fn is_connection_refused(error: &kube::Error) -> bool {
     std::iter::successors(std::error::Error::source(error), |error| error.source())
         .filter_map(|source| source.downcast_ref::<io::Error>())
         .any(|source| source.kind() == io::ErrorKind::ConnectionRefused)
 }
 
-/// True if the object does not exist; false if the whole API does not.
+/// Whether a status says that the object does not exist. A 404 for the whole API does not.
 pub fn is_object_missing(status: &Status) -> bool {
     let has_name = status
         .details

@@ -1,4 +1,4 @@
-//! The proxy that a lease has, in the form that clients need.
+//! A [`Grant`] is the proxy that a lease has now, with everything that a client needs to use it.
 
 use std::sync::Arc;
 
@@ -29,17 +29,19 @@ pub struct Grant {
     pub credentials: Option<Credentials>,
     /// Address that sites see, if known.
     pub exit_ip: Option<String>,
-    /// Whether the server has accepted `spec.crawl`, and the proxy is no gateway.
+    /// Whether the lease can exchange its exit. That needs `spec.crawl`, and a proxy that is no gateway.
     pub can_rotate: bool,
     /// The name of the proxy's pool. Servers before 0.4.0 do not tell it.
     pub pool: Option<String>,
     /// The pools after that one, for the last attempts at a page. They are in the namespace of the proxy.
     pub fallback_pools: Vec<String>,
-    /// Host and port for a control CONNECT, which shows whether the proxy or the site has made another one fail.
+    /// The host and port of the proxy's health check. A CONNECT to it shows whether the proxy or the site has made another
+    /// one fail.
     pub probe_target: Option<String>,
     /// Whether a lease of this namespace has recently got a page from the host of the target.
     pub host_has_worked: bool,
-    /// Whether an offer with `can_retry` has brought a bad exit. Until it has worked, send only requests that you can retry.
+    /// Whether the server has granted an exit that has recently failed, in order to test it. That happens only after an
+    /// offer with `can_retry`. Until the exit has worked, send only requests that you can retry.
     pub is_on_trial: bool,
     /// Whether the proxy is a gateway, and the credentials have the ID of `spec.session`.
     pub has_vendor_session: bool,
@@ -48,8 +50,10 @@ pub struct Grant {
     pacing: Pacing,
 }
 
+/// The parts of a grant that count and pace its requests.
 #[derive(Clone, Debug)]
 struct Pacing {
+    /// The running totals of the requests through this proxy.
     tally: Arc<Tally>,
     pacer: Option<Arc<Pacer>>,
     /// The turn of the request for which [`HeldLease::proxy`](crate::HeldLease::proxy) has returned this grant.
@@ -66,7 +70,7 @@ impl PartialEq for Pacing {
 impl Eq for Pacing {}
 
 impl Grant {
-    /// `url` is that of the proxy, with its credentials.
+    /// Builds the grant of a Bound lease. `url` is that of the proxy, with its credentials.
     pub(crate) fn new(client: &LeaseClient, lease: &Lease, url: &str) -> Result<Self, Error> {
         let invalid = |problem| Error::invalid_answer(lease.name(), problem);
         let status = lease.typed.status.clone().unwrap_or_default();
@@ -127,8 +131,8 @@ impl Grant {
         target::is_allowed(Some(host), &self.allowed_targets, &self.denied_targets)
     }
 
-    /// What keeps the pace of this proxy. There is none without a target, with `keeps_pace: Some(false)`, or if the server
-    /// knows no pacing.
+    /// Returns the pacer, which makes requests wait for the rate of the site. There is none without a target, with
+    /// `keeps_pace: Some(false)`, or if the server knows no pacing.
     pub fn pacer(&self) -> Option<&Arc<Pacer>> {
         self.pacing.pacer.as_ref()
     }
@@ -141,7 +145,7 @@ impl Grant {
         self.pacing.turn
     }
 
-    /// Copies the grant only if the site has refused a request.
+    /// Returns the grant for the request that has this turn. Turns differ only after a pause, so it is rarely copied.
     pub(crate) fn with_turn(mut self: Arc<Self>, turn: Turn) -> Arc<Self> {
         if turn != self.pacing.turn {
             Arc::make_mut(&mut self).pacing.turn = turn;
@@ -171,6 +175,7 @@ impl Grant {
     }
 }
 
+/// Returns the pools that follow the one that serves the lease, or all of them if that is not in the list.
 fn pools_after(serving: Option<&String>, pools: &[String]) -> Vec<String> {
     pools
         .rsplit(|pool| Some(pool) == serving)

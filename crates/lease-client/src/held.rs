@@ -1,4 +1,8 @@
-//! A lease that a task holds: it is created, kept and released there, so a future that is dropped leaves no lease behind.
+//! A [`HeldLease`] is a lease that a background task creates, renews and releases. So a future that is dropped leaves no
+//! lease behind.
+//!
+//! A `Grant` is the proxy that the lease has now. A *turn* is the moment at which the site's pace allows a request, and the
+//! `Pacer` of a grant hands the turns out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +28,8 @@ use crate::{Error, Grant, Lease, LeaseClient, Notice, Pacer, RateRefusal};
 
 /// How long to wait for the answer to a create that nobody wants any more.
 const ABANDONED_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The shortest time that a report of a refusal for rate takes, so that it also slows down a program that skips its turns.
+/// The shortest time that the report of a rate limit takes, so that it also slows down a program that does not wait for its
+/// turns.
 const MIN_WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 /// What a held lease can be used for.
@@ -109,6 +114,7 @@ impl LeaseClient {
         object.labels_mut().insert(LABEL_CLIENT.to_owned(), label);
     }
 
+    /// Acquires a lease in a task of its own, which cleans up if the caller drops this future.
     async fn hold_object(
         &self,
         mut object: DynamicObject,
@@ -129,6 +135,7 @@ impl LeaseClient {
         })
     }
 
+    /// Creates a lease and waits for its proxy. If that fails or `abandoned` is cancelled, the lease is deleted.
     async fn acquire(
         self,
         object: DynamicObject,
@@ -205,12 +212,14 @@ fn closed(name: String) -> Error {
     Error::NotBound { name, reason }
 }
 
+/// Whether a report is about the site that this pacer is for.
 fn is_about_site_of(pacer: &Pacer, spec: &LeaseReportSpec) -> bool {
     spec.target.as_deref().is_none_or(|text| {
         target::host(text).is_ok_and(|host| target::domain_of(&host) == pacer.domain())
     })
 }
 
+/// Pauses the exit after a refusal. Returns the server's answer when the pause is over.
 async fn pause(pacer: &Pacer, grant: &Grant, mut refusal: RateRefusal) -> LeaseReportStatus {
     refusal.may_move = !refusal.keeps_exit;
     let is_new = pacer.record_refusal(grant.turn(), refusal);
@@ -259,20 +268,21 @@ impl HeldLease {
         grant.pacer().filter(|_| is_ours)
     }
 
-    /// Returns whether the program keeps time, as far as its calls show.
+    /// Records the responses and failures that the program has told us of. Returns whether it asks for a turn before each
+    /// request, as far as its calls show.
     fn record_results(&self, pacer: &Pacer, responses: u64, failures: u64) -> bool {
         let mut inference = self.keeper.inference.lock();
         let is_news = inference.record_results(responses, failures);
-        let keeps_time = inference.keeps_time();
+        let takes_turns = inference.takes_turns();
         drop(inference);
-        if !keeps_time {
+        if !takes_turns {
             pacer.record_uncounted_requests();
         }
         if is_news {
             let lease = self.name().to_owned();
             self.keeper.client.tell(Notice::SkipsTurns { lease });
         }
-        keeps_time
+        takes_turns
     }
 
     async fn wait_for_grant(&self) -> Result<Arc<Grant>, Error> {
@@ -319,7 +329,8 @@ impl HeldLease {
         grant.tally().add(counts);
     }
 
-    /// Counts a tunnel whose responses nobody sees. It is one success in the usage, but never opens a closed pool.
+    /// Counts a tunnel whose responses nobody sees. It is one success in the usage, but is no evidence that a site accepts
+    /// a pool again that it had refused.
     pub fn count_tunnel(&self) {
         let mut counts = RequestCounts::default();
         counts.traffic.ok = 1;
@@ -349,10 +360,10 @@ impl HeldLease {
         {
             let has_response = spec.result != ReportResult::Error;
             let has_failed = spec.result != ReportResult::Ok;
-            let keeps_time = self.record_results(pacer, has_response.into(), has_failed.into());
+            let takes_turns = self.record_results(pacer, has_response.into(), has_failed.into());
             let asks_for_pause =
                 spec.result == ReportResult::RateLimited && spec.then != Some(AfterReport::Release);
-            if keeps_time && asks_for_pause && pacer.can_pause() {
+            if takes_turns && asks_for_pause && pacer.can_pause() {
                 let mut refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
                 refusal.keeps_exit = spec.then == Some(AfterReport::Keep);
                 self.count_through(grant, one_refusal());
@@ -378,8 +389,8 @@ impl HeldLease {
     ) -> Result<LeaseReportStatus, Error> {
         self.count_through(grant, one_refusal());
         if let Some(pacer) = self.pacer_of(grant) {
-            let keeps_time = self.record_results(pacer, refusal.http_status.is_some().into(), 1);
-            if keeps_time && pacer.can_pause() {
+            let takes_turns = self.record_results(pacer, refusal.http_status.is_some().into(), 1);
+            if takes_turns && pacer.can_pause() {
                 return Ok(pause(pacer, grant, refusal).await);
             }
         }

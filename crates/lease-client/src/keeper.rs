@@ -1,4 +1,8 @@
-//! The task of a held lease. It renews the lease, and watches it, because a renewal does not show an unhealthy proxy.
+//! The [`Keeper`] is the background task of a held lease. It renews the lease, and watches it, because a renewal does not
+//! show an unhealthy proxy.
+//!
+//! A *binding* is one assignment of a proxy to the lease, and a `Grant` describes that proxy. The *outbox* sends the
+//! reports and renewals of all leases in batches, and a lease's `Mail` is what waits for it.
 //!
 //! It uses the monotonic clock and the remaining seconds in the server's answers, because the clocks of the two machines may
 //! differ.
@@ -23,10 +27,12 @@ use crate::release::RELEASE_TIMEOUT;
 use crate::tally::Tally;
 use crate::{Error, Grant, Lease, LeaseClient, LeaseState, Notice, is_object_missing};
 
+/// The pause before a failed renewal is repeated.
 pub(crate) const RETRY: BackoffPolicy = BackoffPolicy {
     base: Duration::from_secs(1),
     max: Duration::from_secs(15),
 };
+/// The shortest time between two renewals, and between two fetches of the credentials.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time limit of a renewal. Otherwise it may take the time that the lease has left.
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,8 +76,11 @@ pub(crate) struct Keeper {
     /// Whether the lease has the label of this client, which promises the last totals.
     has_label: bool,
     pub(crate) inference: parking_lot::Mutex<Inference>,
+    /// Whether the last request about this lease has succeeded.
     pub(crate) in_contact: AtomicBool,
+    /// Makes the next renewal due at once.
     renew_now: Notify,
+    /// Makes the task read the lease again at once.
     read_now: Notify,
     /// When the credentials were last fetched again. Locked while that happens.
     refreshed_at: Mutex<Option<Duration>>,
@@ -145,6 +154,7 @@ impl Keeper {
         self.client.try_release_within(limit, &self.name, uid).await;
     }
 
+    /// Adds to the totals of the latest binding.
     pub(crate) fn count(&self, counts: RequestCounts) {
         if let Some(latest) = self.tallies.lock().last() {
             latest.add(counts);
@@ -174,11 +184,12 @@ impl Keeper {
         let left = || self.expires.lock().saturating_sub(clock.elapsed());
         let mut failures = 0;
         // The pause that the server has asked for with its last error.
-        let mut asked = Duration::ZERO;
+        let mut retry_after = Duration::ZERO;
         let mut drain_announced = false;
         loop {
             let began = clock.elapsed();
-            let asked_now = std::mem::take(&mut asked);
+            let asked_pause = std::mem::take(&mut retry_after);
+            // A regular renewal may leave a little early, so that it can join a batch.
             let (delay, early) = match failures {
                 0 => {
                     let delay = renewal_delay(left());
@@ -186,7 +197,7 @@ impl Keeper {
                 },
                 _ => (RETRY.delay(failures).min(left()), Duration::ZERO),
             };
-            let due = began + delay.max(asked_now);
+            let due = began + delay.max(asked_pause);
             let renewal = self.renew(due.saturating_sub(early), due, failures > 0);
             let limit = left().max(delay + MIN_RENEWAL_TIMEOUT);
             let (sent, renewed) = match self.client.within(limit, async { Ok(renewal.await) }).await
@@ -207,7 +218,7 @@ impl Keeper {
                 Err(error) if left().is_zero() => return Loss::NotRenewed(error),
                 Err(error) => {
                     failures += 1;
-                    asked = error.retry_after();
+                    retry_after = error.retry_after();
                     if failures == 1 {
                         let lease = self.name.clone();
                         let problem = error.to_string();
@@ -240,6 +251,8 @@ impl Keeper {
         }
     }
 
+    /// Renews the lease at the time `due`, or with a batch that leaves after `nearly_due`.
+    ///
     /// A slow or failing batch must not cost the lease. So a renewal is a request of its own if it `is_repeat`, or if the
     /// outbox has brought no answer in half of the time between `due` and the end of the lease.
     async fn renew(&self, nearly_due: Duration, due: Duration, is_repeat: bool) -> Renewed {
@@ -263,7 +276,8 @@ impl Keeper {
         }
     }
 
-    /// It carries no counts, because a request from the outbox may be on its way with them.
+    /// Sends a renewal as a request of its own. It carries no counts, because a request from the outbox may be on its way
+    /// with them.
     async fn renew_alone(&self) -> Renewed {
         let sent = self.client.clock.elapsed();
         let request = Box::pin(self.client.renew_with_counts(&self.name, None));
@@ -405,11 +419,10 @@ impl Keeper {
     pub(crate) fn update(&self, change: impl FnOnce(&LeaseState) -> Option<LeaseState>) {
         self.state.send_if_modified(|state| match change(state) {
             Some(new) if new != *state && !matches!(state, LeaseState::Lost(_)) => {
-                if matches!(
-                    (&*state, &new),
-                    (LeaseState::Bound(_), LeaseState::Draining(_))
-                ) {
-                    // The answer has the time that is left.
+                let begins_drain =
+                    matches!(state, LeaseState::Bound(_)) && matches!(new, LeaseState::Draining(_));
+                if begins_drain {
+                    // The answer to a renewal has the time that is left.
                     self.renew_now.notify_one();
                 }
                 if let Some(old) = state.grant()
@@ -431,7 +444,7 @@ impl Keeper {
         });
     }
 
-    /// The server has said that the lease does not have this proxy any more.
+    /// Makes the lease Pending, because the server has said that this binding has ended.
     pub(crate) fn give_up(&self, binding: &LeaseBinding) {
         self.update(|state| {
             state.grant().filter(|it| it.binding == *binding)?;
@@ -440,6 +453,7 @@ impl Keeper {
         });
     }
 
+    /// Fetches the credentials again, unless that has just happened or the lease no longer has those of `refused`.
     pub(crate) async fn refresh_credentials(&self, refused: &Grant) -> Result<(), Error> {
         let mut refreshed_at = self.refreshed_at.lock().await;
         let now = self.client.clock.elapsed();
@@ -479,8 +493,8 @@ pub(crate) fn state_of(lease: &Lease, grant: Grant) -> LeaseState {
     }
 }
 
-/// A create may return an existing lease, so its ttl may be partly used up. If the clocks differ,
-/// assumes the ttl at most.
+/// Returns the time that a new lease has left. A create may return an existing lease, whose ttl is partly used up. If the
+/// clocks differ, the result is still at most the ttl.
 fn initial_remaining(lease: &Lease, now: Timestamp) -> Duration {
     let ttl = seconds(lease.typed.spec.ttl_seconds);
     let status = lease.typed.status.as_ref();
@@ -497,6 +511,7 @@ fn seconds(count: i32) -> Duration {
 
 /// Returns 40 to 50 % of the remaining time, at random, so that many leases are not renewed together.
 fn renewal_delay(remaining: Duration) -> Duration {
+    // The first delay of this policy is 10 to 20 %, which is taken from 60 %.
     let jitter = BackoffPolicy {
         base: remaining / 5,
         max: remaining / 5,
@@ -512,7 +527,8 @@ fn is_pending(error: &Error) -> bool {
         .is_some_and(|status| status.reason == LEASE_PENDING)
 }
 
-/// True if a retry cannot help. Permissions, credentials and a missing API may be restored.
+/// Whether a retry cannot help. Errors of permissions, credentials and a missing API are not final, because those may be
+/// restored.
 pub(crate) fn is_final(error: &Error) -> bool {
     error.status().is_some_and(|status| match status.code {
         404 => is_object_missing(status),
@@ -530,10 +546,8 @@ mod tests {
         for seconds in [10_u64, 300, 3_600] {
             let remaining = Duration::from_secs(seconds);
             let delay = renewal_delay(remaining);
-            assert!(
-                delay >= remaining * 2 / 5 && delay <= remaining / 2,
-                "{delay:?}"
-            );
+            assert!(delay >= remaining * 2 / 5, "{delay:?}");
+            assert!(delay <= remaining / 2, "{delay:?}");
         }
         assert_eq!(renewal_delay(Duration::ZERO), MIN_INTERVAL);
     }

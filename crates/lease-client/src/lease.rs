@@ -13,7 +13,7 @@ use crate::Error;
 pub struct Lease {
     /// The whole response. It may have fields that `typed` does not know.
     pub object: DynamicObject,
-    /// The same as a `ProxyLease`.
+    /// The response, read as a `ProxyLease`.
     pub typed: ProxyLease,
 }
 

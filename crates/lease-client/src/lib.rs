@@ -25,7 +25,7 @@
 //! ```
 //!
 //! A lease with a target keeps the pace of its site: call [`HeldLease::proxy`] before each request, and it waits for that
-//! request's turn.
+//! request's *turn*, which is the moment at which the pace allows it.
 //!
 //! The other methods of [`LeaseClient`] are single requests, for leases that outlive the process. The crate prints nothing:
 //! see [`LeaseClient::on_notice`].

@@ -21,7 +21,7 @@ pub enum Notice {
     OtherExit { lease: String },
     /// A release has failed. It is repeated until the client is closed, and the proxy stays taken meanwhile.
     NotReleased { lease: String, problem: String },
-    /// The program has counted far more responses than it has asked for turns, so its requests do not keep the pace.
+    /// The program has counted far more responses than it has called `proxy()`, so its requests do not keep the pace.
     SkipsTurns { lease: String },
     /// All leases for a site have had the rate 0 for 30 seconds, because others have its whole ceiling.
     NoShare {

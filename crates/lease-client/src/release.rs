@@ -109,7 +109,8 @@ impl LeaseClient {
             }
         };
         let rounds = self.closing.run_until_cancelled(Box::pin(rounds));
-        if rounds.await.is_none() {
+        let was_closed = rounds.await.is_none();
+        if was_closed {
             tokio::select! {
                 () = Box::pin(self.send_queued_releases()) => {},
                 () = self.clock.sleep(RELEASE_TIMEOUT) => {},
@@ -122,10 +123,10 @@ impl LeaseClient {
         let releases = self.release_queue.lock().releases.clone();
         for release in releases {
             let mut is_done = release.is_done.lock().await;
-            // The last totals go first, so that the binding log has them.
-            if *is_done
-                || (self.outbox.owes_last_totals(&release.name) && !self.closing.is_cancelled())
-            {
+            // The lease's last counts of its traffic go first, so that the server's log has them.
+            let awaits_totals =
+                || self.outbox.owes_last_totals(&release.name) && !self.closing.is_cancelled();
+            if *is_done || awaits_totals() {
                 continue;
             }
             let params = delete_params(release.uid.as_deref());
@@ -135,7 +136,8 @@ impl LeaseClient {
                 Err(error) if error.is_outage() => return,
                 Err(_) => {
                     let now = self.clock.elapsed();
-                    now > *release.first_refused_at.lock().get_or_insert(now) + REPEAT_REFUSED_FOR
+                    let first_refused_at = *release.first_refused_at.lock().get_or_insert(now);
+                    now > first_refused_at + REPEAT_REFUSED_FOR
                 },
             };
             if *is_done {

@@ -1,5 +1,7 @@
-//! Obeys the header `Retry-After` of the API server. kube drops it unless it repeats every request by itself, and the 429 of
-//! an overloaded kube-apiserver has it only there, because its body is plain text.
+//! Makes a kube client obey the header `Retry-After` of the API server.
+//!
+//! kube drops the header, unless it repeats every request by itself. But the 429 of an overloaded kube-apiserver has a body
+//! of plain text, so the header is the only place that has the time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,6 +31,8 @@ pub fn obey_retry_after(client: Client) -> Client {
     Client::new(service, namespace).with_valid_until(valid_until)
 }
 
+/// Sends a request after any pause for its method and path. If the response asks for a pause, it records that and copies
+/// the time into the body, which kube turns into its error.
 async fn send(
     client: Client,
     pauses: Arc<Mutex<HashMap<String, Instant>>>,
@@ -65,6 +69,7 @@ async fn send(
     Ok(Response::from_parts(head, body))
 }
 
+/// Returns the seconds in the `Retry-After` of a 429 or a 503.
 fn read_seconds(response: &Response<Body>) -> Option<u32> {
     let is_busy = matches!(response.status().as_u16(), 429 | 503);
     let header = response.headers().get(RETRY_AFTER).filter(|_| is_busy)?;

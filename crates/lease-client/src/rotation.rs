@@ -1,4 +1,7 @@
-//! Offers the exit of a lease with `spec.crawl`. No lease does that by itself.
+//! Lets a lease with `spec.crawl` *offer* its exit to the server, which exchanges it for another one, gives it to a waiting
+//! lease, or lets the lease keep it. The program decides when, because no lease does that by itself.
+//!
+//! The `Keeper` is the background task of the lease, and a *binding* is one assignment of a proxy to it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -74,9 +77,10 @@ fn build_report(grant: &Grant, purpose: Purpose, request: RotationRequest) -> Re
 }
 
 impl Keeper {
+    /// Sends an offer, and publishes the state that follows from the answer.
     async fn offer_exit(&self, grant: &Grant, request: RotationRequest) -> Result<Rotation, Error> {
-        // The watch has to wait, because only the answer has the new exit's password and first turn.
-        let mut left = self.left_bindings.lock().await;
+        // The watch has to wait, because only the answer has the new exit's password and the time of its first request.
+        let mut left_bindings = self.left_bindings.lock().await;
         if self.grant().is_none_or(|it| it.binding != grant.binding) {
             return Ok(Rotation::default());
         }
@@ -96,7 +100,7 @@ impl Keeper {
                 let last_start = grant.pacer().and_then(|it| it.last_start());
                 pacer.continue_from(last_start.unwrap_or(began));
             }
-            left.push(grant.binding.clone());
+            left_bindings.push(grant.binding.clone());
             self.restart_ttl(began);
             self.update(|_| Some(state_of(&lease, next)));
         } else if rotation.outcome == RotationOutcome::GaveWay {
@@ -107,6 +111,7 @@ impl Keeper {
         Ok(rotation)
     }
 
+    /// Hands an offer to the next batch, and waits for the answer. An offer that cannot leave in time is taken back.
     async fn send_offer(
         &self,
         grant: &Grant,

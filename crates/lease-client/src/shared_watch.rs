@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::client::{RETRY_REFUSED_AFTER, WATCH_PAUSE};
 use crate::{Error, Lease, LeaseClient, is_object_missing};
 
-/// The watch ends if it has no reader at one of these intervals.
+/// The interval at which the watch checks whether it still has a reader. If it has none, it ends.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
 pub(crate) struct SharedWatch {
@@ -25,6 +25,7 @@ pub(crate) struct SharedWatch {
     known: Mutex<Known>,
 }
 
+/// The state of the watch, and the leases that it has seen.
 #[derive(Default)]
 struct Known {
     is_running: bool,
@@ -48,6 +49,7 @@ impl Default for SharedWatch {
 }
 
 impl SharedWatch {
+    /// Whether this lease has the client's label, so that the watch sees it.
     pub(crate) fn covers(&self, lease: &Lease) -> bool {
         lease.object.labels().get(LABEL_CLIENT) == Some(&self.label)
     }
@@ -150,6 +152,7 @@ impl LeaseClient {
         Some(futures::stream::unfold(reader, Reader::next).boxed())
     }
 
+    /// Runs the watch until it is refused, the client is closed or no reader is left.
     async fn run_shared_watch(self) {
         let mut watch = pin!(self.watch_until_refused());
         loop {
@@ -170,6 +173,7 @@ impl LeaseClient {
         }
     }
 
+    /// Lists and watches again and again, and returns only if the server does not allow that.
     async fn watch_until_refused(&self) {
         let mut short_watches = 0;
         loop {
@@ -199,6 +203,7 @@ impl LeaseClient {
         clippy::disallowed_methods,
         reason = "a DynamicObject is always readable, and a watcher would pause for up to a minute after an outage"
     )]
+    /// Lists the client's leases, and follows their changes until the watch ends.
     async fn list_and_watch(&self) -> Result<(), Error> {
         let shared = &self.shared_watch;
         let selector = format!("{LABEL_CLIENT}={}", shared.label);

@@ -1,4 +1,8 @@
-//! The running totals of the requests through one binding, and how much of them the server has.
+//! Keeps the *totals*, which are the running counts of the requests through one proxy of a lease, and knows how much of
+//! them the server has.
+//!
+//! Each report carries the totals in its *sender*, together with a sequence number. So a report that is repeated counts
+//! nothing twice. An old server reads no sender, and gets *increments* instead.
 
 use crawl_api::lease_report::{LeaseBinding, RequestCounts, Sender, Traffic};
 use parking_lot::Mutex;
@@ -50,23 +54,25 @@ impl Sums {
         counts
     }
 
+    /// Applies a function to each pair of sums, and keeps the results within [`LIMITS`].
     fn join(self, other: Self, function: fn(i64, i64) -> i64) -> Self {
         let joined = |i: usize| function(self.0[i], other.0[i]).clamp(0, LIMITS.0[i]);
         Self(std::array::from_fn(joined))
     }
 }
 
-/// Returns `None` if the parts add up to nothing.
+/// Adds counts up. Returns `None` if the parts add up to nothing.
 pub(crate) fn sum(parts: impl IntoIterator<Item = RequestCounts>) -> Option<RequestCounts> {
     let add = |sums: Sums, part| sums.join(Sums::of(part), i64::saturating_add);
     let sums = parts.into_iter().fold(Sums::default(), add);
     (sums != Sums::default()).then(|| sums.counts())
 }
 
+/// The totals of one binding, which is one assignment of a proxy to a lease.
 #[derive(Debug)]
 pub(crate) struct Tally {
     pub(crate) binding: LeaseBinding,
-    /// A server that names the pool of a proxy also reads the counts in a report.
+    /// Whether the server has named the pool of the proxy. Such a server also reads the counts in a report.
     pub(crate) has_pool: bool,
     sender_id: String,
     state: Mutex<State>,
@@ -75,12 +81,15 @@ pub(crate) struct Tally {
 #[derive(Debug, Default)]
 struct State {
     totals: Sums,
+    /// The part of the totals that the server has.
     acknowledged: Sums,
     /// The status of the last error page.
     error_status: Option<u16>,
-    /// The highest number that a report has got, and the highest one that the server has answered.
+    /// The highest sequence number that a report has got.
     sequence: i64,
+    /// The highest sequence number that the server has answered.
     answered: i64,
+    /// Whether the lease has ended, so that its totals are sent as the last ones.
     is_last: bool,
     /// Whether the server has yet to hear that these totals are the last ones.
     owes_last: bool,
@@ -120,7 +129,7 @@ impl Tally {
         state.answered == state.sequence
     }
 
-    /// The lease is about to be deleted.
+    /// Marks the totals as the last ones, because the lease is about to be deleted.
     pub(crate) fn mark_last(&self) {
         let mut state = self.state.lock();
         state.is_last = true;
@@ -136,7 +145,9 @@ impl Tally {
     pub(crate) fn sender(&self, earlier: Option<&Sender>, has_totals: bool) -> Sender {
         let mut state = self.state.lock();
         let kept = earlier.filter(|it| it.sequence > state.answered);
-        state.sequence += i64::from(kept.is_none());
+        if kept.is_none() {
+            state.sequence += 1;
+        }
         let mut sender = Sender::default();
         sender.id.clone_from(&self.sender_id);
         sender.sequence = kept.map_or(state.sequence, |it| it.sequence);

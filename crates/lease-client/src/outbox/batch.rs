@@ -1,4 +1,7 @@
-//! Sends the parcels of all leases in one request. Each item has the body and the answer of its single request.
+//! Sends the reports and renewals of all leases in one request, which is called a *batch*.
+//!
+//! A *parcel* is what one lease contributes. Each report or renewal is an *item*, whose body and answer are the same as if
+//! it were sent alone.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -17,6 +20,7 @@ use crate::{Error, LeaseClient, Notice};
 /// The number of different warnings that are remembered, so that each is told once.
 const MAX_WARNINGS: usize = 64;
 
+/// The server's response, with one item for each that was sent, in the same order.
 #[derive(Deserialize)]
 struct Batch {
     items: Vec<Item>,
@@ -32,6 +36,7 @@ struct Item {
 }
 
 impl Item {
+    /// Returns the `status` of the answer, or its error.
     fn into_status<T: DeserializeOwned>(mut self, lease: &str) -> Result<T, Error> {
         let unreadable = |error| Error::invalid_answer(lease, format!("cannot be read: {error}"));
         if self.code < 300 {
@@ -46,7 +51,8 @@ impl Item {
     }
 }
 
-/// Returns the answers for each parcel.
+/// Sends one batch within `limit`, and returns the answers for each parcel. `warnings` has those that the program has been
+/// told.
 pub(super) async fn send(
     client: &LeaseClient,
     parcels: &mut [Parcel],
@@ -69,15 +75,19 @@ pub(super) async fn send(
     }
     let count = items.len();
     let request = client.post(BATCH_NAME, "report", json!({ "items": items }), false);
-    let answer: Batch = client.within(limit, request).await?;
-    if answer.items.len() != count {
+    let response: Batch = client.within(limit, request).await?;
+    if response.items.len() != count {
         return Err(Error::invalid_answer(BATCH_NAME, "lacks items"));
     }
-    let mut answered = answer.items.into_iter();
-    let read = |parcel: &Parcel| read_answers(parcel, &mut answered, warnings);
-    Ok(parcels.iter().map(read).collect())
+    let mut unread_items = response.items.into_iter();
+    let mut answers = Vec::new();
+    for parcel in &*parcels {
+        answers.push(read_answers(parcel, &mut unread_items, warnings));
+    }
+    Ok(answers)
 }
 
+/// Takes the answers for one parcel from `items`, and passes new warnings on to the program.
 fn read_answers(
     parcel: &Parcel,
     items: &mut impl Iterator<Item = Item>,

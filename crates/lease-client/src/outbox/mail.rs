@@ -1,4 +1,8 @@
-//! What one lease has to send, and the parcel in which it travels.
+//! Collects what one lease has to send, and decides when it must leave.
+//!
+//! The lease's *mail* is its reports and its renewal that are still waiting. A *parcel* is the part of it that travels in
+//! one *batch*, which is a request for all leases of a client. *Totals* are the running counts of the requests through one
+//! *binding*, which is one assignment of a proxy to the lease. An *offer* is a report that asks to exchange the exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +35,14 @@ pub(crate) struct Mail {
     failures: u32,
     /// No further report is sent before this time.
     retry_at: Option<Duration>,
+    /// When the lease has ended.
     ended_at: Option<Duration>,
 }
 
 /// The time at which a renewal was sent, and its answer.
 pub(crate) type Renewed = (Duration, Result<LeaseRenewalStatus, Error>);
 
+/// A renewal that waits for a batch.
 #[derive(Debug)]
 pub(super) struct Renewal {
     /// From this time on, a batch takes it along.
@@ -82,6 +88,7 @@ impl Keeper {
         result
     }
 
+    /// Adds a report to the mail.
     pub(crate) fn post(&self, report: Report) {
         self.change_mail(|mail| mail.reports.push(report));
     }
@@ -92,6 +99,7 @@ impl Keeper {
         reports.extract_if(.., |it| it.is_new_offer()).count() > 0
     }
 
+    /// Adds a renewal to the mail, and returns the receiver of its answer.
     pub(crate) fn post_renewal(
         &self,
         nearly_due: Duration,
@@ -119,7 +127,7 @@ impl Keeper {
         })
     }
 
-    /// From now on the lease has no renewal that could carry its counts.
+    /// Records that the lease has ended, so that no renewal will carry its counts any more.
     pub(crate) fn end_mail(&self) {
         let now = self.client.clock.elapsed();
         self.change_mail(|mail| mail.ended_at = Some(now));
@@ -129,10 +137,12 @@ impl Keeper {
         self.mail.lock().ended_at.is_some()
     }
 
+    /// Whether the server has yet to get the last totals of a binding.
     pub(super) fn owes_last(&self) -> bool {
         self.tallies.lock().iter().any(|it| it.owes_last())
     }
 
+    /// Whether the server lacks some of the totals.
     fn has_news(&self) -> bool {
         self.tallies.lock().iter().any(|it| it.has_news())
     }
@@ -158,7 +168,8 @@ impl Keeper {
         }
     }
 
-    /// With single requests, totals alone would cost a request for each lease, so they wait for a renewal if there is one.
+    /// Whether totals should be sent now. With single requests, totals alone would cost a request for each lease, so they
+    /// wait for a renewal if there is one.
     pub(super) fn has_totals_due(&self, now: Duration, is_batch: bool) -> bool {
         let mail = self.mail.lock();
         (is_batch || mail.ended_at.is_some()) && !mail.is_pausing(now) && self.has_news()
@@ -199,14 +210,21 @@ impl Keeper {
         reports + self.tallies.lock().len() + 2
     }
 
-    /// The parcel has at most `room` items. The other reports stay for the next one.
+    /// Takes what should leave in this round, if anything. The parcel has at most `room` items, and the other reports stay
+    /// for the next one.
     pub(super) fn take_parcel(self: &Arc<Self>, round: Round, room: usize) -> Option<Parcel> {
         let now = round.now;
         let is_batch = round.is_batch;
         let sends_totals = round.takes_totals && self.has_totals_due(now, is_batch);
         let mut mail = self.mail.lock();
         mail.drop_unwanted();
-        let is_due = |it: &mut Renewal| now >= if is_batch { it.nearly_due } else { it.due };
+        let is_due = |renewal: &mut Renewal| {
+            if is_batch {
+                now >= renewal.nearly_due
+            } else {
+                now >= renewal.due
+            }
+        };
         let mut parcel = Parcel {
             keeper: Arc::clone(self),
             reports: Vec::new(),
@@ -243,7 +261,11 @@ impl Keeper {
         for offer in reports.iter_mut().filter(|it| it.is_new_offer()) {
             offer.complete_offer(round.now);
         }
-        let horizon = round.now + NEARLY_DUE * u32::from(round.is_batch);
+        let horizon = if round.is_batch {
+            round.now + NEARLY_DUE
+        } else {
+            round.now
+        };
         let is_due = pacer
             .and_then(|it| it.next_report())
             .is_some_and(|(due, _)| due <= horizon);
@@ -268,11 +290,11 @@ impl Parcel {
             let is_repeated = is_batch && self.renewal.is_some() && index + 1 == tallies.len();
             // If the latest report was denied, the next one may be denied too, so the totals do not rely on it.
             let may_pass = |it: &Report| it.is_repeat() || tally.is_answered();
-            let has_them =
+            let carries_totals =
                 |it: &Report| it.has_totals() && Arc::ptr_eq(&it.tally, tally) && may_pass(it);
-            let are_there = is_batch && !is_delivery && self.reports.iter().any(has_them);
+            let are_carried = is_batch && !is_delivery && self.reports.iter().any(carries_totals);
             let is_wanted = tally.has_news() || (is_repeated && tally.is_used());
-            if is_wanted && !are_there {
+            if is_wanted && !are_carried {
                 self.reports.push(Report::of_totals(tally));
             }
         }
@@ -287,7 +309,8 @@ impl Parcel {
         }
     }
 
-    /// Acts on the answers. If the whole batch has failed, all leases share the time of the `next_batch`.
+    /// Acts on the answers, and puts the reports that must be repeated back into the mail. If the whole batch has failed,
+    /// all leases share the time of the `next_batch`. `is_safe` says that the server recognises a repeated report.
     pub(super) fn settle(
         mut self,
         answers: ParcelAnswers,
@@ -311,8 +334,8 @@ impl Parcel {
                 mail.failures + 1
             };
             // A role that allows no reports must not hold up the counts.
-            let passing = errors.iter().filter(|it| it.code() != Some(403));
-            let asked = passing.map(|it| it.retry_after()).max();
+            let temporary = errors.iter().filter(|it| it.code() != Some(403));
+            let asked = temporary.map(|it| it.retry_after()).max();
             let pause = asked.map(|asked| client::RETRY.delay(mail.failures).max(asked));
             mail.retry_at = pause.map(|pause| next_batch.unwrap_or(now + pause));
         }
@@ -332,11 +355,13 @@ impl Parcel {
         };
         let reports = self.reports.into_iter().zip(answers.reports);
         let mut next: Vec<_> = reports.filter_map(settle).collect();
+        // A new report that gives up the exit comes last.
         next.sort_by_key(|it| it.purpose == Purpose::Leave && !it.is_repeat());
         keeper.mail.lock().reports.splice(..0, next);
         if let Some((renewal, answer)) = self.renewal.zip(answers.renewal) {
             drop(renewal.reply.send((sent, answer)));
         }
+        // The totals of earlier bindings are dropped once they are delivered and no grant can add to them.
         let mut tallies = keeper.tallies.lock();
         let present = tallies.pop();
         tallies.retain(|it| Arc::strong_count(it) > 1 || it.has_news());

@@ -1,5 +1,8 @@
-//! Sends the reports and renewals of all leases that a client and its clones hold. One batch is on its way at a time, and
-//! its items are built when it leaves.
+//! The *outbox* sends the reports and renewals of all leases that a client and its clones hold.
+//!
+//! They travel in a *batch*, which is one request with a *parcel* for each lease. One batch is on its way at a time, and
+//! its items are built when it leaves. *Totals* are the running counts of a lease's requests, and an *offer* is a report
+//! that asks to exchange an exit. A `Keeper` is the task of one held lease.
 //!
 //! | module | job |
 //! |---|---|
@@ -33,20 +36,20 @@ use crate::{Error, LeaseClient};
 
 /// The time after a batch until the next one may leave, if that has refusals or offers.
 const SHORT_GAP: Duration = Duration::from_millis(250);
-/// The same if it has only routine items.
+/// The time after a batch until the next one may leave, if that has only routine items.
 const ROUTINE_GAP: Duration = Duration::from_secs(1);
 /// Totals that have changed get a batch of their own at this interval. After half of it, they join any batch.
 const TOTALS_INTERVAL: Duration = Duration::from_secs(5);
 /// The time limit for the answer to a batch.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if the previous batch has failed.
+/// The time limit for the answer if the previous batch has failed.
 const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(15);
 /// The most leases that send their single requests at the same time.
 const MAX_SINGLES: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// The task runs while there are any, and only the task removes them.
+    /// The leases that may have something to send. The task runs while there are any, and only the task removes them.
     keepers: Mutex<Vec<Arc<Keeper>>>,
     /// Tells the task that something may be due earlier.
     pub(crate) wake: Arc<Notify>,
@@ -60,7 +63,7 @@ struct Gaps {
     routine: Duration,
 }
 
-/// One departure.
+/// The facts about one occasion on which parcels are sent.
 #[derive(Clone, Copy)]
 struct Round {
     now: Duration,
@@ -133,7 +136,8 @@ impl Outbox {
 }
 
 impl Courier {
-    /// Counting wakes nobody, so the result is never later than the next look at the totals.
+    /// Returns when the next batch has to leave. Counting does not wake the task, so that is never later than the next look
+    /// at the totals.
     fn next_departure(&mut self, keepers: &[Arc<Keeper>], now: Duration) -> Duration {
         if self.resume_at > 0 {
             return self.retry_at;
@@ -149,6 +153,7 @@ impl Courier {
         due.fold(totals, Duration::min).max(self.retry_at)
     }
 
+    /// Collects the parcels that are due, sends them, and hands each lease its answers.
     async fn depart(&mut self, client: &LeaseClient, keepers: &[Arc<Keeper>], now: Duration) {
         let first = std::mem::take(&mut self.resume_at);
         let round = Round {
@@ -167,7 +172,10 @@ impl Courier {
                 break;
             }
             if let Some(parcel) = keeper.take_parcel(round, room) {
-                room -= parcel.reports.len() + usize::from(parcel.renewal.is_some());
+                room -= parcel.reports.len();
+                if parcel.renewal.is_some() {
+                    room -= 1;
+                }
                 parcels.push(parcel);
             }
         }
@@ -200,7 +208,7 @@ impl Courier {
         }
     }
 
-    /// Returns `None` if the server or the role allows no batch.
+    /// Sends the parcels in one batch, and returns their answers. Returns `None` if the server or the role allows no batch.
     async fn send_batch(
         &mut self,
         client: &LeaseClient,
@@ -245,6 +253,7 @@ impl Courier {
         Some(parcels.iter().map(|it| it.failed(&error)).collect())
     }
 
+    /// Switches to single requests for a while, after the server has refused a batch.
     fn pause_batches(&mut self, client: &LeaseClient, refusal: &Error) {
         let pause = if client.may_be_starting(refusal) {
             RETRY.max

@@ -1,4 +1,8 @@
 //! One report of a held lease: how urgent it is, and what its answer or its failure means.
+//!
+//! A *binding* is one assignment of a proxy to the lease, and its `Tally` has the *totals*, which are the running counts of
+//! its requests. An *offer* asks the server to exchange the exit. The `Pacer` makes requests wait for the site's rate, and
+//! pauses the exit after a refusal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +24,22 @@ const AWAITED_ATTEMPTS: u32 = 2;
 
 type ReportAnswer = Result<LeaseReportStatus, Error>;
 
+/// Why a report is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The program waits for the answer.
     Awaited,
     /// The program has left the report to the next batch.
     Background,
+    /// It asks what an offer would bring.
     DryRun,
+    /// It offers the exit.
     Offer,
     /// It keeps the pace up to date, and may tell of a refusal.
     Pace,
     /// It gives up an exit whose refusals have outlasted the pauses.
     Leave,
+    /// It only carries the totals.
     Totals,
 }
 
@@ -93,6 +101,7 @@ impl Report {
         })
     }
 
+    /// Builds a report with the pacer's counts, and with its latest refusal if there is one.
     pub(crate) fn of_pace(grant: &Grant) -> Self {
         let mut report = Self::new(grant, Purpose::Pace, LeaseReportSpec::default());
         report.add_pace();
@@ -162,6 +171,7 @@ impl Report {
         self.refusal.is_some()
     }
 
+    /// Whether it is of a kind that can carry the pacer's counts.
     pub(super) fn keeps_pace(&self) -> bool {
         matches!(
             self.purpose,
@@ -173,7 +183,8 @@ impl Report {
         self.reply.as_ref().is_some_and(|it| !it.is_closed())
     }
 
-    /// An offer that nobody waits for must not leave, because its exit may be in use again.
+    /// Whether the report should still be sent. An offer that nobody waits for must not leave, because its exit may be in
+    /// use again.
     pub(super) fn is_wanted(&self) -> bool {
         self.is_awaited() || !matches!(self.purpose, Purpose::Offer | Purpose::DryRun)
     }
@@ -185,6 +196,7 @@ impl Report {
         !self.is_dry_run() && self.spec.traffic.is_none() && offered == RequestCounts::default()
     }
 
+    /// Returns when a batch has to leave for this report.
     pub(super) fn due(&self, gaps: Gaps) -> Duration {
         match self.purpose {
             Purpose::Awaited | Purpose::Leave => Duration::ZERO,
@@ -202,6 +214,7 @@ impl Report {
         self.spec.clone()
     }
 
+    /// Records that the server has accepted this report.
     pub(super) fn acknowledge(&self, status: &LeaseReportStatus) {
         if let Some(sender) = &self.spec.sender {
             self.tally.acknowledge(sender, status.sequence.is_some());
@@ -236,15 +249,17 @@ impl Report {
             keeper.restart_ttl(sent);
         }
         match &mut self.pending {
-            Some(it) if self.purpose == Purpose::Leave => it.status.phase = status.phase,
-            Some(it) => it.status = status.clone(),
+            Some(pending) if self.purpose == Purpose::Leave => pending.status.phase = status.phase,
+            Some(pending) => pending.status = status.clone(),
             None => {},
         }
         let is_paced = self.spec.pace.is_some() && self.keeps_pace();
         if !self.is_dry_run() && self.has_left(&status) {
             // Whoever has offered the exit publishes what the lease has got for it.
-            let has_got = outcome(&status).is_some_and(|it| it != RotationOutcome::Kept);
-            if !(self.purpose == Purpose::Offer && has_got && self.is_awaited()) {
+            let has_lost_exit = outcome(&status).is_some_and(|it| it != RotationOutcome::Kept);
+            let caller_publishes =
+                self.purpose == Purpose::Offer && has_lost_exit && self.is_awaited();
+            if !caller_publishes {
                 keeper.give_up(&self.tally.binding);
             }
         } else if let Some(pacer) = self.pacer.as_ref().filter(|it| is_paced && !it.is_closed()) {
@@ -252,8 +267,8 @@ impl Report {
             if let Some(notice) = pacer.check_share(status.pace.as_ref()) {
                 keeper.client.tell(notice);
             }
-            let is_outlasting = |it: &RateRefusal| status.rest_until.is_some() && !it.keeps_exit;
-            if let Some(refusal) = self.refusal.filter(is_outlasting) {
+            let needs_other_exit = |it: &RateRefusal| status.rest_until.is_some() && !it.keeps_exit;
+            if let Some(refusal) = self.refusal.filter(needs_other_exit) {
                 let mut spec = refusal.to_report();
                 spec.then = Some(AfterReport::Replace);
                 return Some(Self {
@@ -293,7 +308,8 @@ impl Report {
         if is_final(&error) && matches!(error.code(), Some(404 | 410)) && self.keeps_pace() {
             keeper.give_up(&self.tally.binding);
         }
-        if !is_repeated || (self.failures >= AWAITED_ATTEMPTS && self.purpose != Purpose::Offer) {
+        let has_waited_enough = self.failures >= AWAITED_ATTEMPTS && self.purpose != Purpose::Offer;
+        if !is_repeated || has_waited_enough {
             if let Some(mut pending) = self.pending.take() {
                 pending.status = LeaseReportStatus::default();
             }
@@ -302,6 +318,7 @@ impl Report {
         is_repeated.then_some(self)
     }
 
+    /// Whether the report is sent again after this error.
     fn should_repeat(&self, error: &Error, retry: RepeatFacts) -> bool {
         match self.purpose {
             // The next totals contain these.

@@ -1,6 +1,9 @@
-//! Sends the items of a batch as single requests: to servers before 0.5.0, and with roles that allow no batch.
+//! Sends the reports and renewals of a lease as single requests, if the server is older than 0.5.0 or the role allows no
+//! batch.
 //!
-//! If the server reads no totals, counts travel as increments, in renewals and in the reports that may end a binding.
+//! A *parcel* is what one lease has to send. Each report has a *sender*, with a sequence number and the *totals*, which are
+//! the running counts of the requests through one proxy. An old server reads no sender. For it, the counts travel as
+//! *increments* since the last delivery, in renewals and in the reports after which the lease may lose its proxy.
 
 use std::sync::Arc;
 
@@ -34,15 +37,18 @@ impl Singles {
         };
     }
 
+    /// Whether a repeated report counts only once, which needs a server that reads the sender.
     pub(super) fn are_repeats_safe(&self) -> bool {
         *self.reads_sender.lock() != Some(false)
     }
 
-    /// A server before 0.4.0 would take a report with only totals for a page, so it is never tried there.
+    /// Whether the server takes totals. One before 0.4.0, which names no pool, would count a report with only totals as a
+    /// page, so it is never tried there.
     fn takes_totals(&self, tally: &Tally) -> bool {
         self.reads_sender.lock().unwrap_or(tally.has_pool)
     }
 
+    /// Sends the reports of a parcel one after the other, and then its renewal.
     pub(super) async fn send(&self, parcel: &mut Parcel) -> ParcelAnswers {
         let keeper = &parcel.keeper;
         let mut answers = ParcelAnswers::default();
@@ -97,6 +103,7 @@ impl Singles {
         Ok(status)
     }
 
+    /// Sends one report. If the server may read no totals, it also carries the increments.
     async fn send_report(
         &self,
         keeper: &Keeper,

@@ -1,5 +1,5 @@
-//! Spaces the requests of all leases for a site that has a ceiling. Each lease keeps its own rate, but without the gate they
-//! could all start a request in the same moment.
+//! The [`Gate`] spaces the requests of all leases for a site that has a ceiling. Each lease keeps its own rate, but without
+//! the gate they could all start a request in the same moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,6 +14,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
+    /// Sets the rate of a lease, or removes the lease with `None`.
     pub(super) fn set_share(&mut self, lease: u64, share: Option<Rate>) {
         match share {
             Some(rate) => self.shares.insert(lease, rate),
@@ -32,7 +33,7 @@ impl Gate {
         self.last_start.map_or(Duration::ZERO, after)
     }
 
-    /// A request starts. Timers are always a little late, so a tenth of an interval is made up for.
+    /// Records that a request starts. Timers are always a little late, so up to a tenth of an interval is made up for.
     pub(super) fn start(&mut self, now: Duration) {
         let earliest = now.saturating_sub(self.interval() / 10);
         self.last_start = Some(self.next_start().max(earliest));
@@ -49,6 +50,7 @@ mod tests {
         let mut gate = Gate::default();
         gate.set_share(1, Some(Rate(4.0)));
         gate.set_share(2, Some(Rate(6.0)));
+        // Ten requests a second are 100 ms apart, and a start may count as up to 10 ms earlier than it was.
         for (now, next) in [(1010, 1100), (1105, 1200), (5000, 5090)] {
             gate.start(ms(now));
             assert_eq!(gate.next_start(), ms(next));

@@ -1,7 +1,7 @@
 //! Concludes from the calls of a program what has become of its requests.
 //!
-//! Programs ask for the proxy before each request, and report failures. Few count their successes. So each turn counts as a
-//! success when the next one is taken, and each failure takes one success back.
+//! Programs ask for the proxy before each request, which is called taking a *turn*, and they report failures. Few count their
+//! successes. So each turn counts as a success when the next one is taken, and each failure takes one success back.
 
 #[derive(Debug, Default)]
 pub(crate) struct Inference {
@@ -14,7 +14,7 @@ pub(crate) struct Inference {
 }
 
 impl Inference {
-    /// Returns whether an earlier request now counts as a success.
+    /// Counts a turn. Returns whether an earlier request now counts as a success.
     pub(crate) fn record_turn(&mut self) -> bool {
         self.turns += 1;
         let is_success = self.turns > 1 && self.failures == 0;
@@ -22,8 +22,8 @@ impl Inference {
         is_success
     }
 
-    /// Returns `true` once, when it becomes clear that the program does not ask for a turn before each request. A turn may
-    /// have two responses, such as a redirect and its target.
+    /// Counts responses and failures. Returns `true` once, when it becomes clear that the program does not ask for a turn
+    /// before each request. A turn may have two responses, such as a redirect and its target.
     pub(crate) fn record_results(&mut self, responses: u64, failures: u64) -> bool {
         self.responses += responses;
         self.failures += failures;
@@ -32,7 +32,8 @@ impl Inference {
         is_news
     }
 
-    pub(crate) fn keeps_time(&self) -> bool {
+    /// Whether the program seems to ask for a turn before each request.
+    pub(crate) fn takes_turns(&self) -> bool {
         !self.has_skipped_turns
     }
 }
@@ -44,23 +45,25 @@ mod tests {
     #[test]
     fn a_turn_is_a_success_unless_a_failure_follows() {
         let mut inference = Inference::default();
-        assert_eq!(
-            [(); 3].map(|()| inference.record_turn()),
-            [false, true, true]
-        );
+        assert!(!inference.record_turn(), "no request came before the first");
+        assert!(inference.record_turn());
+        assert!(inference.record_turn());
         for _ in 0..5 {
             assert!(!inference.record_results(1, 1));
             assert!(!inference.record_turn());
         }
-        assert!(inference.record_turn() && inference.keeps_time());
+        assert!(inference.record_turn());
+        assert!(inference.takes_turns());
     }
 
     #[test]
     fn a_program_that_asks_only_once_keeps_no_time() {
         let mut inference = Inference::default();
         inference.record_turn();
-        let noticed = [(); 4].map(|()| inference.record_results(1, 0));
-        assert_eq!(noticed, [false, false, true, false]);
-        assert!(!inference.keeps_time());
+        // The third response is one too many for a single turn.
+        for is_noticed in [false, false, true, false] {
+            assert_eq!(inference.record_results(1, 0), is_noticed);
+        }
+        assert!(!inference.takes_turns());
     }
 }

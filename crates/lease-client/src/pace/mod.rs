@@ -1,4 +1,5 @@
-//! Keeps the rate that the server gives a lease for its site.
+//! Keeps the rate that the server gives a lease for its site. A request's *turn* is the moment at which that rate allows it
+//! to start.
 //!
 //! | module | job |
 //! |---|---|

@@ -1,4 +1,8 @@
-//! Lets the requests of one exit wait for their turn, in the order in which they came.
+//! Lets the requests of one exit wait for their *turn*, which is the moment at which the site's rate allows them to start.
+//! They start in the order in which they came.
+//!
+//! The `Timekeeper` has the rules for one exit, and pauses it after a refusal. Under a ceiling, a request must also pass
+//! the `Gate`, which spaces the requests of all leases for the site. An *offer* is a report that asks to exchange the exit.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -36,6 +40,7 @@ struct Site {
     pacers: Mutex<Vec<Weak<Pacer>>>,
     /// It is locked after the timekeeper of a lease, and never before.
     gate: Mutex<Gate>,
+    /// The request that is next at the gate holds this.
     gate_queue: tokio::sync::Mutex<()>,
     gate_changed: Notify,
     /// When a request has last worked through any of them.
@@ -95,7 +100,7 @@ pub struct Pacer {
     site: Arc<Site>,
     timekeeper: Mutex<Timekeeper>,
     is_closed: AtomicBool,
-    /// One for ordinary requests, and one for urgent ones. The first request of each kind holds it.
+    /// The queue of the ordinary requests, and that of the urgent ones. The first request in each holds its lock.
     queues: [tokio::sync::Mutex<()>; 2],
     changed: watch::Sender<()>,
     /// Wakes the task that sends the reports.
@@ -186,7 +191,9 @@ impl Pacer {
             let mut timekeeper = self.timekeeper.lock();
             let before = timekeeper.report_time();
             timekeeper.begin_wait(self.clock.elapsed());
-            timekeeper.urgent += u32::from(is_urgent);
+            if is_urgent {
+                timekeeper.urgent += 1;
+            }
             timekeeper.report_time() != before
         };
         let _waiting = Waiting {
@@ -214,7 +221,8 @@ impl Pacer {
         None
     }
 
-    /// Returns `None` if the lease has been paused, slowed down or closed meanwhile.
+    /// Waits until the gate lets a request start. Returns `None` if the lease has been paused, slowed down or closed
+    /// meanwhile.
     async fn pass_gate(&self) -> Option<Turn> {
         let _first = self.site.gate_queue.lock().await;
         loop {
@@ -236,6 +244,7 @@ impl Pacer {
         }
     }
 
+    /// Starts a request if both the exit's own rate and the gate allow it now.
     fn start(&self, timekeeper: &mut Timekeeper) -> Option<Turn> {
         let now = self.clock.elapsed();
         if now < timekeeper.next_start() {
@@ -251,13 +260,13 @@ impl Pacer {
         Some(timekeeper.start(now))
     }
 
-    /// The request of this turn has got a response that was no refusal.
+    /// Records that the request of this turn has got a response that was no refusal.
     pub fn record_success(&self, turn: Turn) {
         self.record_response(turn, Timekeeper::record_success);
     }
 
-    /// The response of this turn was neither a good page nor a rate limit. It is a success for the pace, but never opens a
-    /// closed pool.
+    /// Records a response that was neither a good page nor a rate limit. It is a success for the pace, but is no evidence
+    /// that a site accepts a pool again that it had refused.
     pub fn record_unconfirmed_success(&self, turn: Turn) {
         self.record_response(turn, Timekeeper::record_unconfirmed_success);
     }
@@ -271,13 +280,14 @@ impl Pacer {
         }
     }
 
-    /// Requests go through this exit without a turn of their own, such as those in a TLS tunnel. The server then learns no
-    /// rate from this exit's reports.
+    /// Records that requests go through this exit without a turn of their own, such as those in a TLS tunnel. The server
+    /// then learns no rate from this exit's reports.
     pub fn record_uncounted_requests(&self) {
         self.timekeeper.lock().record_uncounted_requests();
     }
 
-    /// This turn has opened a tunnel, whose responses nobody records. It counts as one request for the share of a ceiling.
+    /// Records that this turn has opened a tunnel, whose responses nobody sees. It counts as one request for the share of a
+    /// ceiling.
     pub fn record_tunnel(&self, turn: Turn) {
         let now = self.clock.elapsed();
         let ends_refusals = self.timekeeper.lock().record_tunnel(turn, now);
@@ -286,7 +296,8 @@ impl Pacer {
         }
     }
 
-    /// The program records the response of every page. So the server learns a rate even if pages cause uncounted requests.
+    /// Declares that the program records the response of every page. The server then learns a rate even if pages cause
+    /// uncounted requests.
     pub fn set_counts_pages(&self) {
         self.timekeeper.lock().counts_pages = true;
     }
@@ -327,7 +338,7 @@ impl Pacer {
             .unwrap_or_default()
     }
 
-    /// Returns `None` if nothing holds requests back.
+    /// Returns when the next requests can start, or `None` if nothing holds them back.
     pub fn outlook(&self) -> Option<Outlook> {
         self.timekeeper.lock().outlook(self.clock.elapsed())
     }
@@ -397,7 +408,7 @@ impl Pacer {
         }
     }
 
-    /// The site has got a limit. A lease without a pace asks for it now, instead of at its next renewal.
+    /// Makes a lease without a pace ask for one now, instead of at its next renewal. Call it when the site has got a limit.
     pub fn ask_for_pace(&self) {
         if !self.has_pace() {
             self.timekeeper.lock().report_by(self.clock.elapsed());
@@ -417,7 +428,8 @@ impl Pacer {
         Some(Notice::NoShare { site, held_by })
     }
 
-    /// An offer got no answer, so others may have this lease's share of a ceiling by now. The next report tells.
+    /// Stops the requests under a ceiling until the next report is answered. That is needed after an offer without an
+    /// answer, because others may have this lease's share by now.
     pub(crate) fn doubt_share(&self) {
         if let Some(pace) = &mut self.timekeeper.lock().pace
             && (pace.under_ceiling || pace.limited_by == Some(RateLimit::CeilingPerExit))
@@ -482,6 +494,7 @@ impl Pacer {
         timekeeper.has_pace() || timekeeper.report_time().is_some()
     }
 
+    /// Takes the counts and the refusal for the next report.
     pub(crate) fn begin_report(self: &Arc<Self>) -> PendingReport {
         let mut timekeeper = self.timekeeper.lock();
         let worked_at = *self.site.worked_at.lock();
@@ -509,7 +522,7 @@ impl Pacer {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// The lease does not have this proxy any more, so no further request gets a turn.
+    /// Gives no further request a turn, because the lease does not have this proxy any more.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.update_gate(&self.timekeeper.lock());
@@ -570,10 +583,8 @@ mod tests {
         pacer.adopt(Some(share_of_ceiling(1.0)));
         let mut first = pin!(pacer.wait_for_turn());
         let mut urgent = pin!(pacer.wait_in_line(true));
-        assert_eq!(
-            ((&mut first).now_or_never(), (&mut urgent).now_or_never()),
-            (None, None)
-        );
+        assert_eq!((&mut first).now_or_never(), None);
+        assert_eq!((&mut urgent).now_or_never(), None);
         clock.advance(Duration::from_secs(1));
         assert_eq!((&mut first).now_or_never(), None);
         assert!(urgent.await.is_some());
@@ -597,13 +608,15 @@ mod tests {
     #[test]
     fn after_30_seconds_without_a_share_a_notice_names_its_holder() {
         let (clock, [pacer]) = pacers(["a.example"]);
-        let notices = [0.0, 1.0, 0.0, 0.0, 0.0, 0.0].map(|rate| {
+        let mut notices = Vec::new();
+        for rate in [0.0, 1.0, 0.0, 0.0, 0.0, 0.0] {
             let mut pace = share_of_ceiling(rate);
             pace.held_by = Some("px-7".to_owned());
             clock.advance(Duration::from_secs(15));
-            pacer.check_share(Some(&pace))
-        });
-        let [None, None, None, None, Some(notice), None] = &notices else {
+            notices.push(pacer.check_share(Some(&pace)));
+        }
+        // The fifth pace comes 30 seconds after the rate has become 0 again.
+        let [None, None, None, None, Some(notice), None] = notices.as_slice() else {
             panic!("{notices:?}");
         };
         assert!(

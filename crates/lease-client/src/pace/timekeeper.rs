@@ -1,4 +1,7 @@
 //! When a request may start through one exit, and what to tell the server. All times are arguments, from a monotonic clock.
+//!
+//! A *turn* is the permission to start one request. After a refusal the exit *pauses*, and the first request after the
+//! pause is a *probe*, for whose result the others wait. A request is *held back* if it has to wait for its turn.
 
 use std::time::Duration;
 
@@ -15,8 +18,9 @@ const IDLE_GAP: Duration = Duration::from_secs(10);
 const PROBE_TIME: Duration = Duration::from_secs(1);
 /// The time after a refusal in which a success of another exit may have been on its way before it.
 const IN_FLIGHT_TIME: Duration = Duration::from_secs(10);
-/// The limits of the API.
+/// The highest count that the API accepts.
 const MAX_SUCCESSES: u32 = 1_000_000_000;
+/// The longest `Retry-After` that the API accepts.
 const MAX_RETRY_AFTER_SECONDS: u32 = 86_400;
 
 /// The permission to start one request. Two turns of an exit are equal if no pause has begun between them, and
@@ -102,7 +106,8 @@ impl RateRefusal {
         self.retry_after() > Some(MAX_PAUSE)
     }
 
-    /// The server decides about a long time that was only observed, because one page may ask everybody for it.
+    /// Returns the pause that the site asks for. A long one that was only observed is left to the server, because one page
+    /// may ask everybody for it.
     fn retry_after(self) -> Option<Duration> {
         let asked = Duration::from_secs(self.retry_after_seconds?.into());
         (self.evidence.is_none() || asked <= MAX_PAUSE).then_some(asked)
@@ -141,16 +146,19 @@ pub struct Outlook {
 #[derive(Debug, Default)]
 pub(super) struct Timekeeper {
     pub(super) pace: Option<Pace>,
+    /// When the lease got this exit.
     pub(super) granted_at: Duration,
     /// When the interval of the exit's last holder ends.
     first_turn: Duration,
     pub(super) last_start: Option<Duration>,
     latest_turn: Turn,
+    /// The number of requests that wait for their turn.
     waiting: u32,
     /// Those of the waiting requests that go first.
     pub(super) urgent: u32,
 
     paused_until: Duration,
+    /// The number of pauses that have begun.
     pauses: u32,
     /// The number of refusals since the last success.
     refusal_streak: u32,
@@ -167,9 +175,10 @@ pub(super) struct Timekeeper {
     has_good_page: bool,
     held_back: bool,
     pub(super) refusal: Option<RateRefusal>,
-    /// It is set once requests go through this exit that nobody counts. The server must then learn no rate from our
-    /// numbers, unless the program still counts all its pages.
+    /// The number of tunnels. It is set once requests go through this exit that nobody counts. The server must then learn
+    /// no rate from our numbers, unless the program still counts all its pages.
     tunnels: Option<u32>,
+    /// Whether the program records the response of every page.
     pub(super) counts_pages: bool,
 
     report_at: Option<Duration>,
@@ -240,7 +249,7 @@ impl Timekeeper {
         self.waiting > 0
     }
 
-    /// Returns `None` if nothing holds requests back.
+    /// Returns when the next requests can start, or `None` if nothing holds them back.
     pub(super) fn outlook(&self, now: Duration) -> Option<Outlook> {
         if self.pace.is_none() && self.next_start() <= now {
             return None;
@@ -312,8 +321,8 @@ impl Timekeeper {
         self.tunnels.get_or_insert(0);
     }
 
-    /// Nobody will report that a tunnel works. So the first one after a pause ends the refusals, and pauses do not grow.
-    /// Returns whether it has done that.
+    /// Counts a tunnel. Nobody will report that a tunnel works. So the first one after a pause ends the refusals, and
+    /// pauses do not grow. Returns whether it has done that.
     pub(super) fn record_tunnel(&mut self, turn: Turn, now: Duration) -> bool {
         self.tunnels = Some((self.tunnels.unwrap_or(0) + 1).min(MAX_SUCCESSES));
         let is_first = self.refusal_streak > 0 && turn == self.present_turn();
@@ -321,18 +330,18 @@ impl Timekeeper {
             return false;
         }
         let probed_until = self.probed_until;
-        let is_cure = self.record_unconfirmed_success(turn, now);
+        let ends_refusals = self.record_unconfirmed_success(turn, now);
         self.probed_until = probed_until;
-        is_cure
+        ends_refusals
     }
 
-    /// Returns whether this ends the refusals of the exit.
+    /// Counts a good page. Returns whether this ends the refusals of the exit.
     pub(super) fn record_success(&mut self, turn: Turn, now: Duration) -> bool {
         self.has_good_page = true;
         self.record_unconfirmed_success(turn, now)
     }
 
-    /// Like [`Self::record_success`], for a request that is not known to have got a good page.
+    /// Counts a success that is not known to be a good page. Returns whether it ends the refusals of the exit.
     pub(super) fn record_unconfirmed_success(&mut self, turn: Turn, now: Duration) -> bool {
         self.late_successes = (self.late_successes + 1).min(MAX_SUCCESSES);
         if turn != self.present_turn() && self.refusal_streak > 0 {
@@ -340,13 +349,13 @@ impl Timekeeper {
         }
         self.successes = (self.successes + self.late_successes).min(MAX_SUCCESSES);
         self.late_successes = 0;
-        let is_cure = self.refusal_streak > 0;
+        let ends_refusals = self.refusal_streak > 0;
         self.refusal_streak = 0;
-        if is_cure {
+        if ends_refusals {
             self.probed_until = Duration::ZERO;
             self.report_by(now);
         }
-        is_cure
+        ends_refusals
     }
 
     /// Pauses the exit. Returns `false` if the request was on its way when the last pause began, and so belongs to the
@@ -408,7 +417,7 @@ impl Timekeeper {
                 evidence.other_exit_worked |= worked_at > self.refused_since + IN_FLIGHT_TIME;
                 evidence
             });
-            // A lease that left without a witness would never prove a ban.
+            // An unexplained refusal proves a ban only if another exit has worked meanwhile, so the lease waits for that.
             let is_clear = |it: Evidence| it.other_exit_worked || !it.unexplained;
             let may_leave_at_once = refusal.is_compared && report.evidence.is_some_and(is_clear);
             report.may_move = refusal.may_move && (may_leave_at_once || self.refusal_streak > 1);
@@ -434,7 +443,8 @@ impl Timekeeper {
         (report, self.refusal.take())
     }
 
-    /// The counts of that report are lost, and the present pace stays. Its refusal is reported again while the pause lasts.
+    /// Schedules another report after one has failed. The counts of that report are lost, and the present pace stays. Its
+    /// refusal is reported again while the pause lasts.
     pub(super) fn record_failed_report(
         &mut self,
         refusal: Option<RateRefusal>,

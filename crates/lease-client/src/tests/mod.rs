@@ -1,4 +1,8 @@
-//! What held leases send, also if the API is slow, loses answers, is old or allows little. Time is simulated.
+//! Tests what held leases send, also if the API is slow, loses answers, is old or allows little. Time is simulated.
+//!
+//! A *batch* is one request with the reports and renewals of all leases. *Totals* are a lease's running counts of its
+//! traffic, and the server logs the final ones as `last`. An *offer* asks the server to exchange the exit. A *token* is the
+//! number of one assignment of a proxy, and `state.count` is the number of requests of one kind.
 
 mod server;
 
@@ -29,6 +33,7 @@ fn bytes(bytes: i64) -> Traffic {
     }
 }
 
+/// The bytes that the server has counted for each token, the oldest first.
 fn counted(server: &Server) -> Vec<i64> {
     server.state().bytes.values().copied().collect()
 }
@@ -47,8 +52,17 @@ async fn many_leases_share_one_watch_and_their_batches() {
     client.close().await;
 
     let state = server.state();
-    let kinds = ["list", "watch", "get", "report", "renew", "last", "delete"];
-    assert_eq!(kinds.map(|it| state.count(it)), [1, 1, 0, 0, 0, 300, 300]);
+    for (kind, expected) in [
+        ("list", 1),
+        ("watch", 1),
+        ("get", 0),
+        ("report", 0),
+        ("renew", 0),
+        ("last", 300),
+        ("delete", 300),
+    ] {
+        assert_eq!(state.count(kind), expected, "{kind}");
+    }
     let position = |kind| state.log.iter().position(|it| *it == kind);
     assert!(position("last") < position("delete"));
 }
@@ -97,14 +111,12 @@ async fn bytes_count_once_and_for_their_exit_although_answers_are_slow_or_lost()
                 "{case:?}"
             );
             let second = lease.proxy().await.unwrap();
-            assert_eq!(
-                (second.binding.token, server.state().tokens),
-                (2, 2),
-                "{case:?}"
-            );
+            assert_eq!(second.binding.token, 2, "{case:?}");
+            assert_eq!(server.state().tokens, 2, "{case:?}");
             lease.count_through(&first, RequestCounts::new(bytes(20), 0));
             lease.count(bytes(3));
-            server.state().lost_answers = usize::from(!is_old && seconds == 0);
+            let loses_last_answer = !is_old && seconds == 0;
+            server.state().lost_answers = usize::from(loses_last_answer);
             lease.release().await;
             assert_eq!(counted(&server), [120, 3], "{case:?}");
         }
@@ -147,10 +159,9 @@ async fn a_report_is_repeated_only_while_its_program_waits() {
         let answer = lease.replace(&grant, ReportResult::RateLimited).await;
         server.wait_until(|it| it.renewals > 0).await;
         let state = server.state();
-        assert_eq!(
-            (answer.is_ok(), state.refusals, state.count("batch")),
-            (is_ok, 1, 3)
-        );
+        assert_eq!(answer.is_ok(), is_ok);
+        assert_eq!(state.refusals, 1);
+        assert_eq!(state.count("batch"), 3);
     }
 }
 
@@ -197,7 +208,8 @@ async fn no_request_is_repeated_before_its_retry_after() {
     });
     server.wait_until(|it| !it.bytes.is_empty()).await;
     let state = server.state();
-    assert_eq!((state.count("batch"), state.count("create")), (2, 4));
+    assert_eq!(state.count("batch"), 2);
+    assert_eq!(state.count("create"), 4);
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,18 +219,14 @@ async fn an_upgraded_server_does_not_count_again_what_the_old_one_has_counted() 
     let lease = hold(&server.client()).await;
     lease.count(bytes(100));
     server.wait_until(|it| it.renewals == 1).await;
-    assert_eq!(
-        (counted(&server), server.state().count("report")),
-        (vec![100], 0)
-    );
+    assert_eq!(counted(&server), [100]);
+    assert_eq!(server.state().count("report"), 0);
     server.state().is_old = false;
     server.wait_until(|it| it.count("batch") == 2).await;
     lease.count(bytes(1));
     lease.release().await;
-    assert_eq!(
-        (counted(&server), server.state().count("last")),
-        (vec![101], 1)
-    );
+    assert_eq!(counted(&server), [101]);
+    assert_eq!(server.state().count("last"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -323,7 +331,8 @@ async fn counts_arrive_although_each_batch_has_a_denied_replace() {
     }
 }
 
-/// Lets the server count 101 bytes, and lose its answer to the last one.
+/// Returns a lease that has reported 100 bytes and then one more. The server has counted both, but its second answer was
+/// lost.
 async fn hold_until_outage(server: &Server) -> HeldLease {
     let lease = hold(&server.client()).await;
     lease.count(bytes(100));
@@ -349,7 +358,8 @@ async fn the_batch_and_the_watch_outlast_the_refusals_of_a_starting_api() {
         .wait_until(|it| it.bytes[&1] == 102 && it.count("watch") == 2)
         .await;
     let state = server.state();
-    assert_eq!((state.renewals, state.count("get")), (0, 0));
+    assert_eq!(state.renewals, 0);
+    assert_eq!(state.count("get"), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -385,10 +395,8 @@ async fn the_refusals_of_a_starting_api_make_nothing_count_twice() {
         server.wait_until(|it| it.count("report") > 0).await;
         server.state().forbidden.clear();
     });
-    assert_eq!(
-        (counted(&server), server.state().count("last")),
-        (vec![101], 1)
-    );
+    assert_eq!(counted(&server), [101]);
+    assert_eq!(server.state().count("last"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -445,7 +453,8 @@ async fn one_lease_may_have_more_reports_than_fit_into_a_batch() {
     }
     lease.release().await;
     let state = server.state();
-    assert_eq!((state.refusals, state.count("report")), (600, 0));
+    assert_eq!(state.refusals, 600);
+    assert_eq!(state.count("report"), 0);
 }
 
 #[tokio::test(start_paused = true)]

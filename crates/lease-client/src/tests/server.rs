@@ -1,4 +1,8 @@
-//! A lease API in memory. It treats batches, senders and totals as lease-apiserver does, and counts only bytes.
+//! A lease API in memory for the tests. It counts only bytes, and treats reports as lease-apiserver does.
+//!
+//! A *batch* is one request with many reports and renewals. Each report has a *sender*, with a sequence number and the
+//! running *totals* of its traffic, so that a repeat counts nothing twice. An *offer* is a report that asks for another
+//! exit. A *token* is the number of one assignment of a proxy to a lease.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::LeaseClient;
 
+/// A status code and a body.
 type ApiAnswer = (u16, Value);
 type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -49,15 +54,17 @@ pub(super) struct State {
     pub(super) forgets_offers: bool,
     /// The kinds of requests that get a 403.
     pub(super) forbidden: Vec<&'static str>,
-    /// How long the answers to reports and renewals take, and how many of the next ones are lost.
+    /// How long the answers to reports and renewals take.
     pub(super) delay: Duration,
+    /// How many of the next such answers are lost.
     pub(super) lost_answers: usize,
     /// How much longer the answer to a batch takes.
     pub(super) batch_delay: Duration,
     /// An admission policy answers with this code if the spec of a report has this field.
     pub(super) denial: Option<(u16, &'static str)>,
-    /// How many answers are on their way, and the most that have been.
+    /// How many answers are on their way.
     open_requests: usize,
+    /// The most that have been on their way at once.
     pub(super) most_open_requests: usize,
     /// Until then, kube-apiserver refuses everything with a 429.
     pub(super) busy_until: Option<Instant>,
@@ -67,10 +74,12 @@ pub(super) struct State {
     pub(super) bytes: BTreeMap<i64, i64>,
     pub(super) refusals: usize,
     pub(super) renewals: usize,
+    /// The number of tokens that have been given out.
     pub(super) tokens: i64,
     leases: BTreeMap<String, Value>,
     /// The highest sequence number and the bytes of each sender.
     senders: BTreeMap<String, (i64, i64)>,
+    /// All changes of leases. The index of a change is one less than its resource version.
     events: Vec<Value>,
     pub(super) watches: Vec<(String, mpsc::UnboundedSender<Value>)>,
 }
@@ -84,6 +93,7 @@ fn refuse(code: u16, name: &str) -> ApiAnswer {
     (code, status)
 }
 
+/// Whether the query of a list or a watch names this lease or its label.
 fn is_selected(query: &str, lease: &Value) -> bool {
     let metadata = &lease["metadata"];
     let label = &metadata["labels"][crawl_api::names::LABEL_CLIENT];
@@ -114,6 +124,7 @@ impl State {
         self.events.push(event);
     }
 
+    /// Gives a lease a new exit, with the next token.
     fn bind(&mut self, name: &str) {
         self.tokens += 1;
         let status = json!({
@@ -157,27 +168,31 @@ impl State {
         let mut is_new = !dry_run;
         let mut bytes = number(&spec["traffic"]["bytes"]);
         if let Some(id) = id {
-            let earlier = self.senders.get(id).copied().unwrap_or_default();
-            let sequence = number(&sender["sequence"]).max(earlier.0);
-            let total = number(&sender["totals"]["bytes"]).max(earlier.1);
+            let (known_sequence, known_total) = self.senders.get(id).copied().unwrap_or_default();
+            let sequence = number(&sender["sequence"]).max(known_sequence);
+            let total = number(&sender["totals"]["bytes"]).max(known_total);
             self.senders.insert(id.to_owned(), (sequence, total));
-            is_new = sequence > earlier.0;
-            bytes = total - earlier.1;
+            is_new = sequence > known_sequence;
+            bytes = total - known_total;
             status["sequence"] = sender["sequence"].clone();
             if sender["last"] == true {
                 self.log.push("last");
             }
         }
         self.add_bytes(binding, bytes);
-        self.refusals += usize::from(is_new && spec["result"] == "RateLimited");
+        if is_new && spec["result"] == "RateLimited" {
+            self.refusals += 1;
+        }
         if self.leases.contains_key(name) {
             let is_present = self.binding(name) == *binding;
             let remembers_offer = id.is_some() && !self.forgets_offers;
             if spec["rotation"].is_object() && (is_present || remembers_offer) {
                 if is_present && is_new {
                     self.bind(name);
-                    let offered = number(&spec["rotation"]["traffic"]["bytes"]);
-                    self.add_bytes(binding, id.map_or(offered, |_| 0));
+                    // The totals of a sender already include the traffic of the offer.
+                    if id.is_none() {
+                        self.add_bytes(binding, number(&spec["rotation"]["traffic"]["bytes"]));
+                    }
                 }
                 let lease = &self.leases[name]["status"];
                 status["rotation"] = json!({"outcome": "Exchanged", "lease": lease});
@@ -288,6 +303,7 @@ impl Server {
         client.with_clock(Arc::new(TokioClock(Instant::now())))
     }
 
+    /// Lets simulated time pass until the condition holds.
     pub(super) async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
         for _ in 0..10_000 {
             if condition(&self.state()) {
@@ -302,6 +318,7 @@ impl Server {
         let (head, body) = request.into_parts();
         let body = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
         let query = head.uri.query().unwrap_or_default();
+        // The path begins with /apis/GROUP/VERSION/namespaces/NAMESPACE/proxyleases.
         let mut path = head.uri.path().split('/').skip(7);
         let name = path.next().unwrap_or_default();
         let subresource = path.next();
@@ -333,13 +350,17 @@ impl Server {
                 return Ok(reply(code, body.to_string()));
             }
             let is_lost = state.lost_answers > 0;
-            state.lost_answers -= usize::from(is_lost);
+            if is_lost {
+                state.lost_answers -= 1;
+            }
             state.open_requests += 1;
             state.most_open_requests = state.most_open_requests.max(state.open_requests);
-            (
-                (!is_lost).then(|| reply(code, body.to_string())),
-                state.delay + state.batch_delay * u32::from(kind == "batch"),
-            )
+            let answer = (!is_lost).then(|| reply(code, body.to_string()));
+            let mut delay = state.delay;
+            if kind == "batch" {
+                delay += state.batch_delay;
+            }
+            (answer, delay)
         };
         tokio::time::sleep(delay).await;
         self.state().open_requests -= 1;

@@ -1,4 +1,7 @@
-//! Tests of the timekeeper, with the cases that all clients share.
+//! Tests of the timekeeper, which decides when a request may start through one exit and what is reported to the server.
+//!
+//! A *turn* is the permission to start one request. The *outlook* says when the next turns come. A refusal *pauses* the
+//! exit. An *unconfirmed* success is one that is not known to be a good page.
 
 use std::collections::HashMap;
 
@@ -6,44 +9,55 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// The Python client runs the same cases. Their times are milliseconds.
+/// The cases that the Python client runs too. Their times are milliseconds.
 const CASES: &str = include_str!("../../../../../testing/pace-cases.json");
 
 fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-/// A timekeeper, the turns of its requests by their names, and the refusal in its last report.
+/// Takes the counts for a report at this time, while no other exit has worked.
+fn take_counts(keeper: &mut Timekeeper, now: Duration) -> PaceReport {
+    let (counts, _) = keeper.take_report(now, Duration::ZERO);
+    counts
+}
+
+/// Builds the 429 that a step describes.
+fn refusal_of(step: &Value) -> RateRefusal {
+    let retry_after = serde_json::from_value(step["retryAfter"].clone()).unwrap();
+    let mut refusal = if step["observed"] == true {
+        RateRefusal::observed(Some(429), retry_after)
+    } else {
+        RateRefusal::new(Some(429), retry_after)
+    };
+    refusal.may_move = true;
+    refusal
+}
+
+/// The state of one shared case while it runs.
 #[derive(Default)]
 struct Case {
     keeper: Timekeeper,
+    /// The turn of each request, by the name that the case gives the request.
     turns: HashMap<Value, Turn>,
+    /// The refusal in the last report.
     reported: Option<RateRefusal>,
 }
 
 impl Case {
-    /// Carries a step out, and returns what it can be asked for.
+    /// Carries a step out, and returns its results under the keys with which a step states its expectations.
     fn step(&mut self, step: &Value) -> Value {
         let keeper = &mut self.keeper;
         let now = ms(step["at"].as_u64().unwrap());
         let mut found = json!({});
         if let Some(name) = step.get("start") {
-            self.turns.insert(name.clone(), keeper.start(now));
+            let turn = keeper.start(now);
+            self.turns.insert(name.clone(), turn);
         } else if let Some(name) = step.get("succeed") {
             keeper.record_success(self.turns[name], now);
         } else if let Some(name) = step.get("refuse") {
-            let asked = serde_json::from_value(step["retryAfter"].clone()).unwrap();
-            let is_observed = step["observed"] == true;
-            let build = if is_observed {
-                RateRefusal::observed
-            } else {
-                RateRefusal::new
-            };
-            let refusal = RateRefusal {
-                may_move: true,
-                ..build(Some(429), asked)
-            };
-            found["isNew"] = keeper.record_refusal(self.turns[name], refusal, now).into();
+            let is_new = keeper.record_refusal(self.turns[name], refusal_of(step), now);
+            found["isNew"] = is_new.into();
         } else if let Some(pace) = step.get("adopt") {
             keeper.adopt(serde_json::from_value(pace.clone()).unwrap(), now);
         } else if let Some(delay) = step["failFor"].as_u64() {
@@ -53,6 +67,7 @@ impl Case {
             let mut report = json!(counts);
             report["refused"] = refusal.is_some().into();
             report["mayMove"] = counts.may_move.into();
+            // Only the fields that the step names are compared.
             found["report"] = expected
                 .keys()
                 .map(|key| (key, report[key].clone()))
@@ -63,8 +78,9 @@ impl Case {
             keeper.begin_wait(now);
             keeper.end_wait();
         }
-        let turn = Some(keeper.next_start().max(now)).filter(|turn| *turn < ENDLESS);
-        found["turn"] = json!(turn.map(|time| time.as_millis()));
+        // At the rate 0 there is no next turn.
+        let next_start = keeper.next_start().max(now);
+        found["turn"] = json!((next_start < ENDLESS).then_some(next_start.as_millis()));
         found["reportDue"] = json!(keeper.report_time().map(|time| time.as_millis()));
         found
     }
@@ -77,8 +93,9 @@ fn time_is_kept_as_in_the_cases_of_all_clients() {
         for step in case["steps"].as_array().unwrap() {
             let found = running.step(step);
             for key in ["isNew", "report", "turn", "reportDue"] {
-                let expected = step.get(key).unwrap_or_else(|| &found[key]);
-                assert_eq!(&found[key], expected, "{}: {step}", case["name"]);
+                if let Some(expected) = step.get(key) {
+                    assert_eq!(&found[key], expected, "{}: {step}", case["name"]);
+                }
             }
         }
     }
@@ -98,27 +115,22 @@ fn the_outlook_counts_waiting_requests_and_knows_a_rate_of_zero() {
     keeper.adopt(Some(pace), ms(0));
     keeper.begin_wait(ms(100));
     keeper.begin_wait(ms(300));
-    assert_eq!(keeper.outlook(ms(300)).unwrap().next_turn, ms(2300));
+    // A further request comes after the two that wait, each of which takes up one second.
+    let now = ms(300);
+    assert_eq!(keeper.outlook(now).unwrap().next_turn, now + 2 * ms(1000));
 }
 
+/// A success of another exit shows a ban only if it is so late that its request cannot have been on its way before.
 #[test]
 fn another_exit_is_a_witness_only_if_its_request_began_after_the_refusal() {
-    for (worked_at, is_witness) in [(2000, false), (12_000, true)] {
+    for (other_success_at, is_evidence) in [(2000, false), (12_000, true)] {
         let mut keeper = Timekeeper::new(ms(0));
-        keeper.record_refusal(
-            Turn::default(),
-            RateRefusal::observed(Some(403), None),
-            ms(1000),
-        );
-        let evidence = keeper
-            .take_report(ms(15_000), ms(worked_at))
-            .0
-            .evidence
-            .unwrap();
-        assert_eq!(
-            (evidence.unexplained, evidence.other_exit_worked),
-            (true, is_witness)
-        );
+        let refusal = RateRefusal::observed(Some(403), None);
+        keeper.record_refusal(Turn::default(), refusal, ms(1000));
+        let (counts, _) = keeper.take_report(ms(15_000), ms(other_success_at));
+        let evidence = counts.evidence.unwrap();
+        assert!(evidence.unexplained);
+        assert_eq!(evidence.other_exit_worked, is_evidence);
     }
 }
 
@@ -127,22 +139,21 @@ fn an_exit_with_uncounted_requests_reports_no_measurement() {
     let mut keeper = Timekeeper::new(ms(0));
     keeper.start(ms(0));
     keeper.record_uncounted_requests();
-    let covered = [5000, 9000].map(|now| keeper.take_report(ms(now), ms(0)).0.milliseconds);
-    assert_eq!(covered, [0, 0]);
+    for now in [5000, 9000] {
+        let counts = take_counts(&mut keeper, ms(now));
+        assert_eq!(counts.milliseconds, 0);
+    }
 }
 
 #[test]
 fn a_503_is_a_refusal_for_rate_only_with_retry_after() {
-    let responses = [(429, None), (503, Some(1)), (503, None), (403, Some(1))];
-    let found = responses.map(|(status, seconds)| RateRefusal::of_response(status, seconds));
-    assert_eq!(
-        found.map(|found| found.is_some()),
-        [true, true, false, false]
-    );
-    assert_eq!(
-        RateRefusal::new(None, Some(u32::MAX)).retry_after_seconds,
-        Some(86_400)
-    );
+    assert!(RateRefusal::of_response(429, None).is_some());
+    assert!(RateRefusal::of_response(503, Some(1)).is_some());
+    assert!(RateRefusal::of_response(503, None).is_none());
+    assert!(RateRefusal::of_response(403, Some(1)).is_none());
+    // The API accepts no more than a day.
+    let endless = RateRefusal::new(None, Some(u32::MAX));
+    assert_eq!(endless.retry_after_seconds, Some(86_400));
 }
 
 #[test]
@@ -153,10 +164,13 @@ fn tunnels_count_as_use_and_their_pauses_do_not_grow() {
         assert_eq!(keeper.next_start(), now);
         let turn = keeper.start(now);
         keeper.record_tunnel(turn, now);
-        assert!(keeper.record_refusal(turn, RateRefusal::default(), now));
+        let is_new = keeper.record_refusal(turn, RateRefusal::default(), now);
+        assert!(is_new);
     }
-    let tunnels = [5000, 6000].map(|now| keeper.take_report(ms(now), ms(0)).0.tunnels);
-    assert_eq!(tunnels, [Some(5), Some(0)]);
+    let first = take_counts(&mut keeper, ms(5000));
+    assert_eq!(first.tunnels, Some(5));
+    let next = take_counts(&mut keeper, ms(6000));
+    assert_eq!(next.tunnels, Some(0));
 }
 
 #[test]
@@ -164,15 +178,20 @@ fn a_tunnel_that_ends_a_pause_is_an_unconfirmed_success() {
     let mut keeper = Timekeeper::new(ms(0));
     keeper.record_refusal(Turn::default(), RateRefusal::default(), ms(0));
     let turn = keeper.start(ms(1000));
-    assert!(keeper.record_tunnel(turn, ms(1000)));
-    let (report, _) = keeper.take_report(ms(1000), ms(0));
-    assert_eq!((report.successes, report.unconfirmed), (1, true));
+    let ends_refusals = keeper.record_tunnel(turn, ms(1000));
+    assert!(ends_refusals);
+    let report = take_counts(&mut keeper, ms(1000));
+    assert_eq!(report.successes, 1);
+    assert!(report.unconfirmed);
 
+    // One good page confirms the whole report.
     keeper.record_success(turn, ms(2000));
     keeper.record_unconfirmed_success(turn, ms(2000));
-    let (report, _) = keeper.take_report(ms(2000), ms(0));
-    assert_eq!((report.successes, report.unconfirmed), (2, false));
+    let report = take_counts(&mut keeper, ms(2000));
+    assert_eq!(report.successes, 2);
+    assert!(!report.unconfirmed);
 
     keeper.record_unconfirmed_success(turn, ms(3000));
-    assert!(keeper.take_report(ms(3000), ms(0)).0.unconfirmed);
+    let report = take_counts(&mut keeper, ms(3000));
+    assert!(report.unconfirmed);
 }
