@@ -40,13 +40,14 @@ pub fn quote_answer(
     shorten(escape(line.trim_end()))
 }
 
-/// Besides the standard header of RFC 9209, each vendor has its own, such as `X-Squid-Error` or `X-Webshare-Reason`.
+/// Whether a header explains an error. Besides the standard header of RFC 9209, each vendor has its own, such as
+/// `X-Squid-Error` or `X-Webshare-Reason`.
 fn is_error_header(name: &HeaderName) -> bool {
     let mut words = name.as_str().split(['-', '_']);
     name == "proxy-status" || words.any(|word| word.starts_with("err") || word == "reason")
 }
 
-/// Some proxies repeat the login or the request in their answer.
+/// Replaces the password in all its usual encodings, because some proxies repeat the login or the request in their answer.
 fn hide_password(text: &str, Credentials { username, password }: &Credentials) -> String {
     if password.is_empty() {
         return text.to_owned();
@@ -69,6 +70,7 @@ fn hide_password(text: &str, Credentials { username, password }: &Credentials) -
     hide(&percent_decode_str(&hide(text)).decode_utf8_lossy())
 }
 
+/// Escapes control characters and invisible ones, but leaves quotes and backslashes as they are.
 fn escape(text: &str) -> String {
     text.chars()
         .map(|char| match char {

@@ -4,7 +4,8 @@ use std::{fmt, io};
 
 use http::StatusCode;
 
-/// Contains no password. Text that the proxy sent is shortened and escaped.
+/// An error of a connection through a proxy. It contains no password, and text that the proxy sent is shortened and
+/// escaped.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot connect to the proxy: {0}")]
@@ -70,7 +71,8 @@ impl Error {
     }
 }
 
-/// tinyproxy answers wrong credentials with 401, and missing ones with 407.
+/// Whether a proxy refuses the login with this status. tinyproxy answers wrong credentials with 401, and missing ones with
+/// 407.
 pub(crate) fn refuses_login(status: StatusCode) -> bool {
     matches!(status.as_u16(), 401 | 407)
 }

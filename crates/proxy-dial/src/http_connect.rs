@@ -1,4 +1,4 @@
-//! The CONNECT method (RFC 9110, section 9.3.6).
+//! Opens a tunnel through an HTTP proxy with the CONNECT method (RFC 9110, section 9.3.6).
 
 use std::io;
 
@@ -18,7 +18,8 @@ const MAX_HEADERS: usize = 100;
 const NOT_HTTP: Error = Error::InvalidResponse("it is not HTTP");
 const TOO_LARGE: Error = Error::InvalidResponse("it has more than 64 KiB or 100 lines of headers");
 
-/// Returns the bytes that were read beyond the response. They come from the target.
+/// Sends the request, and reads responses until one is a success or a refusal. Returns the bytes that were read beyond the
+/// response. They come from the target.
 pub(crate) async fn handshake(
     proxy: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Target,
@@ -31,17 +32,17 @@ pub(crate) async fn handshake(
 
     let mut consumed = 0;
     loop {
-        let before = buffer.len();
-        if before >= MAX_HEAD_BYTES {
+        let old_length = buffer.len();
+        if old_length >= MAX_HEAD_BYTES {
             return Err(TOO_LARGE);
         }
-        let room = u64::try_from(MAX_HEAD_BYTES - before).unwrap_or(u64::MAX);
+        let room = u64::try_from(MAX_HEAD_BYTES - old_length).unwrap_or(u64::MAX);
         let read = (&mut *proxy).take(room).read_buf(&mut buffer).await;
         if read.map_err(closed)? == 0 {
             return Err(closed(io::ErrorKind::UnexpectedEof.into()));
         }
         // A head that arrives byte by byte is parsed once for each line.
-        if before > 0 && !buffer[before..].contains(&b'\n') {
+        if old_length > 0 && !buffer[old_length..].contains(&b'\n') {
             continue;
         }
         while let Some((status, length)) = parse_head(&buffer[consumed..], credentials)? {
@@ -94,6 +95,7 @@ fn parse_head(
     }
 }
 
+/// Returns the error for a response that refuses the tunnel. It quotes the response if that says more than its status.
 fn refusal(
     status: StatusCode,
     response: &httparse::Response<'_, '_>,
@@ -164,9 +166,13 @@ mod tests {
     fn every_printable_byte_is_sent_unchanged_except_a_colon_in_the_user_name() {
         for byte in b'!'..=b'~' {
             let text = format!("a{}b", char::from(byte));
-            assert_eq!(decode(&encode("user", &text).unwrap()).1, text);
+            let (_, password) = decode(&encode("user", &text).unwrap());
+            assert_eq!(password, text);
             match encode(&text, "password") {
-                Ok(value) => assert_eq!(decode(&value).0, text),
+                Ok(value) => {
+                    let (username, _) = decode(&value);
+                    assert_eq!(username, text);
+                },
                 Err(refused) => {
                     assert_eq!(byte, b':');
                     assert!(matches!(refused, Error::CredentialsUnusable(_)));

@@ -12,11 +12,14 @@ use crate::{Error, Host, Target, TunnelRefusal};
 const VERSION: u8 = 5;
 const NO_AUTH: u8 = 0;
 const PASSWORD: u8 = 2;
+/// The version of the exchange of the password.
+const PASSWORD_VERSION: u8 = 1;
 const CONNECT: u8 = 1;
 const IPV4: u8 = 1;
 const DOMAIN: u8 = 3;
 const IPV6: u8 = 4;
 
+/// The first message of a client that offers two methods: none, and a password.
 pub(crate) const GREETING_WITH_PASSWORD: [u8; 4] = [VERSION, 2, NO_AUTH, PASSWORD];
 
 const NOT_SOCKS5: Error = Error::InvalidResponse("it is not SOCKS5");
@@ -65,7 +68,7 @@ pub(crate) async fn handshake(
 
 fn build_password_request(credentials: &Credentials) -> Result<Vec<u8>, Error> {
     let Credentials { username, password } = credentials;
-    let mut request = vec![1];
+    let mut request = vec![PASSWORD_VERSION];
     for text in [username, password] {
         let length = u8::try_from(text.len()).map_err(|_| {
             Error::CredentialsUnusable(
@@ -91,7 +94,7 @@ fn build_connect_request(target: &Target) -> Vec<u8> {
             request.extend_from_slice(&ip.octets());
         },
         Host::Name(name) => {
-            // A target has no longer name.
+            // `Target::new` refuses names of more than 255 bytes.
             let length = u8::try_from(name.len()).unwrap_or(u8::MAX);
             request.extend_from_slice(&[DOMAIN, length]);
             request.extend_from_slice(name.as_bytes());

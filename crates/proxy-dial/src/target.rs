@@ -17,7 +17,7 @@ pub enum Host {
     Address(IpAddr),
 }
 
-/// Does not repeat the host, because a mistaken one may contain a password.
+/// The error for an invalid host. It does not repeat the host, because a mistaken one may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the target's host must be an IP address, or an ASCII name of 1 to 255 bytes")]
 pub struct InvalidHost;
@@ -48,7 +48,7 @@ impl Target {
     }
 }
 
-/// `reg-name` of RFC 3986, without percent-encoding: a proxy might decode it.
+/// Whether `reg-name` of RFC 3986 allows this byte. `%` is left out, because a proxy might decode it.
 fn is_allowed_in_name(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=".contains(&byte)
 }

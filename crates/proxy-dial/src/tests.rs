@@ -64,6 +64,7 @@ fn read_tunnel(scheme: Scheme, response: &[u8], piece: usize) -> Result<Vec<u8>,
 async fn a_half_closed_tunnel_still_receives() {
     let http_request = b"CONNECT [2001:db8::1]:443 HTTP/1.1\r\nHost: [2001:db8::1]:443\r\n\
         User-Agent: proxy-operator\r\nProxy-Authorization: Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==\r\n\r\nping";
+    // The greeting, the login, the CONNECT to example.com:443, and the payload.
     let socks_request =
         b"\x05\x02\0\x02\x01\x07Aladdin\x0bopen sesame\x05\x01\0\x03\x0bexample.com\x01\xbbping";
     for (scheme, host, request, response) in [
@@ -127,6 +128,7 @@ fn errors_tell_what_is_to_blame() {
             b"HTTP/1.1 403 open sesame\r\n\r\n",
             Fault::Target,
         ),
+        // A wrong version, no acceptable method, a refused password, and an unreachable host.
         (Scheme::Socks5, b"\x04\0", Fault::Proxy),
         (Scheme::Socks5, b"\x05\xff", Fault::Credentials),
         (Scheme::Socks5, b"\x05\x02\x01\x01", Fault::Credentials),
@@ -205,7 +207,8 @@ fn a_quotation_has_no_form_of_the_password() {
             "open sesame",
             &("ü".repeat(length) + &"open sesame".repeat(9)),
         );
-        assert!(text.chars().count() <= 160 && !text.contains('o'), "{text}");
+        assert!(text.chars().count() <= 160, "{text}");
+        assert!(!text.contains('o'), "{text}");
     }
 }
 

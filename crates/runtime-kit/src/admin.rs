@@ -29,6 +29,7 @@ pub struct Health {
 
 type Check = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
+/// A shared list of checks, each with its name.
 #[derive(Clone, Default)]
 struct Checks(Arc<RwLock<Vec<(String, Check)>>>);
 
@@ -43,7 +44,7 @@ impl Health {
         name: impl Into<String>,
         check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        self.ready.0.write().push((name.into(), Arc::new(check)));
+        self.ready.add(name.into(), Arc::new(check));
     }
 
     /// Adds a check that `/readyz` shows but that never makes the process unready. It is for
@@ -53,7 +54,7 @@ impl Health {
         name: impl Into<String>,
         check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
-        self.warnings.0.write().push((name.into(), Arc::new(check)));
+        self.warnings.add(name.into(), Arc::new(check));
     }
 
     /// Adds a readiness check that the caller sets. It fails with `reason` until then.
@@ -89,6 +90,10 @@ impl std::fmt::Debug for Health {
 }
 
 impl Checks {
+    fn add(&self, name: String, check: Check) {
+        self.0.write().push((name, check));
+    }
+
     fn run(&self) -> Vec<(String, Result<(), String>)> {
         let checks = self.0.read().clone();
         checks
@@ -221,10 +226,11 @@ async fn readyz(State(health): State<Health>, Query(query): Query<CheckQuery>) -
     render_checks("readyz", &ready, &warnings, query.verbose.is_some())
 }
 
+/// The name and the result of each check.
 type Results = [(String, Result<(), String>)];
 
-/// Uses the format of Kubernetes components: `ok`, or one line for each check if one fails or with
-/// `?verbose`.
+/// Builds the response to a health request. Uses the format of Kubernetes components: `ok`, or one line for each check if
+/// one fails or with `?verbose`.
 fn render_checks(endpoint: &str, checks: &Results, warnings: &Results, verbose: bool) -> Response {
     let passes = |results: &Results| results.iter().all(|(_, result)| result.is_ok());
     let passed = passes(checks);
@@ -336,6 +342,7 @@ mod tests {
         let (started, mut has_started) = tokio::sync::mpsc::unbounded_channel();
         let (answered, was_answered) = std::sync::mpsc::channel();
         let was_answered = parking_lot::Mutex::new(was_answered);
+        // The gauge blocks the scrape until the test sends its value.
         let wait = move || {
             started.send(()).unwrap();
             let limit = std::time::Duration::from_secs(50);
@@ -348,7 +355,8 @@ mod tests {
 
         let scrape = tokio::spawn(get(address, "/metrics"));
         has_started.recv().await.unwrap();
-        assert_eq!(get(address, "/healthz").await.0, 200);
+        let (code, _) = get(address, "/healthz").await;
+        assert_eq!(code, 200);
         answered.send(1.0).unwrap();
         let (_, text) = scrape.await.unwrap();
         assert!(text.contains("answered 1"), "{text}");

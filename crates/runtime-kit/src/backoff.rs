@@ -16,8 +16,8 @@ impl BackoffPolicy {
     /// failed together are not retried together.
     pub fn delay(&self, failures: u32) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
-        let ceiling = self.base.saturating_mul(1 << doublings).min(self.max);
-        ceiling.mul_f64(0.5 + 0.5 * crate::random::random::<f64>())
+        let upper_bound = self.base.saturating_mul(1 << doublings).min(self.max);
+        upper_bound.mul_f64(0.5 + 0.5 * crate::random::random::<f64>())
     }
 }
 
@@ -45,9 +45,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_delay_is_between_half_and_all_of_its_upper_bound(failures in 1_u32..100) {
-            let ceiling = Duration::from_secs(1 << (failures - 1).min(10)).min(POLICY.max);
+            let upper_bound = Duration::from_secs(1 << (failures - 1).min(10)).min(POLICY.max);
             let delay = POLICY.delay(failures);
-            prop_assert!(delay >= ceiling / 2 && delay <= ceiling, "{delay:?} of {ceiling:?}");
+            prop_assert!((upper_bound / 2..=upper_bound).contains(&delay), "{delay:?} of {upper_bound:?}");
         }
     }
 }

@@ -16,6 +16,7 @@ use serde_path_to_error::{Path, Segment};
 
 pub use self::raw_object::RawObject;
 
+/// An object, or what is known of it if it cannot be read.
 pub type Decoded<K> = Result<K, Box<Unreadable<K>>>;
 
 /// Metadata with at least the name, namespace, uid and resourceVersion.
@@ -62,6 +63,7 @@ impl<K: DeserializeOwned> RawObject<K> {
         self
     }
 
+    /// Decodes the object. If that fails, it removes one unreadable field after the other, to get the readable part.
     pub fn decode(self) -> Decoded<K> {
         let mut json = Value::Object(self.fields);
         let mut first_problem = None;
@@ -91,7 +93,8 @@ impl<K: DeserializeOwned> RawObject<K> {
     }
 }
 
-/// Removes `spec.boost` for the path `spec.boost.until`. Half of a selector or of a list could mean something else.
+/// Removes the field that contains an unreadable value, such as `spec.boost` for the path `spec.boost.until`. It removes
+/// the whole field, because half of a selector or of a list could mean something else.
 fn remove_field(json: &mut Value, path: &Path) -> Option<Value> {
     let mut segments = path.iter();
     let Segment::Map { key: section } = segments.next()? else {

@@ -71,9 +71,10 @@ fn on_one_line(text: &str) -> String {
     words.join(" ")
 }
 
-/// kube displays an error of the API server with the debug output of the whole Status, and outer
-/// errors repeat this output. So the text of a source is also replaced within the text of its
-/// error.
+/// Returns the text of one error.
+///
+/// kube displays an error of the API server with the debug output of the whole Status, and outer errors repeat this output.
+/// So the text of a source is also replaced within the text of its error.
 fn describe(error: &(dyn Error + 'static)) -> String {
     if let Some(status) = api_status(error) {
         let what = [&status.message, &status.reason]
@@ -102,6 +103,7 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     }
 }
 
+/// Returns the error of rustls that this error is or wraps.
 pub(crate) fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     // kube blames the private key for every problem of a client certificate.
     if let Some(RustlsTlsError::InvalidPrivateKey(cause)) = error.downcast_ref() {
@@ -176,11 +178,8 @@ mod tests {
         let text = "é".repeat(100_000);
         let long = link(Box::leak(text.into_boxed_str()), None);
         let shown = chain(&long).to_string();
-        assert!(
-            shown.len() <= 4_096 && shown.ends_with('…'),
-            "{}",
-            shown.len()
-        );
+        assert!(shown.len() <= 4_096, "{}", shown.len());
+        assert!(shown.ends_with('…'));
     }
 
     #[test]

@@ -124,7 +124,7 @@ pub async fn connect(
     ready: &ReadyFlag,
     shutdown: &CancellationToken,
 ) -> Option<Connection> {
-    let mut cause: Option<String> = None;
+    let mut logged_error: Option<String> = None;
     let mut failures = 0;
     loop {
         let attempted = shutdown
@@ -139,9 +139,9 @@ pub async fn connect(
             Err(error) => chain(&error).to_string(),
         };
         ready.set_unready(&error);
-        if cause.as_ref() != Some(&error) {
+        if logged_error.as_ref() != Some(&error) {
             tracing::warn!(error, "waiting for the API server");
-            cause = Some(error);
+            logged_error = Some(error);
         }
         failures += 1;
         shutdown

@@ -1,8 +1,8 @@
 //! Leader election with a `coordination.k8s.io` Lease.
 //!
 //! A binary calls [`Candidate::campaign`], starts its work when that returns, and runs
-//! [`Leadership::hold`] as a closing task. If it loses the lease, the process ends, because its
-//! running work cannot be stopped reliably.
+//! [`Leadership::hold`] as a task that stops after all others. If it loses the lease, the process ends,
+//! because its running work cannot be stopped reliably.
 //!
 //! Clocks of different machines are never compared. The lease of another process has expired if
 //! this process has seen it unchanged for its duration, measured with its own monotonic clock.
@@ -63,6 +63,7 @@ pub enum Lost {
     },
 }
 
+/// What a candidate does next.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Create,
@@ -72,6 +73,7 @@ enum Step {
     Wait(Duration),
 }
 
+/// Decides what to do about the lease that was `found`, which this process has seen unchanged for `unchanged_for`.
 fn plan_step(
     found: Option<&LeaseSpec>,
     unchanged_for: Duration,
@@ -117,6 +119,7 @@ struct Written {
     sent: Duration,
 }
 
+/// The access to the Lease object.
 struct LeaseRecord {
     api: Api<Lease>,
     config: LeaderConfig,
@@ -186,18 +189,27 @@ impl Candidate {
     }
 }
 
-/// `None` stands for a request without a response.
+/// Describes an error for the log. `None` stands for a request without a response.
 fn describe_failure(error: Option<&kube::Error>) -> String {
     error.map_or_else(|| "no response".into(), |error| chain(error).to_string())
 }
 
+/// The result of one attempt to become the leader.
 enum Attempt {
     Held(Box<Written>),
+    /// Another process has the lease, at least for this time.
     Busy(Duration),
 }
 
+/// Why this process writes the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Claim {
+    Acquire,
+    Renew,
+}
+
 impl LeaseRecord {
-    /// `Err(None)`: there was no response within the renew deadline.
+    /// Runs a request for at most the renew deadline. The error is `None` if no response came in that time.
     async fn bounded<T>(
         &self,
         call: impl Future<Output = Result<T, kube::Error>>,
@@ -222,6 +234,8 @@ impl LeaseRecord {
             .mul_f64(1.0 + 0.5 * rand::random::<f64>())
     }
 
+    /// Reads the lease, and takes it if that is allowed. `seen` has the spec that was read last, and since when it has been
+    /// the same.
     async fn try_acquire(
         &self,
         seen: &mut Option<(LeaseSpec, Duration)>,
@@ -247,7 +261,7 @@ impl LeaseRecord {
         );
         let written = match (step, found) {
             (Step::Wait(left), _) => return Ok(Attempt::Busy(left)),
-            (Step::Take, Some(found)) => self.write(found, true).await,
+            (Step::Take, Some(found)) => self.write(found, Claim::Acquire).await,
             (Step::Take | Step::Create, _) => self.create().await,
         };
         match written {
@@ -272,34 +286,35 @@ impl LeaseRecord {
             namespace: Some(self.config.namespace.clone()),
             ..ObjectMeta::default()
         };
-        let spec = Some(self.build_spec(&LeaseSpec::default(), true));
+        let spec = Some(self.build_spec(&LeaseSpec::default(), Claim::Acquire));
         let lease = Lease { metadata, spec };
         let lease = self.api.create(&PostParams::default(), &lease).await?;
         Ok(Written { lease, sent })
     }
 
     /// Replaces the lease, unless it has changed since it was read.
-    async fn write(&self, mut read: Lease, acquired: bool) -> Result<Written, kube::Error> {
+    async fn write(&self, mut read: Lease, claim: Claim) -> Result<Written, kube::Error> {
         let sent = self.clock.elapsed();
         let previous = read.spec.take().unwrap_or_default();
-        read.spec = Some(self.build_spec(&previous, acquired));
+        read.spec = Some(self.build_spec(&previous, claim));
         let params = PostParams::default();
         let lease = self.api.replace(&self.config.name, &params, &read).await?;
         Ok(Written { lease, sent })
     }
 
-    fn build_spec(&self, previous: &LeaseSpec, acquired: bool) -> LeaseSpec {
+    fn build_spec(&self, previous: &LeaseSpec, claim: Claim) -> LeaseSpec {
         let now = Some(MicroTime(self.clock.now()));
-        let transitions = previous.lease_transitions.unwrap_or(0);
+        let mut acquire_time = previous.acquire_time.clone();
+        let mut transitions = previous.lease_transitions.unwrap_or(0);
+        if claim == Claim::Acquire {
+            acquire_time.clone_from(&now);
+            transitions = transitions.saturating_add(1);
+        }
         LeaseSpec {
             holder_identity: Some(self.config.identity.clone()),
             lease_duration_seconds: i32::try_from(self.config.lease_duration.as_secs()).ok(),
-            acquire_time: if acquired {
-                now.clone()
-            } else {
-                previous.acquire_time.clone()
-            },
-            lease_transitions: Some(transitions.saturating_add(i32::from(acquired))),
+            acquire_time,
+            lease_transitions: Some(transitions),
             renew_time: now,
             ..previous.clone()
         }
@@ -318,7 +333,8 @@ impl Leadership {
             let due = self.held.sent + self.lease.config.retry_period;
             let left = due.saturating_sub(self.lease.clock.elapsed());
             let pause = self.lease.clock.sleep(left);
-            if release.run_until_cancelled(pause).await.is_none() {
+            let is_released = release.run_until_cancelled(pause).await.is_none();
+            if is_released {
                 Box::pin(self.release()).await;
                 return Ok(());
             }
@@ -362,7 +378,11 @@ impl Leadership {
     }
 
     async fn try_renew(&self) -> Result<Renewal, kube::Error> {
-        let error = match self.lease.write(self.held.lease.clone(), false).await {
+        let error = match self
+            .lease
+            .write(self.held.lease.clone(), Claim::Renew)
+            .await
+        {
             Ok(held) => return Ok(Renewal::Done(Box::new(held))),
             Err(error) => error,
         };
@@ -383,7 +403,7 @@ impl Leadership {
             ));
         }
         self.lease
-            .write(current, false)
+            .write(current, Claim::Renew)
             .await
             .map(Box::new)
             .map(Renewal::Done)

@@ -70,9 +70,8 @@ impl<W: Write> Write for OneLine<W> {
     }
 }
 
-/// Switches off the lines in which kube logs each failed request, several times a second while an
-/// API server is down, and once a second for each watch that lacks a permission. Our callers log a
-/// failure once. Not used if the filter has debug lines or names kube.
+/// The directives that switch off kube's line for each failed request. It would come several times a second while an API
+/// server is down, whereas our callers log a failure once. They are not used if the filter has debug lines or names kube.
 const NO_REQUEST_ERRORS: [&str; 2] = [
     "kube_client::client::builder=off",
     "kube_runtime::watcher=off",

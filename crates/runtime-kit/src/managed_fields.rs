@@ -56,6 +56,7 @@ struct LossyUtf8 {
 }
 
 impl LossyUtf8 {
+    /// Takes a chunk, and returns the text that is complete so far.
     fn push(&mut self, chunk: &[u8]) -> Bytes {
         let last_ascii = chunk.iter().rposition(u8::is_ascii);
         let end = last_ascii.map_or(0, |index| self.pending.len() + index + 1);
@@ -81,6 +82,7 @@ struct Metadata<'a> {
     managed_fields: Option<&'a RawValue>,
 }
 
+/// Returns the JSON of an object or a list, with `null` in place of each unreadable managedFields.
 fn without_unreadable(json: &str) -> String {
     let Ok(document) = serde_json::from_str::<Document<'_>>(json) else {
         return json.to_owned(); // The caller's decoder says what is wrong, if anything is.
@@ -127,6 +129,7 @@ mod tests {
             r#""fieldsV1":{"f:\ud800":{}}"#,
         ];
         let usual = object(r#""manager":"kubectl","time":"2026-01-01T00:00:00Z""#);
+        // These depths lie around the limit of serde_json, which is 128.
         for entry in (115..135).map(nested).chain(odd.map(str::to_owned)) {
             let odd = object(&entry);
             let alone: Secret = serde_json::from_str(&without_unreadable(&odd)).unwrap();

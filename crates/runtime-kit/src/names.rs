@@ -53,7 +53,7 @@ fn is_dns_label(text: &str) -> bool {
 /// Checks the keys and values of a label selector. Returns each reason with the path of its field within the selector, and
 /// with the invalid text.
 pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String, &str, String)> {
-    fn first(path: String, text: &str, why: Vec<String>) -> Option<(String, &str, String)> {
+    fn first_error(path: String, text: &str, why: Vec<String>) -> Option<(String, &str, String)> {
         Some((path, text, why.into_iter().next()?))
     }
     let in_labels = selector
@@ -62,8 +62,8 @@ pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String
         .flatten()
         .flat_map(|(key, value)| {
             [
-                first("matchLabels".to_owned(), key, label_key_errors(key)),
-                first("matchLabels".to_owned(), value, label_value_errors(value)),
+                first_error("matchLabels".to_owned(), key, label_key_errors(key)),
+                first_error("matchLabels".to_owned(), value, label_value_errors(value)),
             ]
         });
     let expressions = selector.match_expressions.iter().flatten().enumerate();
@@ -71,8 +71,9 @@ pub fn selector_errors(selector: &LabelSelector) -> impl Iterator<Item = (String
         let path = move |field: &str| format!("matchExpressions[{index}].{field}");
         let key = &expression.key;
         let values = expression.values.iter().flatten();
-        std::iter::once(first(path("key"), key, label_key_errors(key)))
-            .chain(values.map(move |value| first(path("values"), value, label_value_errors(value))))
+        std::iter::once(first_error(path("key"), key, label_key_errors(key))).chain(
+            values.map(move |value| first_error(path("values"), value, label_value_errors(value))),
+        )
     });
     in_labels.chain(in_expressions).flatten()
 }

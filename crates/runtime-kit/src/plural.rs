@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-/// `1 lease`, `2 leases`, `2 proxies`.
+/// Writes a number with its noun, such as `1 lease`, `2 leases` or `2 proxies`.
 pub fn count(number: impl Display, noun: &str) -> String {
     let several = match noun {
         "proxy" => "proxies".to_owned(),
@@ -11,7 +11,7 @@ pub fn count(number: impl Display, noun: &str) -> String {
     count_with(number, noun, &several)
 }
 
-/// `1 lease has`, `2 leases have`.
+/// Writes a number with the given singular or plural, such as `1 lease has` or `2 leases have`.
 pub fn count_with(number: impl Display, one: &str, several: &str) -> String {
     let number = number.to_string();
     format!("{number} {}", if number == "1" { one } else { several })

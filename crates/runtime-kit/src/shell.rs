@@ -10,7 +10,7 @@ pub fn word(text: &str) -> String {
     }
 }
 
-/// The same as [`word`], but always with quotes.
+/// Returns a text as one word in quotes, even if it would need none.
 pub fn quoted(text: &str) -> String {
     // Unicode has two line breaks that are no control characters.
     let is_invisible = |c: char| c.is_control() || matches!(c, '\u{2028}' | '\u{2029}');

@@ -73,6 +73,7 @@ pub struct Spawner {
     failures: mpsc::UnboundedSender<Error>,
 }
 
+/// The tasks that stop together: the ordinary ones or the closing ones.
 #[derive(Debug, Clone, Default)]
 struct Stage {
     tracker: TaskTracker,
@@ -80,6 +81,7 @@ struct Stage {
     running: Arc<Running>,
 }
 
+/// The names of the tasks that have not ended yet.
 #[derive(Debug, Default)]
 struct Running {
     next: AtomicU64,
@@ -121,7 +123,9 @@ impl Stage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
+    /// It runs until it is told to stop.
     Service,
+    /// It may end when its work is done.
     Job,
 }
 
@@ -276,6 +280,7 @@ impl Supervisor {
             .map_or(Ok(()), Err)
     }
 
+    /// Waits until the process has to stop. Returns the failure, if that is the cause.
     async fn wait_for_cause(&mut self, signals: &mut Signals) -> Option<Error> {
         let shutdown = self.spawner.shutdown();
         tokio::select! {

@@ -8,12 +8,13 @@ pub fn decode(file: &[u8]) -> String {
     decode_with(file, UTF_8)
 }
 
-/// As [`decode`], but a file that is not Unicode is Windows-1252, in which Excel saves CSV.
+/// Decodes a file like [`decode`], but takes one that is not Unicode for Windows-1252, in which Excel saves CSV.
 pub fn decode_or_windows_1252(file: &[u8]) -> String {
     decode_with(file, str::from_utf8(file).map_or(WINDOWS_1252, |_| UTF_8))
 }
 
 fn decode_with(file: &[u8], default: &'static Encoding) -> String {
+    // A byte order mark overrides this guess.
     let without_bom = match file {
         [_, 0, ..] => UTF_16LE,
         [0, ..] => UTF_16BE,
@@ -26,6 +27,7 @@ fn decode_with(file: &[u8], default: &'static Encoding) -> String {
 /// Says what a file is, if it is one that people mistake for plain text. `text` is the decoded file.
 pub fn other_file_type(file: &[u8], text: &str) -> Option<&'static str> {
     match file {
+        // These are the first bytes of ZIP, of old Excel files, and of gzip.
         [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, ..] | [0x1f, 0x8b, ..] => {
             Some("a spreadsheet or an archive")
         },

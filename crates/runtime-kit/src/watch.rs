@@ -154,20 +154,21 @@ impl<Key: Eq + Hash> Lists<Key> {
         }
     }
 
-    /// A watch begins a new list.
+    /// Records that a watch begins a new list.
     pub fn start(&mut self, scope: &Scope) {
         self.unlisted.insert(scope.clone());
         self.listed.insert(scope.clone(), HashSet::new());
     }
 
-    /// An object was listed, created or changed.
+    /// Records that an object was listed, created or changed.
     pub fn add(&mut self, scope: &Scope, object: Key) {
         if let Some(listed) = self.listed.get_mut(scope) {
             listed.insert(object);
         }
     }
 
-    /// The list of a watch is complete. Returns `None` until every watch has a complete list.
+    /// Records that the list of a watch is complete, and returns the objects that exist. Returns `None` until every watch
+    /// has had a complete list.
     pub fn finish(&mut self, scope: &Scope) -> Option<CompleteList<Key>> {
         self.unlisted.remove(scope);
         if self.is_complete {
@@ -216,7 +217,8 @@ mod tests {
         let repeated = ["b", "a", "b"].map(str::to_owned);
         assert_eq!(Scope::of(&repeated), [scope("a"), scope("b")]);
         assert!(Scope::AllNamespaces.contains("a"));
-        assert!(scope("a").contains("a") && !scope("a").contains("b"));
+        assert!(scope("a").contains("a"));
+        assert!(!scope("a").contains("b"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Leader election, the waiting connection and the metrics server against a real API server.
+//! Tests the leader election, the wait for a connection and the metrics server against a real API server.
 
 #![allow(clippy::expect_used, reason = "a test fails by panicking")]
 
@@ -24,6 +24,7 @@ async fn within_deadline<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future).await.expect(what)
 }
 
+/// Waits until a new candidate leads, and returns its identity and its leadership.
 async fn campaign(cluster: &Cluster, host: &str) -> (String, Option<Leadership>) {
     let client = cluster.client().await.expect("a client");
     let config = LeaderConfig::new("default", "operator", host);
@@ -35,7 +36,7 @@ async fn campaign(cluster: &Cluster, host: &str) -> (String, Option<Leadership>)
     )
 }
 
-async fn record(cluster: &Cluster) -> LeaseSpec {
+async fn read_lease(cluster: &Cluster) -> LeaseSpec {
     let client = cluster.client().await.expect("a client");
     let leases = Api::<Lease>::namespaced(client, "default");
     leases
@@ -48,9 +49,9 @@ async fn record(cluster: &Cluster) -> LeaseSpec {
 
 /// Returns when the leader has renewed twice.
 async fn two_renewals(cluster: &Cluster) {
-    let mut seen = vec![record(cluster).await.renew_time];
+    let mut seen = vec![read_lease(cluster).await.renew_time];
     while seen.len() < 3 {
-        let now = record(cluster).await.renew_time;
+        let now = read_lease(cluster).await.renew_time;
         if seen.last() != Some(&now) {
             seen.push(now);
         }
@@ -60,7 +61,7 @@ async fn two_renewals(cluster: &Cluster) {
 
 async fn a_released_lease_goes_to_the_standby_at_once(cluster: &Cluster) {
     let (first, leadership) = campaign(cluster, "first").await;
-    assert_eq!(record(cluster).await.holder_identity, Some(first));
+    assert_eq!(read_lease(cluster).await.holder_identity, Some(first));
     let release = CancellationToken::new();
     let holding = tokio::spawn(leadership.expect("leads").hold(release.clone()));
 
@@ -78,10 +79,11 @@ async fn a_released_lease_goes_to_the_standby_at_once(cluster: &Cluster) {
         .expect("not lost");
     let (second, leadership) = within_deadline("the standby leads", standby).await;
     assert!(leadership.is_some());
-    assert_eq!(record(cluster).await.holder_identity, Some(second));
+    assert_eq!(read_lease(cluster).await.holder_identity, Some(second));
 }
 
-fn with_token(folder: &Path, cluster: &Cluster, token: &str) -> PathBuf {
+/// Writes a kubeconfig with this token into the folder, and returns its path.
+fn write_kubeconfig(folder: &Path, cluster: &Cluster, token: &str) -> PathBuf {
     let path = folder.join("kubeconfig");
     let text = serde_json::json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "test",
@@ -96,7 +98,7 @@ fn with_token(folder: &Path, cluster: &Cluster, token: &str) -> PathBuf {
 
 async fn connect_waits_for_a_renewed_kubeconfig(cluster: &Cluster) {
     let folder = tempfile::tempdir().expect("a folder");
-    let path = with_token(folder.path(), cluster, "expired");
+    let path = write_kubeconfig(folder.path(), cluster, "expired");
     let args = KubeArgs {
         kubeconfig: Some(path),
         context: None,
@@ -110,7 +112,9 @@ async fn connect_waits_for_a_renewed_kubeconfig(cluster: &Cluster) {
     let renewing = async {
         let rejected = || match health.ready() {
             Ok(()) => false,
-            Err(failed) => failed[0].1.contains("rejects the credentials"),
+            Err(failed) => failed
+                .iter()
+                .any(|(_, reason)| reason.contains("rejects the credentials")),
         };
         while !rejected() {
             clock.sleep(Duration::from_millis(20)).await;
@@ -119,7 +123,7 @@ async fn connect_waits_for_a_renewed_kubeconfig(cluster: &Cluster) {
             .service_account_token("default", "default")
             .await
             .expect("a token");
-        with_token(folder.path(), cluster, &token);
+        write_kubeconfig(folder.path(), cluster, &token);
     };
     let both = futures::future::join(connecting, renewing);
     let (connection, ()) = within_deadline("connected", both).await;
@@ -157,8 +161,10 @@ async fn only_users_with_the_permission_can_scrape_metrics(cluster: &Cluster) {
         .service_account_token("default", "default")
         .await
         .expect("a token");
-    assert_eq!(scrape(address, "wrong").await.0, "401");
-    assert_eq!(scrape(address, &token).await.0, "403");
+    let (code, _) = scrape(address, "wrong").await;
+    assert_eq!(code, "401");
+    let (code, _) = scrape(address, &token).await;
+    assert_eq!(code, "403");
     for args in [
         &[
             "create",
@@ -192,7 +198,7 @@ async fn only_users_with_the_permission_can_scrape_metrics(cluster: &Cluster) {
     serving.await.expect("ended");
 }
 
-/// One control plane for all: starting it is most of the time.
+/// The three scenarios share one control plane, because starting it takes most of the time.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "group: own-control-plane"]
 async fn leader_election_connecting_and_scraping_work_on_a_real_control_plane() {

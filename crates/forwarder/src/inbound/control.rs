@@ -70,9 +70,9 @@ fn fields(query: &str, body: &[u8]) -> Result<Vec<(String, String)>, String> {
             serde_json::from_slice(body).map_err(|_| "the body is invalid JSON")?;
         let given = object.into_iter().filter(|(_, value)| !value.is_null());
         for (name, value) in given {
-            let text = match value {
-                Value::String(text) => text,
-                other => other.to_string(),
+            let text = match value.as_str() {
+                Some(text) => text.to_owned(),
+                None => value.to_string(),
             };
             fields.push((name, text));
         }

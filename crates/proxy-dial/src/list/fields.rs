@@ -7,7 +7,7 @@ use crawl_api::proxy_credentials::Credentials;
 
 use super::Unused;
 
-/// Also removes the invisible characters that joined files and text from web pages have.
+/// Removes whitespace from both ends, and the invisible characters that joined files and text from web pages have.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}\u{1a}".contains(c))
 }
@@ -45,6 +45,7 @@ pub(super) fn endpoint(scheme: Scheme, host: &str, port: &str) -> Result<Endpoin
     })
 }
 
+/// Checks a host, and returns it in lower case and without brackets.
 fn parse_host(host: &str) -> Result<String, Unused> {
     let address = host
         .strip_prefix('[')

@@ -7,7 +7,7 @@ use super::pages::{Pages, is_set};
 use super::record::{self, Record};
 use super::{Parsed, Position, Unused, fields, line};
 
-/// Where API responses have the list.
+/// The names of the fields in which API responses have the list.
 const ENVELOPES: [&str; 6] = ["proxies", "list", "results", "result", "items", "data"];
 
 /// The text with its comment lines and code fences emptied, if it is JSON.
@@ -22,6 +22,7 @@ pub(super) fn extract(text: &str) -> Option<String> {
     rest.starts_with(['"', '{', '}', ']']).then_some(json)
 }
 
+/// Parses the entries of all JSON documents in the text. A problem of the whole file is returned as a single error.
 pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries = Vec::new();
     let mut pages = Pages::default();
@@ -36,7 +37,8 @@ pub(super) fn parse(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     if let Err(reason) = pages.check(entries.len()) {
         return vec![(Position::Line(1), Err(reason))];
     }
-    (1..).map(Position::Entry).zip(entries).collect()
+    let positions = (1..).map(Position::Entry);
+    positions.zip(entries).collect()
 }
 
 /// The names of the fields of the first entry.
@@ -49,6 +51,8 @@ pub(super) fn field_names(text: &str) -> Vec<String> {
     fields.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
+/// Returns the entries of a document, wherever it has them. What the objects around the list say about pages goes into
+/// `pages`.
 fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unused> {
     if let Value::Array(entries) = document {
         return Ok(entries);
@@ -70,7 +74,9 @@ fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unu
         inner = Some(value.take());
     }
     if let Some(inner) = inner {
-        if object.get("error").is_some_and(is_set) && inner.as_array().is_some_and(Vec::is_empty) {
+        let has_error = object.get("error").is_some_and(is_set);
+        let is_empty = inner.as_array().is_some_and(Vec::is_empty);
+        if has_error && is_empty {
             return Err(Unused::ErrorMessage);
         }
         pages.read(object);
@@ -85,6 +91,7 @@ fn unwrap_list(mut document: Value, pages: &mut Pages) -> Result<Vec<Value>, Unu
     Ok(vec![document])
 }
 
+/// Whether an entry has a field whose name stands for a host.
 fn has_host(entry: &Value) -> bool {
     let fields = entry.as_object().map(flatten).unwrap_or_default();
     fields
@@ -92,6 +99,7 @@ fn has_host(entry: &Value) -> bool {
         .any(|(name, _)| record::is_host(&record::normalize(name)))
 }
 
+/// Parses one entry, which is a string with a whole proxy or an object with its parts.
 fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
     if let Some(text) = entry.as_str() {
         return line::parse_proxy(fields::trim(text), scheme);
@@ -107,11 +115,10 @@ fn parse_entry(entry: &Value, scheme: Scheme) -> Parsed {
     if has_error && !fields.iter().any(|(name, _)| record::is_port(name)) {
         return Err(Unused::ErrorMessage);
     }
-    if !has_host(entry)
-        && fields
-            .iter()
-            .any(|(_, value)| value.is_array() || value.is_object())
-    {
+    let has_nested_values = fields
+        .iter()
+        .any(|(_, value)| value.is_array() || value.is_object());
+    if has_nested_values && !has_host(entry) {
         return Err(Unused::Nested);
     }
     let texts: Vec<_> = fields
@@ -143,6 +150,7 @@ fn flatten(object: &Map<String, Value>) -> Vec<(&String, &Value)> {
     fields
 }
 
+/// Returns a value as the text that a table would have in its cell, or `None` for an object.
 fn text_of(value: &Value) -> Option<String> {
     match value {
         Value::Object(_) => None,

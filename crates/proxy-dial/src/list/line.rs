@@ -1,4 +1,8 @@
-//! Parses a line that no header describes. All notations are tried, and the host decides between those that fit.
+//! Parses a line of a proxy list that no header describes.
+//!
+//! Vendors write the parts in different orders, such as `host:port:user:password` and `user:password@host:port`. Each way
+//! to split a text is a *reading*. All are tried, and the one whose host looks most like a host wins: an IP address before
+//! a name with a domain, and that before a mere word.
 
 use std::net::Ipv6Addr;
 use std::sync::LazyLock;
@@ -19,16 +23,17 @@ pub(super) fn parse(line: &str, scheme: Scheme) -> Vec<Parsed> {
         .filter(|part| !part.is_empty())
         .map(|part| parse_proxy(part, scheme))
         .collect();
-    match parts.iter().filter(|part| is_certain(part)).count() {
-        proxies if proxies > 0 && proxies == parts.len() && !ends_in_password(line, &parts) => {
-            parts
-        },
-        0 | 1 => {
-            let columns = |error| table::read_without_header(line, scheme).unwrap_or(Err(error));
-            vec![parse_proxy(line, scheme).or_else(columns)]
-        },
-        _ => vec![Err(Unused::Several)],
+    let proxies = parts.iter().filter(|part| is_certain(part)).count();
+    let has_only_proxies = proxies > 0 && proxies == parts.len();
+    if has_only_proxies && !ends_in_password(line, &parts) {
+        return parts;
     }
+    if proxies > 1 {
+        return vec![Err(Unused::Several)];
+    }
+    // The separators are part of a single proxy, or else they divide it into columns.
+    let as_columns = |error| table::read_without_header(line, scheme).unwrap_or(Err(error));
+    vec![parse_proxy(line, scheme).or_else(as_columns)]
 }
 
 fn is_separator(c: char) -> bool {
@@ -40,6 +45,7 @@ fn ends_in_password(line: &str, parts: &[Parsed]) -> bool {
     parts.len() == 1 && line.ends_with(is_separator) && parse_proxy(line, Scheme::Http).is_ok()
 }
 
+/// Whether this is certainly a proxy, because its host is more than a mere word.
 fn is_certain(parsed: &Parsed) -> bool {
     matches!(parsed, Ok(listed) if host_kind(listed) > HostKind::Word)
 }
@@ -48,6 +54,7 @@ fn host_kind(listed: &ListedEndpoint) -> HostKind {
     HostKind::of(&listed.endpoint.host)
 }
 
+/// Removes a comment from the end of a line, unless its `#` or `//` seems to be part of a password.
 fn without_comment(line: &str, scheme: Scheme) -> &str {
     let mut splits = line.match_indices(char::is_whitespace);
     let start = splits.find(|(index, space)| {
@@ -79,6 +86,7 @@ pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
         Some((scheme, rest)) => (Some(fields::parse_scheme(scheme)?), rest),
         None => (None, text),
     };
+    // The readings with a valid host and port, each as the kind of its host, its endpoint and its login.
     let mut fitting = Vec::new();
     let mut error = None;
     for Reading { host, port, login } in readings(rest) {
@@ -93,9 +101,14 @@ pub(super) fn parse_proxy(text: &str, default: Scheme) -> Parsed {
         }
     }
     let best = fitting.iter().map(|(kind, ..)| *kind).max();
-    // A URL is a URL, unless it has an IP address as its user name and a mere word as its host.
-    let is_url = matches!(fitting.first(), Some((kind, _, Login::BeforeAt(_)))
-        if scheme.is_some() && (*kind, best) != (HostKind::Word, Some(HostKind::Address)));
+    // With a scheme, the reading as a URL wins, unless it has an IP address as its user name and a mere word as its host.
+    let is_url = match fitting.first() {
+        Some((kind, _, Login::BeforeAt(_))) => {
+            let seems_reversed = *kind == HostKind::Word && best == Some(HostKind::Address);
+            scheme.is_some() && !seems_reversed
+        },
+        Some(_) | None => false,
+    };
     if is_url {
         fitting.truncate(1);
     } else {
@@ -126,7 +139,8 @@ fn unquote(text: &str) -> Result<&str, Unused> {
     Ok(text)
 }
 
-/// Vendors of mobile proxies append the link that changes the exit. Only brackets show where the password ends.
+/// Removes a link in brackets after a proxy, and refuses a link without them. Vendors of mobile proxies append the link
+/// that changes the exit. Only brackets show where the password ends.
 fn without_link(text: &str) -> Result<&str, Unused> {
     let is_link = |text: &str| {
         text.split_once("://")
@@ -152,11 +166,13 @@ fn after_login(text: &str) -> &str {
     text.rsplit('@').next().unwrap_or(text)
 }
 
+/// Whether a URL without its scheme has a path or a query, and so leads to a web page instead of a proxy.
 fn is_page(text: &str) -> bool {
     let parts = after_login(text).split_once(['/', '?']);
     parts.is_some_and(|(host, path)| host.contains('.') && !path.is_empty())
 }
 
+/// Whether the address is an IPv6 address without brackets.
 fn has_bare_ipv6(text: &str) -> bool {
     let address = after_login(text);
     let mut colons = address.match_indices(':').take(8);
@@ -170,12 +186,13 @@ struct Reading<'a> {
     login: Login<'a>,
 }
 
-/// `user:password`.
+/// The `user:password` of a reading.
 #[derive(Clone, Copy)]
 enum Login<'a> {
     None,
-    /// As in a URL.
+    /// It comes before an `@`, as in a URL, and so may be percent-encoded.
     BeforeAt(&'a str),
+    /// It stands elsewhere, and is taken as it is.
     Literal(&'a str),
 }
 
@@ -216,6 +233,7 @@ fn readings(text: &str) -> Vec<Reading<'_>> {
 }
 
 impl Login<'_> {
+    /// Splits the login into user name and password, and refuses it if it could be meant in another way.
     fn credentials(self, has_scheme: bool) -> Result<Option<Credentials>, Unused> {
         let (Self::BeforeAt(login) | Self::Literal(login)) = self else {
             return Ok(None);

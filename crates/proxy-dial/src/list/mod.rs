@@ -1,4 +1,5 @@
-//! Parses a list of endpoints, in the formats that vendors export. Pure.
+//! Parses a list of proxies in any format that vendors export: one proxy in each line, a table with a header, or JSON. It
+//! does no I/O.
 //!
 //! An error names the line by its number and never quotes it, because lines contain passwords.
 
@@ -24,7 +25,7 @@ use self::table::Header;
 /// How many proxies a list may have, unless the operator's `--max-list-proxies` allows more.
 pub const DEFAULT_MAX_PROXIES: usize = 10_000;
 
-/// A line of the list.
+/// A proxy that the list has.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ListedEndpoint {
     pub endpoint: Endpoint,
@@ -38,7 +39,7 @@ pub struct UnusedLine {
     pub reason: Unused,
 }
 
-/// Counts from 1.
+/// Where something is in the file, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
     Line(usize),
@@ -46,6 +47,7 @@ pub enum Position {
     Entry(usize),
 }
 
+/// Why a line is not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unused {
     #[error("it is not scheme://user:password@host:port or host:port:user:password")]
@@ -187,6 +189,7 @@ fn column_names(file: &[u8]) -> Vec<String> {
     }
 }
 
+/// Parses a file that is not JSON. The lines after a header are read as its rows if they can be.
 fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     let mut entries: Vec<(Position, Parsed)> = Vec::new();
     let mut header = None;
@@ -211,7 +214,7 @@ fn parse_lines(text: &str, scheme: Scheme) -> Vec<(Position, Parsed)> {
     entries
 }
 
-/// Also empty lines, empty rows and rulers.
+/// Whether a line is a comment, or has neither letters nor digits, as empty rows and rulers have.
 fn is_comment(line: &str) -> bool {
     line.starts_with('#') || line.starts_with("// ") || !line.contains(char::is_alphanumeric)
 }

@@ -40,10 +40,10 @@ impl Pages {
             if let Some(inner) = value.as_object().filter(|_| DESCRIPTIONS.contains(&&*name)) {
                 self.read(inner);
             }
-            let number: usize = value
-                .as_str()
-                .map_or_else(|| value.to_string().parse(), str::parse)
-                .unwrap_or(0);
+            let number: usize = match value.as_str() {
+                Some(text) => text.parse().unwrap_or(0),
+                None => value.to_string().parse().unwrap_or(0),
+            };
             match &*name {
                 "next" | "nextpage" | "nextpageurl" | "nexturl" | "nextlink" | "nextcursor"
                 | "nexttoken" | "nextpagetoken" | "hasmore" | "hasnext" | "hasnextpage"
@@ -57,6 +57,7 @@ impl Pages {
                 },
                 "prev" | "previous" | "prevpage" | "previouspage" | "prevpageurl"
                 | "haspreviouspage" | "offset" => {
+                    // A later response may refer to the one before it in the file.
                     self.refers_to_other_page |= self.responses == 0 && is_set(value);
                 },
                 "page" | "currentpage" | "pages" | "lastpage" | "totalpages" | "pagecount" => {

@@ -10,7 +10,7 @@ use super::{ListedEndpoint, Parsed, Unused, line};
 /// The names of a column, as [`normalize`] writes them. If a record has several, the first counts.
 type Names = &'static [&'static str];
 
-/// Next to a host, `ip` is the exit and not the address to connect to.
+/// The names for the host. Next to a host, `ip` is the exit and not the address to connect to.
 const HOST: Names = &[
     "host",
     "hostname",
@@ -37,10 +37,10 @@ const USERNAME: Names = &["username", "user", "login"];
 const PASSWORD: Names = &["password", "pass", "passwd", "pwd", "pw"];
 const LOGIN: Names = &["credentials", "auth", "userpass"];
 const SCHEME: Names = &["scheme", "protocol", "protocols", "proto"];
-/// The protocol for some vendors, and "residential" or "IPv4" for others.
+/// The name of a column that may have the protocol. Other vendors write "residential" or "IPv4" in it.
 const TYPE: Names = &["type"];
 
-/// `Proxy Address`, `proxy_address` and `address` are the same name.
+/// Returns a name in the form in which it is compared. `Proxy Address`, `proxy_address` and `address` are the same name.
 pub(super) fn normalize(name: &str) -> String {
     let name = name
         .split('(')
@@ -77,6 +77,7 @@ fn is_one_of(columns: &[Names], name: &str) -> bool {
 pub(super) struct Record<'a>(pub(super) Vec<(&'a str, &'a str)>);
 
 impl Record<'_> {
+    /// Returns the proxy. The host's column may have a whole proxy, with which the other columns must then agree.
     pub(super) fn parse(&self, default: Scheme) -> Parsed {
         if !self.has(HOST) {
             return Err(Unused::MissingColumn("host"));
@@ -89,9 +90,9 @@ impl Record<'_> {
             line::parse_proxy(host, scheme)?
         } else {
             // Spreadsheets take some IP addresses for numbers, and remove their dots.
-            if HostKind::of(host) == HostKind::Word
-                && !host.contains(|c: char| c.is_alphabetic() || c == ':')
-            {
+            let is_mere_number = HostKind::of(host) == HostKind::Word
+                && !host.contains(|c: char| c.is_alphabetic() || c == ':');
+            if is_mere_number {
                 return Err(Unused::Host);
             }
             let host = if is_ipv6 { &format!("[{host}]") } else { host };
@@ -132,7 +133,7 @@ impl Record<'_> {
         Ok(self.get_untrimmed(names)?.map(fields::trim))
     }
 
-    /// `None` if the value is blank.
+    /// Returns the value of the first of these names that the record has, or `None` if that is blank.
     fn get_untrimmed(&self, names: Names) -> Result<Option<&str>, Unused> {
         for wanted in names {
             let mut found = self.0.iter().filter(|(name, _)| name == wanted);
@@ -146,7 +147,7 @@ impl Record<'_> {
         Ok(None)
     }
 
-    /// Of several, as in `HTTP/SOCKS5`, the default is preferred.
+    /// Returns the record's protocol, or the default. If it names several, as in `HTTP/SOCKS5`, the default is preferred.
     fn scheme(&self, default: Scheme) -> Result<Scheme, Unused> {
         let is_gap = |c: char| !c.is_alphanumeric();
         let kind = self
@@ -161,7 +162,8 @@ impl Record<'_> {
             .ok_or(Unused::Scheme)
     }
 
-    /// Some vendors have a port for each protocol.
+    /// Returns the port, with its protocol. Some vendors have a port for each protocol, and then the wanted one is
+    /// preferred.
     fn port(&self, wanted: Scheme) -> Result<(Scheme, Option<&str>), Unused> {
         let ports = [
             (Scheme::Http, self.get(HTTP_PORT)?),
@@ -180,6 +182,7 @@ impl Record<'_> {
         ))
     }
 
+    /// Returns user name and password, from their two columns or from a common one.
     fn login(&self) -> Result<Option<(&str, &str)>, Unused> {
         match (self.get_untrimmed(USERNAME)?, self.get_untrimmed(PASSWORD)?) {
             (None, None) => Ok(self

@@ -13,21 +13,20 @@ pub(super) const DELIMITERS: [char; 4] = ['\t', ',', ';', '|'];
 pub(super) struct Header {
     /// `None` if the header is only a heading, such as `Proxy`.
     delimiter: Option<char>,
+    /// The normalised names of the columns.
     names: Vec<String>,
     /// The names as they are written in the file.
     titles: Vec<String>,
 }
 
 impl Header {
-    /// `None` if the line is not a header.
+    /// Reads a line as a header, or returns `None` if it is none.
     pub(super) fn parse(row: &str) -> Option<Self> {
         let content = fields::trim(row);
         // `#` may also be the name of a column with row numbers.
         let comment = content.strip_prefix(['#', '/']);
-        if comment.is_some_and(|rest| !rest.starts_with(DELIMITERS))
-            || content.contains('@')
-            || line::mentions_proxy(content)
-        {
+        let is_comment = comment.is_some_and(|rest| !rest.starts_with(DELIMITERS));
+        if is_comment || content.contains('@') || line::mentions_proxy(content) {
             return None;
         }
         let mut delimiters = DELIMITERS.into_iter().chain([':', ' ']);
@@ -62,7 +61,7 @@ impl Header {
         self.titles
     }
 
-    /// `None` if the line is not a row of this table.
+    /// Parses a row of this table, or returns `None` if the line is none.
     pub(super) fn read(&self, row: &str, scheme: Scheme) -> Option<Parsed> {
         let delimiter = self
             .delimiter
@@ -92,9 +91,12 @@ impl Header {
 /// Reads the columns host and port, or host, port, user and password. `None` if no column has a host.
 pub(super) fn read_without_header(row: &str, scheme: Scheme) -> Option<Parsed> {
     let is_host = |cell: &String| {
-        HostKind::of(cell) == HostKind::Address
-            || (HostKind::of(cell) == HostKind::Domain
-                && fields::endpoint(scheme, cell, "1").is_ok())
+        let any_port = "1";
+        match HostKind::of(cell) {
+            HostKind::Address => true,
+            HostKind::Domain => fields::endpoint(scheme, cell, any_port).is_ok(),
+            HostKind::Word => false,
+        }
     };
     let is_address = |cell: &String| {
         line::parse_proxy(cell, scheme).is_ok_and(|listed| listed.credentials.is_none())
@@ -125,25 +127,31 @@ fn read_cells<'a>(
     Record(names.into_iter().zip(values).collect()).parse(scheme)
 }
 
-/// Quotes are those of RFC 4180. Spaces around a cell are removed.
+/// Splits a row into its cells, with the quotes of RFC 4180. Spaces around a cell are removed.
 fn split(row: &str, delimiter: char) -> Result<Vec<String>, Unused> {
     let mut cells = Vec::new();
     let mut next = Some(row.trim_matches([' ', '\u{feff}']));
     while let Some(text) = next {
         let opened = text.trim_start_matches(' ').strip_prefix('"');
         let quoted = opened.map(split_at_closing_quote).transpose()?;
-        let text = quoted.map_or_else(|| text.trim_start_matches(' '), |(_, rest)| rest);
-        let mut parts = text.splitn(2, delimiter);
-        cells.push(match (quoted, fields::trim(parts.next().unwrap_or(""))) {
-            (None, plain) => plain.to_owned(),
-            (Some((inner, _)), "") => inner.replace("\"\"", "\""),
-            (Some(_), _) => return Err(Unused::Quotes),
-        });
+        let outside_quotes = match quoted {
+            Some((_, rest)) => rest,
+            None => text.trim_start_matches(' '),
+        };
+        let mut parts = outside_quotes.splitn(2, delimiter);
+        let unquoted = fields::trim(parts.next().unwrap_or(""));
+        let cell = match quoted {
+            None => unquoted.to_owned(),
+            Some((inner, _)) if unquoted.is_empty() => inner.replace("\"\"", "\""),
+            Some(_) => return Err(Unused::Quotes),
+        };
+        cells.push(cell);
         next = parts.next();
     }
     Ok(cells)
 }
 
+/// Returns what comes before and after the closing quote. A doubled quote closes nothing.
 fn split_at_closing_quote(text: &str) -> Result<(&str, &str), Unused> {
     let mut quotes = text.match_indices('"');
     while let Some((index, _)) = quotes.next() {

@@ -1,4 +1,6 @@
 //! Tests of the parser of lists, with the formats that vendors export.
+//!
+//! In the examples, `§` stands for a part that the test fills in.
 
 use std::path::Path;
 
@@ -7,7 +9,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The proxies as `URL user password`, then the errors.
+/// Parses a file, and returns its proxies as `URL user password`, followed by its errors.
 fn read_as(file: impl AsRef<[u8]>, scheme: Scheme) -> Vec<String> {
     let (endpoints, unused) = parse(file.as_ref(), scheme);
     let proxies = endpoints.iter().map(|listed| match &listed.credentials {

@@ -1,11 +1,15 @@
+//! Tests the decoding of objects that have values which their types cannot hold.
+
 use k8s_openapi::api::core::v1::Pod;
 use kube::core::{PartialObjectMeta, WatchEvent};
 use serde_json::json;
 
 use super::*;
 
+/// A time that kube-apiserver accepts, but our decoders do not.
 const TOO_LATE: &str = "9999-12-31T23:59:59Z";
 
+/// Returns an object as a watch would deliver it.
 fn raw<K>(object: &Value) -> RawObject<K> {
     let line = json!({"type": "ADDED", "object": object}).to_string();
     let WatchEvent::Added(object) = serde_json::from_str(&line).unwrap() else {

@@ -1,4 +1,4 @@
-//! Candidates at a fake API server with resourceVersions, and a clock that tests advance.
+//! Tests the leader election with a fake API server that checks resourceVersions, and a clock that the tests advance.
 
 use std::convert::Infallible;
 
@@ -12,7 +12,7 @@ use serde_json::json;
 use super::*;
 use crate::clock::SteppedClock;
 
-const LEASE: Duration = Duration::from_secs(15);
+const LEASE_DURATION: Duration = Duration::from_secs(15);
 
 fn spec(holder: &str) -> LeaseSpec {
     LeaseSpec {
@@ -24,14 +24,17 @@ fn spec(holder: &str) -> LeaseSpec {
 
 #[test]
 fn without_a_lease_one_is_created() {
-    assert_eq!(plan_step(None, Duration::ZERO, "me", LEASE), Step::Create);
+    assert_eq!(
+        plan_step(None, Duration::ZERO, "me", LEASE_DURATION),
+        Step::Create
+    );
 }
 
 #[test]
 fn a_free_or_own_lease_is_taken_at_once() {
     for holder in ["", "me"] {
         assert_eq!(
-            plan_step(Some(&spec(holder)), Duration::ZERO, "me", LEASE),
+            plan_step(Some(&spec(holder)), Duration::ZERO, "me", LEASE_DURATION),
             Step::Take
         );
     }
@@ -42,15 +45,15 @@ fn a_lease_of_another_process_is_taken_after_it_was_unchanged_for_its_duration()
     let other = spec("other");
     let seconds = Duration::from_secs;
     assert_eq!(
-        plan_step(Some(&other), seconds(0), "me", LEASE),
+        plan_step(Some(&other), seconds(0), "me", LEASE_DURATION),
         Step::Wait(seconds(15))
     );
     assert_eq!(
-        plan_step(Some(&other), seconds(14), "me", LEASE),
+        plan_step(Some(&other), seconds(14), "me", LEASE_DURATION),
         Step::Wait(seconds(1))
     );
     assert_eq!(
-        plan_step(Some(&other), seconds(15), "me", LEASE),
+        plan_step(Some(&other), seconds(15), "me", LEASE_DURATION),
         Step::Take
     );
 }
@@ -89,20 +92,22 @@ impl Endpoint {
             return status(503, "ServiceUnavailable");
         }
         let mut sent: Lease = serde_json::from_slice(body).expect("a lease");
-        match (&self.lease, *method == Method::POST) {
-            (Some(_), true) => return status(409, "AlreadyExists"),
-            (None, false) => return status(404, "NotFound"),
-            (Some(current), false)
+        let is_create = *method == Method::POST;
+        match &self.lease {
+            Some(_) if is_create => return status(409, "AlreadyExists"),
+            None if !is_create => return status(404, "NotFound"),
+            Some(current)
                 if current.metadata.resource_version != sent.metadata.resource_version =>
             {
                 return status(409, "Conflict");
             },
-            _ => {},
+            Some(_) | None => {},
         }
         self.version += 1;
         sent.metadata.resource_version = Some(self.version.to_string());
         self.lease = Some(sent.clone());
-        if std::mem::take(&mut self.lose_next_response) {
+        if self.lose_next_response {
+            self.lose_next_response = false;
             return status(503, "ServiceUnavailable");
         }
         (200, serde_json::to_value(&sent).expect("a lease"))
@@ -179,6 +184,7 @@ impl Cluster {
     }
 }
 
+/// A token that is never cancelled.
 fn endless() -> CancellationToken {
     CancellationToken::new()
 }
@@ -238,7 +244,7 @@ async fn a_dead_leader_is_replaced_after_the_lease_duration_on_the_monotonic_clo
     cluster
         .step_until(|| cluster.holder().as_deref() == Some("next"))
         .await;
-    assert!(cluster.clock.elapsed() >= start + LEASE);
+    assert!(cluster.clock.elapsed() >= start + LEASE_DURATION);
     assert!(next.await.expect("ended"));
 }
 
@@ -265,7 +271,7 @@ async fn a_leader_that_cannot_renew_stops_before_another_one_takes_over() {
         ),
         "{lost}"
     );
-    assert!(cluster.clock.elapsed() < start + LEASE);
+    assert!(cluster.clock.elapsed() < start + LEASE_DURATION);
 }
 
 /// After an outage, reads and writes are slow.
