@@ -1,4 +1,6 @@
-// What one attempt at a page has got, and how to read that. It sends nothing.
+// Describes the result of one attempt at a page, and has the functions that interpret it. It sends nothing.
+//
+// A "rule" is the user's function that recognises bans. A `Turn` is an answer of the forwarder.
 import type { Block } from "./block-table.js";
 import { adviceFor } from "./block-warnings.js";
 import { BLOCK_HEADER } from "./blocks.js";
@@ -13,9 +15,12 @@ const REPLAY_STATUSES = [401, 403];
 /** How Node.js, rustls, Chromium and Firefox say that they do not accept a certificate. */
 const BAD_CERTIFICATE =
   /^(\w+_)?CERT(_\w+)? |^UNABLE_TO_VERIFY_LEAF|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT/;
+/** A code such as ECONNRESET, which is safe to quote. */
+const ERROR_CODE = /^[A-Z_\d]{5,60}$/;
 /** These statuses say nothing against an exit: the page is missing, or the program has asked to get them itself. */
 const ORDINARY_ERRORS = [403, 404, 410, 429];
 
+/** A response, in the same form for all libraries. */
 export interface Reply<T> extends Omit<SiteResponse, "text"> {
   /** It is missing for a download that is still running. */
   body?: Buffer | string;
@@ -36,6 +41,7 @@ export interface Reply<T> extends Omit<SiteResponse, "text"> {
 /** A page or its last refusal, with the requests that have led to it, and the name of its block. */
 export type Loaded<R, T> = Reply<T> & { chain: R[]; block?: string };
 
+/** One request that was sent. It has either a `reply` or an `error`, and the `report` is for the forwarder. */
 export interface Attempt<T> {
   reply?: Reply<T>;
   error?: unknown;
@@ -46,6 +52,7 @@ export interface Attempt<T> {
   report: { result?: Result; httpStatus?: number; retryAfterSeconds?: number };
 }
 
+/** Returns what a status means if nothing else is known about the response. */
 export function resultOf(status: number): Result {
   if (status >= 500 && status < 600) return "Error";
   if (status === 403) return "Banned";
@@ -61,13 +68,17 @@ export function isOddStatus(status: number): boolean {
   return status >= 400 && status < 500 && !ORDINARY_ERRORS.includes(status);
 }
 
-/** Only we may set the mark. The site may have sent one, or a forwarder that does not know the user's options. */
+/**
+ * Returns the reply as a loaded page, whose header `Px-Block` names its block. Any other value is removed, because it
+ * comes from the site, or from a forwarder that does not know the user's options.
+ */
 export function marked<R, T>(reply: Reply<T>, chain: R[], block?: Block): Loaded<R, T> {
   if (block) reply.headers[BLOCK_HEADER] = block.name;
   else delete reply.headers[BLOCK_HEADER];
   return { ...reply, chain, block: block?.name };
 }
 
+/** Returns the seconds in a `Retry-After`, which is a number or a date. */
 export function parseRetryAfter(header: string): number | undefined {
   const seconds = /^\d+(\.\d+)?$/.test(header) ? Number(header) : (Date.parse(header) - Date.now()) / 1000;
   return seconds >= 0 && seconds < 2 ** 31 ? Math.ceil(seconds) : undefined;
@@ -91,9 +102,14 @@ export function isRejectedReplay(
   return mayHaveArrived && isNewRejection && isSigned(request);
 }
 
-export function isBadCertificate(error: unknown): boolean {
+/** Returns the code of an error as text. `fetch` has it in the cause. */
+function codeOf(error: unknown): string {
   const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
-  return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${cause?.code ?? code} ${error}`);
+  return `${cause?.code ?? code}`;
+}
+
+export function isBadCertificate(error: unknown): boolean {
+  return !(error instanceof LeaseError) && BAD_CERTIFICATE.test(`${codeOf(error)} ${error}`);
 }
 
 /** Describes a failed attempt for the log. If no response has come, the forwarder's next answer says why. */
@@ -103,8 +119,8 @@ export function describeFailure(
   inBrowser?: boolean,
 ) {
   if (!reply || answer.failure) {
-    const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
-    const detail = /^[A-Z_\d]{5,60}$/.exec(`${cause?.code ?? code}`) ? ` (${cause?.code ?? code})` : "";
+    const code = codeOf(error);
+    const detail = ERROR_CODE.test(code) ? ` (${code})` : "";
     const text = answer.failure?.answer ?? (error instanceof LeaseError ? error.message : "no response");
     return {
       kind: answer.failure?.kind ?? "NoResponse",

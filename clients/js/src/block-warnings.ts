@@ -4,7 +4,10 @@ import { crawlLog, warn } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
 const MAX_HOSTS = 4096;
-/** How far a block is known to reach, from the least to the most. With `page`, a block page was not retried. */
+/**
+ * The words for how far a block is known to reach, from the least to the most. With `page`, a block page was not
+ * retried.
+ */
 const REACH = {
   page: ", and your program gets this page",
   somePages: " for some pages, through every exit that was tried",
@@ -12,14 +15,17 @@ const REACH = {
   everyExit: " through every exit that was tried",
 };
 const EXTENTS = Object.keys(REACH);
-/** The usual advice for these blocks is to take a browser. */
+/** The advice for a program that is a browser already, and so cannot be told to take one. */
 const BROWSER_ADVICE = {
   ...ADVICE,
   browser: "Your browser has not passed it, so ask the site for access or for an API.",
   either: ADVICE.exit,
 };
 
-/** All crawlers and browser contexts of the process share this, so that the user gets one warning. */
+/**
+ * The widest reach of which the user was warned, as an index of EXTENTS, for each host and block. All crawlers and
+ * browser contexts of the process share this, so that the user gets one warning.
+ */
 const warned = new Recent<string, number>(MAX_HOSTS);
 
 export function adviceFor({ helps }: Block, inBrowser?: boolean): string {

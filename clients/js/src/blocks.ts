@@ -1,4 +1,6 @@
 // Recognises the block pages of known defences, as docs/sites/block-pages.md describes.
+//
+// A `Sign` from the generated table lists what a response must have to be a certain block page.
 import { type Block, MAX_BODY_BYTES, SIGNS, type Sign } from "./block-table.js";
 import type { SiteResponse } from "./options.js";
 
@@ -19,7 +21,8 @@ function mayBeBlockPage({ status, headers }: Head): boolean {
 export function needsBody(head: Head): boolean {
   const readsBody = ({ statuses, attribute, texts }: Sign) =>
     statuses.includes(head.status) && (attribute || texts.length);
-  return !(Number(head.headers["content-length"]) > MAX_BODY_BYTES) && mayBeBlockPage(head) && SIGNS.some(readsBody);
+  const isTooLarge = Number(head.headers["content-length"]) > MAX_BODY_BYTES;
+  return !isTooLarge && mayBeBlockPage(head) && SIGNS.some(readsBody);
 }
 
 /** Returns the bytes of a body that is small enough for a block page. */
@@ -28,10 +31,14 @@ export function smallBody(body: Buffer | string | undefined): Buffer | undefined
   return Buffer.isBuffer(body) ? body : Buffer.from(body);
 }
 
-/** `body` is whole and decompressed. Without it, only the status and the headers can match. */
+/**
+ * Returns the block that this response is, if any. `body` is whole and decompressed. Without it, only the status and
+ * the headers can match.
+ */
 export function findBlock(response: Head & { body?: Buffer | string }): Block | undefined {
   const { status, headers, body } = response;
-  const html = (mayBeBlockPage(response) && smallBody(body)?.toString("latin1")) || "";
+  const bytes = mayBeBlockPage(response) ? smallBody(body) : undefined;
+  const html = bytes?.toString("latin1") ?? "";
   const matches = ({ statuses, header, value, tag, attribute, unless, texts }: Sign) => {
     if (!statuses.includes(status)) return false;
     if (header && !headers[header]?.toString().toLowerCase().includes(value)) return false;
@@ -41,7 +48,10 @@ export function findBlock(response: Head & { body?: Buffer | string }): Block | 
   return SIGNS.find(matches)?.block;
 }
 
-/** An article that quotes the tag does not match, because it has to write `<` as `&lt;`. */
+/**
+ * Whether the page has this opening tag with this attribute, and without any text of `unless`. An article that quotes
+ * the tag does not match, because it has to write `<` as `&lt;`.
+ */
 function hasTag(html: string, tag: string, attribute: string, unless: string[]): boolean {
   const pieces = html.split("<").slice(1);
   const tags = pieces.filter((piece) => piece.startsWith(`${tag} `)).map((piece) => piece.split(">")[0] ?? "");

@@ -1,12 +1,17 @@
-// Contexts cannot share Chromium's cache, and Playwright turns it off if a proxy has a user name. This one takes its place.
+// A cache for the scripts, styles, fonts and images that Chromium loads. It intercepts requests with the DevTools
+// protocol.
+//
+// Chromium's own cache does not help: contexts cannot share it, and Playwright turns it off if a proxy has a user name.
 
 const MAX_CACHE_BYTES = 128 * 2 ** 20;
 const MAX_FILE_BYTES = MAX_CACHE_BYTES / 8;
-/** Documents are missing, because one from a cache would say nothing about the exit. */
+/**
+ * The kinds of files that are cached. Documents are missing, because one from a cache would say nothing about the exit.
+ */
 const RESOURCE_TYPES = ["Script", "Stylesheet", "Font", "Image"];
 /** A file that names no lifetime stays fresh for this share of its age, as in browsers (RFC 9111, section 4.2.2). */
 const SHARE_OF_AGE = 0.1;
-/** A stored body has been decompressed, and no other page may get a cookie. */
+/** The headers that are not stored, because a stored body has been decompressed, and no other page may get a cookie. */
 const DROPPED_HEADERS = /^(content-(encoding|length)|transfer-encoding|set-cookie)$/i;
 
 type Header = { name: string; value: string };
@@ -62,14 +67,16 @@ export class BrowserCache {
     });
     for (const end of ["Network.loadingFinished", "Network.loadingFailed"])
       tools.on(end, ({ requestId }: Received) => withCookie.delete(requestId));
+    /** Returns the method of the domain `Fetch` that lets a paused request go on, and its parameters. */
     const answer = async (paused: Paused): Promise<[string, object?]> => {
       const { requestId, request, responseStatusCode: status, responseHeaders: headers = [] } = paused;
       const key = `${exit()} ${request.url}`;
       const sent = lowerCase(request.headers);
-      const old = stale.get(requestId);
+      const staleFile = stale.get(requestId);
       stale.delete(requestId);
       if (request.method !== "GET" || sent.range || sent.authorization) return ["continueRequest"];
-      if (status === undefined && !paused.responseErrorReason) {
+      const isBeforeRequest = status === undefined && !paused.responseErrorReason;
+      if (isBeforeRequest) {
         const file = this.#files.get(key);
         if (!file || file.variant !== variantOf(file.headers, sent)) return ["continueRequest"];
         if (Date.now() < file.freshUntil) return serve(this.#store(key, file));
@@ -80,9 +87,9 @@ export class BrowserCache {
         const usual = Object.entries(request.headers).map(([name, value]) => ({ name, value }));
         return ["continueRequest", { headers: [...usual, ...conditions] }];
       }
-      if (old && status === 304) {
-        const freshUntil = Date.now() + 1000 * lifetime({ ...byName(old.headers), age: "0", ...byName(headers) });
-        return serve(this.#store(key, { ...old, freshUntil }));
+      if (staleFile && status === 304) {
+        const freshUntil = Date.now() + 1000 * lifetime({ ...byName(staleFile.headers), age: "0", ...byName(headers) });
+        return serve(this.#store(key, { ...staleFile, freshUntil }));
       }
       if (status !== 200 || !mayShare(byName(headers))) return ["continueRequest"];
       const { body, base64Encoded } = await tools.send("Fetch.getResponseBody", { requestId });
@@ -103,6 +110,7 @@ export class BrowserCache {
     await tools.send("Fetch.enable", { patterns: RESOURCE_TYPES.flatMap(stages) });
   }
 
+  /** Stores a file as the latest one, and drops the oldest ones if the cache is too large. */
   #store(key: string, file: File): File {
     this.#remove(key);
     this.#files.set(key, file);
@@ -127,6 +135,7 @@ function sizeOf(key: string, { body, headers }: File): number {
   return key.length + body.length + JSON.stringify(headers).length;
 }
 
+/** Returns the command that answers a request with a stored file. */
 function serve({ headers, body }: File): [string, object] {
   return ["fulfillRequest", { responseCode: 200, responseHeaders: headers, body }];
 }
@@ -135,6 +144,7 @@ function lowerCase(headers: Record<string, string>): Fields {
   return byName(Object.entries(headers).map(([name, value]) => ({ name, value })));
 }
 
+/** Returns the headers by their names in lower case. Repeated ones are joined. */
 function byName(headers: Header[]): Fields {
   const fields: Fields = Object.create(null);
   for (const { name, value } of headers) {
@@ -144,7 +154,10 @@ function byName(headers: Header[]): Fields {
   return fields;
 }
 
-/** A file that is meant for one visitor must not reach a page with other cookies. HTML is probably a block page. */
+/**
+ * Whether a response may be stored for other pages. A file that is meant for one visitor must not reach a page with
+ * other cookies. HTML is probably a block page.
+ */
 function mayShare(fields: Fields): boolean {
   const isPersonal = /private|no-store/i.test(fields["cache-control"] ?? "") || /\*|cookie/i.test(fields.vary ?? "");
   const isFile = !/^(text\/html|multipart)/i.test(fields["content-type"] ?? "");
@@ -164,11 +177,13 @@ function lifetime({ "cache-control": control = "", date, expires, "last-modified
   return seconds - (Number(age) || 0);
 }
 
+/** Returns the values of the request's headers on which the response depends, according to its `Vary`. */
 function variantOf(headers: Header[], sent: Fields): string {
   const names = byName(headers).vary?.toLowerCase().split(",") ?? [];
   return JSON.stringify(["origin", ...names].map((name) => sent[name.trim()]));
 }
 
+/** Returns the header that asks the site whether a stored file has changed, if the file allows that. */
 function conditionsOf(headers: Header[]): Header[] {
   const { etag, "last-modified": modified } = byName(headers);
   if (etag) return [{ name: "If-None-Match", value: etag }];

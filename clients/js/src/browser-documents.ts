@@ -1,6 +1,7 @@
 // Follows the documents that a tab of Playwright or Puppeteer loads.
 import { setTimeout as sleep } from "node:timers/promises";
 
+/** The time between two looks at a page that is loading. */
 export const POLL_MS = 20;
 /** The time that a refused page with a script gets to ask for its next document. */
 const RELOAD_MS = 8000;
@@ -30,6 +31,7 @@ export class Documents {
   parsed: BrowserResponse | null = null;
   /** The URL of the last navigation or redirect. */
   requestedUrl?: string;
+  /** Until when the present navigation may take. It is 0 while there is none. */
   #loadingUntil = 0;
 
   constructor(private readonly page: BrowserPage & NodeJS.EventEmitter) {
@@ -73,8 +75,9 @@ export class Documents {
     const mayReload = !isWhole || mayHaveScript || "refresh" in shown.headers();
     const start = performance.now();
     while (!this.parsed || this.parsed === shown) {
-      const end = Math.max(start + (mayReload ? RELOAD_MS : 0), Math.min(this.#loadingUntil, start + LOAD_MS));
-      if (performance.now() >= end) return undefined;
+      const reloadEnd = mayReload ? start + RELOAD_MS : start;
+      const loadEnd = Math.min(this.#loadingUntil, start + LOAD_MS);
+      if (performance.now() >= Math.max(reloadEnd, loadEnd)) return undefined;
       await sleep(POLL_MS, undefined, { signal });
     }
     return this.parsed;

@@ -1,4 +1,7 @@
-// Makes the pages of Playwright and Puppeteer take turns, and gives each browser context a session.
+// Sends the navigations of Playwright and Puppeteer through the forwarder, and gives each browser context a session.
+//
+// Each navigation waits for a "turn", which is the forwarder's permission to send one request through one exit. A
+// "control request" is one for a page that has worked before, with which the forwarder tests an exit.
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Reply } from "./attempt.js";
@@ -11,25 +14,35 @@ import type { Place } from "./places.js";
 import { Turns } from "./turns.js";
 import { hostOf } from "./urls.js";
 
+/** The longest wait for Chromium's own error page after a network error. */
 const ERROR_PAGE_MS = 5000;
-/** A challenge that the browser does not pass may reload itself for ever. */
+/**
+ * The most reloads that are followed, because a challenge that the browser does not pass may reload itself for ever.
+ */
 const MAX_RELOADS = 3;
 
 export type { BrowserPage };
 export type Navigation = { url: string; method: string };
 type GotoOptions = { waitUntil?: unknown; timeout?: number };
 
-/** Browsers name a network error only in its message. They abort a navigation for a download or another navigation. */
+/**
+ * Whether a navigation has failed on the network. Browsers name a network error only in its message. They abort a
+ * navigation for a download or another navigation.
+ */
 export function isNetworkError(error: unknown): boolean {
   return /net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_/.test(`${error}`);
 }
 
 interface Hooks extends Pick<Sender<Navigation, unknown>, "defer" | "isOfCrawler"> {
+  /** Runs before each attempt, with the proxy user name of its turn. */
   prepare(user: string): unknown;
   cache: BrowserCache;
   /** It is set for a session that is no account, and whose program wants no block page, not even a challenge. */
   retriesChallenges?: boolean;
-  /** Only the first navigation leaves this place while it waits, because the later ones belong to a handler. */
+  /**
+   * The page's place among those that may load at a time. Only the first navigation leaves it while it waits, because
+   * the later ones belong to a handler.
+   */
   place?: Place;
 }
 
@@ -59,9 +72,10 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
     for (let reloads = 0; ; reloads++) {
       const reply = await read(value);
       const { isGood, block } = turns.judge(reply);
-      const isGone = !reply.body && needsBody(reply) && value !== documents.latest;
-      const mayPass = !isGood && (block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply));
-      const mayReload = (mayPass || isGone) && reloads < MAX_RELOADS;
+      const wasReplaced = !reply.body && needsBody(reply) && value !== documents.latest;
+      const mayBeChallenge = block ? ["browser", "either"].includes(block.helps) : !asksToWait(reply);
+      const mayPass = !isGood && mayBeChallenge;
+      const mayReload = (mayPass || wasReplaced) && reloads < MAX_RELOADS;
       let next: BrowserResponse | undefined;
       if (value && mayReload) next = await documents.next(value, closed.signal);
       if (!next) return { ...reply, hasFailedChallenge: hooks.retriesChallenges };
@@ -100,10 +114,10 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       return follow(documents.parsed ?? value, options);
     };
     // If the document has come, a timeout is the fault of something else that the page loads.
-    const isLocal = (error: Error) =>
-      error.name === "TimeoutError"
-        ? documents.latest?.status() === 200
-        : !isNetworkError(error) && error.name !== "LeaseError";
+    const isLocal = (error: Error) => {
+      if (error.name === "TimeoutError") return documents.latest?.status() === 200;
+      return !isNetworkError(error) && error.name !== "LeaseError";
+    };
     const sender = {
       send,
       isLocal,
@@ -121,7 +135,10 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
   };
 }
 
-/** Many ordinary error pages have a script, but no challenge comes in this way. */
+/**
+ * Whether a response is an outage or a rate limit, which no reload will mend. Many ordinary error pages have a script,
+ * but no challenge comes in this way.
+ */
 function asksToWait({ status, headers }: Reply<unknown>): boolean {
   return [500, 502, 504].includes(status) || "retry-after" in headers;
 }

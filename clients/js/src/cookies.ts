@@ -1,5 +1,9 @@
-// Some sites refuse a request, set a cookie, and serve whoever sends it back. Such a refusal is not the exit's fault.
-// But many defences also set a cookie when they ban an exit, so each remedy here is bounded. Times are in seconds.
+// Handles sites that refuse a request, set a cookie, and serve whoever sends it back. Such a refusal is not the exit's
+// fault.
+//
+// If the HTTP library has a cookie jar, we repeat the request through the same exit. If only the program can have one,
+// we "offer" it the refusal, so that it can store the cookie. Many defences also set a cookie when they ban an exit, so
+// both remedies are bounded. Times are in seconds.
 import { seconds } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
@@ -39,6 +43,7 @@ function cookiesOf(headers: Headers = {}): Cookie[] {
   return Object.entries(headers).flatMap(([name, value]) => (isCookieHeader(name) ? parseHeader(value) : []));
 }
 
+/** Whether a line of `Set-Cookie` deletes its cookie. */
 function isDeletion(line: string): boolean {
   const [, maxAge] = /;\s*max-age=(-?\d+)/i.exec(line) ?? [];
   const [, expires = ""] = /;\s*expires=([^;]+)/i.exec(line) ?? [];
@@ -64,14 +69,18 @@ export function withCookieHeader(headers: Headers, cookie: string): Headers {
 export function withNewValues(headers: Headers, sent: Headers | undefined, cookies: Cookie[]): Headers {
   const shared = cookiesOf(sent).map(format);
   const own = cookiesOf(headers);
-  const successorOf = (old: Cookie) => shared.includes(format(old)) && cookies.find(({ name }) => name === old.name);
+  const successorOf = (old: Cookie) => {
+    if (!shared.includes(format(old))) return undefined;
+    return cookies.find(({ name }) => name === old.name);
+  };
   if (!own.some(successorOf)) return headers;
-  return withCookieHeader(headers, own.map((old) => format(successorOf(old) || old)).join("; "));
+  return withCookieHeader(headers, own.map((old) => format(successorOf(old) ?? old)).join("; "));
 }
 
 /** The names of the cookies that each jar has from refusals alone. They are no sign of a login. */
 const namesFromRefusals = new WeakMap<object, Set<string>>();
 
+/** Remembers which cookies this jar gets from a refusal. */
 export function noteCookiesOfRefusal(jar: object, sent: Headers, lines: string[]): void {
   const names = namesFromRefusals.get(jar) ?? new Set();
   namesFromRefusals.set(jar, names);
@@ -113,10 +122,12 @@ export class HostCookies {
   #failedRepeats = 0;
   #repeatFailedAt = -Infinity;
 
+  /** Records that the program has asked for a page with these headers, which may return an offered cookie. */
   noteCall(headers: Headers | undefined, at: number): void {
     if (this.#offer && this.#hasOfferedCookie(headers)) this.#offer.returnedAt ??= at;
   }
 
+  /** Records a good page, with the headers of its request and the cookies that it sets. */
   noteSuccess(headers: Headers | undefined, exit: string, cookies: Cookie[]): void {
     for (const { name } of cookies) this.#routineNames.set(name, true);
     if (this.#offer?.exit === exit && this.#hasOfferedCookie(headers)) this.#offer.hasHelped = true;
@@ -127,6 +138,7 @@ export class HostCookies {
     return this.#failedRepeats < MAX_FAILED_REPEATS || seconds() > this.#repeatFailedAt + TRY_AGAIN_SECONDS;
   }
 
+  /** Records the result of a repetition with the new cookies. */
   noteRepeat(hasWorked: boolean): void {
     this.#failedRepeats = hasWorked ? 0 : this.#failedRepeats + 1;
     if (!hasWorked) this.#repeatFailedAt = seconds();
@@ -134,14 +146,15 @@ export class HostCookies {
 
   /** Decides whether the program gets this refusal, because only it can store the cookies and send them. */
   offer({ cookies, exit, pageBeganAt, attempts, hasHostServed }: CookieRefusal): boolean {
-    const last = this.#offer;
-    if (last && pageBeganAt < (last.returnedAt ?? last.at)) {
+    const lastOffer = this.#offer;
+    if (lastOffer && pageBeganAt < (lastOffer.returnedAt ?? lastOffer.at)) {
       // This page was called before the program had the cookie, so our retries would never send it.
       const isHopeless = !hasHostServed && attempts >= ATTEMPTS_WITHOUT_JAR;
-      if (last.returnedAt === undefined && !isHopeless) return false;
+      if (lastOffer.returnedAt === undefined && !isHopeless) return false;
     } else {
-      const mayOfferAgain = last?.returnedAt && (last.hasHelped || seconds() > last.at + TRY_AGAIN_SECONDS);
-      const isDue = !last || mayOfferAgain;
+      const mayOfferAgain =
+        lastOffer?.returnedAt && (lastOffer.hasHelped || seconds() > lastOffer.at + TRY_AGAIN_SECONDS);
+      const isDue = !lastOffer || mayOfferAgain;
       if (!isDue || cookies.every(({ name }) => this.#routineNames.has(name))) return false;
       this.#offer = { at: seconds(), exit, cookies: new Recent(MAX_COOKIES) };
     }

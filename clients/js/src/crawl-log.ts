@@ -1,11 +1,15 @@
 // Decides when the log gets which lines: once a minute, when a site begins to fail, and when the process ends.
 // It is a port of `crawl_log.py` of the Python client.
+//
+// `Counts` are the figures of a minute or of the whole crawl. An "own limit" is one of our settings that slows the
+// crawl down. A "control request" is one for a page that has worked before, with which the forwarder tests an exit.
 import { check } from "./options.js";
 import { describeLimit, isOfPool, type OwnLimit } from "./own-limits.js";
 import { Recent } from "./recent.js";
 import type { Failure, Limit, State } from "./site-log.js";
 import { Counts, FEW_REQUESTS, isProblem, NO_PAGES, SiteLog, STATES, stateOf } from "./site-log.js";
 
+/** The time between two regular lines about a site. */
 const LINE_MS = 60_000;
 /** The seconds after which a page that still waits says why. */
 export const LONG_WAIT = 10;
@@ -37,6 +41,7 @@ export function warn(line: string): void {
   else process.emitWarning(line, "LeaseWarning");
 }
 
+/** The time of the monotonic clock, in seconds. */
 export function seconds(): number {
   return performance.now() / 1000;
 }
@@ -49,13 +54,16 @@ export class CrawlLog {
   #announcements = 0;
   /** The hosts for which a long wait was explained, each with whether that page had failed. */
   readonly #longWaits = new Set<string>();
-  /** It is missing while the crawl is idle. */
+  /** Ends each minute. It is missing while the crawl is idle. */
   #timer?: NodeJS.Timeout;
   #isOver = false;
   /** The limit of the pool for which a site has last waited, and when it got its lease. */
   #line?: { limit: OwnLimit; movedAt: number };
 
-  /** `exit` is missing if the address may change. Redirects, robots.txt and control requests are no pages. */
+  /**
+   * Counts a request that has worked. `exit` is missing if the address may change. Redirects, robots.txt and control
+   * requests are no pages.
+   */
   succeed(
     host: string,
     started: number,
@@ -82,21 +90,24 @@ export class CrawlLog {
     }
   }
 
-  /** A response that counts as good may be an unknown block. The line of this minute and the summary say so. */
+  /**
+   * Records that a response which counts as good may be an unknown block. The line of this minute and the summary say
+   * so.
+   */
   suspect(host: string, started: number): void {
     const [site, minute] = this.#site(host, started);
     minute.isSuspect = true;
     site.total.isSuspect = true;
   }
 
-  /** Requests get no proxy for this reason. Without one, they have not ended for a long time. */
+  /** Records that requests get no proxy for this reason. Without a reason, they have not ended for a long time. */
   wait(host: string, reason?: string): void {
     const [site, minute] = this.#site(host, seconds());
     site.wait(reason, seconds());
     if (reason) this.#announce(site, minute);
   }
 
-  /** One of our own limits has held this host back from `started` until now. */
+  /** Records that one of our own limits has held this host back from `started` until now. */
   holdBack(host: string, started: number, limit: OwnLimit): void {
     const [site, minute] = this.#site(host, started);
     for (const counts of [minute, site.total, this.#minute, this.#total]) {
@@ -105,13 +116,16 @@ export class CrawlLog {
     if (isOfPool(limit)) this.#line = { limit, movedAt: seconds() };
   }
 
-  /** It is set while many sites get their leases one after the other. None of them then has a problem of its own. */
+  /**
+   * The limit for which many sites are waiting in line, while they get their leases one after the other. None of them
+   * then has a problem of its own.
+   */
   get limitOfLine(): OwnLimit | undefined {
     const { limit, movedAt = 0 } = this.#line ?? {};
     return this.#sites.size > FEW_LINES && seconds() < movedAt + MOVING_SECONDS ? limit : undefined;
   }
 
-  /** A page has reached its deadline. */
+  /** Counts a page that has reached its deadline. */
   expire(host: string, started: number): void {
     const [site, minute] = this.#site(host, started);
     site.wait(undefined, seconds());
@@ -119,8 +133,8 @@ export class CrawlLog {
   }
 
   /**
-   * The first page of a host speaks for the others. A wait among pages that arrive is no problem. If the page knows no
-   * `cause`, it waits for whatever limits its site or the crawl.
+   * Explains why a page has waited for LONG_WAIT seconds. The first page of a host speaks for the others. A wait among
+   * pages that arrive is no problem. If the page knows no `cause`, it waits for whatever limits its site or the crawl.
    */
   tellOfLongWait(host: string, cause: string | undefined, advice: string, hasFailed: boolean): void {
     const counts = this.#sites.get(host)?.total;
@@ -150,6 +164,7 @@ export class CrawlLog {
     return site?.tried.isOne ? site.lastProxy : undefined;
   }
 
+  /** Writes the lines of the sites that were busy in this minute, and begins the next one. */
   endMinute(): void {
     const busy = [...this.#sites.values()].filter((site) => site.minute);
     for (const { site, state } of this.#writeSites(busy, this.#minute)) {
@@ -170,6 +185,7 @@ export class CrawlLog {
     this.#writeSites([...this.#sites.values()], this.#total);
   }
 
+  /** Returns the log of a site and its counts of this minute, and starts the timer if the crawl was idle. */
   #site(host: string, started: number): [SiteLog, Counts] {
     if (!this.#timer) {
       this.#total.since = Math.min(this.#total.since, started);
@@ -182,7 +198,10 @@ export class CrawlLog {
     return [site, site.minute];
   }
 
-  /** A new problem does not wait for the end of the minute. A block has a warning of its own. */
+  /**
+   * Writes the line of a site that has a new problem. A new problem does not wait for the end of the minute. A block
+   * has a warning of its own.
+   */
   #announce(site: SiteLog, minute: Counts): void {
     const failure = site.outage()?.last;
     const state = failure ? stateOf(failure) : "noProxy";
@@ -193,6 +212,7 @@ export class CrawlLog {
     this.#write(site.describe(minute, seconds()).line, true);
   }
 
+  /** Writes the lines of these sites, the worst first, and returns the state of each. */
   #writeSites(sites: SiteLog[], total: Counts): { site: SiteLog; state: State }[] {
     const isSummary = total === this.#total;
     const rows = sites.map((site) => {
@@ -200,12 +220,16 @@ export class CrawlLog {
       const { state, line } = site.describe(counts, seconds());
       return { site, state, line, rank: STATES.indexOf(state), requests: counts.requests };
     });
-    rows.sort((a, b) => a.rank - b.rank || b.requests - a.requests || (a.site.host < b.site.host ? -1 : 1));
+    rows.sort((a, b) => {
+      const byName = a.site.host < b.site.host ? -1 : 1;
+      return a.rank - b.rank || b.requests - a.requests || byName;
+    });
     let shown = rows;
     if (rows.length > FEW_LINES) {
       const problems = rows.filter(({ state }) => isProblem(state)).length;
       const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
-      const start = `${isSummary ? "Summary of " : ""}${rows.length === MAX_SITES ? "at least " : ""}${rows.length} hosts`;
+      const hosts = rows.length === MAX_SITES ? `at least ${rows.length} hosts` : `${rows.length} hosts`;
+      const start = isSummary ? `Summary of ${hosts}` : hosts;
       const own = total.ownLimits.worst(until - total.since);
       const limit = own ? ` The speed is limited by ${describeLimit(own)}.` : "";
       // Each host alone may have too few pages to show that its error pages are a problem.
@@ -223,7 +247,10 @@ export class CrawlLog {
     return rows;
   }
 
-  /** A small program without a problem stays silent. Node.js shows no warning once the process is ending. */
+  /**
+   * Writes a line to the user's log, or else to stderr. A small program without a problem stays silent. Node.js shows
+   * no warning once the process is ending.
+   */
   #write(line: string, isProblem: boolean): void {
     if (usersLog) usersLog(line, isProblem);
     else if (isProblem && !this.#isOver) warn(line);
@@ -231,7 +258,9 @@ export class CrawlLog {
   }
 }
 
-/** A reason whose numbers have changed is no news. */
+/**
+ * Returns a key for a site's problem, so that each is announced once. A reason whose numbers have changed is no news.
+ */
 function problemOf(site: SiteLog, state: State): string {
   const reason = site.waitsFor?.replace(/\d/g, "") ?? "";
   return `${state} ${reason} ${site.outage()?.exits.isOne ?? false}`;

@@ -1,4 +1,8 @@
-// The hooks that we put around those of the program.
+// The navigation hooks and the error handler that we put around those of a Crawlee program.
+//
+// We retry pages inside the navigation, where each attempt waits for a "turn", which is the forwarder's permission to
+// send it. So Crawlee must neither time that wait out nor retry the page once more. A "renewal" is a further run of the
+// hooks, which only builds the request for a retry.
 import { isRefusal } from "./attempt.js";
 import { BLOCK_HEADER } from "./blocks.js";
 import { isNetworkError } from "./browser.js";
@@ -12,6 +16,8 @@ import { check } from "./options.js";
 export const UNLIMITED_MS = 864_000_000;
 /** A page that still waits when its run ends fails with this error, and goes back into the queue. */
 export const RUN_ENDED = new Error("the crawler has stopped while this page was waiting for a proxy");
+/** Stands for the status of a request that has no response yet. */
+const NAVIGATING = 0;
 
 // These types have the parts of Crawlee 3 and 4 that the hooks use.
 export interface Context {
@@ -79,14 +85,15 @@ async function deservesRetry({ request, response, session }: Context, status: nu
 
 /** Gives each attempt the navigation's timeout, and keeps Crawlee from repeating our retries. */
 export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robots?: RobotsFiles): Hooks {
-  /** The requests that are navigating, with the status 0, and those that were refused. */
+  /** The requests that are navigating, with the status NAVIGATING, and those that were refused. */
   const retriedByUs = new WeakMap<object, { status: number; loadedUrl?: string }>();
-  const mark = ({ request }: Context, status: number) =>
-    void retriedByUs.set(request, { status, loadedUrl: request.loadedUrl });
+  const mark = ({ request }: Context, status: number) => {
+    retriedByUs.set(request, { status, loadedUrl: request.loadedUrl });
+  };
   /** The requests whose hooks are running again. */
   const interrupted = new WeakSet<object>();
   let hasHadResponse = false;
-  const first: Hook = (context, options = "page" in context ? context.gotoOptions : undefined) => {
+  const beforeProgramsHooks: Hook = (context, options = "page" in context ? context.gotoOptions : undefined) => {
     const isBrowser = "page" in context;
     // Crawlee would send the payload only with the first attempt.
     check(
@@ -94,39 +101,42 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
       "a browser can only retry GET. Use sendRequest for the others",
     );
     context.extendTimeout?.(UNLIMITED_MS / 1000);
-    // Crawlee 4 replaces a timeout that equals its own.
-    if (options) options.timeout = isBrowser ? timeoutMs + 1 : { request: timeoutMs };
-    if (options) Object.assign(options, renewals.mark(context));
+    if (options) {
+      // Crawlee 4 replaces a timeout that equals its own.
+      options.timeout = isBrowser ? timeoutMs + 1 : { request: timeoutMs };
+      Object.assign(options, renewals.mark(context));
+    }
     if (!renewals.isRenewal(context)) return robots?.beforeRequest(context.request);
     // If a hook of the program fails now, Crawlee retries the page as usual.
-    if (retriedByUs.get(context.request)?.status === 0) interrupted.add(context.request);
+    if (retriedByUs.get(context.request)?.status === NAVIGATING) interrupted.add(context.request);
     return undefined;
   };
-  const ready: Hook = (context) => {
+  const beforeNavigation: Hook = (context) => {
     if (renewals.isRenewal(context)) interrupted.delete(context.request);
-    else mark(context, 0);
+    else mark(context, NAVIGATING);
   };
-  const arrived: Hook = (context) => {
+  const afterNavigation: Hook = (context) => {
     const { status, isBlock } = outcomeOf(context);
     retriedByUs.delete(context.request);
     hasHadResponse = true;
     return isBlock ? undefined : robots?.afterResponse(context.request, status);
   };
-  const last: Hook = (context) => {
+  const afterProgramsHooks: Hook = (context) => {
     const { status, isBlock } = outcomeOf(context);
     // Crawlee itself fails a page with a status such as 401 or 999, and would queue it again.
     if (isRefusal(status) || (isBlock && status >= 400)) mark(context, status);
   };
   return {
-    preNavigationHooks: [first, ...(given.preNavigationHooks ?? []), ready],
-    postNavigationHooks: [arrived, ...(given.postNavigationHooks ?? []), last],
+    preNavigationHooks: [beforeProgramsHooks, ...(given.preNavigationHooks ?? []), beforeNavigation],
+    postNavigationHooks: [afterNavigation, ...(given.postNavigationHooks ?? []), afterProgramsHooks],
     async errorHandler(context, error) {
       if (error === RUN_ENDED) return;
       if (error instanceof LeaseError && FATAL_REASONS.includes(error.reason)) throw error;
       // The pool or the permission is wrong. Later in a crawl, it is rather one host that is not allowed.
       if (error instanceof LeaseError && error.reason === "LeaseRefused" && !hasHadResponse) throw error;
       const { request } = context;
-      const marked = interrupted.delete(request) ? undefined : retriedByUs.get(request);
+      const wasInterrupted = interrupted.delete(request);
+      const marked = wasInterrupted ? undefined : retriedByUs.get(request);
       retriedByUs.delete(request);
       // A browser may also have crashed, or waited too long for an image.
       const isOurs = error instanceof LeaseError || error instanceof DOMException;

@@ -1,4 +1,8 @@
-// Wrappers for the HTTP clients of Crawlee. The client itself still sends the requests, and makes them look like a browser's.
+// Wrappers for the HTTP clients of Crawlee 3 and 4. The client itself still sends the requests, and makes them look
+// like a browser's.
+//
+// Each wrapper builds a `Sender` for the loop in turns.ts, which gets a "turn" from the forwarder before each request,
+// and retries. A `Place` is a page's share of the crawler's concurrency, which it gives up while it waits.
 
 import { buffer } from "node:stream/consumers";
 import { type Reply, resultOf } from "./attempt.js";
@@ -14,8 +18,8 @@ import {
   isStreamed,
   nextRequest,
   parseBody,
-  repeatable,
   unreadStream,
+  withBufferedBody,
 } from "./got.js";
 import type { LeaseOptions, SiteResponse } from "./options.js";
 import type { Sender } from "./page-state.js";
@@ -48,12 +52,18 @@ export interface LeasedClient {
   getFile(url: string, ignoreTlsErrors: boolean): Promise<SiteResponse>;
 }
 
-/** Crawlee cancels the download of a file that it cannot parse, so such a file is not read before the report. */
+/**
+ * Whether a response is a file that is no text. Crawlee cancels the download of a file that it cannot parse, so such a
+ * file is not read before the report.
+ */
 function isDownload({ status, headers }: Reply<unknown>): boolean {
   return status < 300 && !/text|xml|json/i.test(`${headers["content-type"] ?? "text"}`);
 }
 
-/** The user has told Crawlee that they want the responses with these statuses, so the table of blocks is not asked. */
+/**
+ * Extends a rule, so that these statuses are judged without the table of blocks. The user has told Crawlee that they
+ * want such responses.
+ */
 export function exceptStatuses(rule: LeaseOptions["rule"], statuses: number[] = []): LeaseOptions["rule"] {
   if (!statuses.length) return rule;
   return (response) => rule?.(response) || (statuses.includes(response.status) && resultOf(response.status));
@@ -81,7 +91,10 @@ function sessionJarOf({ cookieJar }: GotRequest): GotRequest["cookieJar"] {
   return cookieJar && sessionJars.has(cookieJar) ? cookieJar : undefined;
 }
 
-/** Crawlee gives got no jar, and stores only the cookies of the responses that it accepts. */
+/**
+ * Stores the cookies of a refusal in the session's jar. Crawlee gives got no jar, and stores only the cookies of the
+ * responses that it accepts.
+ */
 async function keepCookies(request: GotRequest, { setCookies = [] }: Reply<unknown>): Promise<void> {
   const jar = sessionJarOf(request);
   if (!jar) return;
@@ -90,11 +103,12 @@ async function keepCookies(request: GotRequest, { setCookies = [] }: Reply<unkno
   await Promise.allSettled(setCookies.map(async (line) => jar.setCookie(line, request.url)));
 }
 
-/** The hooks of got may add a login or a signature. */
+/** Returns a request without the jar and the hooks of got, which may add a login or a signature. */
 function isolate({ cookieJar: _jar, hooks: _hooks, [ORIGIN]: _origin, ...request }: GotRequest): GotRequest {
   return { ...request, sessionToken: request.sessionToken ?? {} };
 }
 
+/** Wraps the client of Crawlee 3, which has the options and responses of got. */
 export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl) {
   const { timeoutMs, isBrowser, newPlace } = crawl;
   const turns = new Turns<GotRequest>(options);
@@ -105,19 +119,23 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
   const checkStream = checkOf("stream");
   const checkSend = checkOf("sendRequest");
 
-  /** The hooks of got need no help, because they run for each attempt. */
+  /**
+   * Returns the request for a retry, with the present cookies and headers. The hooks of got need no help, because they
+   * run for each attempt.
+   */
   async function renew(request: GotRequest): Promise<GotRequest> {
     const origin = request[ORIGIN];
     if (origin) {
       const renewed = await crawl.renewals.renew(origin);
       // A stream that the first attempt has read cannot be read again.
-      return repeatable(isStreamed(renewed.body) && request.body ? { ...renewed, body: request.body } : renewed);
+      return withBufferedBody(isStreamed(renewed.body) && request.body ? { ...renewed, body: request.body } : renewed);
     }
     // This is how Crawlee adds its cookies to the hop of a redirect.
     const cookie = await sessionJarOf(request)?.getCookieString(request.url);
     return cookie ? { ...request, headers: withCookieHeader(request.headers, cookie) } : request;
   }
 
+  /** Loads a page with all its attempts and redirects, and returns it as got would. */
   async function load({ signal, ...given }: GotRequest, isStream: boolean, jar?: Jar, onRedirect?: OnRedirect) {
     // Only the streamHandler of FileDownload has no `onRedirect`. Its text is read first only if it could show a ban.
     const streamsText = !onRedirect && !crawl.hasRule;
@@ -163,7 +181,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
     };
     // The end of the run stops only the waiting, so that a request that is under way still reaches its handler.
     const stop = signal ? AbortSignal.any([signal, crawl.runEnd.signal]) : crawl.runEnd.signal;
-    const request = await repeatable(given);
+    const request = await withBufferedBody(given);
     await checkProxy(request);
     // Only navigations are streams. A handler keeps its place, so that no more handlers run than Crawlee allows.
     const place = isStream ? newPlace() : undefined;
@@ -220,7 +238,9 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
   };
 }
 
-/** The clients of Crawlee 4 always follow redirects themselves, so these share one turn. */
+/**
+ * Wraps the client of Crawlee 4. The clients of Crawlee 4 always follow redirects themselves, so these share one turn.
+ */
 export function wrapClient4(
   client: Client4,
   options: LeaseOptions,

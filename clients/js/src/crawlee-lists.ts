@@ -15,7 +15,10 @@ interface Crawler {
   addRequests(sources: object, options?: object): Promise<unknown>;
 }
 
-/** The queue would download the list of `requestsFromUrl` without a proxy. */
+/**
+ * Makes `addRequests` download the lists of `requestsFromUrl` with `get`, because the queue would use no proxy for
+ * that.
+ */
 export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteResponse>): void {
   async function* withLists(sources: Iterable<Source>) {
     for await (const source of sources) {
@@ -25,8 +28,11 @@ export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteR
       }
       const { requestsFromUrl, regex, ...shared } = source;
       const { status, headers, text } = await get(requestsFromUrl.replace(GOOGLE_SHEET, "$1/gviz/tq?tqx=out:csv"));
-      const answer = headers[BLOCK_HEADER] ? `with the block ${headers[BLOCK_HEADER]}` : status >= 300 && status;
-      if (answer) throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${answer}`);
+      const block = headers[BLOCK_HEADER];
+      if (block || status >= 300) {
+        const answer = block ? `with the block ${block}` : status;
+        throw new Error(`crawl-leases: requestsFromUrl ${requestsFromUrl} answers ${answer}`);
+      }
       const { extractUrls } = await import("@crawlee/utils");
       const urls = extractUrls({ string: text, urlRegExp: regex });
       if (!urls.length) warn(`the list ${requestsFromUrl} contains no URL.`);
@@ -41,7 +47,10 @@ export function leaseLists(crawler: Crawler, get: (url: string) => Promise<SiteR
   };
 }
 
-/** A list in the user's own network is on no site, and the exits could not reach it. */
+/**
+ * Whether a URL leads to a private address. A list in the user's own network is on no site, and the exits could not
+ * reach it.
+ */
 async function isInternal(url: string): Promise<boolean> {
   const found = await lookup(new URL(url).hostname.replace(/^\[|\]$/g, "")).catch(() => undefined);
   return INTERNAL.test(found?.address ?? "");

@@ -1,4 +1,8 @@
-// A page that waits is still a task of Crawlee, so we raise the crawler's concurrency by one for that time.
+// Keeps the pages that wait for a proxy from using up a Crawlee crawler's concurrency.
+//
+// A "place" is a page's right to be one of those that load at a time. A page that waits leaves its place, but is still
+// a task of Crawlee. So we raise the crawler's concurrency by one for that time. If too many wait, a page only lends
+// its place: another waiting page may use it, but no new one starts.
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Place } from "./places.js";
 
@@ -16,13 +20,17 @@ export interface TaskCounter {
   statistics?: Statistics;
 }
 
+/** The tasks of one of Crawlee's pools. */
 class Tasks {
   /** The pages that have left their places. */
   away = 0;
   /** The pages that load nothing: they are away, have lent their places, or wait in the line for one. */
   idle = 0;
+  /** How much we have added to the pool's limits. */
   #added = 0;
+  /** The limits as we have last set them. */
   #written: Partial<Limits> = {};
+  /** Resolves when all pages that wait for a place have got one. */
   #line = Promise.resolve();
 
   constructor(readonly pool: Pool) {}
@@ -38,9 +46,11 @@ class Tasks {
     // Crawlee 4 keeps the last of them between the other two, so they are set in this order.
     this.#written = { maxConcurrency: max + added, minConcurrency: min + added, desiredConcurrency: desired + added };
     this.#added = added;
-    Object.assign(this.pool, this.#written).notify?.();
+    Object.assign(this.pool, this.#written);
+    this.pool.notify?.();
   }
 
+  /** Waits, in the order of arrival, until fewer pages load than the crawler allows. */
   waitForPlace(): Promise<void> {
     this.#line = this.#line.then(async () => {
       while (this.pool.currentConcurrency - this.idle >= this.#ownLimit("desiredConcurrency")) await sleep(POLL_MS);
@@ -58,7 +68,8 @@ class Tasks {
     // The program has set this limit.
     if (name !== "desiredConcurrency") return present;
     // Crawlee scales by a share of the limit, and our addition must not make its steps larger.
-    return Math.max(1, (present > written ? Math.ceil : Math.floor)((before * present) / written));
+    const scaled = (before * present) / written;
+    return Math.max(1, present > written ? Math.ceil(scaled) : Math.floor(scaled));
   }
 }
 
@@ -76,7 +87,8 @@ export function crawleePlaces(crawler: TaskCounter, maxRequestsPerCrawl?: number
     let state: "running" | "away" | "lent" = "running";
     function move(to: typeof state): void {
       if (state === "running" && to !== "running") tasks.idle++;
-      tasks.away += Number(to === "away") - Number(state === "away");
+      if (state === "away") tasks.away--;
+      if (to === "away") tasks.away++;
       state = to;
       const { requestsFinished = 0, requestsFailed = 0 } = (crawler.stats ?? crawler.statistics)?.state ?? {};
       tasks.adjust((maxRequestsPerCrawl || Infinity) - requestsFinished - requestsFailed);

@@ -25,13 +25,17 @@ function has(crawler: object, names: string[], loss: string): boolean {
   return !missing;
 }
 
-/** The option `httpClient` could only replace the client that Crawlee chooses, and not wrap it. */
+/**
+ * Replaces the crawler's HTTP client with a wrapper around it. The option `httpClient` could only replace the client
+ * that Crawlee chooses, and not wrap it.
+ */
 export function wrapHttpClient<Client, Wrapper>(crawler: object, wrap: (client: Client) => Wrapper): Wrapper {
   const httpClient = wrap(required(crawler, "httpClient", "its requests would use no proxy"));
   Object.assign(crawler, { httpClient });
   return httpClient;
 }
 
+/** Makes the crawler get robots.txt from `find`. */
 export function replaceRobotsFiles(crawler: object, find: (url: string) => Promise<unknown>): void {
   required(crawler, "getRobotsTxtFileForUrl", "respectRobotsTxtFile would fetch robots.txt without a proxy");
   Object.assign(crawler, { getRobotsTxtFileForUrl: find });
@@ -53,7 +57,10 @@ export function findNavigation<Context>(crawler: object): ((context: Context) =>
   return (context) => Reflect.get(crawler, "_handleNavigation").call(crawler, context);
 }
 
-/** No public hook runs for a request that skips its navigation, or at the end of every request. */
+/**
+ * Runs `around` in place of the crawler's handling of each request. No public hook runs for a request that skips its
+ * navigation, or at the end of every request.
+ */
 export function aroundEachRequest<Context>(
   crawler: object,
   around: (context: Context, handle: () => Promise<void>) => Promise<void>,

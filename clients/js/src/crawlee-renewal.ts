@@ -1,12 +1,17 @@
-// Crawlee 3 runs the program's hooks and adds the session's cookies before it calls its HTTP client. To repeat a
-// navigation, we let it do that again, and take the request that it would send.
+// Builds a fresh request for the retry of a navigation, which we call a "renewal".
+//
+// Crawlee 3 runs the program's hooks and adds the session's cookies before it calls its HTTP client. For a renewal we
+// let it do that again, and take the request that it would send.
 import type { Context } from "./crawlee-hooks.js";
 import type { GotRequest } from "./got.js";
 
 /** Our first hook adds this key to got's options, and Crawlee passes it on to the HTTP client. */
 export const ORIGIN = Symbol("origin");
 
-/** Where a navigation comes from. A control page is kept for long, so it must not hold on to its parsed document. */
+/**
+ * Where a navigation comes from. The context is held weakly, because a request may be kept for long to test exits with,
+ * and must not hold on to its parsed document.
+ */
 export interface Origin extends Pick<Context, "request" | "session"> {
   context: WeakRef<Context>;
   /** It is set if the request must not be sent, but only be passed to this function. */
@@ -19,7 +24,9 @@ export const TAKEN = new Error("this navigation has only built a request");
 export class Renewals {
   /** Runs a navigation. It is missing if this version of Crawlee has no such method. */
   navigate?: (context: Context) => Promise<void>;
+  /** For the context of each renewal, the function that takes its request. */
   readonly #takers = new WeakMap<Context, Origin["take"]>();
+  /** The context of the latest real navigation, which stands in for one that has been collected. */
   #latest?: Context;
 
   /** Returns what our first hook adds to got's options. */

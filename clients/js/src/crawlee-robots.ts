@@ -1,6 +1,8 @@
-// Crawlee itself would fetch robots.txt without a proxy, and take a refusal for an empty file. This follows RFC 9309.
-// A 403 only delays the pages, because a storage bucket without that file answers 403, which looks like a ban until one
-// of its pages has worked.
+// Reads and obeys robots.txt for a Crawlee crawler, as RFC 9309 describes. Crawlee itself would fetch the file without
+// a proxy, and take a refusal for an empty file.
+//
+// A 403 for the file may be a ban, or a storage bucket that has no such file. So it only delays the pages. After a few
+// refusals they are requested as "trials", and if one of them works, the file counts as missing.
 import { setTimeout as sleep } from "node:timers/promises";
 import { isRefusal } from "./attempt.js";
 import { BLOCK_HEADER } from "./blocks.js";
@@ -35,11 +37,15 @@ interface Site {
   error?: LeaseError;
   /** How many reads have ended with what looks like a ban. */
   refusals: number;
+  /** Whether a page of the site has worked, which shows that our exits are not banned. */
   hasWorked: boolean;
   pauseMs: number;
 }
 
-/** A rule that looks for the marks of a real page would refuse a good robots.txt too. */
+/**
+ * Wraps the user's rule, so that it is not asked about a real robots.txt. A rule that looks for the marks of a real
+ * page would refuse a good robots.txt too.
+ */
 export function exceptRobotsTxt(rule: Rule): Rule {
   if (typeof rule !== "function") return rule;
   return (response) => {
@@ -59,7 +65,10 @@ export class RobotsFiles {
     readonly userAgent?: string,
   ) {}
 
-  /** Crawlee asks this when it queues a page, and again before it starts one. It lets the page pass if there is no file. */
+  /**
+   * Returns the file for a page. Crawlee asks this when it queues a page, and again before it starts one. It lets the
+   * page pass if there is no file.
+   */
   async find(url: string): Promise<File | undefined> {
     return (await this.#site(url))?.file;
   }
@@ -71,7 +80,10 @@ export class RobotsFiles {
     if (site && !site.file) this.#trials.set(page, site);
   }
 
-  /** If a ban has just ended, the file can be read now, and the handler must not get a page that it disallows. */
+  /**
+   * Records that a trial has worked. If a ban has just ended, the file can be read now, and the handler must not get a
+   * page that it disallows.
+   */
   async afterResponse(page: Page, status: number): Promise<void> {
     const site = this.#trials.get(page);
     this.#trials.delete(page);
@@ -81,6 +93,7 @@ export class RobotsFiles {
     if (page.method === "GET") await this.#obey(site, page);
   }
 
+  /** Reads the file again until there is one or the page may be a trial, and throws if it disallows the page. */
   async #obey(site: Site, page: Page): Promise<void> {
     while (!site.file) {
       site.nextRead ??= sleep(site.pauseMs).then(async () => {
@@ -98,6 +111,7 @@ export class RobotsFiles {
     throw new Error(`${site.url} has now been read, and disallows this page`);
   }
 
+  /** Returns the record of a page's site, after the first attempt to read its file. */
   async #site(page: string): Promise<Site | undefined> {
     if (!/^https?:/i.test(page) || !URL.canParse(page)) return undefined;
     const url = new URL("/robots.txt", page).href;
@@ -112,6 +126,7 @@ export class RobotsFiles {
     return site;
   }
 
+  /** Makes one attempt to read the file, and stores the result in the record. */
   async #read(site: Site): Promise<void> {
     try {
       const { RobotsTxtFile } = await import("@crawlee/utils");
@@ -152,6 +167,8 @@ export class RobotsFiles {
     });
     if (!response || response.status === 403 || response.headers[BLOCK_HEADER]) return undefined;
     if (isRefusal(response.status)) throw new Error(`the site answers ${response.status}`);
-    return response.status < 400 || (this.rule?.(response) || "OK") === "OK" ? response : undefined;
+    if (response.status < 400) return response;
+    const result = this.rule?.(response) || "OK";
+    return result === "OK" ? response : undefined;
   }
 }

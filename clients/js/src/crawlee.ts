@@ -1,7 +1,10 @@
-// We retry inside Crawlee's navigation, and wrap its HTTP client. Crawlee asks a `ProxyConfiguration` too early to
-// throttle a request, retries through the queue would use up `maxRequestRetries`, and a client of our own would lose
-// Crawlee's browser headers. The client is tried on loopback first, because one that ignores its proxy raises no error.
-// A POST becomes a GET after a 301 or a 302, or programs of earlier releases would submit their forms twice.
+// The adapter for Crawlee 3 and 4. It wraps the crawler's HTTP client or its browser pages, so that each request waits
+// for a "turn", which is the forwarder's permission to send it through one exit.
+//
+// We retry inside Crawlee's navigation. Crawlee asks a `ProxyConfiguration` too early to throttle a request, retries
+// through the queue would use up `maxRequestRetries`, and a client of our own would lose Crawlee's browser headers. The
+// client is tried on loopback first, because one that ignores its proxy raises no error. A POST becomes a GET after a
+// 301 or a 302, or programs of earlier releases would submit their forms twice.
 
 import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
@@ -33,8 +36,9 @@ import type { Place } from "./places.js";
 import { openRelay, type Relay } from "./relay.js";
 import { Turns } from "./turns.js";
 
+/** The time for which the lock of a request in the queue is prolonged. */
 const LOCK_SECONDS = 60;
-/** Each page of a browser that waits outside its place keeps a context open. */
+/** The most waiting pages of a browser in whose stead new ones may start. Each of them keeps a context open. */
 const MAX_WAITING_TABS = 20;
 /** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
 const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
@@ -83,7 +87,9 @@ export function leaseCrawler<O, C, Configuration = never>(
   checkOptions(options);
   // A bundler may add to the name of a class.
   const isBrowser = "launchContext" in given || classes.some((name) => /^_?BrowserCrawler\d*$/.test(name));
-  const timeoutMs = Math.min(1000 * (given.navigationTimeoutSecs ?? (isBrowser ? 60 : 30)), UNLIMITED_MS);
+  // These are Crawlee's own defaults.
+  const defaultSeconds = isBrowser ? 60 : 30;
+  const timeoutMs = Math.min(1000 * (given.navigationTimeoutSecs ?? defaultSeconds), UNLIMITED_MS);
   // Crawlee 4 refuses a launchContext beside a pool that the user has built.
   const launch = isBrowser &&
     !given.browserPool && { launchContext: { useIncognitoPages: true, ...given.launchContext } };
@@ -99,7 +105,8 @@ export function leaseCrawler<O, C, Configuration = never>(
   const renewals = new Renewals();
   const allOptions = { ...given, ...launch, ...hooks(given, timeoutMs, renewals, robots) };
   const crawler = new type(allOptions as O, configuration) as C & Crawler;
-  const rule = exceptStatuses(robots ? exceptRobotsTxt(options.rule) : options.rule, given.ignoreHttpErrorStatusCodes);
+  const ruleForPages = robots ? exceptRobotsTxt(options.rule) : options.rule;
+  const rule = exceptStatuses(ruleForPages, given.ignoreHttpErrorStatusCodes);
   const newPlace = crawleePlaces(crawler, given.maxRequestsPerCrawl);
   const crawl: Crawl = {
     timeoutMs,
@@ -150,6 +157,7 @@ export function leaseCrawler<O, C, Configuration = never>(
   return crawler;
 }
 
+/** Returns the controller that aborts the waiting pages at the end of a run. */
 function newRunEnd(): AbortController {
   const end = new AbortController();
   // Every waiting page listens to it.
@@ -157,7 +165,9 @@ function newRunEnd(): AbortController {
   return end;
 }
 
-/** Crawlee 3 hands out a request again when its lock ends. */
+/**
+ * Prolongs the lock of a request until the timer is cleared, because Crawlee 3 hands it out again when its lock ends.
+ */
 function keepLocked(crawler: Crawler, id: string): NodeJS.Timeout {
   // This fails for a request that has no lock, which then needs none.
   const prolong = () =>
@@ -165,6 +175,7 @@ function keepLocked(crawler: Crawler, id: string): NodeJS.Timeout {
   return setInterval(prolong, (1000 * LOCK_SECONDS) / 2);
 }
 
+/** Gives each new page of a browser pool its own relay to the forwarder, and makes its navigations take turns. */
 function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () => Place | undefined): void {
   check(
     pool?.browserPlugins?.every((plugin) => plugin.useIncognitoPages),

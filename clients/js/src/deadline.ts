@@ -43,6 +43,7 @@ export class Deadline {
   }
 }
 
+/** Returns a signal that aborts with either of these, if there is any. */
 export function anySignal(first?: AbortSignal | null, second?: AbortSignal): AbortSignal | undefined {
   return first && second ? AbortSignal.any([first, second]) : (first ?? second);
 }

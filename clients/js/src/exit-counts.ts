@@ -1,11 +1,11 @@
 // Keeps track of the exits behind a count, so that the log says no more than they have shown.
-// It is a port of `exit_counts.py`. An exit is missing at a gateway, where it stands for several exits.
+// It is a port of `exit_counts.py`. The name of an exit is missing at a gateway, which counts as several exits.
 import { Recent } from "./recent.js";
 
 export const MAX_EXITS = 256;
 
 /** The exits through which some requests went. It only tells one exit from several. */
-export class Witnesses {
+export class ExitsSeen {
   #first?: string;
   #areSeveral = false;
 

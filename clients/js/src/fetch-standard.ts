@@ -1,4 +1,5 @@
-// What `fetch` would do by itself, if we did not call it once for each attempt and each redirect.
+// Does what `fetch` would do by itself, such as following redirects and checking `integrity`. We have to do that
+// because we call it once for each attempt and each redirect.
 import type { Reply } from "./attempt.js";
 import { type HttpRequest, locationOf, MAX_REDIRECTS, redirected } from "./redirects.js";
 
@@ -29,7 +30,7 @@ export function nextRequest(chain: HttpRequest[], reply: Reply<unknown>, mode: R
   }
 }
 
-/** The program may replace the global function with ours later. */
+/** The `fetch` of Node.js. It is kept here, because the program may replace the global function with ours later. */
 const builtInFetch = globalThis.fetch;
 
 /** Handles a URL that needs no network, such as one that begins with `data:`. */

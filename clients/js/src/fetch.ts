@@ -1,4 +1,7 @@
 // The adapter for `fetch`. It sends each request with undici, through the forwarder.
+//
+// The loop in turns.ts gets a "turn" for each request, which is the forwarder's permission to send it, and retries. A
+// turn has a proxy user name that leads to its exit, so each user name gets its own pool of connections.
 import { type ConnectionOptions, createSecureContext } from "node:tls";
 import * as undici from "undici";
 import type { Reply } from "./attempt.js";
@@ -12,6 +15,7 @@ import type { HttpRequest } from "./redirects.js";
 import { toResponse } from "./response.js";
 import { Turns } from "./turns.js";
 
+/** The time without a request after which a pool of connections is closed. */
 const IDLE_MS = 5000;
 /** A body of these types need never end, so it is always streamed. */
 const ENDLESS = /^(text\/event-stream|multipart\/x-mixed-replace)/i;
@@ -65,7 +69,9 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     for await (const chunk of body ?? []) {
       chunks.push(chunk);
       bytes += chunk.length;
-      if (hasNamedStream || (bytes < LARGE_BODY_BYTES && performance.now() - start < SLOW_BODY_MS)) continue;
+      if (hasNamedStream) continue;
+      const isLong = bytes >= LARGE_BODY_BYTES || performance.now() - start >= SLOW_BODY_MS;
+      if (!isLong) continue;
       hasNamedStream = true;
       warn(
         `a long response of ${new URL(url).hostname} is held in memory until it ends. To read it as it arrives, call fetch(url, { stream: true }).`,
@@ -74,6 +80,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     return Buffer.concat(chunks);
   }
 
+  /** Opens a pool of connections to one origin, through the forwarder with this user name. */
   function openPool(user: string, { protocol, origin, host, hostname, port }: URL): undici.Dispatcher {
     // Many proxies allow no tunnel to port 80.
     if (protocol === "http:") {
@@ -134,7 +141,8 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     const isUndici = input instanceof undici.Request || init.body instanceof undici.FormData;
     // Any option would reset the referrer of a Request.
     const { referrer, referrerPolicy } = input as Request;
-    const given = new (isUndici ? (undici.Request as typeof Request) : Request)(input, {
+    const RequestClass = isUndici ? (undici.Request as typeof Request) : Request;
+    const given = new RequestClass(input, {
       referrer,
       referrerPolicy,
       ...init,

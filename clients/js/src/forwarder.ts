@@ -1,4 +1,7 @@
-// Requests to the forwarder. docs/reference/protocol.md describes its protocol.
+// The client of the forwarder, and its errors. docs/reference/protocol.md describes the protocol.
+//
+// A "turn" is the forwarder's permission to send one request through one exit. A "control request" is one for a page
+// that has worked before, with which the forwarder tests an exit.
 import { once } from "node:events";
 import { Agent, type IncomingMessage, type RequestOptions, request } from "node:http";
 import type { Socket } from "node:net";
@@ -14,6 +17,7 @@ const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
 /** Requests to this host are for the forwarder itself. */
 export const CONTROL_HOST = "px.invalid";
 const TURN = { method: "POST", path: `http://${CONTROL_HOST}/turn` };
+/** The time after which an idle connection to the forwarder is closed. */
 const IDLE_MS = 4000;
 /** These errors would fail every request, so they end a crawl. */
 export const FATAL_REASONS = ["NoForwarder", "ForwarderTooOld", "WrongPassword", "InvalidUserName"];
@@ -103,6 +107,7 @@ export interface Turn {
   error?: string;
 }
 
+/** Returns `HTTPS_PROXY` if that looks like a forwarder's port with authentication, and otherwise the default. */
 function defaultUrl(): string {
   const url = process.env.HTTPS_PROXY || process.env.https_proxy || "";
   return LOOPBACK.test(url) && url !== URL_WITHOUT_AUTH ? url : DEFAULT_URL;
@@ -119,8 +124,9 @@ export class Forwarder {
   readonly user: string;
   readonly password: string;
   readonly hasSession: boolean;
+  /** Whether the forwarder has ever answered. */
   hasAnswered = false;
-  /** An error is an answer too, but only a turn names the protocol. */
+  /** Whether we know its version of the protocol. An error is an answer too, but only a turn names that. */
   knowsProtocol = false;
   /** A forwarder before 0.5.0 refuses newer fields such as `wait`, and names no protocol. */
   #protocol = 1;
@@ -130,6 +136,7 @@ export class Forwarder {
     check(/^http:\/\//.test(forwarder) && URL.canParse(forwarder), `forwarder must be a URL such as ${DEFAULT_URL}`);
     const url = new URL(forwarder);
     const name = decodeURIComponent(url.username).replace(/^-$/, "");
+    // The options replace the same settings in the URL's user name.
     let parts = partsOf(name);
     const labels = Object.entries(selector).map(([key, value]) => `selector=${key}=${value}`);
     if (pool || labels.length) parts = [...parts.filter((part) => !/^(pool|selector)=/.test(part)), ...labels];
@@ -158,7 +165,10 @@ export class Forwarder {
     return { "proxy-authorization": `Basic ${Buffer.from(`${user}:${this.password}`).toString("base64")}` };
   }
 
-  /** `newFields` are left out until the forwarder has shown that it knows them. */
+  /**
+   * Posts to `/turn`, and returns the answer. `newFields` are left out until the forwarder has shown that it knows
+   * them.
+   */
   async turn(oldFields: object, signal?: AbortSignal, newFields: object = {}): Promise<Turn> {
     const fields = this.knowsNewFields ? { ...oldFields, ...newFields } : oldFields;
     const headers = { ...this.authorization(this.user), host: CONTROL_HOST, "content-type": "application/json" };
@@ -178,6 +188,7 @@ export class Forwarder {
     return turn;
   }
 
+  /** Opens a tunnel to `address` through the exit of this user name. */
   async tunnel(user: string, address: string, timeoutMs?: number): Promise<Socket> {
     const headers = { ...this.authorization(user), host: address };
     const controller = new AbortController();
@@ -190,11 +201,13 @@ export class Forwarder {
     throw forwarderError(response.headers) ?? this.#missing();
   }
 
+  /** Whether this port answers 407 to a request without a user name. */
   async asksForUserName(): Promise<boolean> {
     const [response] = await this.#send("response", TURN);
     return response.resume().statusCode === 407;
   }
 
+  /** Sends a request, and waits for the event that brings its response. */
   async #send(event: string, options: RequestOptions, body?: string): Promise<[IncomingMessage, Socket]> {
     const sent = request(this.origin, { agent: this.#agent, ...options });
     // An error after the headers shows when the body is read.

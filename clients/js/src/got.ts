@@ -1,5 +1,7 @@
-// Crawlee 3 has the options, responses and errors of got. This module supplies what got would do by itself, if we did
-// not call it once for each attempt and each redirect.
+// Does what the HTTP library got would do by itself: it follows redirects, parses JSON and provides streams.
+//
+// Crawlee 3 uses the options, responses and errors of got. We call it once for each attempt and each redirect, so these
+// features of it are switched off, and have to behave here as they do there.
 import { PassThrough, Readable, Stream } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import type { Reply } from "./attempt.js";
@@ -53,7 +55,7 @@ export function isStreamed(upload: unknown): boolean {
 }
 
 /** Reads an upload that is a stream into memory, so that a retry can send it again. */
-export async function repeatable(given: GotRequest): Promise<GotRequest> {
+export async function withBufferedBody(given: GotRequest): Promise<GotRequest> {
   const request = { ...given, url: `${given.url}`, method: given.method?.toUpperCase() ?? "GET" };
   const body = Object(given.body);
   // A form of the package form-data names its own content type, and can only be piped.
@@ -77,7 +79,9 @@ export async function nextRequest(chain: GotRequest[], reply: Reply<GotResponse>
   const { status, value: response } = reply;
   const { followRedirect = true, maxRedirects = MAX_REDIRECTS, methodRewriting, hooks } = request;
   const url = followRedirect && locationOf(reply);
-  if (!url || (followRedirect !== true && !followRedirect(response))) return undefined;
+  if (!url) return undefined;
+  const isAllowed = followRedirect === true || followRedirect(response);
+  if (!isAllowed) return undefined;
   if (chain.length > maxRedirects) {
     const error = new TypeError(`Redirected ${maxRedirects} times. Aborting.`);
     throw Object.assign(error, { name: "MaxRedirectsError", code: "ERR_TOO_MANY_REDIRECTS", response });
@@ -91,8 +95,10 @@ export async function nextRequest(chain: GotRequest[], reply: Reply<GotResponse>
   next.headers = inLowerCase(next.headers);
   // Plain Crawlee also replaces the Referer at each redirect.
   delete next.headers.referer;
-  if (!isDowngrade)
-    next.headers.referer = from.origin + (url.origin === from.origin ? from.pathname + from.search : "");
+  if (!isDowngrade) {
+    const path = url.origin === from.origin ? from.pathname + from.search : "";
+    next.headers.referer = from.origin + path;
+  }
   for (const hook of [...(hooks?.beforeRedirect ?? []), onRedirect]) await hook(next, response);
   return { ...next, url: `${next.url}`, headers: inLowerCase(next.headers), [ORIGIN]: undefined };
 }
@@ -114,10 +120,13 @@ export function parseBody(response: GotResponse, { responseType, parseJson = JSO
 
 /**
  * Returns a stream that stands in for that of got, and has its `body` if we have read that. It holds back an error
- * until it is read, because Crawlee would wait for ever for a download that has broken off during our report.
+ * until it is read. Otherwise Crawlee would wait for ever for a download that has broken off while we were reporting
+ * its response to the forwarder.
  */
 export function unreadStream(source: Readable, body?: Buffer | string): Readable {
-  const chunks = (body === undefined ? source : Readable.from(body.length ? [body] : []))[Symbol.asyncIterator]();
+  let content = source;
+  if (body !== undefined) content = Readable.from(body.length ? [body] : []);
+  const chunks = content[Symbol.asyncIterator]();
   const stream = new Readable({
     read() {
       chunks

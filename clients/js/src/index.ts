@@ -1,3 +1,5 @@
+// The main entry of the package. The adapters for fetch, Crawlee and Playwright have their own entries.
+
 export { BrowserSession } from "./browser.js";
 export { setLog } from "./crawl-log.js";
 export { LeaseError } from "./forwarder.js";

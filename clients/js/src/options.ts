@@ -34,7 +34,7 @@ export interface LeaseOptions {
   forwarder?: string;
 }
 
-/** The forwarder checks the rest of the syntax. */
+/** A label as `key=value`. The forwarder checks the rest of its syntax. */
 const LABEL = /^[\w./-]+=[\w.-]*$/;
 
 export function check(isValid: unknown, problem: string): asserts isValid {
@@ -45,6 +45,7 @@ export function checkOptions(options: LeaseOptions): void {
   const { pool, selector = {}, session, site, ...rest } = options;
   const { rule, knownBlocks, raiseRefused, wait = 0, deadline = Infinity, forwarder: _, ...others } = rest;
   const [unknown] = Object.keys(others);
+  // The keys of a string or an array begin with "0".
   check(unknown !== "0", 'the options must be an object, such as { pool: "eu" }');
   check(!unknown, `there is no option ${unknown}. The options are listed in docs/reference/client-options.md`);
   for (const [name, value = "-"] of Object.entries({ pool, session, site })) {

@@ -1,10 +1,13 @@
 // Finds out which of our own limits holds a crawl back, and names the setting that lifts it. Times are in seconds.
+//
+// A `Turn` is the forwarder's permission to send one request, and says what that request has waited for.
 import type { Turn } from "./forwarder.js";
 
 /** A limit matters if it has held requests back for more than FEW_SECONDS, and more than MUCH_TIME of the time. */
 const FEW_SECONDS = 2;
 const MUCH_TIME = 0.2;
 
+/** The description of each limit, with its remedy. */
 const LIMITS = {
   Slots: "the slots of the pool. Add proxies or raise their maxLeases",
   Quota: "a quota",
@@ -39,10 +42,11 @@ export function limitOf({ bottleneck, limit }: Turn, hasSession: boolean): OwnLi
   return hasSession && limit?.heldBack && limit.by.endsWith("PerExit") ? { by: "Session" } : bottleneck;
 }
 
+/** Adds up for how long each limit has held requests back. */
 export class OwnLimits {
   readonly #times = new Map<string, { limit: OwnLimit; seconds: number; until: number }>();
 
-  /** The time in which several requests have waited counts once. */
+  /** Records a wait from `from` until `now`. The time in which several requests have waited counts once. */
   add(limit: OwnLimit, from: number, now: number): void {
     const { seconds = 0, until = from } = this.#times.get(limit.by) ?? {};
     this.#times.set(limit.by, { limit, seconds: seconds + now - Math.max(from, until), until: now });

@@ -1,4 +1,10 @@
-// What the steps of the loop in turns.ts know about the page that they load.
+// The types of the loop in turns.ts: what it needs of a library, and what it knows about the page that it loads.
+//
+// A "page" is one URL with all its attempts and redirects, and a "hop" is a request that follows a redirect. A "turn"
+// is the forwarder's permission to send one request. A "control request" is one for a page that has worked before,
+// which tests an exit. It is "anonymous" if it has no login. A "restart" is a new first turn after an error of the
+// forwarder. A `Place` is the page's right to be one of those that load at a time. `R` is the library's request, and
+// `T` its response.
 import type { Attempt, Reply } from "./attempt.js";
 import type { Block } from "./block-table.js";
 import type { PageRequest } from "./credentials.js";
@@ -45,10 +51,13 @@ export interface Asking extends Pick<Sender<unknown, unknown>, "signal" | "place
   idempotent?: boolean;
   deadline: Deadline;
   beganAt: number;
+  /** When the page stops waiting for a fallback pool. */
   fallbackDeadline: number;
-  /** These say why the page takes long. */
+  /** When the present request was sent. It is missing while the page waits. */
   sendsSince?: number;
+  /** What the last attempt has got, if it has failed. */
   lastFailure?: string;
+  /** Why the forwarder has no exit for the page. */
   obstacle?: string;
 }
 
@@ -62,17 +71,20 @@ export interface GivenUpBlock<R> {
 export interface PageState<R extends PageRequest, T> {
   readonly sender: Sender<R, T>;
   readonly asking: Asking;
+  /** The block page that has redirected to this page, if there was one. */
   readonly behind?: GivenUpBlock<R>;
   /** The time from which a restart counts even if the page has had no response. */
   readonly outageEnd: number;
+  /** The requests that have had a turn, and so have to be renewed before they are sent again. */
   readonly usedRequests: WeakSet<R>;
+  /** The anonymous requests that were chosen for this page, so that all exits get the same one. */
   readonly anonymousRequests: Map<string, R>;
   turn: Turn;
   /** Whether the page has ended its turn without asking for another one. */
   hasGivenBackTurn: boolean;
   /**
-   * A retry sends the last of these requests again, and so follows the later redirects anew. But if the action after a
-   * failure is `Follow`, only the hop that has failed is repeated.
+   * The requests up to the one at which a retry begins, which then follows the later redirects anew. But if the action
+   * after a failure is `Follow`, only the hop that has failed is repeated.
    */
   start: R[];
   /** The requests so far, ending with the one that is sent next. */
@@ -85,7 +97,10 @@ export interface PageState<R extends PageRequest, T> {
   attempts: number;
   blockPages: number;
   restarts: number;
-  /** The forwarder's answer to the report, or to that of the control request, says whether the page has failed. */
+  /**
+   * Counts the last failure for the log. It needs the forwarder's answer to the report, which says whether the page is
+   * lost.
+   */
   countFailure?: (answer: Partial<Turn>) => void;
 }
 

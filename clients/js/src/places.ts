@@ -1,4 +1,6 @@
-// Limits on the pages that load at a time. A page that waits leaves its place, so that it holds up no other page.
+// Limits how many pages of a host load at a time.
+//
+// A page needs a "place" in order to load. It leaves that place while it waits, so that it holds up no other page.
 
 /** The place of one page. After `leave` or `lend`, it must `enter` again before it loads. */
 export interface Place {
@@ -10,17 +12,20 @@ export interface Place {
   isWanted?(): boolean;
 }
 
+/** The pages that wait for a place, in their order, as the functions that wake them. */
 type Line = Set<() => void>;
 
 /** Returns a source of places, of which each host has `concurrency`. Pages that have had a place before come first. */
 export function hostPlaces(concurrency: number): () => Place {
   const hosts = new Map<string, { running: number; lent: number; returning: Line; arriving: Line }>();
+  /** Gives a free place of this host to the next page. Only a returning page may take one that is lent. */
   function admit(name: string): void {
     const host = hosts.get(name);
     if (!host) return;
     const isReturning = host.returning.size > 0;
     const [next] = isReturning ? host.returning : host.arriving;
-    if (next && host.running + (isReturning ? 0 : host.lent) < concurrency) {
+    const taken = isReturning ? host.running : host.running + host.lent;
+    if (next && taken < concurrency) {
       host.running++;
       next();
     }
@@ -29,6 +34,7 @@ export function hostPlaces(concurrency: number): () => Place {
   return () => {
     let held: { name: string; as: "running" | "lent" } | undefined;
     let isReturning = false;
+    /** Changes the place that this page holds, and passes the old one on. */
     function move(to: typeof held): void {
       const from = held;
       const oldHost = from && hosts.get(from.name);
@@ -56,6 +62,7 @@ export function hostPlaces(concurrency: number): () => Place {
   };
 }
 
+/** Joins a line, and waits until the page is woken or the signal aborts. */
 function waitIn(line: Line, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     const end = () => {

@@ -3,7 +3,10 @@ import type { Browser, BrowserContext, BrowserContextOptions } from "playwright-
 import { BrowserSession } from "./browser.js";
 import { check, type LeaseOptions } from "./options.js";
 
-/** Opens a context with a session of its own. In its pages, `goto` waits for a turn, reports, and retries. */
+/**
+ * Opens a context with a session of its own. In its pages, `goto` waits until the site's rate allows a request, reports
+ * the response, and retries.
+ */
 export async function leaseContext(
   browser: Browser,
   options: LeaseOptions = {},

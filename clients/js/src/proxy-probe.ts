@@ -15,11 +15,12 @@ type Send = (url: string, proxyUrl: string, signal: AbortSignal) => Promise<unkn
  * it is given. Clients that ignore a proxy raise no error, so each protocol is tried once on loopback.
  */
 export function proxyCheck(client: object, send: Send): (...protocols: string[]) => Promise<void> {
-  const results = new Map<string, boolean | Promise<boolean>>();
+  const results = new Map<string, Promise<boolean>>();
   return async (...protocols) => {
     for (const protocol of protocols) {
-      // `Turns` refuses other protocols.
-      if (!results.has(protocol)) results.set(protocol, !/^https?:$/.test(protocol) || usesProxy(protocol, send));
+      // Other protocols need no test, because they are refused before anything is sent.
+      if (!/^https?:$/.test(protocol)) return;
+      if (!results.has(protocol)) results.set(protocol, usesProxy(protocol, send));
       if (await results.get(protocol)) return;
     }
     check(
@@ -31,7 +32,10 @@ export function proxyCheck(client: object, send: Send): (...protocols: string[])
   };
 }
 
-/** One server is both the proxy and the site. A request to a proxy is a CONNECT, or has a whole URL. */
+/**
+ * Sends one request, and returns whether it came as one to a proxy. One server is both the proxy and the site. A
+ * request to a proxy is a CONNECT, or has a whole URL.
+ */
 async function usesProxy(protocol: string, send: Send): Promise<boolean> {
   const server = createServer();
   await once(server.listen(0, "127.0.0.1"), "listening");

@@ -1,4 +1,4 @@
-// We follow redirects ourselves, because each request needs a turn of its own.
+// The rules for following a redirect. We follow them ourselves, because the forwarder has to permit each request.
 import type { Reply } from "./attempt.js";
 
 export const MAX_REDIRECTS = 20;

@@ -8,8 +8,8 @@ import type { Forwarder } from "./forwarder.js";
 export type Relay = Awaited<ReturnType<typeof openRelay>>;
 
 /**
- * Starts a proxy on loopback that adds a user name, and passes everything on to the forwarder. Crawlee opens a page
- * before its turn is known, and a browser cannot change the user name of an open page.
+ * Starts a proxy on loopback that adds a user name, and passes everything on to the forwarder. The user name selects
+ * the exit. Crawlee opens a page before that is known, and a browser cannot change the user name of an open page.
  */
 export async function openRelay(forwarder: Forwarder) {
   let user = forwarder.user;
@@ -19,9 +19,11 @@ export async function openRelay(forwarder: Forwarder) {
   const server = createServer((incoming, outgoing) => {
     const headers = [...incoming.rawHeaders, ...Object.entries(forwarder.authorization(user)).flat()];
     const sent = request(forwarder.origin, { method: incoming.method, path: incoming.url, headers, agent: false });
-    sent.on("response", (got) =>
-      pipeline(got, outgoing.writeHead(Math.max(got.statusCode ?? 0, 100), got.rawHeaders), ignore),
-    );
+    sent.on("response", (response) => {
+      // Node.js refuses to send a status below 100.
+      outgoing.writeHead(Math.max(response.statusCode ?? 0, 100), response.rawHeaders);
+      pipeline(response, outgoing, ignore);
+    });
     outgoing.on("close", () => sent.destroy());
     incoming.pipe(sent).on("error", () => outgoing.destroy());
   });
@@ -40,6 +42,7 @@ export async function openRelay(forwarder: Forwarder) {
   await once(server.listen(0, "127.0.0.1").unref(), "listening");
   return {
     url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+    /** Switches to another user name, and closes the connections of the previous one. */
     use(next: string): void {
       if (next !== user) for (const socket of sockets) socket.destroy();
       user = next;

@@ -3,9 +3,10 @@ import type { Response as UndiciResponse } from "undici";
 import type { Loaded } from "./attempt.js";
 import { BLOCK_HEADER } from "./blocks.js";
 
+/** The statuses for which a `Response` must have no body. */
 const WITHOUT_BODY = [204, 205, 304];
 
-/** Returns a response whose body can be read again, and which has the mark of its block. */
+/** Returns a response whose body can be read again, and whose header `Px-Block` names its block if it has one. */
 export function toResponse(page: Loaded<unknown, Response | UndiciResponse>, redirected: boolean): Response {
   const { value, body, block } = page;
   const { status, statusText, url, type } = value;

@@ -1,21 +1,35 @@
 // Counts the requests to one site, and describes its state in a line for the log. Times are in seconds.
-// It is a port of `site_log.py` of the Python client, which explains the constants. Both pass testing/log-cases.json.
-import { type LoneStatus, MAX_EXITS, PagesByExit, Witnesses } from "./exit-counts.js";
+//
+// A line has the figures and a "verdict", which is a sentence with advice. A "streak" is a run of failures without a
+// success in between. A "control request" is one for a page that has worked before, which tests an exit. This is a port
+// of `site_log.py` of the Python client, and both pass testing/log-cases.json.
+import { ExitsSeen, type LoneStatus, MAX_EXITS, PagesByExit } from "./exit-counts.js";
 import { describeLimit, limitsExits, OwnLimits } from "./own-limits.js";
 import { Recent } from "./recent.js";
 
+/** The time without a good request after which a site is failing. */
 const FAILING_SECONDS = 10;
+/** The time without another wait after which the log drops the reason for the last one. */
 const WAIT_SECONDS = 10;
+/** The time that a site gets instead of FAILING_SECONDS if its refusals may be due to the rate. */
 const MAX_PAUSE = 120;
+/** The length of a streak that may be an outage. */
 const SUSPECT_STREAK = 3;
+/** The number of requests below which the figures say little. */
 export const FEW_REQUESTS = 10;
+/** The share of lost pages that changes the verdict. */
 const MANY_LOST = 0.1;
+/** The share of failed requests that changes the verdict. */
 const MANY_FAILED = 0.25;
+/** The share of pages that wait for a rate, above which the crawl is at its limit. */
 const MANY_HELD_BACK = 0.2;
+/** The refusals in a row after which an exit counts as banned. One is enough if it has never worked. */
 const BANNED = 2;
+/** The most statuses or names of blocks that a line lists. */
 const MAX_NAMES = 5;
-/** How far a failed request has come. */
+/** The depth of a request that the site has answered. */
 const RESPONSE = 2;
+/** How far a failed request has come: to the proxy, towards the site, or to a response. */
 const DEPTH = {
   ProxyError: 0,
   NoTunnel: 1,
@@ -81,7 +95,7 @@ const THROUGH_ONE_EXIT: Partial<typeof VERDICTS> = {
 const NO_OTHER_EXIT = "No other proxy has been tried for these pages.";
 
 /** Fills in the verdict of a state. `isOfOneExit` says that only one of the exits in `tried` has shown the problem. */
-function verdictOf(state: State, facts: object, isOfOneExit: boolean, tried: Witnesses): string {
+function verdictOf(state: State, facts: object, isOfOneExit: boolean, tried: ExitsSeen): string {
   const ofOneExit = isOfOneExit && THROUGH_ONE_EXIT[state];
   const verdict = (ofOneExit || VERDICTS[state]).replace(/\{(\w+)\}/g, (_, name) => `${Reflect.get(facts, name)}`);
   return ofOneExit && tried.isOne ? `${verdict} ${NO_OTHER_EXIT}` : verdict;
@@ -141,8 +155,8 @@ export class Counts {
   lastError?: Failure;
   lastLost?: Failure;
   /** The exits of all requests, and of those that have failed. */
-  readonly tried = new Witnesses();
-  readonly failedThrough = new Witnesses();
+  readonly tried = new ExitsSeen();
+  readonly failedThrough = new ExitsSeen();
   readonly #byExit = new PagesByExit();
 
   constructor(public since: number) {}
@@ -190,7 +204,7 @@ export class Counts {
   /** The most frequent statuses of the error pages. */
   get errorStatuses(): number[] {
     return [...this.#statuses]
-      .sort((a, b) => b[1] - a[1])
+      .sort(([, firstCount], [, secondCount]) => secondCount - firstCount)
       .map(([status]) => status)
       .slice(0, MAX_NAMES);
   }
@@ -214,6 +228,7 @@ export class Counts {
     return { state: "mostly4xx", verdict: verdictOf("mostly4xx", lone ?? { status }, Boolean(lone), this.tried) };
   }
 
+  /** Returns the exit that alone has got this status, both in these counts and in the whole crawl. */
   #loneStatus(status: number, total: Counts): LoneStatus | undefined {
     const errors = this.#statuses.get(status) ?? 0;
     const exit = this.#byExit.exitWith(status, errors);
@@ -221,10 +236,12 @@ export class Counts {
     return { status, proxy: exit.proxy, errors, pages: exit.pages, otherPages: this.pages - exit.pages };
   }
 
+  /** Whether this number of failed requests is worth a verdict. */
   isMany(failed: number): boolean {
     return failed > MANY_FAILED * this.requests && (failed >= FEW_REQUESTS || !this.pages);
   }
 
+  /** Returns the numbers of a line, each with its words. */
   figures(until: number, isSummary: boolean, quotesError = false): string[] {
     const seconds = Math.max(1, until - this.since);
     const share = (count: number) => `${Math.ceil((100 * count) / this.requests)}%`;
@@ -236,8 +253,10 @@ export class Counts {
     if (this.expired) figures.push(`${pages(this.expired)} past the deadline`);
     if (this.refused) figures.push(`${share(this.refused)} refused (${[...this.refusedWith].join(", ")})`);
     const error = this.lastError;
-    if (error)
-      figures.push(`${share(this.errors)} errors${quotesError ? ` ("${error.answer}" through ${error.proxy})` : ""}`);
+    if (error) {
+      const example = quotesError ? ` ("${error.answer}" through ${error.proxy})` : "";
+      figures.push(`${share(this.errors)} errors${example}`);
+    }
     return figures;
   }
 }
@@ -248,7 +267,7 @@ interface DepthStreak {
   until: number;
   length: number;
   last: Failure;
-  exits: Witnesses;
+  exits: ExitsSeen;
 }
 
 export class SiteLog {
@@ -263,7 +282,7 @@ export class SiteLog {
   /** The failures in a row, by how far they have come. */
   #streaks: (DepthStreak | undefined)[] = [];
   /** The exits that have failed since the last successful request, and the proxy of the last of them. */
-  tried = new Witnesses();
+  tried = new ExitsSeen();
   lastProxy = "";
   /** The refusals in a row of each exit, up to BANNED. */
   readonly #exits = new Recent<string, Failure[]>(MAX_EXITS);
@@ -294,14 +313,14 @@ export class SiteLog {
   succeed(exit: string | undefined, started: number, now: number): void {
     this.#endRequest(now);
     this.#streaks = [];
-    this.tried = new Witnesses();
+    this.tried = new ExitsSeen();
     this.#workedFrom = Math.max(this.#workedFrom, started);
     if (!exit) return;
     this.#exits.set(exit, []);
     this.#failedAt.delete(exit);
   }
 
-  /** A request that has come further ends an outage of the earlier steps, and its own streak then begins anew. */
+  /** Records a failure. One that has come further ends an outage of the earlier steps, and begins a new streak. */
   fail(exit: string | undefined, failure: Failure, started: number, now: number): void {
     this.#endRequest(now);
     this.tried.add(exit);
@@ -316,13 +335,15 @@ export class SiteLog {
     // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
     const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePage);
     if (!this.total.pages || concernsSite) {
-      const { since = now, length = 0, exits = new Witnesses() } = this.#streaks[depth] ?? {};
+      const { since = now, length = 0, exits = new ExitsSeen() } = this.#streaks[depth] ?? {};
       this.#streaks[depth] = { since, until: now, length: length + 1, last: failure, exits: exits.add(exit) };
     }
     if (!exit || mayBePage) return;
     this.#failedAt.set(exit, failedAt);
     if (kind !== "Forbidden" || isRetry) return;
-    this.#exits.set(exit, [...(this.#exits.get(exit) ?? Array(BANNED).fill(failure)), failure].slice(-BANNED));
+    // An exit that has never worked counts as banned at once.
+    const earlierRefusals = this.#exits.get(exit) ?? Array(BANNED).fill(failure);
+    this.#exits.set(exit, [...earlierRefusals, failure].slice(-BANNED));
   }
 
   /** Whether the site has refused every request for a while, even if that may be due to the rate. */
@@ -340,12 +361,14 @@ export class SiteLog {
       const seconds = (last.kind === "ProxyError" ? this.ended : until) - since;
       const isPacedRefusal = last.kind === "Forbidden" && limit;
       const isLimit = ["RateLimited", "Busy"].includes(last.kind) || last.block || isPacedRefusal;
-      if (length >= SUSPECT_STREAK && seconds >= (isLimit && pages ? MAX_PAUSE : FAILING_SECONDS)) return streak;
+      const patience = isLimit && pages ? MAX_PAUSE : FAILING_SECONDS;
+      if (length >= SUSPECT_STREAK && seconds >= patience) return streak;
     }
     const hasLost = lost && requests >= SUSPECT_STREAK;
     return !pages && (isOver || hasLost) ? this.#streaks.at(-1) : undefined;
   }
 
+  /** Returns the state of the site and its line, for a minute or for the whole crawl. */
   describe(counts: Counts, now: number): { state: State; line: string } {
     const isSummary = counts === this.total;
     const outage = this.outage(isSummary);
@@ -367,9 +390,10 @@ export class SiteLog {
       limit: AT_LIMIT[by] ?? AT_LIMIT.SiteTotal,
       advice: block ? ` with ${block}` : ", so crawl it more gently or use other proxies.",
     };
-    const witnesses = outage?.exits ?? counts.failedThrough;
+    const failedThrough = outage?.exits ?? counts.failedThrough;
     const tried = outage ? this.tried : counts.tried;
-    let verdict = state === ofStatuses?.state ? ofStatuses.verdict : verdictOf(state, facts, witnesses.isOne, tried);
+    let verdict =
+      state === ofStatuses?.state ? ofStatuses.verdict : verdictOf(state, facts, failedThrough.isOne, tried);
     const own = counts.ownLimits.worst(until - counts.since);
     const lacksExits = state === "atLimit" && own && limitsExits(own);
     const isHealthy = state === "healthy" || lacksExits;
@@ -391,6 +415,7 @@ export class SiteLog {
     return { state, line: [start, verdict, origin, suspicion, wait].filter(Boolean).join(" ") };
   }
 
+  /** Returns the worst state that applies to a site without an outage. */
   #state(counts: Counts, banned: number, statusState?: State): State {
     const isAtLimit = counts.heldBack > MANY_HELD_BACK * counts.pages;
     if (this.waitsFor) return "noProxy";
@@ -406,6 +431,7 @@ export class SiteLog {
   }
 }
 
+/** Returns the state of a site whose outage has ended with this failure. */
 export function stateOf({ kind, block, isBadCertificate }: Failure): State {
   if (isBadCertificate) return "badCertificate";
   if (kind === "ProxyError") return "proxiesFail";

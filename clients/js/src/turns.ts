@@ -1,4 +1,9 @@
 // The loop of all adapters: take a turn, send the request, report the response, and do what the forwarder says.
+//
+// A "turn" is the forwarder's permission to send one request through one exit. A "page" is one URL with all its
+// attempts, and a "hop" is a request that follows a redirect. A "control request" repeats a request that has worked
+// before, to show whether the exit or the page is at fault. An "anonymous" one has no login, so that the forwarder can
+// compare exits with it. A `Place` is a page's right to be one of those that load at a time.
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   type Attempt,
@@ -46,19 +51,27 @@ const TEMPORARY_REASON = /^(NoProxyAvailable|NoForwarder|LeaseAPIUnavailable|Pro
 const PERMANENT_CAUSES = ["SiteBlocked", "TargetNotAllowed", "SchemeMismatch", "SessionExitGone", "RotatingExit"];
 /** The time that a forwarder gets to begin listening, if it is started together with the crawler. */
 const START_SECONDS = 5;
+/** The pause before a page asks for a turn again after an error. */
 const ASK_AGAIN_MS = 1000;
 /** The time after its deadline that a page waits for its last report, so that the next page does not overtake that. */
 const LAST_REPORT_MS = 250;
 /** The time after which the log hears of a page that has not ended, so that a crawl without responses is not silent. */
 const STALLED_MS = 30_000;
-/** After an error, the forwarder counts the attempts at a page from the start, so it might never give the page up. */
+/**
+ * The most errors after which a page asks for a new turn. The forwarder then counts its attempts from the start, so it
+ * might never give the page up.
+ */
 const MAX_RESTARTS = 10;
 /** The number of pages that may wait outside their places. Further ones only lend theirs, so memory stays bounded. */
 const MAX_WAITING_PAGES = 1000;
-/** The forwarder only compares redirects, and reads no more than 8 KiB. */
+/**
+ * The most characters of a redirect's path that are reported. The forwarder only compares them, and reads no more than
+ * 8 KiB.
+ */
 const MAX_PATH_LENGTH = 500;
 /** The longest wait for a comparison of exits, by a program that already has its error page. */
 const COMPARISON_SECONDS = 10;
+/** The number of good requests of each host that are kept for control requests. */
 const CONTROL_PAGES = 3;
 /** The number of hosts whose control pages and answers we remember. */
 const MAX_HOSTS = 500;
@@ -71,7 +84,10 @@ function proxyOf({ proxy, exitIP, exit }: Turn): string {
   return proxy ?? exitIP ?? exit;
 }
 
-/** It is missing if each request may have another address. A session has only one, even at a gateway. */
+/**
+ * Returns what identifies the exit of a turn in the log. It is missing if each request may have another address. A
+ * session has only one, even at a gateway.
+ */
 function addressOf({ gateway, exit, exitIP, proxy }: Turn, hasSession: boolean): string | undefined {
   if (gateway) return hasSession ? exit : undefined;
   return exitIP ?? proxy;
@@ -123,7 +139,10 @@ export class Turns<R extends PageRequest> {
     return block ? { isGood: false, result: "Banned", block } : { isGood: !isRefusal(status) };
   }
 
-  /** The user's rule may not expect the front page, or a login form in place of its data. */
+  /**
+   * Judges the response to an anonymous request. An exception of the user's rule is ignored, because the rule may not
+   * expect the front page, or a login form in place of its data.
+   */
   #judgeTest(reply: Omit<Reply<unknown>, "value">): ReturnType<Turns<R>["judge"]> {
     try {
       return this.judge(reply);
@@ -132,6 +151,7 @@ export class Turns<R extends PageRequest> {
     }
   }
 
+  /** Loads a page with all its attempts and redirects, and returns its last response. */
   async load<T>(first: R, sender: Sender<R, T>): Promise<Loaded<R, T>> {
     const target = hostOf(first.url);
     const started = seconds();
@@ -156,6 +176,7 @@ export class Turns<R extends PageRequest> {
     }
   }
 
+  /** Tells the log why a page has not ended yet, unless its first request is simply slow. */
   #tellOfLongWait({ target, deadline, lastFailure, obstacle, sendsSince }: Asking): void {
     if (sendsSince && !lastFailure) return;
     let reason = obstacle && `no proxy is free ("${obstacle}")`;
@@ -167,7 +188,10 @@ export class Turns<R extends PageRequest> {
     crawlLog.tellOfLongWait(target, reason, advice, Boolean(lastFailure));
   }
 
-  /** `behind` is a block that has redirected to the first request and was given up, so the page gets one attempt. */
+  /**
+   * Takes turns until the page has come or is given up. `behind` is a block that has redirected to the first request
+   * and was given up, so the page gets one attempt.
+   */
   async #load<T>(first: R, sender: Sender<R, T>, asking: Asking, behind?: GivenUpBlock<R>): Promise<Loaded<R, T>> {
     const { signal, place } = sender;
     asking.target = hostOf(first.url);
@@ -337,7 +361,7 @@ export class Turns<R extends PageRequest> {
     const isTypical = !turn.fallback && !isRobotsTxt(request);
     if (canRepeat && !worksOnce && isTypical) this.#remember(host, request);
     if (sender.jar === "Program") this.#followProgramsJar(request, reply, turn);
-    if (!turn.fallback) this.#compare(request, turn, reply, sender.browser);
+    if (!turn.fallback) this.#lookForUnknownBlock(request, turn, reply, sender.browser);
   }
 
   /** Reports a redirect, and takes the turn for `hop`, which is the request that follows it. */
@@ -467,7 +491,10 @@ export class Turns<R extends PageRequest> {
     throw error;
   }
 
-  /** After several such pages, the forwarder asks for a comparison of exits. The program gets its page in any case. */
+  /**
+   * Reports a response with a status such as 451. After several of them, the forwarder asks for a comparison of exits,
+   * which is carried out here. The program gets its page in any case.
+   */
   async #reportErrorPage<T>(request: R, turn: Turn, report: object, sender: Sender<R, T>, asking: Asking) {
     const control = this.#controls.has(hostOf(request.url));
     const offered = { idempotent: SAFE_METHODS.includes(request.method), anonymousControl: true, frontPage: true };
@@ -490,7 +517,10 @@ export class Turns<R extends PageRequest> {
     if (open.action !== "Stop") await this.forwarder.turn({ id: open.id }).catch(() => {});
   }
 
-  /** The program may answer the challenge itself, so it gets the page that it would get without the table. */
+  /**
+   * Ends a page that has stayed a block page. The program may answer the challenge itself, so it gets the page that it
+   * would get without the table of blocks.
+   */
   async #giveUpBlock<T>(page: Loaded<R, T>, block: Block, wasRetried: boolean, sender: Sender<R, T>, asking: Asking) {
     const { chain } = page;
     const request = chain.at(-1) as R;
@@ -505,8 +535,8 @@ export class Turns<R extends PageRequest> {
     return hop ? this.#load(hop, sender, asking, { chain, block }) : page;
   }
 
-  /** Looks for a block that is not known. */
-  #compare(request: R, turn: Turn, reply: Reply<unknown>, isBrowser?: boolean): void {
+  /** Compares a good response with those of other exits. */
+  #lookForUnknownBlock(request: R, turn: Turn, reply: Reply<unknown>, isBrowser?: boolean): void {
     const host = hostOf(request.url);
     const site = this.#unknownBlocks.get(host) ?? new UnknownBlocks();
     this.#unknownBlocks.set(host, site);
@@ -515,6 +545,7 @@ export class Turns<R extends PageRequest> {
     site.add(turn.exitIP ?? turn.exit, proxyOf(turn), request.url, reply, isComparable ? reply.body : undefined);
   }
 
+  /** Sends one request and judges its response. It throws only errors that say nothing about the exit or the site. */
   async #attempt<T>(
     request: R,
     turn: Turn,
@@ -554,7 +585,8 @@ export class Turns<R extends PageRequest> {
         if (isBadHost) throw new BadUrlError(`the forwarder refuses ${target} (${(error as LeaseError).message})`);
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
         const isPermanent = error.causes.length > 0 && error.causes.every((cause) => PERMANENT_CAUSES.includes(cause));
-        const patience = Math.min(this.options.wait ?? Infinity, this.forwarder.hasAnswered ? Infinity : START_SECONDS);
+        const startLimit = this.forwarder.hasAnswered ? Infinity : START_SECONDS;
+        const patience = Math.min(this.options.wait ?? Infinity, startLimit);
         if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
         asking.obstacle = isInLine(error) ? undefined : error.message;
         if (asking.obstacle && this.forwarder.hasAnswered) crawlLog.wait(target, asking.obstacle);
@@ -627,10 +659,14 @@ export class Turns<R extends PageRequest> {
     if (now >= asking.fallbackDeadline) throw error;
   }
 
+  /**
+   * Returns the request that the library would send now in place of this one, with its present cookies and signature.
+   */
   async #renew<T>(request: R, sender: Sender<R, T>, { deadline }: Asking): Promise<R> {
     return sender.renew ? deadline.race(Promise.resolve(sender.renew(request))) : request;
   }
 
+  /** Returns the next control request for a host, renewed if that is possible. */
   async #renewControl<T>(host: string, sender: Sender<R, T>): Promise<R | undefined> {
     const request = this.#nextControl(host);
     try {
@@ -641,7 +677,10 @@ export class Turns<R extends PageRequest> {
     }
   }
 
-  /** All anonymous turns of a page send the same request, which `chosen` keeps, so that exits can be compared. */
+  /**
+   * Returns the request for an anonymous turn. All anonymous turns of a page send the same request, which `chosen`
+   * keeps, so that exits can be compared.
+   */
   #anonymousRequest<T>(failed: R, { frontPage }: Turn, sender: Sender<R, T>, chosen: Map<string, R>): R {
     const key = `${new URL(failed.url).origin} ${Boolean(frontPage)}`;
     let request = chosen.get(key);
@@ -677,7 +716,10 @@ export class Turns<R extends PageRequest> {
     return this.#cookiesOf(host).offer({ cookies, exit: proxyOf(turn), ...page });
   }
 
-  /** We cannot read the program's jar, but we see what a good page puts into it. */
+  /**
+   * Updates the cookies of the control requests. We cannot read the program's jar, but we see what a good page puts
+   * into it.
+   */
   #followProgramsJar({ url, headers }: R, reply: Reply<unknown>, turn: Turn): void {
     const host = hostOf(url);
     const cookies = newCookies(headers, reply.setCookies);
@@ -688,14 +730,18 @@ export class Turns<R extends PageRequest> {
     this.#controls.set(host, controls.map(update));
   }
 
+  /** Keeps a good request for later control requests. */
   #remember(host: string, request: R): void {
     this.#controls.set(host, [request, ...(this.#controls.get(host) ?? [])].slice(0, CONTROL_PAGES));
   }
 
-  /** The pages take turns, because one of them may have become forbidden. */
+  /**
+   * Returns the next control request for a host. They alternate, because one of their pages may have become forbidden.
+   */
   #nextControl(host: string): R | undefined {
     const requests = this.#controls.get(host);
-    requests?.push(...requests.splice(0, 1));
-    return requests?.at(-1);
+    const next = requests?.shift();
+    if (next) requests?.push(next);
+    return next;
   }
 }

@@ -16,6 +16,7 @@ const MAX_SAMPLES = 4;
 /** The characters at the start of two bodies that are compared, without the URL's path and without numbers and IDs. */
 const COMPARED_LENGTH = 2048;
 const MAX_LOCATION_LENGTH = 200;
+/** The bounds for a "marker", which is a text by which a rule can recognise the block page. */
 const MIN_MARKER_LENGTH = 4;
 const MAX_MARKER_LENGTH = 60;
 const LOGIN_ADVICE =
@@ -61,8 +62,10 @@ function lookOfRedirect(url: string, status: number, to: string): Look {
   const [location = ""] = to.split("?");
   const target = URL.canParse(location, url) ? hostAndPath(location, url) : undefined;
   // The warning quotes the location, so it must be short and have no password.
-  const isUsable = target && target !== hostAndPath(url) && location.length <= MAX_LOCATION_LENGTH;
-  return { key: `${status} ${location}`, status, ...(isUsable && !location.includes("@") && { location, target }) };
+  const canQuote = location.length <= MAX_LOCATION_LENGTH && !location.includes("@");
+  const leadsElsewhere = target && target !== hostAndPath(url);
+  const look = { key: `${status} ${location}`, status };
+  return leadsElsewhere && canQuote ? { ...look, location, target } : look;
 }
 
 function lookOf(url: string, { status, headers }: Head, whole?: Buffer | string): Look {
@@ -112,6 +115,7 @@ export class UnknownBlocks {
   readonly #samples = new Recent<string, Buffer>(MAX_SAMPLES);
   /** The key of the answer about which we have warned, for each topic. */
   readonly #told = new Map<string, string>();
+  /** The number of the site's responses that count as pages. */
   #pages = 0;
 
   /** Takes a response that counts as good. Warns once for each status, once for a redirect and once for a body. */
@@ -121,6 +125,7 @@ export class UnknownBlocks {
     this.#add(exit, proxy, lastUrl, lookOf(lastUrl, response, body));
   }
 
+  /** Adds one answer, and warns if its exit has got enough equal ones while other exits got pages. */
   #add(exit: string, proxy: string, url: string, look: Look): void {
     const { key, status, target, body } = look;
     const redirects = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
@@ -135,8 +140,10 @@ export class UnknownBlocks {
     if (body && (this.#samples.size || length > 1)) this.#samples.set(key, body);
     const topic = topicOf(look);
     if (this.#told.get(topic) === key) crawlLog.suspect(new URL(url).hostname, seconds());
-    if (!status || this.#told.has(topic) || length < ANSWER_STREAK * (1 + kind.ended)) return;
-    if (this.#pages - kind.pages - otherPages < ANSWER_STREAK || (body && this.#isUsual(kind))) return;
+    const neededLength = ANSWER_STREAK * (1 + kind.ended);
+    if (!status || this.#told.has(topic) || length < neededLength) return;
+    const otherPagesSince = this.#pages - kind.pages - otherPages;
+    if (otherPagesSince < ANSWER_STREAK || (body && this.#isUsual(kind))) return;
     const marker = body?.length ? this.#findMarker(body, key, earlier) : "";
     if (marker === undefined) {
       // No rule could tell this body from the others, so a much longer streak must come before we search again.
@@ -151,6 +158,7 @@ export class UnknownBlocks {
     warn(`${start}${login} If that answer is a ban, set this option:\nrule: ${rule} && "Banned"`);
   }
 
+  /** Adds an answer to the run of equal ones that its exit has got, or begins a new run. */
   #continueStreak(exit: string, url: string, { key, status, target }: Look): AnswerStreak {
     let streak = this.#streaks.get(exit);
     if (streak?.kind.key !== key) {
@@ -164,21 +172,29 @@ export class UnknownBlocks {
       this.#pages++;
       streak.kind.pages++;
     }
-    if ((status > 200 && !target) || !streak.urls.includes(url)) {
+    // A body or a redirect says something only if it comes for different URLs.
+    const isBareStatus = status > 200 && !target;
+    if (isBareStatus || !streak.urls.includes(url)) {
       streak.urls = [url, ...streak.urls].slice(0, ANSWER_STREAK);
       streak.length++;
     }
     return streak;
   }
 
-  /** If the other exits keep getting one body too, the body that fewer exits get is taken for the block. */
+  /**
+   * Whether this body is the site's normal one. If the other exits keep getting one body too, the body that fewer exits
+   * get is taken for the block.
+   */
   #isUsual(kind: Kind): boolean {
     const others = [...this.#streaks.values()].map((streak) => streak.kind).filter((other) => other !== kind);
     const isSteady = ({ key, pages, ended }: Kind) => this.#samples.has(key) && pages >= ANSWER_STREAK && !ended;
     return others.some(isSteady) && 2 * others.length <= this.#streaks.size;
   }
 
-  /** Prefers the title, then other text, and then markup. Words with digits are left out, as they may be IDs. */
+  /**
+   * Returns a text that only this kind of body has. Prefers the title, then other text, and then markup. Words with
+   * digits are left out, as they may be IDs.
+   */
   #findMarker(body: Buffer, key: string, earlier = body): string | undefined {
     const others = [...this.#samples].filter(([other]) => other !== key);
     const start = body.toString("utf8", 0, 2 * COMPARED_LENGTH);

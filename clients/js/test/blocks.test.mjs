@@ -1,3 +1,5 @@
+// Tests the recognition of block pages, both known and unknown ones.
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
@@ -26,7 +28,9 @@ test("the rule for an unknown block matches the whole title", () => {
   setLog((line) => lines.push(line));
   for (let n = 0; n < 20; n++) {
     const url = `https://shop.example/${n}`;
-    const [exit, body] = n % 2 ? ["a", "<title>Check</title>Solve the captcha"] : ["b", "x".repeat(n + 1)];
+    // Exit "a" always gets the same captcha, and exit "b" gets different pages.
+    const exit = n % 2 ? "a" : "b";
+    const body = exit === "a" ? "<title>Check</title>Solve the captcha" : "x".repeat(n + 1);
     watcher.add(exit, exit, url, { url, status: 200, headers: {} }, body);
   }
   assert.ok(lines[0].includes('text.includes("<title>Check</title>")'), lines[0]);

@@ -1,3 +1,6 @@
+// Plays the cases of the crawl's log that the Python client passes too, on a simulated clock. The field "about" of
+// testing/log-cases.json describes their steps. A case expects either all `lines`, or some `words` in the last one.
+
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
@@ -20,14 +23,16 @@ for (const { name, steps, lines, words } of [...cases, ...healthCases]) {
       const { failure, limit, wait, suspect } = step;
       if (call) log[call]();
       for (let n = 0; n < count; n++) {
-        const request = [host.replace("{n}", n), now - earlier, exits[n % exits.length]];
+        const numberedHost = host.replace("{n}", n);
+        const started = now - earlier;
+        const exit = exits[n % exits.length];
         now += every;
-        if (suspect) log.suspect(host, request[1]);
+        if (suspect) log.suspect(host, started);
         if (wait !== undefined) log.wait(host, wait);
-        else if (step.failedTest) log.noteFailedControl(host, request[2]);
-        else if (step.expired) log.expire(host, request[1]);
-        else if (failure) log.fail(...request, failure);
-        else if (host) log.succeed(...request, limit, step.isPage ?? true, step.status);
+        else if (step.failedTest) log.noteFailedControl(host, exit);
+        else if (step.expired) log.expire(host, started);
+        else if (failure) log.fail(numberedHost, started, exit, failure);
+        else if (host) log.succeed(numberedHost, started, exit, limit, step.isPage ?? true, step.status);
       }
     }
     if (words) assert.ok(written.at(-1).includes(words), name);

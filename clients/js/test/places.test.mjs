@@ -1,3 +1,8 @@
+// Tests the limit on the pages that load at a time, each of which needs a "place".
+//
+// While a host is down, the forwarder tells all its pages to wait, and then picks one as the "probe" that tests the
+// host. That page must get a place, even if the waiting pages have used them all up.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { crawleePlaces } from "../dist/crawlee-places.js";
@@ -14,13 +19,18 @@ for (const library of ["fetch", "crawlee"]) {
     let polls = 0;
     let running = 0;
     let ended = 0;
-    let isOpen = true;
-    // The circuit breaker is open until the first page probes the host, after the others have long waited.
-    turns.forwarder.turn = async ({ id = `page ${begun++}`, target }) => {
+    let isHostDown = true;
+    // This forwarder makes all pages wait, and picks the first page as the probe after the others have long waited.
+    turns.forwarder.turn = async ({ id, target }) => {
+      if (id === undefined) {
+        id = `page ${begun}`;
+        begun++;
+      }
       if (!target) return { action: "Stop" };
-      if (id === "ready" || !isOpen) return { action: "Fetch", id, exit: "a" };
+      if (id === "ready" || !isHostDown) return { action: "Fetch", id, exit: "a" };
       polls++;
-      assert(begun <= maxWaitingPages + concurrency && polls < 5000, "the pages do not stop, or wait for ever");
+      assert(begun <= maxWaitingPages + concurrency, "new pages keep starting");
+      assert(polls < 5000, "the pages wait for ever");
       const isProbe = id === "page 0" && polls > 100;
       return isProbe ? { action: "Wait", id: "ready", seconds: 0 } : { action: "Wait", id, seconds: 0.001 };
     };
@@ -29,7 +39,7 @@ for (const library of ["fetch", "crawlee"]) {
       assert(running <= concurrency);
       await new Promise((resolve) => setTimeout(resolve, 2));
       running--;
-      isOpen = false;
+      isHostDown = false;
       return { url, status: 200, headers: {} };
     }
     const request = { url: "https://shop.example/", method: "GET" };
@@ -41,11 +51,15 @@ for (const library of ["fetch", "crawlee"]) {
       const limits = { minConcurrency: 1, maxConcurrency: concurrency, desiredConcurrency: concurrency };
       const pool = { currentConcurrency: 0, ...limits };
       const newPlace = crawleePlaces({ autoscaledPool: pool });
-      for (let tasks = 0; ended < pages; await new Promise(setImmediate)) {
-        if (tasks === pages || pool.currentConcurrency >= pool.desiredConcurrency) continue;
-        tasks++;
-        pool.currentConcurrency++;
-        load(newPlace()).then(() => pool.currentConcurrency--);
+      // Like Crawlee, this starts a task whenever the pool's limit allows one.
+      let tasks = 0;
+      while (ended < pages) {
+        if (tasks < pages && pool.currentConcurrency < pool.desiredConcurrency) {
+          tasks++;
+          pool.currentConcurrency++;
+          load(newPlace()).then(() => pool.currentConcurrency--);
+        }
+        await new Promise(setImmediate);
       }
     }
     assert.equal(ended, pages);
