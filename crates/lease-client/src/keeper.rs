@@ -230,6 +230,7 @@ impl Keeper {
             failures = 0;
             *self.expires.lock() = sent.saturating_add(seconds(status.remaining_seconds));
             let grant = self.grant();
+            // The answer shows whether the lease has another proxy by now, or its site a first pace.
             if status.binding.as_ref() != grant.as_ref().map(|grant| &grant.binding) {
                 self.read_now.notify_one();
             } else if let Some(pacer) = grant.as_ref().and_then(|grant| grant.pacer())
@@ -238,6 +239,7 @@ impl Keeper {
             {
                 pacer.adopt(status.pace);
             }
+            // A server that names no pool is too old to name the binding, so there its absence means nothing.
             let has_left = status.binding.is_none() && grant.is_none_or(|it| it.pool.is_some());
             if let Some(deadline) = status.drain_deadline.filter(|_| !has_left)
                 && !drain_announced
@@ -302,6 +304,7 @@ impl Keeper {
     /// Publishes the changes of the lease until it ends, and returns why it has ended.
     async fn watch_until_lost(&self, mut lease: Lease) -> Loss {
         let mut known = lease.typed.binding();
+        // The number of watches in a row that have ended soon. The pause before the next one grows with it.
         let mut short_watches = 0;
         // Whether the latest state could not be read or published.
         let mut is_behind = false;
@@ -373,6 +376,7 @@ impl Keeper {
             LeasePhase::Bound => lease.typed.binding(),
         };
         {
+            // An event that still shows a binding from before a rotation is outdated.
             let mut left = self.left_bindings.lock().await;
             if binding.as_ref().is_some_and(|it| left.contains(it)) {
                 return Ok(true);

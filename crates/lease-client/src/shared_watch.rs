@@ -39,6 +39,13 @@ struct Known {
     readers: HashMap<String, watch::Sender<()>>,
 }
 
+/// What an event says about its lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Exists,
+    Deleted,
+}
+
 impl Default for SharedWatch {
     fn default() -> Self {
         Self {
@@ -73,14 +80,14 @@ impl SharedWatch {
         }
     }
 
-    fn record_event(&self, lease: DynamicObject, exists: bool) {
+    fn record_event(&self, lease: DynamicObject, presence: Presence) {
         let name = lease.name_any();
         let mut known = self.known.lock();
         known.version = known.version.max(version_of(&lease).unwrap_or(0));
         if let Some(reader) = known.readers.get(&name) {
             reader.send_replace(());
         }
-        if exists {
+        if presence == Presence::Exists {
             known.leases.insert(name, lease);
         } else {
             known.leases.remove(&name);
@@ -216,8 +223,10 @@ impl LeaseClient {
         let note = |error| self.note_outage(Error::Request { verb: "get", error });
         while let Some(Ok(event)) = events.next().await.map(|it| it.map_err(note)) {
             match event {
-                WatchEvent::Added(it) | WatchEvent::Modified(it) => shared.record_event(it, true),
-                WatchEvent::Deleted(it) => shared.record_event(it, false),
+                WatchEvent::Added(lease) | WatchEvent::Modified(lease) => {
+                    shared.record_event(lease, Presence::Exists)
+                },
+                WatchEvent::Deleted(lease) => shared.record_event(lease, Presence::Deleted),
                 WatchEvent::Bookmark(_) | WatchEvent::Error(_) => break,
             }
         }

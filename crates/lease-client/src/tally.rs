@@ -7,57 +7,60 @@
 use crawl_api::lease_report::{LeaseBinding, RequestCounts, Sender, Traffic};
 use parking_lot::Mutex;
 
-const MAX_REQUESTS: i64 = 1_000_000_000;
 /// The limits of the API. Totals stop growing there, because the server would refuse every report with higher ones.
-const LIMITS: Sums = Sums([
-    MAX_REQUESTS,
-    MAX_REQUESTS,
-    1 << 50,
-    MAX_REQUESTS,
-    MAX_REQUESTS,
-    MAX_REQUESTS,
-]);
+const MAX_REQUESTS: i64 = 1_000_000_000;
+const MAX_BYTES: i64 = 1 << 50;
 
-/// The successes, errors, bytes, refusals, tunnels and error pages.
+/// The counts of requests, in a form that can be added and subtracted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Sums([i64; 6]);
+struct Sums {
+    successes: i64,
+    errors: i64,
+    bytes: i64,
+    refusals: i64,
+    tunnels: i64,
+    error_pages: i64,
+}
 
 impl Sums {
     fn of(counts: RequestCounts) -> Self {
-        let Traffic { errors, bytes, .. } = counts.traffic;
         let tunnels = i64::from(counts.tunnels.unwrap_or(0));
-        let ok = i64::from(counts.seen_successes()) + tunnels;
-        let sums = [
-            ok,
-            errors.into(),
-            bytes,
-            counts.refusals.into(),
+        Self {
+            successes: (i64::from(counts.seen_successes()) + tunnels).max(0),
+            errors: i64::from(counts.traffic.errors).max(0),
+            bytes: counts.traffic.bytes.max(0),
+            refusals: counts.refusals.into(),
             tunnels,
-            counts.error_pages.unwrap_or(0).into(),
-        ];
-        Self(sums.map(|it| it.max(0)))
+            error_pages: counts.error_pages.unwrap_or(0).into(),
+        }
     }
 
     fn counts(self) -> RequestCounts {
-        let [ok, errors, bytes, refusals, tunnels, error_pages] = self.0;
-        // `LIMITS` keep the numbers of requests within these types.
+        // `MAX_REQUESTS` keeps the numbers of requests within these types.
         let signed = |sum: i64| i32::try_from(sum).unwrap_or_default();
         let unsigned = |sum: i64| signed(sum).unsigned_abs();
         let traffic = Traffic {
-            ok: signed(ok),
-            errors: signed(errors),
-            bytes,
+            ok: signed(self.successes),
+            errors: signed(self.errors),
+            bytes: self.bytes,
         };
-        let mut counts = RequestCounts::new(traffic, unsigned(refusals));
-        counts.tunnels = (tunnels > 0).then(|| unsigned(tunnels));
-        counts.error_pages = (error_pages > 0).then(|| unsigned(error_pages));
+        let mut counts = RequestCounts::new(traffic, unsigned(self.refusals));
+        counts.tunnels = (self.tunnels > 0).then(|| unsigned(self.tunnels));
+        counts.error_pages = (self.error_pages > 0).then(|| unsigned(self.error_pages));
         counts
     }
 
-    /// Applies a function to each pair of sums, and keeps the results within [`LIMITS`].
+    /// Applies a function to each pair of sums, and keeps the results within the limits of the API.
     fn join(self, other: Self, function: fn(i64, i64) -> i64) -> Self {
-        let joined = |i: usize| function(self.0[i], other.0[i]).clamp(0, LIMITS.0[i]);
-        Self(std::array::from_fn(joined))
+        let requests = |left, right| function(left, right).clamp(0, MAX_REQUESTS);
+        Self {
+            successes: requests(self.successes, other.successes),
+            errors: requests(self.errors, other.errors),
+            bytes: function(self.bytes, other.bytes).clamp(0, MAX_BYTES),
+            refusals: requests(self.refusals, other.refusals),
+            tunnels: requests(self.tunnels, other.tunnels),
+            error_pages: requests(self.error_pages, other.error_pages),
+        }
     }
 }
 

@@ -108,6 +108,7 @@ pub(crate) async fn report(
             }
         }
         let pacer = domain.as_deref().and_then(|domain| exit.pacer_for(domain));
+        // After a rate limit, an exit that can pause does so. Its lease leaves it only if the server starts a cooldown.
         match pacer.filter(|pacer| result == ReportResult::RateLimited && pacer.can_pause()) {
             Some(pacer) => {
                 let refusal = RateRefusal::new(spec.http_status, spec.retry_after_seconds);
@@ -121,7 +122,7 @@ pub(crate) async fn report(
             None => exit.lease.report(&exit.grant(), spec).await?,
         }
     } else {
-        // With a pace, the exit pauses as it would have before the rotation.
+        // No lease has the exit any more. If it was only exchanged, a rate limit pauses it as it would have before.
         let has_pace = fleet.config.lease.keeps_pace != Some(false)
             && domain.as_deref() == visit.site.as_deref().or(Some(&visit.to.domain));
         let may_pause = has_pace && is_short_rate_limit(&spec);

@@ -20,7 +20,15 @@ use crate::turn_request::{Response, TurnRequest, result_of};
 use crate::user::parse_site;
 
 const MAX_BODY_BYTES: usize = 8 * 1024;
+const UNKNOWN_REPORT_FIELD: &str = "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds";
 const UNKNOWN_TURN_FIELD: &str = "unknown field: /turn has target, id, httpStatus, retryAfterSeconds, result, block, challenge, control, anonymousControl, frontPage, retry, idempotent, robotsTxt, badCertificate, impatient, cutOff, browser, redirect, hop and wait";
+
+/// The two paths whose requests become a [`Report`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReportPath {
+    Report,
+    Rotate,
+}
 
 pub(super) enum Command {
     Turn(Box<TurnRequest>),
@@ -52,10 +60,11 @@ pub(super) async fn read(
         .map_err(|_| invalid("the body is incomplete or larger than 8 KiB"))?
         .to_bytes();
     let query = head.uri.query().unwrap_or_default();
-    let command = if path == "/turn" {
-        parse_turn(query, &body).map(Box::new).map(Command::Turn)
-    } else {
-        parse(path == "/rotate", query, &body).map(|report| Command::Report(report.into()))
+    let as_command = |report| Command::Report(Box::new(report));
+    let command = match path {
+        "/turn" => parse_turn(query, &body).map(Box::new).map(Command::Turn),
+        "/rotate" => parse_report(ReportPath::Rotate, query, &body).map(as_command),
+        _ => parse_report(ReportPath::Report, query, &body).map(as_command),
     };
     command.map_err(|problem| invalid(&problem))
 }
@@ -82,8 +91,18 @@ fn fields(query: &str, body: &[u8]) -> Result<Vec<(String, String)>, String> {
     Ok(fields)
 }
 
-/// Parses a request to `/report`, or with `is_rotation` one to `/rotate`.
-fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> {
+/// Stores the value of a field, unless the request has had that field before.
+fn set_once<T>(field: &mut Option<T>, value: T, name: &str) -> Result<(), String> {
+    if field.is_some() {
+        return Err(format!("{name} is given twice"));
+    }
+    *field = Some(value);
+    Ok(())
+}
+
+/// Parses a request to `/report` or `/rotate`.
+fn parse_report(path: ReportPath, query: &str, body: &[u8]) -> Result<Report, String> {
+    let is_rotation = path == ReportPath::Rotate;
     let mut report = Report {
         is_rotation,
         ..Report::default()
@@ -91,29 +110,24 @@ fn parse(is_rotation: bool, query: &str, body: &[u8]) -> Result<Report, String> 
     let spec = &mut report.spec;
     let mut result = None;
     for (name, value) in fields(query, body)? {
-        let is_repeated = match (name.as_str(), is_rotation) {
-            ("target" | "site", _) => {
+        match name.as_str() {
+            "target" | "site" => {
                 let host = parse_site(&value).map_err(|error| format!("{name} {error}"))?;
-                spec.target.replace(host).is_some()
+                set_once(&mut spec.target, host, &name)?;
             },
-            ("exit", _) => report.exit.replace(value).is_some(),
-            ("port", _) => {
-                let port = value.parse().ok().filter(|port| *port > 0).ok_or("port must be the local port of a connection, 1 to 65535")?;
-                report.port.replace(port).is_some()
+            "exit" => set_once(&mut report.exit, value, &name)?,
+            "port" => set_once(&mut report.port, parse_port(&value)?, &name)?,
+            _ if is_rotation => {
+                return Err("unknown field: /rotate has target, exit and port".into());
             },
-            ("result", false) => result.replace(parse_result(&value)?).is_some(),
-            ("httpStatus", false) => spec.http_status.replace(parse_status(&value, 599)?).is_some(),
-            ("retryAfterSeconds", false) => spec.retry_after_seconds.replace(parse_seconds(&value)?).is_some(),
-            ("block", false) if value.is_empty() => false,
-            ("block", false) => spec.block.replace(parse_block(&value)?.to_string()).is_some(),
-            (_, false) => return Err(
-                "unknown field: /report has result, block, target, exit, port, httpStatus and retryAfterSeconds"
-                    .into(),
-            ),
-            (_, true) => return Err("unknown field: /rotate has target, exit and port".into()),
-        };
-        if is_repeated {
-            return Err(format!("{name} is given twice"));
+            "result" => set_once(&mut result, parse_result(&value)?, &name)?,
+            "httpStatus" => set_once(&mut spec.http_status, parse_status(&value, 599)?, &name)?,
+            "retryAfterSeconds" => {
+                set_once(&mut spec.retry_after_seconds, parse_seconds(&value)?, &name)?;
+            },
+            "block" if value.is_empty() => {},
+            "block" => set_once(&mut spec.block, parse_block(&value)?.to_string(), &name)?,
+            _ => return Err(UNKNOWN_REPORT_FIELD.into()),
         }
     }
     check_result_of_block(spec.block.is_some(), result)?;
@@ -232,6 +246,11 @@ fn parse_status(text: &str, highest: u16) -> Result<u16, String> {
     status.ok_or_else(|| format!("httpStatus must be 100 to {highest}"))
 }
 
+fn parse_port(text: &str) -> Result<u16, &'static str> {
+    let port = text.parse().ok().filter(|port| *port > 0);
+    port.ok_or("port must be the local port of a connection, 1 to 65535")
+}
+
 fn parse_seconds(text: &str) -> Result<u32, &'static str> {
     // The site has chosen it, and no cooldown lasts longer than a day.
     let seconds = text.parse().map(|seconds: u32| seconds.min(86_400));
@@ -258,27 +277,26 @@ mod tests {
 
     #[test]
     fn a_wrong_field_is_refused_with_the_remedy() {
-        for (is_rotation, query, body, problem) in [
-            (false, "reslt=OK", "", "unknown field"),
-            (
-                true,
-                "result=Banned",
-                "",
-                "/rotate has target, exit and port",
-            ),
-            (false, "result=Blocked", "", "result must be"),
-            (false, "block=AWS", "", "block must be a name"),
-            (false, "block=aws-waf&result=Error", "", "leave out either"),
-            (false, "port=65536", "", "port must be"),
-            (false, "httpStatus=600", "", "100 to 599"),
-            (false, "retryAfterSeconds=-1", "", "number of seconds"),
-            (false, "target=a.example", "site=b.example", "twice"),
-            (false, "target=", "", "target must be a host"),
-            (false, "", "{\"target\":", "invalid JSON"),
+        for (query, body, problem) in [
+            ("reslt=OK", "", "unknown field"),
+            ("result=Blocked", "", "result must be"),
+            ("block=AWS", "", "block must be a name"),
+            ("block=aws-waf&result=Error", "", "leave out either"),
+            ("port=65536", "", "port must be"),
+            ("httpStatus=600", "", "100 to 599"),
+            ("retryAfterSeconds=-1", "", "number of seconds"),
+            ("target=a.example", "site=b.example", "twice"),
+            ("target=", "", "target must be a host"),
+            ("", "{\"target\":", "invalid JSON"),
         ] {
-            let error = parse(is_rotation, query, body.as_bytes()).unwrap_err();
+            let error = parse_report(ReportPath::Report, query, body.as_bytes()).unwrap_err();
             assert!(error.contains(problem), "{query} {body}: {error}");
         }
+        let error = parse_report(ReportPath::Rotate, "result=Banned", b"").unwrap_err();
+        assert!(
+            error.contains("/rotate has target, exit and port"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -331,10 +349,12 @@ mod tests {
                 .finish();
             let object = json!({"exit": exit, "target": "a.example", "result": "RateLimited", "httpStatus": status,
                 "retryAfterSeconds": seconds});
-            let report = parse(false, "", object.to_string().as_bytes()).unwrap();
-            prop_assert_eq!((&report.exit, report.spec.http_status), (&Some(exit), Some(status)));
-            prop_assert_eq!(&parse(false, &form, b"").unwrap(), &report);
-            prop_assert_eq!(&parse(false, "", form.as_bytes()).unwrap(), &report);
+            let parse = |query: &str, body: &str| parse_report(ReportPath::Report, query, body.as_bytes()).unwrap();
+            let report = parse("", &object.to_string());
+            prop_assert_eq!(&report.exit, &Some(exit));
+            prop_assert_eq!(report.spec.http_status, Some(status));
+            prop_assert_eq!(&parse(&form, ""), &report);
+            prop_assert_eq!(&parse("", &form), &report);
         }
     }
 }

@@ -275,7 +275,8 @@ impl ConnectAttempt for Forwarding {
         }
         // Vendors answer 402 when an account is used up.
         let is_used_up = status == StatusCode::PAYMENT_REQUIRED && !usage.is_for_paid_page;
-        if proxy.is_none() || !(is_of_proxy || is_used_up) {
+        let is_proxy_error = proxy.is_some() && (is_of_proxy || is_used_up);
+        if !is_proxy_error {
             usage.record_response(status, response.headers());
             if proxy.is_some() {
                 usage.note_unsigned_response(to, status.as_u16());

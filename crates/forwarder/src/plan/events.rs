@@ -78,23 +78,8 @@ impl State {
         now: Duration,
     ) -> Result<Arrival, ForwarderRefusal> {
         let route_id = self.find_or_add_route(key, now)?;
-        let route = self.routes.get(&route_id);
-        let need = route.map_or(0, |route| count_present_need(self, route, now));
+        self.count_arrival(route_id, connection, now);
         let tried = connection.tried.unwrap_or_default();
-        if let Some(route) = self.routes.get_mut(&route_id) {
-            // Only a request to `/turn` has a list of tried leases.
-            let reported = connection.tried.map(|_| connection.to.domain.clone());
-            if route.reported_sites.len() > MAX_VISITS {
-                route.reported_sites.clear();
-            }
-            route.reported_sites.extend(reported);
-            route.may_have_logged_in |= route.reported_sites.is_empty();
-            if connection.retry.is_none() {
-                route.total_connections += 1;
-            }
-            route.used_at = now;
-            route.record_need(need.max(tried.len() + 1), now);
-        }
         // Without rotation, the second connection to a site does not wait for the second lease. Many sites get no third.
         let connections_before_wait = if self.settings.rotates || !tried.is_empty() {
             1
@@ -132,6 +117,29 @@ impl State {
         };
         self.waiting.insert((route_id, id), waiting);
         Ok(Arrival::Waits(route_id, id))
+    }
+
+    /// Counts a new connection for its route, and records how many leases the route needs now.
+    fn count_arrival(&mut self, route_id: RouteId, connection: Connection<'_>, now: Duration) {
+        let route = self.routes.get(&route_id);
+        let need = route.map_or(0, |route| count_present_need(self, route, now));
+        let Some(route) = self.routes.get_mut(&route_id) else {
+            return;
+        };
+        if route.reported_sites.len() > MAX_VISITS {
+            route.reported_sites.clear();
+        }
+        // Only a request to `/turn` has a list of tried leases.
+        if connection.tried.is_some() {
+            route.reported_sites.insert(connection.to.domain.clone());
+        }
+        route.may_have_logged_in |= route.reported_sites.is_empty();
+        if connection.retry.is_none() {
+            route.total_connections += 1;
+        }
+        route.used_at = now;
+        let tried = connection.tried.unwrap_or_default();
+        route.record_need(need.max(tried.len() + 1), now);
     }
 
     fn find_or_add_route(

@@ -117,7 +117,9 @@ impl Attempts {
         let report = self.client.exchange(answer).await;
         let response = report.as_ref().map(|it| it.response).unwrap_or_default();
         let seen_failure = exit.turns.lock().end(&self.to.domain, began_at, response);
-        self.fleet.monitor.count_report(response.result?);
+        // Without a result, the client has gone or has given the turn back unused.
+        let result = response.result?;
+        self.fleet.monitor.count_report(result);
         let was_redirected = self.was_redirected || !self.redirects.is_empty();
         // If a page that has worked is now redirected too, it has probably met the same refusal.
         let is_redirected =
@@ -139,7 +141,8 @@ impl Attempts {
         let has_rate = pacer.is_some_and(Pacer::has_learned_rate);
         let is_gateway = !pacer.is_some_and(Pacer::can_pause);
         let is_own_host = exit.spec.target.as_ref() == Some(&self.to.host);
-        if has_rate || (grant.host_has_worked && is_own_host) {
+        let has_served_others = has_rate || (grant.host_has_worked && is_own_host);
+        if has_served_others {
             self.host
                 .lock()
                 .rule
@@ -155,12 +158,14 @@ impl Attempts {
             .redirects
             .last()
             .filter(|_| response.can_repeat_hop && has_response);
+        // Each lease on a gateway counts as an exit of its own.
+        let exit_name = if is_gateway {
+            visit.exit.name()
+        } else {
+            visit.exit.address().to_owned()
+        };
         let mut attempt = Attempt {
-            exit: if is_gateway {
-                visit.exit.name()
-            } else {
-                visit.exit.address().to_owned()
-            },
+            exit: exit_name,
             kind,
             started: began_at.as_secs_f64(),
             ended: at.as_secs_f64(),
