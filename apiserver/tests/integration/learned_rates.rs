@@ -1,5 +1,8 @@
-//! The rule that learns the rate of a site, on the simulated sites of the benchmark `crawl`. The bounds are wider than the
+//! Tests the rule that learns the rate of a site, on the simulated sites of the benchmark `crawl`. The bounds are wider than the
 //! goals of the benchmark, so that they hold for any seed.
+//!
+//! `crawl` takes a site, the number of exits, the seconds, a seed, and what an earlier crawl has learned. In its result, `pages` is
+//! a share of the pages that the site allows, and `refused` is a share of all requests.
 
 #[path = "../../benches/crawl/rate_limits/mod.rs"]
 mod rate_limits;
@@ -14,10 +17,8 @@ fn every_kind_of_site_is_crawled_near_its_limit_without_a_cooldown() {
         let outcome = crawl(rules, 10, 600.0, 1, None);
         let least = if rules.is_hard { 0.6 } else { 0.8 };
         let name = rules.name;
-        assert!(
-            outcome.pages >= least && outcome.refused <= 0.05,
-            "{name}: {outcome:?}"
-        );
+        assert!(outcome.pages >= least, "{name}: {outcome:?}");
+        assert!(outcome.refused <= 0.05, "{name}: {outcome:?}");
         assert_eq!(outcome.cooldowns, 0, "{name}");
         let is_total = outcome.learned.is_some_and(|learned| learned.is_total);
         assert_eq!(is_total, rules.counts_all_addresses, "{name}: {outcome:?}");
@@ -28,7 +29,8 @@ fn every_kind_of_site_is_crawled_near_its_limit_without_a_cooldown() {
 fn a_second_crawl_begins_at_the_learned_rate() {
     let first = crawl(&SITES[0], 10, 60.0, 1, None);
     let second = crawl(&SITES[0].at_later_rate(), 10, 5.0, 2, first.learned);
-    assert!(second.pages >= 0.9 && second.refused == 0.0, "{second:?}");
+    assert!(second.pages >= 0.9, "{second:?}");
+    assert!(second.refused == 0.0, "{second:?}");
 }
 
 #[test]

@@ -1,4 +1,6 @@
-//! The checker of `make soak` finds each kind of fault, and takes no delay for one.
+//! Tests the ledger of `make soak`, which records what the clients were told and compares that with lists of the leases. It must find
+//! each lease that is lost or *doubled*, which means granted against the rules, and must not mistake a delay for such a fault.
+//! A grant's *token* is a number that has to rise with each grant of the same proxy.
 
 #[path = "../../benches/soak/ledger.rs"]
 mod ledger;
@@ -27,6 +29,7 @@ fn create(ledger: &mut Ledger, name: &str, token: i64) {
     ledger.granted(name, grant(token));
 }
 
+/// Lets the ledger check a list with these names and tokens. Returns the leases that late creates have made.
 fn list(ledger: &mut Ledger, leases: &[(&str, i64)]) -> Vec<String> {
     let listed = leases
         .iter()
@@ -35,8 +38,10 @@ fn list(ledger: &mut Ledger, leases: &[(&str, i64)]) -> Vec<String> {
     ledger.compare(begun, &listed.collect())
 }
 
-fn faults(ledger: &Ledger) -> (usize, usize) {
-    (ledger.lost.len(), ledger.doubled.len())
+#[track_caller]
+fn assert_lost_and_doubled(ledger: &Ledger, lost: usize, doubled: usize) {
+    assert_eq!(ledger.lost.len(), lost, "{ledger:?}");
+    assert_eq!(ledger.doubled.len(), doubled, "{ledger:?}");
 }
 
 #[test]
@@ -44,7 +49,7 @@ fn a_lease_that_is_missing_or_has_another_grant_is_lost() {
     for listed in [&[][..], &[("a", 6)]] {
         let mut ledger = ledger();
         list(&mut ledger, listed);
-        assert_eq!(faults(&ledger), (1, 0));
+        assert_lost_and_doubled(&ledger, 1, 0);
     }
 }
 
@@ -55,7 +60,7 @@ fn a_used_token_an_older_one_and_one_lease_too_many_are_doubled() {
         for token in tokens {
             create(&mut ledger, &format!("lease-{token}"), *token);
         }
-        assert_eq!(faults(&ledger), (0, 1), "{tokens:?}");
+        assert_lost_and_doubled(&ledger, 0, 1);
     }
 }
 
@@ -72,7 +77,7 @@ fn a_deleted_lease_may_come_back_only_as_a_new_one_from_a_late_create() {
             list(&mut ledger, &[("a", token)]).len(),
             usize::from(is_late)
         );
-        assert_eq!(faults(&ledger), (0, usize::from(!is_late)));
+        assert_lost_and_doubled(&ledger, 0, usize::from(!is_late));
     }
 }
 
@@ -87,8 +92,7 @@ fn requests_that_overlap_may_be_answered_in_any_order() {
     ledger.granted("b", grant(6));
     ledger.compare(begun, &HashMap::new());
     ledger.compare(begun, &HashMap::from([("a".to_owned(), Some(grant(5)))]));
-    assert_eq!(
-        (faults(&ledger), ledger.held(), ledger.grants),
-        ((0, 0), 2, 3)
-    );
+    assert_lost_and_doubled(&ledger, 0, 0);
+    assert_eq!(ledger.held(), 2);
+    assert_eq!(ledger.grants, 3);
 }

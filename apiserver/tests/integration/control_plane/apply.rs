@@ -1,4 +1,4 @@
-//! Server-side apply with kubectl, client-go and Helm.
+//! Tests server-side apply of cooldowns and leases with kubectl, client-go and Helm. `pxc` is short for `proxycooldowns`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 
 use super::TestCluster;
 
-/// Leases of one exit for a site are limited across namespaces, so tests that share a cluster need their own exits.
+/// The exit that the cooldowns name. No other test in the shared cluster uses it, because the limit on the leases of one
+/// exit for a site holds across namespaces.
 const EXIT: &str = "203.0.113.70";
 
-/// The target and the time are not written as they are stored.
+/// The manifest of a cooldown that ends when `year` begins. The server stores its target and its time in another spelling.
 fn cooldown(year: &str) -> Value {
     json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
@@ -20,7 +21,8 @@ fn cooldown(year: &str) -> Value {
     })
 }
 
-fn stdout(output: Output) -> String {
+/// Asserts that a command has succeeded, and returns what it has printed.
+fn expect_success(output: Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
     String::from_utf8(output.stdout).unwrap()
@@ -35,12 +37,13 @@ impl TestCluster {
         self.try_kubectl(&words.collect::<Vec<_>>())
     }
 
+    /// Runs a command of kubectl on a file that holds `object`.
     fn run_with(&self, command: &str, object: &Value) -> Output {
         self.run(&format!("{command} -f {}", self.file(object).display()))
     }
 
     fn stored_cooldown(&self) -> Value {
-        let json = stdout(self.run("get pxc shop -o json --show-managed-fields"));
+        let json = expect_success(self.run("get pxc shop -o json --show-managed-fields"));
         serde_json::from_str(&json).unwrap()
     }
 
@@ -63,11 +66,12 @@ async fn kubectl_applies_compares_and_forces() {
     let first = cooldown("2100");
     let second = cooldown("2101");
     let diff = |object| cluster.run_with("diff --server-side", object);
+    // `kubectl diff` exits with 1 if it finds a difference.
     assert_eq!(diff(&first).status.code(), Some(1));
-    stdout(cluster.run_with("apply --server-side", &first));
+    expect_success(cluster.run_with("apply --server-side", &first));
     let stored = cluster.stored_cooldown();
-    assert_eq!(stdout(diff(&first)), "");
-    stdout(cluster.run_with("apply --server-side", &first));
+    assert_eq!(expect_success(diff(&first)), "");
+    expect_success(cluster.run_with("apply --server-side", &first));
     let changes = String::from_utf8(diff(&second).stdout).unwrap();
     assert!(
         changes.contains("+  until: \"2101-01-01T00:00:00Z\""),
@@ -75,14 +79,14 @@ async fn kubectl_applies_compares_and_forces() {
     );
     assert_eq!(cluster.stored_cooldown(), stored);
 
-    stdout(
+    expect_success(
         cluster.run(r#"patch pxc shop --type=merge -p {"spec":{"until":"2200-01-01T00:00:00Z"}}"#),
     );
     let refused =
         String::from_utf8(cluster.run_with("apply --server-side", &second).stderr).unwrap();
     let conflict = r#"1 conflict: conflict with "kubectl-patch" using leases.crawl.example.com/v1alpha1: .spec.until"#;
     assert!(refused.contains(conflict), "{refused}");
-    stdout(cluster.run_with("apply --server-side --force-conflicts", &second));
+    expect_success(cluster.run_with("apply --server-side --force-conflicts", &second));
     assert_eq!(
         cluster.stored_cooldown()["spec"]["until"],
         "2101-01-01T00:00:00Z"
@@ -95,8 +99,8 @@ async fn kubectl_moves_from_client_side_to_server_side_and_keeps_the_labels_of_o
     let cluster = TestCluster::shared().await;
     let mut manifest = cooldown("2100");
     manifest["metadata"]["labels"]["dropped"] = json!("soon");
-    stdout(cluster.run_with("apply", &manifest));
-    stdout(cluster.run("label pxc shop team=a"));
+    expect_success(cluster.run_with("apply", &manifest));
+    expect_success(cluster.run("label pxc shop team=a"));
     assert_eq!(
         cluster.stored_cooldown()["metadata"]["managedFields"],
         Value::Null
@@ -117,8 +121,8 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
     let cluster = TestCluster::shared().await;
     cluster.proxy("a", 9, "203.0.113.71", &json!({}));
     cluster.accepting("a").await;
-    stdout(cluster.run("create role patcher --verb=get,patch --resource=proxyleases"));
-    stdout(cluster.run("create rolebinding patcher --role=patcher --user=patcher"));
+    expect_success(cluster.run("create role patcher --verb=get,patch --resource=proxyleases"));
+    expect_success(cluster.run("create rolebinding patcher --role=patcher --user=patcher"));
     let patcher = cluster
         .control_plane
         .user_kubeconfig("patcher", &[])
@@ -132,7 +136,7 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
     );
 
     let account = format!("--serviceaccount={}:crawler", cluster.namespace);
-    stdout(cluster.run(&format!(
+    expect_success(cluster.run(&format!(
         "create rolebinding patching --role=patcher {account}"
     )));
     let crawler = cluster.crawler().await;
@@ -148,7 +152,9 @@ async fn an_apply_creates_a_lease_only_for_those_who_may_create() {
 async fn client_go_applies_as_a_fleet_owner() {
     let cluster = TestCluster::shared().await;
     cluster.apply_file("config/rbac/users.yaml");
-    stdout(cluster.run("create rolebinding owner --clusterrole=crawl-fleet-owner --user=owner"));
+    expect_success(
+        cluster.run("create rolebinding owner --clusterrole=crawl-fleet-owner --user=owner"),
+    );
     let owner = cluster.control_plane.user_kubeconfig("owner", &[]).unwrap();
     let namespace = &*cluster.namespace;
     cluster.kubectl_as(
@@ -168,13 +174,17 @@ async fn client_go_applies_as_a_fleet_owner() {
         ])
         .env("KUBECONFIG", owner)
         .output();
+    // After each apply, the program prints the end of the cooldown and the number of its managers, or the conflict.
     let steps = [
         "2100-01-01T00:00:00Z 1",
         "2101-01-01T00:00:00Z 1",
         r#"conflict with "one" .spec.until"#,
         "2102-01-01T00:00:00Z 2",
     ];
-    assert_eq!(stdout(output.unwrap()).lines().collect::<Vec<_>>(), steps);
+    assert_eq!(
+        expect_success(output.unwrap()).lines().collect::<Vec<_>>(),
+        steps
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,7 +216,7 @@ async fn helm_installs_upgrades_and_uninstalls_a_cooldown() {
             .env("HOME", folder.path())
             .env("KUBECONFIG", cluster.control_plane.kubeconfig_path())
             .output();
-        stdout(output.unwrap());
+        expect_success(output.unwrap());
     };
 
     helm("install rests ./chart --set year=2100");
@@ -220,6 +230,6 @@ async fn helm_installs_upgrades_and_uninstalls_a_cooldown() {
         ["helm", "Apply"]
     );
     helm("uninstall rests");
-    assert_eq!(stdout(cluster.run("get pxc -o name")), "");
+    assert_eq!(expect_success(cluster.run("get pxc -o name")), "");
     assert!(!cluster.is_in_cooldown());
 }

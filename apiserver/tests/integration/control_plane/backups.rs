@@ -1,4 +1,5 @@
-//! Backups of a running server, restores, and a move to etcd and back.
+//! Tests the commands `backup` and `restore` of lease-apiserver: backups of a running server, restores, and a move to etcd and
+//! back. A lease's token is a number that rises with each grant of its proxy, and a restore must never lower it.
 
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -17,16 +18,18 @@ pub fn store_flag(path: &Path) -> String {
     format!("--store=redb://{}", path.display())
 }
 
+/// Runs lease-apiserver as a command, with `input` on its standard input.
 fn run(arguments: &[&str], input: &[u8]) -> Output {
     let mut stdin = tempfile::tempfile().unwrap();
     stdin.write_all(input).unwrap();
     stdin.rewind().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lease-apiserver"));
-    // The commands run in pods that have it.
+    // Users run these commands in a pod that is in maintenance mode, so it has this variable.
     command.env("LEASE_APISERVER_MAINTENANCE", "true");
     command.args(arguments).stdin(stdin).output().unwrap()
 }
 
+/// Runs a command of lease-apiserver that must succeed.
 pub fn succeeds(arguments: &[&str], input: &[u8]) -> Output {
     let output = run(arguments, input);
     let message = String::from_utf8_lossy(&output.stderr);
@@ -34,6 +37,7 @@ pub fn succeeds(arguments: &[&str], input: &[u8]) -> Output {
     output
 }
 
+/// Runs a command of lease-apiserver that must fail with a message that contains `expected`.
 pub fn fails(arguments: &[&str], input: &[u8], expected: &str) {
     let output = run(arguments, input);
     let message = String::from_utf8_lossy(&output.stderr);
@@ -42,12 +46,13 @@ pub fn fails(arguments: &[&str], input: &[u8], expected: &str) {
     assert!(output.stdout.is_empty());
 }
 
+/// Reads a number from JSON, where it may be written as a string.
 fn number(value: &Value) -> u64 {
     let text = value.as_str().map(|text| text.parse().unwrap());
     text.or_else(|| value.as_u64()).unwrap()
 }
 
-/// What a client remembers.
+/// The highest token and the highest resourceVersion that a client has seen.
 #[derive(Default)]
 struct Seen {
     token: u64,
@@ -62,10 +67,8 @@ impl Seen {
         let created: Value = serde_json::from_str(&created).unwrap();
         let token = number(&created["status"]["lastToken"]);
         let resource_version = number(&created["metadata"]["resourceVersion"]);
-        assert!(
-            token > self.token && resource_version > self.resource_version,
-            "{created}"
-        );
+        assert!(token > self.token, "{created}");
+        assert!(resource_version > self.resource_version, "{created}");
         *self = Self {
             token,
             resource_version,
@@ -73,7 +76,7 @@ impl Seen {
         created
     }
 
-    /// After a restore: an old watch gets 410, and a new one gets the next change.
+    /// Checks that a watch from before a restore gets 410, and that a new watch sees the creation of the lease `name`.
     fn check_watches(&mut self, cluster: &TestCluster, name: &str) {
         let first_event = |after: u64| {
             let path = format!("{LEASES}?watch=1&timeoutSeconds=2&resourceVersion={after}");
@@ -97,6 +100,7 @@ impl TestCluster {
         self.available().await;
     }
 
+    /// Ends the server with SIGTERM, and checks that it exits without an error.
     async fn stop(&mut self) {
         let server = self.server.take().unwrap();
         assert!(
@@ -133,13 +137,14 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         }
     };
 
-    // The lease is only in the journal.
+    // This backup has to read the store's journal, because the lease is not yet in the database.
     let backup = succeeds(&["backup", &embedded], b"").stdout;
     assert!(!String::from_utf8_lossy(&backup).contains("swordfish"));
     let restore = ["restore", "--replace", &embedded, &keys];
     fails(&restore, &backup, "--maintenance");
+    let restore_without_keys = &restore[..3];
     fails(
-        &restore[..3],
+        restore_without_keys,
         &backup,
         "--encryption-provider-config must have the keys",
     );
@@ -153,7 +158,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         seen.check_watches(&cluster, "later");
     }
 
-    // Only the stop writes these bytes, unless the periodic write happens to come first.
+    // The server stores these 700 bytes of usage when it stops, unless its periodic write happens to come first.
     let file =
         cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
     cluster.kubectl(&[
@@ -166,7 +171,8 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     cluster.stop().await;
     let maintenance = cluster.spawn_with("maintenance", &["--maintenance"]);
     let (is_ready, why) = cluster.until("/readyz", || cluster.ready()).await;
-    assert!(is_ready && why.contains("no leases are served"), "{why}");
+    assert!(is_ready, "{why}");
+    assert!(why.contains("no leases are served"), "{why}");
     let backup = succeeds(&["backup", &embedded], b"").stdout;
     let servers = format!("--etcd-servers={}", cluster.control_plane.etcd_url());
     succeeds(&["restore", "--store=etcd", &servers, &keys], &backup);
@@ -177,6 +183,7 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
     cluster.kubectl(&["-n", "crawlers", "label", "proxylease", "kept", "a=b"]);
     cluster.kubectl(&["-n", "crawlers", "delete", "proxylease", "later"]);
 
+    // The data moves back from etcd into the embedded store.
     let backup = succeeds(&["backup", "--store=etcd", &servers], b"").stdout;
     cluster.stop().await;
     succeeds(&restore, &backup);

@@ -1,4 +1,5 @@
-//! A TCP balancer in front of replicas, in place of a Service. It connects clients to replicas that are ready.
+//! A TCP balancer that stands in for the Service in front of the replicas of lease-apiserver. It connects each client to
+//! the next replica that is ready. A test can make it lose the replicas' responses.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,6 +19,7 @@ pub struct Backend {
 }
 
 pub struct Balancer {
+    /// Tells all connections whether to discard what the replicas send.
     loses_responses: watch::Sender<bool>,
     accepting: JoinHandle<()>,
 }
@@ -37,18 +39,7 @@ impl Balancer {
                 let first = next.fetch_add(1, Ordering::Relaxed);
                 let backends = Arc::clone(&backends);
                 let loses = loses.subscribe();
-                tokio::spawn(async move {
-                    let count = backends.len();
-                    for backend in backends.iter().cycle().skip(first % count).take(count) {
-                        if is_ready(backend.admin_port).await.unwrap_or(false)
-                            && let Ok(server) = connect(backend.port).await
-                        {
-                            // A connection that breaks is what the tests are about.
-                            drop(forward(client, server, loses).await);
-                            return;
-                        }
-                    }
-                });
+                tokio::spawn(async move { serve(client, &backends, first, loses).await });
             }
         });
         Self {
@@ -74,6 +65,25 @@ impl Drop for Balancer {
     }
 }
 
+/// Connects a client to a replica that is ready. The search begins at the replica with the index `first`, and wraps around.
+async fn serve(
+    client: TcpStream,
+    backends: &[Backend],
+    first: usize,
+    loses_responses: watch::Receiver<bool>,
+) {
+    let count = backends.len();
+    for backend in backends.iter().cycle().skip(first % count).take(count) {
+        if is_ready(backend.admin_port).await.unwrap_or(false)
+            && let Ok(server) = connect(backend.port).await
+        {
+            // The tests break connections on purpose, so an error is expected here.
+            drop(forward(client, server, loses_responses).await);
+            return;
+        }
+    }
+}
+
 async fn connect(port: u16) -> io::Result<TcpStream> {
     TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await
 }
@@ -87,6 +97,7 @@ async fn is_ready(admin_port: u16) -> io::Result<bool> {
     Ok(response.starts_with("HTTP/1.1 200"))
 }
 
+/// Copies bytes in both directions, until one side closes or [`Balancer::break_connections`] ends a loss of responses.
 async fn forward(
     client: TcpStream,
     server: TcpStream,

@@ -1,4 +1,5 @@
-//! The items of a batch need the permissions of their single requests, and pass the same admission policies.
+//! Tests batches, in which one request carries several reports and renewals of leases. Each item needs the same permission as
+//! a single request would, and has to pass the same admission policies.
 
 use serde_json::{Value, json};
 
@@ -32,6 +33,7 @@ async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
     let path = format!(
         "/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxyleases/_batch/report"
     );
+    // Sends the batch, and returns the status code of each item.
     let codes = || {
         let arguments = ["create", "--raw", &path, "-f", file.to_str().unwrap()];
         let answer: Value = cluster.kubectl_as(&crawler, &arguments).parse().unwrap();
@@ -44,28 +46,30 @@ async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
     };
     assert_eq!(codes(), [201; 4]);
 
-    let policy = |kind: &str, spec: Value| {
+    // A policy forbids reports with the result Error, which the third item has.
+    let apply_policy = |kind: &str, spec: Value| {
         let metadata = json!({"name": namespace});
         cluster.apply(&json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": metadata, "spec": spec}))
     };
     let rule = json!({"apiGroups": ["leases.crawl.example.com"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["proxyleases/report"]});
     let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": namespace}});
-    policy(
+    apply_policy(
         "ValidatingAdmissionPolicy",
         json!({
             "matchConstraints": {"resourceRules": [rule], "namespaceSelector": selector},
             "validations": [{"expression": "object.spec.result != 'Error'"}],
         }),
     );
-    policy(
+    apply_policy(
         "ValidatingAdmissionPolicyBinding",
         json!({"policyName": namespace, "validationActions": ["Deny"]}),
     );
-    let is = |expected: [u64; 4]| (codes() == expected).then_some(());
+    let has_codes = |expected: [u64; 4]| (codes() == expected).then_some(());
     cluster
-        .until("the policy", || is([201, 201, 422, 201]))
+        .until("the policy", || has_codes([201, 201, 422, 201]))
         .await;
 
+    // The crawler's role is replaced with one that allows only reports about the lease `a`.
     let account = format!("--serviceaccount={namespace}:crawler");
     let rule = json!({"apiGroups": ["leases.crawl.example.com"], "resources": ["proxyleases/report"], "resourceNames": ["_batch", "a"], "verbs": ["create"]});
     let metadata = json!({"name": "narrow", "namespace": namespace});
@@ -81,7 +85,7 @@ async fn each_item_of_a_batch_is_authorized_and_admitted_by_itself() {
     ]);
     cluster.kubectl(&["-n", namespace, "delete", "rolebinding", "crawler"]);
     cluster
-        .until("the narrow role", || is([201, 403, 422, 403]))
+        .until("the narrow role", || has_codes([201, 403, 422, 403]))
         .await;
 
     // The audit log shows only the batch, so the server's own log has to name the denied items.

@@ -1,4 +1,5 @@
-//! Bans that lease holders report, and cooldowns that owners of proxies create and delete.
+//! Tests cooldowns on a real control plane: a ban that a holder reports starts one, and the owner of the proxies can delete
+//! and create them. `pxc` is short for `proxycooldowns`.
 
 use crawl_api::cooldown::{CooldownReason, ProxyCooldown};
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
@@ -24,8 +25,8 @@ pub async fn crawler(cluster: &TestCluster) -> Client {
     Client::try_from(config).unwrap()
 }
 
-/// The reasons of the denial if there is no proxy for a target.
-async fn denied(leases: &Api<ProxyLease>, target: &str) -> Option<String> {
+/// Tries to lease a proxy for `target`. Returns the message of the denial, or `None` if the lease was granted.
+async fn denial_for(leases: &Api<ProxyLease>, target: &str) -> Option<String> {
     let spec = ProxyLeaseSpec {
         target: Some(target.to_owned()),
         ..ProxyLeaseSpec::default()
@@ -67,6 +68,7 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
         proxy_uid: status.proxy.unwrap().uid,
         token: status.last_token.unwrap(),
     });
+    // Sixteen concurrent reports of the same ban count once.
     let reports = (0..16).map(|_| async {
         let report = leases.create_subresource("report", "x", &params, &ban);
         let answer: LeaseReport = report.await.unwrap();
@@ -77,18 +79,18 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     assert!(answers.iter().all(|answer| answer.rest_until.is_some()));
     leases.delete("x", &DeleteParams::default()).await.unwrap();
 
-    let reasons = denied(&leases, "www.example.com").await.unwrap();
+    let reasons = denial_for(&leases, "www.example.com").await.unwrap();
     assert!(reasons.contains("1 InCooldown"), "{reasons}");
-    assert_eq!(denied(&leases, "other.example").await, None);
+    assert_eq!(denial_for(&leases, "other.example").await, None);
 
-    // It outlives the process and the proxy.
+    // The cooldown outlives the server's process and the proxy. It also applies to a new proxy with the same exit.
     cluster.kubectl(&["-n", "crawlers", "delete", "proxy", "a"]);
     cluster.proxy("b", 9, EXIT, &json!({}));
     cluster.kill();
     cluster.serve();
     cluster.available().await;
     cluster.accepting("b").await;
-    let reasons = denied(&leases, "example.com").await.unwrap();
+    let reasons = denial_for(&leases, "example.com").await.unwrap();
     assert!(reasons.contains("1 InCooldown"), "{reasons}");
 
     let list = cooldowns.list(&ListParams::default()).await.unwrap();
@@ -97,28 +99,24 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     };
     assert_eq!(cooldown.spec.exit_ip.as_deref(), Some(EXIT));
     let status = cooldown.status.as_ref().unwrap();
-    assert_eq!(
-        (status.reason, status.level),
-        (CooldownReason::Banned, Some(1))
-    );
+    assert_eq!(status.reason, CooldownReason::Banned);
+    assert_eq!(status.level, Some(1));
     let table = cluster.kubectl(&["-n", "crawlers", "get", "pxc"]);
-    assert!(
-        table.contains("example.com") && table.contains("Banned"),
-        "{table}"
-    );
+    assert!(table.contains("example.com"), "{table}");
+    assert!(table.contains("Banned"), "{table}");
 
-    // A crawler may not delete it. The owner of the proxies may.
+    // A crawler may not delete the cooldown. The owner of the proxies may.
     let name = cooldown.name_any();
     let refused = cooldowns.delete(&name, &DeleteParams::default()).await;
     assert!(refused.unwrap_err().to_string().contains("orbidden"));
     cluster.kubectl(&["-n", "crawlers", "delete", "pxc", &name]);
-    assert_eq!(denied(&leases, "example.com").await, None);
+    assert_eq!(denial_for(&leases, "example.com").await, None);
 
     cluster.apply(&json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
         "metadata": {"name": "not-for-the-shop", "namespace": "crawlers"},
         "spec": {"exitIP": EXIT, "target": "shop.example.com", "until": "2100-01-01T00:00:00Z"},
     }));
-    let reasons = denied(&leases, "example.com").await.unwrap();
+    let reasons = denial_for(&leases, "example.com").await.unwrap();
     assert!(reasons.contains("1 InCooldown"), "{reasons}");
 }

@@ -1,4 +1,5 @@
-//! Resources that cannot be watched, and selectors of `proxyendpoints`.
+//! Tests kubectl and Kubernetes' controllers with the resources that the server computes for each request, such as
+//! `leasedemands`. These cannot be watched. It also tests the field selectors of `proxyendpoints`, for which `pxe` is short.
 
 use serde_json::json;
 
@@ -18,6 +19,7 @@ async fn kubectl_and_controllers_work_with_resources_that_are_computed() {
     }));
     let wanted = cluster.lease_file("shop", &json!({"poolRef": {"name": "eu"}}));
     let create = ["create", "-f", wanted.to_str().unwrap()];
+    // The pool is empty, so the lease is denied. That denial then appears in the pool's demand.
     let denied = cluster.until("the server to know the pool", || {
         let output = cluster.control_plane.kubectl_as(&crawler, &create).unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();

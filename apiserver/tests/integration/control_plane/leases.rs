@@ -1,4 +1,7 @@
-//! Leases that kubectl and pods create.
+//! Tests the life of leases that kubectl and pods create on a real control plane.
+//!
+//! `pxl` is short for `proxyleases`, and `pxe` for `proxyendpoints`. A `ProxyEndpoint` is the server's view of one proxy.
+//! A lease's `lastToken` is a number that rises with each grant of its proxy.
 
 use super::TestCluster;
 use crate::lease;
@@ -148,26 +151,7 @@ async fn a_lease_is_created_shown_watched_renewed_and_deleted_with_kubectl() {
 #[ignore = "group: own-control-plane"]
 async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
     let cluster = TestCluster::start().await;
-    let account = async |name: &str, role: &str| {
-        if name != "crawler" {
-            cluster.kubectl(&["-n", "crawlers", "create", "serviceaccount", name]);
-            let role = format!("--role={role}");
-            let account = format!("--serviceaccount=crawlers:{name}");
-            cluster.kubectl(&[
-                "-n",
-                "crawlers",
-                "create",
-                "rolebinding",
-                name,
-                &role,
-                &account,
-            ]);
-        }
-        let kubeconfig = cluster
-            .control_plane
-            .service_account_kubeconfig("crawlers", name);
-        kubeconfig.await.unwrap()
-    };
+    // The account `silent` may create leases, but not report on them.
     cluster.kubectl(&[
         "-n",
         "crawlers",
@@ -177,8 +161,22 @@ async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
         "--verb=create",
         "--resource=proxyleases.leases.crawl.example.com",
     ]);
-    let crawler = account("crawler", "").await;
-    let silent = account("silent", "silent").await;
+    let crawler = cluster.crawler().await;
+    cluster.kubectl(&["-n", "crawlers", "create", "serviceaccount", "silent"]);
+    cluster.kubectl(&[
+        "-n",
+        "crawlers",
+        "create",
+        "rolebinding",
+        "silent",
+        "--role=silent",
+        "--serviceaccount=crawlers:silent",
+    ]);
+    let silent = cluster
+        .control_plane
+        .service_account_kubeconfig("crawlers", "silent")
+        .await
+        .unwrap();
     cluster.proxy("a", 2, "203.0.113.1", &json!({}));
     cluster.accepting("a").await;
 
@@ -189,46 +187,44 @@ async fn the_endpoint_shows_when_a_holder_last_reported_a_success() {
         .iter()
         .find(|r| r["name"] == "proxyleases/report")
         .expect("discovery names the subresource");
-    assert_eq!(
-        (&report["kind"], &report["verbs"]),
-        (&json!("LeaseReport"), &json!(["create"]))
-    );
+    assert_eq!(report["kind"], "LeaseReport");
+    assert_eq!(report["verbs"], json!(["create"]));
 
     let reported = || {
         let path = "jsonpath={.status.lastSuccessReportTime}";
         let time = cluster.kubectl(&["-n", "crawlers", "get", "pxe", "a", "-o", path]);
         (!time.is_empty()).then_some(time)
     };
-    let send = |name: &str, sub: &str, body: &Value| {
+    let arguments_to_post = |name: &str, subresource: &str, body: &Value| {
         let file = cluster.file(body);
-        let path = format!("{base}/namespaces/crawlers/proxyleases/{name}/{sub}");
+        let path = format!("{base}/namespaces/crawlers/proxyleases/{name}/{subresource}");
         let arguments = ["create", "--raw", &path, "-f", file.to_str().unwrap()];
         arguments.map(ToOwned::to_owned)
     };
-    let of = |kind: &str, spec: Value| json!({"apiVersion": "leases.crawl.example.com/v1alpha1", "kind": kind, "spec": spec});
+    let body_of = |kind: &str, spec: Value| json!({"apiVersion": "leases.crawl.example.com/v1alpha1", "kind": kind, "spec": spec});
     for (name, holder) in [("mine", &crawler), ("theirs", &silent)] {
         let file = cluster.lease_file(name, &json!({}));
         cluster.kubectl_as(holder, &["create", "-f", file.to_str().unwrap()]);
     }
 
     // A report needs the verb `create` on proxyleases/report.
-    let ok = of("LeaseReport", json!({"result": "OK"}));
-    let arguments = send("theirs", "report", &ok);
+    let ok = body_of("LeaseReport", json!({"result": "OK"}));
+    let arguments = arguments_to_post("theirs", "report", &ok);
     let refused = cluster.kubectl_fails(&silent, &arguments.each_ref().map(String::as_str));
     assert!(
         refused.contains("Forbidden") && refused.contains("proxyleases/report"),
         "{refused}"
     );
-    let unknown = of("LeaseReport", json!({"result": "Blocked"}));
-    let arguments = send("mine", "report", &unknown);
+    let unknown = body_of("LeaseReport", json!({"result": "Blocked"}));
+    let arguments = arguments_to_post("mine", "report", &unknown);
     let refused = cluster.kubectl_fails(&crawler, &arguments.each_ref().map(String::as_str));
     assert!(refused.contains("supported values"), "{refused}");
-    let failed = of("LeaseRenewal", json!({"errors": 2}));
-    let arguments = send("mine", "renew", &failed);
+    let failed = body_of("LeaseRenewal", json!({"errors": 2}));
+    let arguments = arguments_to_post("mine", "renew", &failed);
     cluster.kubectl_as(&crawler, &arguments.each_ref().map(String::as_str));
     assert_eq!(reported(), None, "nothing went through so far");
 
-    let arguments = send("mine", "report", &ok);
+    let arguments = arguments_to_post("mine", "report", &ok);
     cluster.kubectl_as(&crawler, &arguments.each_ref().map(String::as_str));
     let time = cluster
         .until("the endpoint to show the report", reported)
@@ -439,16 +435,19 @@ async fn a_drained_proxy_stops_accepting_leases_and_its_leases_show_it() {
         "-o",
         "jsonpath={.metadata.resourceVersion}",
     ]);
-    let drained: u64 = drained.parse().unwrap();
+    let drained_version: u64 = drained.parse().unwrap();
     let endpoint = cluster
         .until("the endpoint to show the drain", || {
             let endpoint =
                 cluster.kubectl(&["-n", &cluster.namespace, "get", "pxe", "a", "-o", "json"]);
             let endpoint: Value = serde_json::from_str(&endpoint).unwrap();
-            let seen = endpoint["status"]["observedProxyResourceVersion"]
+            let status = &endpoint["status"];
+            let seen: u64 = status["observedProxyResourceVersion"]
                 .as_str()?
-                .parse::<u64>();
-            (endpoint["status"]["accepting"] == false && seen.ok()? >= drained).then_some(endpoint)
+                .parse()
+                .ok()?;
+            let shows_drain = status["accepting"] == false && seen >= drained_version;
+            shows_drain.then_some(endpoint)
         })
         .await;
     assert_eq!(endpoint["status"]["active"], 1);

@@ -1,4 +1,5 @@
-//! Tests on a real control plane. lease-apiserver runs as its own ServiceAccount, with the roles of `config/`.
+//! Tests on a real control plane, and their shared [`TestCluster`]. lease-apiserver runs there as a process, with its own
+//! ServiceAccount and the roles of `config/`. No operator runs, so the tests write the status of their proxies themselves.
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
@@ -29,14 +30,18 @@ use tokio::sync::OnceCell;
 
 use crate::lease;
 
+/// The longest time for which a test waits for a condition.
 const DEADLINE: Duration = Duration::from_mins(2);
 
+/// A control plane with lease-apiserver, as one test sees it.
 pub struct TestCluster {
     pub control_plane: Arc<Cluster>,
-    /// Has the ServiceAccount `crawler`, which may create leases.
+    /// The test's namespace. It has the ServiceAccount `crawler`, which may create leases.
     pub namespace: String,
     server: Option<Arc<Process>>,
+    /// The flags of the server.
     arguments: Vec<String>,
+    /// The number of times that the server was started. Each start has a log of its own.
     starts: u32,
 }
 
@@ -177,6 +182,7 @@ impl TestCluster {
             .is_some_and(|server| server.check_running().is_ok())
     }
 
+    /// Waits until the lease API answers through kube-apiserver.
     pub async fn available(&self) {
         if let Err(error) = self
             .control_plane
@@ -212,7 +218,7 @@ impl TestCluster {
         self.control_plane.spawn(name, command).unwrap()
     }
 
-    /// Whether `/readyz` succeeds, and its text.
+    /// Returns whether the server's `/readyz` succeeds, and its text. Returns `None` if the server does not answer.
     pub fn ready(&self) -> Option<(bool, String)> {
         ready_at(self.admin_address())
     }
@@ -368,6 +374,7 @@ impl TestCluster {
         .await;
     }
 
+    /// Reads a lease. Returns `None` if kubectl fails, as it does for a lease that does not exist.
     pub fn lease(&self, name: &str) -> Option<Value> {
         let output = self.try_kubectl(&[
             "-n",
@@ -400,5 +407,6 @@ pub fn ready_at(address: &str) -> Option<(bool, String)> {
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let (body, code) = text.rsplit_once('\n')?;
+    // curl prints 000 if it got no response.
     (code != "000").then(|| (code == "200", body.to_owned()))
 }

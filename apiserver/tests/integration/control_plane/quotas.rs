@@ -1,4 +1,4 @@
-//! `ResourceQuota` objects, with kube-controller-manager.
+//! Tests that a `ResourceQuota` limits the number of leases, and that kube-controller-manager counts them in its status.
 
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use futures::future::join_all;
@@ -10,6 +10,7 @@ use serde_json::json;
 use super::TestCluster;
 use super::cooldowns::crawler;
 
+/// The name under which a quota counts leases.
 const COUNT: &str = "count/proxyleases.leases.crawl.example.com";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +19,8 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     cluster.proxy("a", 64, "203.0.113.1", &json!({}));
     cluster.accepting("a").await;
     let leases: Api<ProxyLease> = Api::namespaced(crawler(&cluster).await, &cluster.namespace);
-    let create = async |name: &str, dry_run: bool| {
+    // Returns the name of the new lease, or the message with which it was forbidden.
+    let send_create = async |name: &str, dry_run: bool| {
         let params = PostParams {
             dry_run,
             ..PostParams::default()
@@ -30,26 +32,28 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
             Err(error) => panic!("{error}\n{}", cluster.log()),
         }
     };
+    let create = async |name: &str| send_create(name, false).await;
+    let dry_run = async || send_create("probe", true).await;
     let quota = ["-n", &cluster.namespace, "create", "quota", "leases"];
     let hard = format!("--hard={COUNT}=5");
     cluster.kubectl(&[&quota[..], &[&hard]].concat());
-    // The allocator knows the quota as soon as a narrower one takes effect, which was created later.
+    // The server learns of quotas in the order of their creation. So it knows the first one once this second one refuses a lease.
     let none = format!("--hard={COUNT}=0");
     cluster.kubectl(&["-n", &cluster.namespace, "create", "quota", "none", &none]);
     let refused = devcluster::wait_for("the quotas", super::DEADLINE, async || {
-        Ok(create("probe", true).await.err())
+        Ok(dry_run().await.err())
     })
     .await
     .unwrap();
     assert!(refused.contains("exceeded quota: none, "), "{refused}");
     cluster.kubectl(&["-n", &cluster.namespace, "delete", "quota", "none"]);
     let accepted = devcluster::wait_for("the end of the quota", super::DEADLINE, async || {
-        Ok(create("probe", true).await.ok())
+        Ok(dry_run().await.ok())
     });
     accepted.await.unwrap();
 
     let names: Vec<_> = (0..32).map(|number| format!("l{number}")).collect();
-    let answers = join_all(names.iter().map(|name| create(name, false))).await;
+    let answers = join_all(names.iter().map(|name| create(name))).await;
     let created: Vec<_> = answers.iter().flatten().collect();
     assert_eq!(created.len(), 5, "{answers:?}");
     let refused = answers.iter().find_map(|answer| answer.as_ref().err());
@@ -59,8 +63,8 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     assert!(refused.unwrap().ends_with(&expected), "{refused:?}");
 
     cluster.kubectl(&["-n", &cluster.namespace, "delete", "pxl", created[0]]);
-    create("another", false).await.unwrap();
-    create("one-too-many", false).await.unwrap_err();
+    create("another").await.unwrap();
+    create("one-too-many").await.unwrap_err();
 
     // kube-controller-manager writes the status of quotas. It counts again when a quota changes.
     let client = cluster.control_plane.client().await.unwrap();

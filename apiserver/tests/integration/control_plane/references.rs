@@ -1,4 +1,5 @@
-//! References and times that users type. An invalid one gets 422 with the name of its field.
+//! Tests the names of other objects, the selectors and the times that users type into a request. An invalid one gets
+//! status 422 with the name of its field.
 
 use http::Request;
 use kube::Client;
@@ -8,9 +9,10 @@ use serde_json::{Value, json};
 use super::TestCluster;
 
 /// Texts that no object can be named. In a URL, some of them would stand for the pool `eu`.
-const NO_NAMES: [&str; 7] = ["a\nb", "a b", "eu?x", "eu#x", "eu/status", "..", "e%75"];
+const INVALID_NAMES: [&str; 7] = ["a\nb", "a b", "eu?x", "eu#x", "eu/status", "..", "e%75"];
 
-async fn refusal(client: &Client, namespace: &str, path: &str, body: &Value) -> Status {
+/// Posts `body` to a path in the namespace, and returns the error with which the server must answer.
+async fn post_invalid(client: &Client, namespace: &str, path: &str, body: &Value) -> Status {
     let url = format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{path}");
     let request = Request::post(url)
         .header("content-type", "application/json")
@@ -34,13 +36,14 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
     let held = cluster.lease_file("held", &json!({}));
     cluster.kubectl(&["create", "-f", held.to_str().unwrap()]);
 
+    // Each case has the path, the body, and the field that the error must name.
     let with_spec = |spec| json!({"metadata": {"name": "x"}, "spec": spec});
     let date = with_spec(json!({"exitIP": "203.0.113.91", "until": "2050-01-01"}));
     let mut cases = vec![("proxycooldowns", date, "spec.until")];
     let owner = json!({"apiVersion": "v1", "kind": "pod", "name": "crawler", "uid": "1"});
     let lease = json!({"metadata": {"name": "x", "ownerReferences": [owner]}, "spec": {}});
     cases.push(("proxyleases", lease, "metadata.ownerReferences[0].kind"));
-    for text in NO_NAMES {
+    for text in INVALID_NAMES {
         for (spec, field) in [
             (json!({"poolRef": {"name": text}}), "spec.poolRef.name"),
             (
@@ -75,23 +78,24 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
     }
     let client = cluster.control_plane.client().await.unwrap();
     for (path, body, field) in cases {
-        let status = refusal(&client, &cluster.namespace, path, &body).await;
+        let status = post_invalid(&client, &cluster.namespace, path, &body).await;
         let cause = status
             .details
             .as_ref()
             .and_then(|details| details.causes.first());
-        let found = (status.code, cause.map(|cause| cause.field.as_str()));
-        assert_eq!(found, (422, Some(field)), "{path} {body}: {status:?}");
+        let named_field = cause.map(|cause| cause.field.as_str());
+        assert_eq!(status.code, 422, "{path} {body}: {status:?}");
+        assert_eq!(named_field, Some(field), "{path} {body}: {status:?}");
         assert!(!status.message.contains('\n'), "{status:?}");
     }
     let with_slash = with_spec(json!({"poolRef": {"name": "fleet/eu"}}));
-    let status = refusal(&client, &cluster.namespace, "proxyleases", &with_slash).await;
+    let status = post_invalid(&client, &cluster.namespace, "proxyleases", &with_slash).await;
     let remedy = r#"write "eu" here, and "fleet" in spec.poolRef.namespace"#;
     assert!(status.message.contains(remedy), "{status:?}");
-    let status = refusal(&client, "a%20b", "proxyleases", &with_spec(json!({}))).await;
+    let status = post_invalid(&client, "a%20b", "proxyleases", &with_spec(json!({}))).await;
     assert_eq!(status.code, 404, "{status:?}");
 
-    // The proxy may still come, so its absence is only a warning.
+    // This cooldown has a proxy's name in place of its uid. That is only a warning, because such a proxy may still appear.
     let by_name = cluster.file(&json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
         "metadata": {"name": "by-name", "namespace": cluster.namespace},
@@ -99,8 +103,6 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
     }));
     let created = cluster.try_kubectl(&["create", "-f", by_name.to_str().unwrap()]);
     let warnings = String::from_utf8(created.stderr).unwrap();
-    assert!(
-        created.status.success() && warnings.contains("spec.proxyUID"),
-        "{warnings}"
-    );
+    assert!(created.status.success(), "{warnings}");
+    assert!(warnings.contains("spec.proxyUID"), "{warnings}");
 }

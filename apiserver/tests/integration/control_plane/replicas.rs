@@ -1,4 +1,7 @@
-//! Several replicas of lease-apiserver that share an etcd. A balancer forwards the requests of kube-apiserver to them.
+//! Tests several replicas of lease-apiserver that share an etcd. A balancer forwards the requests of kube-apiserver to them.
+//!
+//! One replica is the leader, which grants the leases. The others pass their writes on to it. A lease's `lastToken` rises by one
+//! with each grant of its proxy, so it shows whether a grant was lost or repeated.
 
 mod kills;
 
@@ -13,6 +16,7 @@ use super::balancer::{Backend, Balancer};
 use super::{TestCluster, ready_at};
 
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
+/// The name in the replicas' certificate.
 const SERVER_NAME: &str = "leases-crawl-example-com.aggregated-apis.svc";
 
 struct Replica {
@@ -83,7 +87,7 @@ impl Replicas {
             .parse()
             .unwrap();
         let free_port = || cluster.control_plane.free_port().unwrap();
-        let new = |name: &&str| Replica {
+        let new_replica = |name: &&str| Replica {
             name: (*name).to_owned(),
             ports: Backend {
                 port: free_port(),
@@ -91,7 +95,7 @@ impl Replicas {
             },
             process: None,
         };
-        let mut members: Vec<_> = names.iter().map(new).collect();
+        let mut members: Vec<_> = names.iter().map(new_replica).collect();
         for replica in &mut members {
             replica.start(&cluster);
         }
@@ -164,7 +168,7 @@ impl Replicas {
     }
 }
 
-/// The object in the output of kubectl.
+/// Asserts that kubectl has succeeded, and returns the object that it has printed.
 fn object(output: &Output) -> Value {
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
@@ -197,6 +201,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         let renewed = replicas.create((replica + 2) % 3, &format!("{path}/renew"), &body);
         assert!(renewed.status.success(), "{renewed:?}");
     }
+    // All three slots are taken. Each replica denies a fourth lease, and grants one again after a delete.
     for (replica, file) in files[..3].iter().enumerate() {
         let denied = replicas.create(replica, LEASES, &files[3]);
         let denied = String::from_utf8(denied.stderr).unwrap();
@@ -224,7 +229,7 @@ async fn every_replica_is_ready_and_handles_writes_also_after_the_leader_has_end
         replicas.members[replica].start(&replicas.cluster);
     }
     replicas.all_ready().await;
-    // It is the leader. Requests wait until another replica has taken over.
+    // Replica 2 is the leader, because it was alone for a while. Requests wait until another replica has taken over.
     replicas.members[2].kill();
     replicas.delete(0, "x1");
     let created = object(&replicas.create(1, LEASES, &files[4]));
@@ -267,7 +272,7 @@ async fn every_replica_shows_the_usage_and_a_rollout_loses_none() {
     }
 }
 
-/// Sends the headers with which replicas name the user.
+/// Checks that a replica accepts the headers with which replicas name a user only from another replica.
 async fn refuses_forged_identities(cluster: &TestCluster, replica: &Replica) {
     let crawler = cluster
         .control_plane
@@ -278,8 +283,8 @@ async fn refuses_forged_identities(cluster: &TestCluster, replica: &Replica) {
         .control_plane
         .pki_folder()
         .join("front-proxy-client");
-    let front_proxy = [".crt", ".key"].map(|end| format!("{}{end}", front_proxy.display()));
-    let with_certificate = ["--cert", &*front_proxy[0], "--key", &*front_proxy[1]];
+    let [cert, key] = [".crt", ".key"].map(|end| format!("{}{end}", front_proxy.display()));
+    let with_certificate = ["--cert", &*cert, "--key", &*key];
     for credentials in [&["-H", &*token][..], &with_certificate, &[]] {
         let output = Command::new("curl")
             .args(["-sk", "-o", "/dev/null", "-w", "%{http_code}", &url])
@@ -310,7 +315,7 @@ async fn a_create_whose_response_was_lost_can_be_repeated() {
         .arg("--kubeconfig")
         .arg(&replicas.crawler)
         .args(["create", "--validate=false", "--raw", LEASES])
-        .args(&arguments[3..])
+        .args(["-f", file.to_str().unwrap()])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()

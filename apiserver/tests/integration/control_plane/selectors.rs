@@ -1,4 +1,5 @@
-//! A flat selector means `matchLabels`, however kubectl sends it.
+//! Tests flat selectors. A lease may write its `spec.selector` as `{geo: us}`, which means `{matchLabels: {geo: us}}`.
+//! That has to work with every command with which kubectl can send it.
 
 use serde_json::{Value, json};
 
@@ -24,12 +25,13 @@ fn send(cluster: &TestCluster, command: &str, object: &Value) -> Result<Value, S
     serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
 }
 
-fn selecting(name: &str, selector: &Value) -> Value {
+fn lease_with_selector(name: &str, selector: &Value) -> Value {
     lease(name, &json!({"selector": selector}))
 }
 
+/// A `LeaseReview`, which asks which proxies a lease with this selector could get.
 fn review(selector: &Value) -> Value {
-    let mut review = selecting("review", selector);
+    let mut review = lease_with_selector("review", selector);
     review["kind"] = json!("LeaseReview");
     review
 }
@@ -53,28 +55,29 @@ async fn a_flat_selector_selects_in_leases_and_reviews() {
         ("server", &["apply --server-side", "apply --server-side"]),
     ] {
         for command in commands {
-            let stored = send(&cluster, command, &selecting(name, &labels)).unwrap();
+            let stored = send(&cluster, command, &lease_with_selector(name, &labels)).unwrap();
             assert_eq!(stored["spec"]["selector"], json!({"matchLabels": labels}));
             assert_eq!(stored["status"]["proxy"]["name"], "us", "{command}");
         }
     }
-    for command in ["apply", "apply --server-side"] {
+    // The selector of an existing lease cannot change.
+    for (command, name) in [("apply", "client"), ("apply --server-side", "server")] {
         for other in [json!({"geo": "eu", "tier": "gold"}), json!({"geo": "us"})] {
-            let name = if command == "apply" {
-                "client"
-            } else {
-                "server"
-            };
-            let error = send(&cluster, command, &selecting(name, &other)).unwrap_err();
+            let error = send(&cluster, command, &lease_with_selector(name, &other)).unwrap_err();
             assert!(error.contains("immutable"), "{command} {other}: {error}");
         }
     }
-    let long_form = selecting("client", &json!({"matchLabels": labels}));
+    let long_form = lease_with_selector("client", &json!({"matchLabels": labels}));
     send(&cluster, "apply", &long_form).unwrap();
 
     // kubectl validates the items of a List itself, with OpenAPI v2.
     let list = |item| json!({"apiVersion": "v1", "kind": "List", "items": [item]});
-    send(&cluster, "create", &list(selecting("listed", &labels))).unwrap();
+    send(
+        &cluster,
+        "create",
+        &list(lease_with_selector("listed", &labels)),
+    )
+    .unwrap();
     let error = send(
         &cluster,
         "create",
@@ -85,7 +88,7 @@ async fn a_flat_selector_selects_in_leases_and_reviews() {
     let error = send(
         &cluster,
         "create",
-        &selecting("far", &json!({"geo": "asia"})),
+        &lease_with_selector("far", &json!({"geo": "asia"})),
     );
     assert!(error.unwrap_err().contains("match the selector"));
     let status = &send(&cluster, "create", &review(&labels)).unwrap()["status"];
@@ -110,9 +113,12 @@ async fn a_malformed_selector_is_refused_even_without_validation() {
         (json!("geo=eu"), "spec.selector"),
     ] {
         for (command, object) in [
-            ("create --validate=ignore", selecting("bad", &selector)),
+            (
+                "create --validate=ignore",
+                lease_with_selector("bad", &selector),
+            ),
             ("create --validate=ignore", review(&selector)),
-            ("apply --server-side", selecting("bad", &selector)),
+            ("apply --server-side", lease_with_selector("bad", &selector)),
         ] {
             let error = send(&cluster, command, &object).unwrap_err();
             assert!(error.contains(problem), "{command} {object}: {error}");
@@ -143,7 +149,7 @@ async fn an_admission_policy_sees_match_labels() {
         cluster.apply(&json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "europe"}, "spec": spec}));
     }
     let create = |geo: &str| {
-        let lease = selecting(geo, &json!({"geo": geo}));
+        let lease = lease_with_selector(geo, &json!({"geo": geo}));
         send(&cluster, "create --dry-run=server", &lease)
     };
     let is_denied = || create("us").err().filter(|it| it.contains("only Europe"));

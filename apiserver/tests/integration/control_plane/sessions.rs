@@ -1,4 +1,5 @@
-//! Sessions keep their exits while leases, processes and proxies come and go.
+//! Tests that a sticky session keeps its exit while its leases come and go and the server is killed, and that its next lease
+//! says so if the exit is gone.
 
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ async fn a_session_keeps_its_exit_when_the_server_is_killed_and_says_when_it_mov
     let status = visit(&cluster, accounts[0]).await;
     let proxy = status["proxy"]["name"].as_str().unwrap();
     cluster.kubectl(&["-n", "crawlers", "delete", "proxy", proxy]);
-    let moved = async || {
+    let find_condition = async || {
         let status = visit(&cluster, accounts[0]).await;
         let conditions = status["conditions"].as_array().unwrap().clone();
         conditions
@@ -57,7 +58,7 @@ async fn a_session_keeps_its_exit_when_the_server_is_killed_and_says_when_it_mov
     };
     // The server learns of the deletion a moment later.
     let moved = devcluster::wait_for("the session to move", super::DEADLINE, async || {
-        Ok(moved().await)
+        Ok(find_condition().await)
     });
     assert_eq!(moved.await.unwrap()["reason"], "ExitGone");
 }

@@ -1,4 +1,5 @@
-//! A cluster that does not answer for a while, that has the roles of an earlier release, or whose objects cannot be read.
+//! Tests lease-apiserver in a cluster with trouble: kube-apiserver does not answer for a while, the server's role comes from
+//! an earlier release, or a pool has a value that the server cannot read.
 
 use std::time::Duration;
 
@@ -52,11 +53,12 @@ async fn a_pool_with_an_unreadable_template_is_leased_and_a_missing_permission_i
             &json!([change]).to_string(),
         ]);
     };
+    // The CRD gets a deletion policy that this server does not know, as if a newer release had installed it.
     let template = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/template";
     let policies = format!("{template}/properties/spec/properties/deletionPolicy/enum/-");
     let newer = json!({"op": "add", "path": policies, "value": "Keep"});
     patch("crd/proxypools.crawl.example.com", newer);
-    // The role of 0.1.0 has no rule for admission policies.
+    // The role loses its rule for admission policies, which the role of release 0.1.0 did not have.
     let role = cluster.kubectl(&["get", "clusterrole/lease-apiserver-cluster", "-o=json"]);
     let role: Value = serde_json::from_str(&role).unwrap();
     let rule = role["rules"]

@@ -1,4 +1,8 @@
-//! A lease is suspended when its holder loses a permission, and ends if that lasts.
+//! Tests what happens to a lease whose holder loses a permission that the lease needs. The lease is *suspended* first: it keeps
+//! its proxy, but gets no renewal, no password and no other proxy. After thirty seconds it is revoked.
+//!
+//! Most leases here come from a pool of another namespace, for which the holder needs the verb `lease`. An *offer* is a report
+//! with `rotation`, with which a crawler offers its exit in exchange for another. A request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -9,12 +13,13 @@ use lease_apiserver::allocator::pool_info::PoolKey;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::fallback::{add_pool, closed, with_pools};
+use super::fallback::{add_pool, with_closed_pool, with_pools};
 use super::sites::{CRAWLER, SITE};
 use super::{Caller, LEASES, Server};
 use crate::lease;
 
 const MANAGER: Caller = Caller::named("manager");
+/// The prefix under which the store keeps the identities of the holders.
 const HOLDERS: &str = "/internal/holders/";
 
 /// What the cluster's authorizer answers: whether a request is allowed, or `None` if it cannot tell.
@@ -30,6 +35,7 @@ struct Request<'a> {
 #[derive(Default)]
 pub(super) struct Permissions {
     rule: Mutex<Option<Rule>>,
+    /// The user of each access review that the server has asked for.
     reviews: Mutex<Vec<User>>,
 }
 
@@ -67,6 +73,7 @@ impl Authorizer for Permissions {
 }
 
 impl Server {
+    /// Replaces the rule that decides on all permissions.
     fn permit(&self, rule: impl Fn(&User, &Request<'_>) -> Option<bool> + Send + 'static) {
         *self.permissions.rule.lock() = Some(Box::new(rule));
     }
@@ -75,12 +82,13 @@ impl Server {
         self.permit(|_, _| Some(true));
     }
 
+    /// Denies this verb to everybody, and allows all others.
     pub(super) fn deny(&self, verb: &'static str) {
         self.permit(move |_, request| Some(request.verb != verb));
     }
 
-    /// Lets time pass, with a round of the controller every five seconds.
-    async fn pass(&self, seconds: u64) {
+    /// Lets time pass. Every five seconds, the server checks the holders' permissions, as its controller would.
+    async fn pass_seconds(&self, seconds: u64) {
         for _ in 0..seconds / 5 {
             self.clock.advance(Duration::from_secs(5));
             self.context.review_holders().await;
@@ -91,7 +99,8 @@ impl Server {
         self.get(name).await.unwrap()["status"].clone()
     }
 
-    async fn take(&self, caller: &Caller, name: &str, more: &Value) -> Value {
+    /// Creates the lease that [`of_pool`] describes, and returns its status.
+    async fn lease_from_pool(&self, caller: &Caller, name: &str, more: &Value) -> Value {
         let (code, made) = self.create(caller, &of_pool(name, more)).await;
         assert_eq!(code, 201, "{made}");
         made["status"].clone()
@@ -122,7 +131,7 @@ impl Server {
     }
 }
 
-/// A lease from the pool `owner/eu`.
+/// The manifest of a lease from the pool `owner/eu`. The fields of `more` are added to its spec.
 fn of_pool(name: &str, more: &Value) -> Value {
     let mut spec = json!({"poolRef": {"namespace": "owner", "name": "eu"}, "ttlSeconds": 3600});
     for (field, value) in more.as_object().into_iter().flatten() {
@@ -138,6 +147,7 @@ async fn with_pool(exits: usize) -> Server {
     server
 }
 
+/// Asserts that a response has the status code `expected`, and says that the lease is suspended.
 #[track_caller]
 fn assert_suspended((code, answer): (u16, Value), expected: u16) {
     assert_eq!(code, expected, "{answer}");
@@ -152,7 +162,7 @@ fn assert_suspended((code, answer): (u16, Value), expected: u16) {
 async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
     let server = with_pool(3).await;
     let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "a"}});
-    let before = server.take(&CRAWLER, "a", &spec).await;
+    let before = server.lease_from_pool(&CRAWLER, "a", &spec).await;
     server.deny("lease");
 
     let replace = json!({"result": "OK", "then": "Replace"});
@@ -162,6 +172,7 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
         assert_suspended(server.report(&caller, "a", &replace).await, 403);
     }
     assert_suspended(server.create(&CRAWLER, &of_pool("a", &spec)).await, 403);
+    // A report that names its sender is safe to repeat, so it gets 503 instead.
     let binding = json!({"proxyUID": before["proxy"]["uid"], "token": before["lastToken"]});
     let sender = json!({"id": "me", "sequence": 1, "totals": {}});
     let repeatable =
@@ -183,14 +194,15 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
         json!({"result": "RateLimited", "retryAfterSeconds": 3600, "pace": {"mayMove": true}});
     assert_eq!(server.report_status("a", &refusal).await["phase"], "Bound");
 
-    server.pass(25).await;
+    server.pass_seconds(25).await;
     let after = server.lease_status("a").await;
     for field in ["phase", "proxy", "lastToken", "expiresAt"] {
         assert_eq!(after[field], before[field], "{field}");
     }
     server.clock.advance(Duration::from_secs(5));
     let (code, answer) = server.renew(&CRAWLER, "a").await;
-    assert_eq!((code, &answer["reason"]), (409, &json!("LeaseRevoked")));
+    assert_eq!(code, 409, "{answer}");
+    assert_eq!(answer["reason"], "LeaseRevoked");
     assert!(
         answer["message"]
             .as_str()
@@ -208,7 +220,7 @@ async fn a_suspended_lease_gets_nothing_more_and_ends_after_thirty_seconds() {
 async fn the_repeat_of_an_offer_shows_a_suspended_lease_no_password() {
     let server = with_pool(2).await;
     let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "a"}});
-    let first = server.take(&CRAWLER, "a", &spec).await;
+    let first = server.lease_from_pool(&CRAWLER, "a", &spec).await;
     let offer = json!({
         "result": "OK", "rotation": {}, "sender": {"id": "me", "sequence": 1, "totals": {}},
         "binding": {"proxyUID": first["proxy"]["uid"], "token": first["lastToken"]},
@@ -218,7 +230,7 @@ async fn the_repeat_of_an_offer_shows_a_suspended_lease_no_password() {
         "Exchanged"
     );
     server.deny("lease");
-    server.pass(20).await;
+    server.pass_seconds(20).await;
     assert_suspended(server.report(&CRAWLER, "a", &offer).await, 503);
 }
 
@@ -227,13 +239,13 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     let server = with_pool(1).await;
     for number in 0..20 {
         server
-            .take(&CRAWLER, &format!("a-{number}"), &Value::Null)
+            .lease_from_pool(&CRAWLER, &format!("a-{number}"), &Value::Null)
             .await;
     }
     server
-        .take(&Caller::named("other"), "b", &Value::Null)
+        .lease_from_pool(&Caller::named("other"), "b", &Value::Null)
         .await;
-    server.pass(5).await;
+    server.pass_seconds(5).await;
     assert_eq!(
         server.permissions.reviews.lock().len(),
         4,
@@ -241,7 +253,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     );
 
     server.permit(|user, request| Some(user.name == "other" || request.verb != "lease"));
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     for number in 0..20 {
         server
             .assert_revoked(&format!("a-{number}"), "pool owner/eu")
@@ -249,7 +261,7 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
     }
     server.assert_phase("b", "Bound").await;
     assert!(server.permissions.reviews.lock().len() < 30);
-    server.pass(5).await;
+    server.pass_seconds(5).await;
     assert_eq!(server.stored_holders().await.len(), 1);
 
     // This time only the clock drives the controller.
@@ -265,14 +277,14 @@ async fn the_controller_ends_the_leases_of_a_silent_holder_within_a_minute_with_
 #[tokio::test]
 async fn a_permission_that_returns_within_thirty_seconds_costs_no_lease() {
     let server = with_pool(1).await;
-    server.take(&CRAWLER, "a", &Value::Null).await;
+    server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
     for _ in 0..3 {
         server.deny("lease");
         server.clock.advance(Duration::from_secs(20));
         assert_suspended(server.renew(&CRAWLER, "a").await, 403);
         server.clock.advance(Duration::from_secs(29));
         assert_suspended(server.renew(&CRAWLER, "a").await, 403);
-        server.deny("nothing");
+        server.allow_all();
         server.clock.advance(Duration::from_secs(1));
         assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
     }
@@ -281,18 +293,18 @@ async fn a_permission_that_returns_within_thirty_seconds_costs_no_lease() {
 #[tokio::test]
 async fn a_failed_check_neither_ends_a_lease_nor_lifts_its_suspension() {
     let server = with_pool(1).await;
-    server.take(&CRAWLER, "a", &Value::Null).await;
+    server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
     server.permit(|_, _| None);
-    server.pass(120).await;
+    server.pass_seconds(120).await;
     assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
 
     server.deny("lease");
-    server.pass(20).await;
+    server.pass_seconds(20).await;
     server.permit(|_, _| None);
-    server.pass(120).await;
+    server.pass_seconds(120).await;
     assert_suspended(server.renew(&CRAWLER, "a").await, 403);
     server.permit(|_, request| (request.verb == "lease").then_some(true));
-    server.pass(10).await;
+    server.pass_seconds(10).await;
     assert_eq!(server.renew(&CRAWLER, "a").await.0, 201);
 }
 
@@ -307,18 +319,20 @@ async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_
     let open_with = |spec: &Value| add_pool(&server, "eu", 0, spec.clone());
 
     open_with(&by_name);
-    server.take(&CRAWLER, "named", &Value::Null).await;
-    server.pass(60).await;
+    server
+        .lease_from_pool(&CRAWLER, "named", &Value::Null)
+        .await;
+    server.pass_seconds(60).await;
     open_with(&invalid);
-    server.pass(60).await;
+    server.pass_seconds(60).await;
     server.context.cluster.remove_pool(&PoolKey {
         namespace: "owner".into(),
         name: "eu".into(),
     });
-    server.pass(60).await;
+    server.pass_seconds(60).await;
     assert_eq!(server.renew(&CRAWLER, "named").await.0, 201);
     open_with(&json!({}));
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     server
         .assert_revoked("named", "not open to namespace \"crawlers\"")
         .await;
@@ -329,11 +343,13 @@ async fn names_and_labels_close_a_pool_but_its_deletion_and_an_invalid_selector_
         .labels
         .lock()
         .insert("team".to_owned(), "shop".to_owned());
-    server.take(&CRAWLER, "labelled", &Value::Null).await;
-    server.pass(60).await;
+    server
+        .lease_from_pool(&CRAWLER, "labelled", &Value::Null)
+        .await;
+    server.pass_seconds(60).await;
     assert_eq!(server.renew(&CRAWLER, "labelled").await.0, 201);
     server.lookup.labels.lock().clear();
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     server
         .assert_revoked("labelled", "not open to namespace \"crawlers\"")
         .await;
@@ -369,10 +385,10 @@ async fn every_lease_needs_the_permission_to_create_it_but_none_to_renew_it() {
     assert_eq!(code, 201, "{made}");
 
     server.permit(|_, request| Some(request.subresource.is_empty()));
-    server.pass(60).await;
+    server.pass_seconds(60).await;
     assert_eq!(server.active(), 4);
     server.permit(|_, request| Some(request.verb == "lease" || request.name == "applied"));
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     for (name, _) in &specs {
         server
             .assert_revoked(name, "may not create proxyleases")
@@ -390,9 +406,9 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
     let in_pod = Caller::named("system:serviceaccount:crawlers:worker")
         .in_group("shoppers")
         .in_pod("worker", "uid-worker");
-    server.take(&in_pod, "a", &Value::Null).await;
-    server.take(&member, "b", &Value::Null).await;
-    server.take(&member, "c", &Value::Null).await;
+    server.lease_from_pool(&in_pod, "a", &Value::Null).await;
+    server.lease_from_pool(&member, "b", &Value::Null).await;
+    server.lease_from_pool(&member, "c", &Value::Null).await;
 
     let server = server.restarted(Duration::from_secs(1)).await;
     add_pool(&server, "eu", 1, json!({}));
@@ -402,7 +418,7 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
     // The holder's next token lacks the group.
     server.clock.advance(Duration::from_secs(20));
     assert_eq!(server.renew(&CRAWLER, "c").await.0, 403);
-    server.pass(60).await;
+    server.pass_seconds(60).await;
     server.assert_phase("a", "Bound").await;
     server.assert_phase("b", "Bound").await;
     server.assert_revoked("c", "may not create").await;
@@ -419,7 +435,7 @@ async fn the_whole_identity_of_the_holder_counts_and_outlasts_a_restart_unseen()
 #[tokio::test]
 async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() {
     let server = with_pool(1).await;
-    server.take(&CRAWLER, "a", &Value::Null).await;
+    server.lease_from_pool(&CRAWLER, "a", &Value::Null).await;
     let stored = server.stored_holders().await;
     let deletes = stored.into_iter().map(|key| Op::Delete(key.into()));
     server
@@ -432,14 +448,14 @@ async fn a_lease_from_an_older_store_waits_for_the_next_request_of_its_holder() 
     let server = server.restarted(Duration::from_secs(1)).await;
     add_pool(&server, "eu", 1, json!({}));
     server.deny("lease");
-    server.pass(120).await;
+    server.pass_seconds(120).await;
     assert_eq!(server.renew(&MANAGER, "a").await.0, 201);
     assert!(server.permissions.reviews.lock().is_empty());
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(server.patch(&CRAWLER, "a", &label).await.0, 200);
-    server.pass(5).await;
+    server.pass_seconds(5).await;
     assert_eq!(server.stored_holders().await.len(), 1);
-    server.pass(25).await;
+    server.pass_seconds(25).await;
     server.assert_revoked("a", "pool owner/eu").await;
 }
 
@@ -448,15 +464,19 @@ async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_pl
     let other = Caller::named("other");
     let waits = json!({"target": SITE, "waitSeconds": 3600});
     let server = with_pool(1).await;
-    server.take(&other, "first", &waits).await;
+    server.lease_from_pool(&other, "first", &waits).await;
     for (caller, name) in [
         (CRAWLER, "a"),
         (other, "second"),
         (other, "third"),
         (CRAWLER, "b"),
     ] {
-        assert_eq!(server.take(&caller, name, &waits).await["phase"], "Pending");
+        assert_eq!(
+            server.lease_from_pool(&caller, name, &waits).await["phase"],
+            "Pending"
+        );
     }
+    // Deletes the lease that has the only exit, and waits until the lease `to` has got it.
     let hand_over = async |from: &str, to: &str| {
         assert_eq!(server.delete(&MANAGER, from).await.0, 200);
         let is_bound = async || (server.lease_status(to).await["phase"] == "Bound").then_some(());
@@ -467,20 +487,21 @@ async fn a_suspended_lease_that_waits_leaves_the_slot_to_others_and_keeps_its_pl
     hand_over("first", "second").await;
     server.assert_phase("a", "Pending").await;
 
-    server.deny("nothing");
-    server.pass(10).await;
+    server.allow_all();
+    server.pass_seconds(10).await;
     hand_over("second", "a").await;
     server.permit(only_other);
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     server.assert_revoked("b", "may not create").await;
     assert_eq!(server.lease_status("b").await["proxy"], Value::Null);
 }
 
 #[tokio::test]
 async fn a_lease_in_a_fallback_pool_ends_when_its_holder_loses_that_pool() {
-    let server = closed().await;
+    // The site has refused the lease's first pool, so the lease `a` has a proxy of the fallback pool `dear`.
+    let server = with_closed_pool().await;
     server.deny("lease");
-    server.pass(55).await;
+    server.pass_seconds(55).await;
     server.assert_revoked("a", "pool owner/dear").await;
 }
 
@@ -489,7 +510,7 @@ async fn a_lease_does_not_move_into_a_fallback_pool_that_its_holder_has_lost() {
     let server = with_pools(Server::start().await, 4);
     let spec = json!({"poolRef": {"namespace": "owner", "name": "cheap"}, "target": SITE, "crawl": {"id": "a"}});
     assert_eq!(
-        server.take(&CRAWLER, "a", &spec).await["fallbackPools"],
+        server.lease_from_pool(&CRAWLER, "a", &spec).await["fallbackPools"],
         json!(["dear"])
     );
     server.deny("lease");
@@ -509,8 +530,10 @@ async fn a_lease_does_not_move_into_a_fallback_pool_that_its_holder_has_lost() {
 async fn leases_can_be_selected_by_their_holder() {
     let name = "system:serviceaccount:crawlers:crawler";
     let server = with_pool(1).await;
-    server.take(&Caller::named(name), "a", &Value::Null).await;
-    server.take(&MANAGER, "b", &Value::Null).await;
+    server
+        .lease_from_pool(&Caller::named(name), "a", &Value::Null)
+        .await;
+    server.lease_from_pool(&MANAGER, "b", &Value::Null).await;
     let path = format!("{LEASES}?fieldSelector=status.holder.username%3D{name}");
     let list = server.read(&path).await.unwrap();
     assert_eq!(list["items"].as_array().unwrap().len(), 1);

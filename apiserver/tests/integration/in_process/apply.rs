@@ -1,4 +1,5 @@
-//! Server-side apply of leases and cooldowns, and cooldowns that get another end.
+//! Tests server-side apply of leases and cooldowns, and changes of a cooldown's end. The allocator, which decides in memory who
+//! gets which proxy, has to follow each such change. A request returns its status code and its body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +35,12 @@ impl Server {
             .await
     }
 
+    /// The time that is `minutes` from now, as a manifest writes it.
     fn in_minutes(&self, minutes: u32) -> String {
         (self.clock.now() + MINUTE * minutes).to_string()
     }
 
+    /// The manifest of the cooldown `shop`, which ends `minutes` from now.
     fn cooldown_for(&self, minutes: u32) -> Value {
         json!({
             "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown", "metadata": {"name": "shop"},
@@ -45,16 +48,13 @@ impl Server {
         })
     }
 
-    /// Minutes after which a lease for the site should be tried again. 0 if it is granted.
+    /// The minutes for which the cooldown still keeps leases away, as a dry run shows them. It is 0 if a lease would be granted.
     async fn minutes_left(&self) -> u64 {
         let probe = lease("probe", &json!({"target": "shop.example"}));
         let (code, response) = self.create_at(&CRAWLER, &probe, "?dryRun=All").await;
         let seconds = response["details"]["retryAfterSeconds"].as_u64();
-        assert_eq!(
-            code,
-            if seconds.is_some() { 409 } else { 201 },
-            "{response}"
-        );
+        let expected_code = if seconds.is_some() { 409 } else { 201 };
+        assert_eq!(code, expected_code, "{response}");
         seconds.unwrap_or(0).div_ceil(60)
     }
 
@@ -70,15 +70,17 @@ async fn with_proxy() -> Server {
     server
 }
 
+/// The allocator's key for the cooldown `shop`.
 fn shop() -> CooldownKey {
     let namespace = "crawlers".into();
     let name = "shop".into();
     CooldownKey { namespace, name }
 }
 
-fn field_of(refusal: &(u16, Value)) -> (u16, &str) {
-    let field = refusal.1["details"]["causes"][0]["field"].as_str();
-    (refusal.0, field.unwrap_or_default())
+/// Returns the status code of an error response, and the first field that it names.
+fn code_and_field((code, status): &(u16, Value)) -> (u16, &str) {
+    let field = status["details"]["causes"][0]["field"].as_str();
+    (*code, field.unwrap_or_default())
 }
 
 #[tokio::test]
@@ -111,7 +113,7 @@ async fn an_applied_lease_is_granted_denied_or_waits_like_a_created_one() {
     for (name, ttl) in [("y", 60), ("z", 1)] {
         let manifest = lease(name, &json!({"ttlSeconds": ttl, "waitSeconds": 60}));
         assert_eq!(
-            field_of(&server.apply(&CRAWLER, &manifest).await),
+            code_and_field(&server.apply(&CRAWLER, &manifest).await),
             (422, "spec.ttlSeconds")
         );
     }
@@ -174,7 +176,7 @@ async fn a_lease_has_managed_fields_from_its_first_apply_on_and_they_have_their_
     let refused = server
         .call(&CRAWLER, "PATCH", &path, media, Some(&manifest))
         .await;
-    assert_eq!(field_of(&refused), (422, "metadata.managedFields"));
+    assert_eq!(code_and_field(&refused), (422, "metadata.managedFields"));
 }
 
 #[tokio::test]
@@ -196,7 +198,7 @@ async fn the_allocator_follows_the_end_of_a_cooldown_also_after_a_restart() {
         (json!({"exitIP": "203.0.113.8"}), "spec.exitIP"),
     ] {
         let refused = server.patch_cooldown("shop", &json!({"spec": spec})).await;
-        assert_eq!(field_of(&refused), (422, field));
+        assert_eq!(code_and_field(&refused), (422, field));
     }
     let later = json!({"spec": {"until": server.in_minutes(40)}});
     assert_eq!(
@@ -239,7 +241,7 @@ async fn an_applied_cooldown_ends_but_its_object_stays() {
     let server = with_proxy().await;
     let manifest = server.cooldown_for(10);
     let (_, applied) = server.apply(&CRAWLER, &manifest).await;
-    // Its deletion shows that the controller has seen the end of both.
+    // This second cooldown is not applied, so it is deleted at its end. That shows that the controller has seen both end.
     let other = server.cooldown_for(11);
     assert_eq!(
         server.create_cooldown(&CRAWLER, &other["spec"]).await.0,
@@ -255,12 +257,13 @@ async fn an_applied_cooldown_ends_but_its_object_stays() {
     assert_eq!(server.minutes_left().await, 5);
     server.clock.advance(MINUTE * 6);
     server.wait_for_minutes_left(0).await;
+    // Without managed fields, the cooldown no longer counts as applied, and is deleted.
     let reset = json!({"metadata": {"managedFields": [{}]}});
     assert_eq!(server.patch_cooldown("shop", &reset).await.0, 200);
     let is_deleted = async || server.cooldowns().await.is_empty().then_some(());
     server.until("the deletion", is_deleted).await;
     assert_eq!(
-        field_of(&server.apply(&CRAWLER, &manifest).await),
+        code_and_field(&server.apply(&CRAWLER, &manifest).await),
         (422, "spec.until")
     );
 }

@@ -1,4 +1,8 @@
-//! Batches of reports, and reports with a sender, which are safe to repeat.
+//! Tests batches, in which one request carries several reports and renewals, and reports that are safe to repeat.
+//!
+//! A *binding* is one grant of a proxy to a lease. A report is safe to repeat if it names its binding and its *sender*: the
+//! process, a sequence number, and the running *totals* of all its requests through that binding. The server counts only the
+//! growth of the totals. An *offer* is a report with which a crawler offers its exit in exchange for another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,35 +19,41 @@ use crate::lease;
 const BASE: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers";
 
 /// A lease's name and one of its bindings.
-struct Held(&'static str, Value);
+struct Held {
+    name: &'static str,
+    binding: Value,
+}
 
 impl Held {
     fn of(name: &'static str, status: &Value) -> Self {
         let binding = json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
-        Self(name, binding)
+        Self { name, binding }
     }
 
-    /// An item whose totals are `pages` pages of 1,000 bytes each.
+    /// A report for a batch, whose totals are `pages` pages of 1,000 bytes each. The fields of `more` are added to its spec.
     fn item(&self, sequence: u32, pages: u32, more: &Value) -> Value {
         let totals = json!({"ok": pages, "bytes": pages * 1000});
         let sender = json!({"id": "me", "sequence": sequence, "totals": totals});
         let mut spec =
-            json!({"result": "OK", "inTraffic": true, "binding": self.1, "sender": sender});
+            json!({"result": "OK", "inTraffic": true, "binding": self.binding, "sender": sender});
         for (field, value) in more.as_object().into_iter().flatten() {
             spec[field] = value.clone();
         }
-        json!({"name": self.0, "subresource": "report", "body": {"spec": spec}})
+        json!({"name": self.name, "subresource": "report", "body": {"spec": spec}})
     }
 
+    /// A report that only carries the totals.
     fn counts(&self, sequence: u32, pages: u32) -> Value {
         self.item(sequence, pages, &Value::Null)
     }
 
+    /// A report that also offers the exit.
     fn offer(&self, sequence: u32, pages: u32) -> Value {
         self.item(sequence, pages, &json!({"rotation": {}}))
     }
 
-    fn last(&self, sequence: u32, pages: u32) -> Value {
+    /// A report with the last totals before the lease is deleted.
+    fn last_counts(&self, sequence: u32, pages: u32) -> Value {
         let mut item = self.counts(sequence, pages);
         item["body"]["spec"]["sender"]["last"] = true.into();
         item
@@ -51,6 +61,7 @@ impl Held {
 }
 
 impl Server {
+    /// Creates a lease that may exchange its exit, and returns it with its first binding.
     async fn held(&self, name: &'static str) -> Held {
         let spec =
             json!({"target": SITE, "keepsPace": true, "ttlSeconds": 3600, "crawl": {"id": name}});
@@ -66,13 +77,14 @@ impl Server {
             .await
     }
 
-    /// The status in the answer to one item.
+    /// Sends a batch with one item, which must succeed. Returns the status of the report.
     async fn send(&self, item: Value) -> Value {
         let answer = &self.batch(&CRAWLER, &[item]).await.1["items"][0];
         assert_eq!(answer["code"], 201, "{answer}");
         answer["body"]["status"].clone()
     }
 
+    /// The pages that the daily usage has counted. It also checks that each of them came with 1,000 bytes.
     async fn pages(&self) -> u64 {
         let days = self.read(&format!("{BASE}/proxyusages")).await.unwrap();
         let totals = days["items"]
@@ -89,7 +101,7 @@ impl Server {
             .sum()
     }
 
-    /// Another server on the same store. This one has had no time to save its usage.
+    /// Replaces this server with a new one on the same store, as after a kill: the old one has had no time to save its usage.
     async fn killed(self, exits: usize) -> Self {
         let next = self.restarted(Duration::from_secs(5)).await;
         next.exits(exits);
@@ -106,6 +118,7 @@ impl Server {
         );
     }
 
+    /// The number of keys with this prefix in the store.
     async fn keys(&self, prefix: &str) -> usize {
         let listed = self.context.store.list(prefix, None, None, None).await;
         listed.unwrap().records.len()
@@ -148,7 +161,7 @@ async fn each_item_is_answered_like_its_single_request_and_fails_alone() {
     );
     assert_eq!(answers[1]["body"]["status"]["remainingSeconds"], 3600);
     assert_eq!(answers[11]["body"]["status"]["sequence"], 2);
-    assert_eq!(answers[11]["body"]["status"]["binding"], own.1);
+    assert_eq!(answers[11]["body"]["status"]["binding"], own.binding);
     assert_eq!(server.pages().await, 5);
     for (subresource, code, count) in [
         ("report", "201", 3),
@@ -230,10 +243,8 @@ async fn a_repeated_refusal_counts_once_even_if_its_cooldown_could_not_be_stored
     server.send(held.counts(3, 0)).await;
     for _ in 0..2 {
         let status = server.send(ban.clone()).await;
-        assert!(
-            status["restUntil"].is_string() && status["binding"].is_null(),
-            "{status}"
-        );
+        assert!(status["restUntil"].is_string(), "{status}");
+        assert!(status["binding"].is_null(), "{status}");
     }
     let counted = ["rate_limited", "banned"].map(|field| log.lines()[0][field].clone());
     assert_eq!(json!(counted), json!([1, 1]));
@@ -257,7 +268,7 @@ async fn a_repeated_offer_exchanges_once_and_learns_of_the_new_exit_also_after_a
     let (first, second) =
         tokio::join!(server.send(held.offer(1, 4)), server.send(held.offer(1, 4)));
     assert_eq!(first["rotation"]["outcome"], "Exchanged");
-    assert_ne!(first["binding"], held.1);
+    assert_ne!(first["binding"], held.binding);
     assert_eq!(second["rotation"]["lease"], first["rotation"]["lease"]);
 
     assert!(server.send(held.offer(2, 4)).await["rotation"].is_null());
@@ -284,7 +295,7 @@ async fn a_late_copy_of_an_offer_that_was_declined_exchanges_nothing() {
         "Kept"
     );
     server.send(held.counts(2, 0)).await;
-    assert_eq!(server.send(held.offer(1, 0)).await["binding"], held.1);
+    assert_eq!(server.send(held.offer(1, 0)).await["binding"], held.binding);
     assert_eq!(
         server.send(held.offer(3, 0)).await["rotation"]["outcome"],
         "Exchanged"
@@ -308,8 +319,9 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
     server
         .send(next.item(1, 3000, &json!({"then": "Release"})))
         .await;
-    server.send(released.last(2, 40_000)).await;
+    server.send(released.last_counts(2, 40_000)).await;
 
+    // Each binding has reported another digit of 43,210, so the sum shows which one was lost or doubled.
     let mut server = server;
     for _ in 0..3 {
         server = server.killed(5).await;
@@ -334,7 +346,7 @@ async fn the_log_says_if_the_last_totals_have_not_come() {
     let mut silent = lease("silent", &json!({}));
     silent["metadata"]["labels"] = json!({"crawl.example.com/client": "me"});
     server.create(&CRAWLER, &silent).await;
-    server.send(whole.last(1, 2)).await;
+    server.send(whole.last_counts(1, 2)).await;
     server.send(cut.counts(1, 3)).await;
     server.send(rotated.offer(1, 4)).await;
     for name in ["whole", "cut", "silent"] {
@@ -390,15 +402,20 @@ async fn the_present_rate_of_a_site_is_right_while_its_lease_rotates() {
             &json!({"maxRequestsPerSecondPerExit": 10}),
         )
         .await;
+    let present_rate = || {
+        let states = server.context.allocator.site_states();
+        let (_, state) = &states[0];
+        state.present_rate
+    };
     let mut held = server.held("a").await;
     let offer = json!({"rotation": {}, "pace": {"successes": 20, "milliseconds": 5000}});
     for _ in 0..15 {
         server.clock.advance(Duration::from_secs(5));
         let answer = server.send(held.item(1, 20, &offer)).await;
         held = Held::of("a", &answer["rotation"]["lease"]);
-        let rate = server.context.allocator.site_states()[0].1.present_rate;
+        let rate = present_rate();
         assert!((rate - 4.0).abs() < 0.01, "{rate}");
     }
     server.clock.advance(Duration::from_secs(30));
-    assert!(server.context.allocator.site_states()[0].1.present_rate <= 0.0);
+    assert!(present_rate() <= 0.0);
 }

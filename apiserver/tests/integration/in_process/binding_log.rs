@@ -1,4 +1,5 @@
-//! Each binding that ends is logged once.
+//! Tests the log of bindings. A *binding* is one grant of a proxy to a lease. When it ends, the server writes exactly one line
+//! that says who has used which exit, and why that has ended. A request returns its status code and its body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +15,30 @@ use crate::lease;
 
 const ALICE: Caller = Caller::named("system:serviceaccount:crawlers:alice");
 
-pub struct Log(Arc<Mutex<Vec<String>>>);
+/// The lines that a server has written to its log of bindings.
+pub struct Log {
+    raw_lines: Arc<Mutex<Vec<String>>>,
+}
 
 impl Log {
+    /// Redirects the server's log into a new `Log`.
     pub fn of(server: &Server) -> Self {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let written = Arc::clone(&lines);
         let output = move |line: &str| written.lock().push(line.to_owned());
-        assert!(server.context.past_bindings.log().redirect(output));
-        Self(lines)
+        let is_redirected = server.context.past_bindings.log().redirect(output);
+        assert!(is_redirected);
+        Self { raw_lines: lines }
     }
 
     pub fn lines(&self) -> Vec<Value> {
-        let lines = self.0.lock();
+        let lines = self.raw_lines.lock();
         let parse = |line: &String| serde_json::from_str(line).unwrap();
         lines.iter().map(parse).collect()
     }
 
-    /// Waits for as many lines, and compares their leases and causes. `expected` is sorted.
+    /// Waits until the log has a line for each entry of `expected`, and compares them. The entries are sorted, and each has the
+    /// name of a lease and the cause of its end.
     pub async fn expect(&self, server: &Server, expected: &[&str]) {
         let enough = async || Some(self.lines()).filter(|lines| lines.len() >= expected.len());
         let lines = server.until(&expected.join(", "), enough).await;
@@ -49,7 +56,7 @@ async fn create(server: &Server, caller: &Caller, object: &Value) -> Value {
     created
 }
 
-async fn has_phase(server: &Server, name: &str, phase: &str) {
+async fn wait_for_phase(server: &Server, name: &str, phase: &str) {
     let has = async || (server.get(name).await?["status"]["phase"] == phase).then_some(());
     server.until(phase, has).await;
 }
@@ -61,6 +68,7 @@ async fn a_line_says_who_used_which_exit_when_and_for_what() {
     server.proxy_with_exit("a", 5, "203.0.113.7");
     server.pod("crawler-0", "uid-pod");
     let crawler = ALICE.in_pod("crawler-0", "uid-pod");
+    // The name of this session tries to forge a second line.
     let session = "x\",\"holder\":\"bob\"}\n{\"message\":\"binding ended\"}\r\u{1b}[2K";
     let spec = json!({"target": "https://www.shop.example/?key=secret", "session": session});
     let start = server.clock.now();
@@ -93,7 +101,7 @@ async fn a_line_says_who_used_which_exit_when_and_for_what() {
         "ok": 21, "rate_limited": 1, "banned": 0, "refusals": 1, "errors": 4, "bytes": 1000, "counts_incomplete": false,
     });
     assert_eq!(log.lines(), [expected]);
-    assert!(!log.0.lock()[0].contains(char::is_control));
+    assert!(!log.raw_lines.lock()[0].contains(char::is_control));
 }
 
 #[tokio::test]
@@ -106,7 +114,7 @@ async fn a_line_has_no_password() {
     assert!(created.to_string().contains("hunter2"), "{created}");
     server.delete(&ALICE, "x").await;
     log.expect(&server, &["x Deleted"]).await;
-    assert!(!log.0.lock()[0].contains("hunter2"));
+    assert!(!log.raw_lines.lock()[0].contains("hunter2"));
 }
 
 #[tokio::test]
@@ -133,6 +141,7 @@ async fn every_way_to_end_is_logged_once_with_its_cause() {
         create(&server, &ALICE, &lease(name, &without_proxy)).await;
     }
 
+    // None of these requests ends a binding.
     let release = json!({"result": "OK", "then": "Release"});
     assert_eq!(server.delete(&ALICE, "expired?dryRun=All").await.0, 200);
     let (code, _) = server.report(&ALICE, "expired?dryRun=All", &release).await;
@@ -162,7 +171,7 @@ async fn every_way_to_end_is_logged_once_with_its_cause() {
     server.until("the drain", knows_deadline).await;
     server.clock.advance(Duration::from_mins(16));
     for name in ["waits", "expired"] {
-        has_phase(&server, name, "Expired").await;
+        wait_for_phase(&server, name, "Expired").await;
     }
     let expected = [
         "drained DrainTimedOut",
@@ -175,7 +184,7 @@ async fn every_way_to_end_is_logged_once_with_its_cause() {
     ];
     log.expect(&server, &expected).await;
 
-    // The objects of ended leases disappear in four ways.
+    // The objects of ended leases disappear in four ways, none of which adds a line.
     let no_finalizers = json!({"metadata": {"finalizers": null}});
     server.patch(&ALICE, "kept", &no_finalizers).await;
     server.delete(&ALICE, "drained").await;
@@ -199,7 +208,7 @@ async fn a_lease_that_replaces_its_proxy_has_a_line_for_each() {
     let binding = json!({"proxyUID": "uid-a", "token": first["status"]["lastToken"]});
     let ban = json!({"result": "Banned", "then": "Replace", "binding": binding});
     server.report(&ALICE, "x", &ban).await;
-    has_phase(&server, "x", "Bound").await;
+    wait_for_phase(&server, "x", "Bound").await;
     // This report comes late, and is not about the second proxy.
     server.report(&ALICE, "x", &ban).await;
     server.delete(&ALICE, "x").await;
@@ -224,6 +233,7 @@ async fn the_store_decides_whether_a_failed_write_has_ended_a_binding() {
         server.proxy(name, 1);
         create(&server, &ALICE, &lease(name, &json!({"ttlSeconds": 3600}))).await;
     }
+    // Two deletes of one lease wait for the store together, and only one of them succeeds.
     let stall = store.stall().await;
     let end_stall = async {
         for _ in 0..100 {

@@ -1,4 +1,7 @@
-//! Reports of bans, and `ProxyCooldown` objects.
+//! Tests how reports of bans start cooldowns, and what users can do with `ProxyCooldown` objects.
+//!
+//! The names of the tests and the field `restUntil` call a cooldown a *rest*. Its *level* counts the bans in a row, each of which
+//! makes it longer. A *binding* is one grant of a proxy to a lease. A request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -13,8 +16,8 @@ const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const OWNER: Caller = Caller::named("owner");
 const EXIT: &str = "203.0.113.7";
 
-/// A lease for a site on a proxy with [`EXIT`].
-async fn leased() -> (Server, Value) {
+/// Starts a server with one proxy, whose exit is [`EXIT`]. Returns it with the lease `x`, which has that proxy for a site.
+async fn server_with_lease() -> (Server, Value) {
     let server = Server::start().await;
     server.proxy_with_exit("a", 9, EXIT);
     let spec = json!({"target": "shop.example.com"});
@@ -23,8 +26,9 @@ async fn leased() -> (Server, Value) {
     (server, made)
 }
 
-/// Reasons why a lease for this site is denied, and the time after which to try again; `None` if it is granted.
-async fn denied(server: &Server, target: &str) -> Option<(Vec<String>, u64)> {
+/// Tries to lease a proxy for `target`. Returns the reasons of the denial and the seconds after which to try again, or `None` if
+/// the lease was granted.
+async fn denial_for(server: &Server, target: &str) -> Option<(Vec<String>, u64)> {
     let spec = json!({"target": target});
     let (code, answer) = server.create(&CRAWLER, &lease("probe", &spec)).await;
     if code == 201 {
@@ -44,19 +48,21 @@ async fn denied(server: &Server, target: &str) -> Option<(Vec<String>, u64)> {
 
 #[tokio::test]
 async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
-    let (server, made) = leased().await;
+    let (server, made) = server_with_lease().await;
     let binding = json!({
         "proxyUID": made["status"]["proxy"]["uid"], "token": made["status"]["lastToken"],
     });
     let ban = json!({"result": "Banned", "httpStatus": 403, "binding": binding});
     let reports = (0..16).map(|_| server.report(&CRAWLER, "x", &ban));
     let answers = join_all(reports).await;
-    let counted = answers.iter().filter(|(code, answer)| {
+    for (code, answer) in &answers {
         assert_eq!(*code, 201, "{answer}");
         assert_eq!(answer["status"]["phase"], "Bound");
         assert!(answer["status"]["restUntil"].is_string(), "{answer}");
-        answer["status"]["counted"] == true
-    });
+    }
+    let counted = answers
+        .iter()
+        .filter(|(_, answer)| answer["status"]["counted"] == true);
     assert_eq!(counted.count(), 1);
     let cooldowns = server.cooldowns().await;
     let [cooldown] = &*cooldowns else {
@@ -68,21 +74,21 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
     assert_eq!(cooldown["status"]["level"], 1);
 
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
-    let (reasons, retry) = denied(&server, "www.example.com").await.unwrap();
+    let (reasons, retry) = denial_for(&server, "www.example.com").await.unwrap();
     assert_eq!(reasons, ["InCooldown"]);
     assert!((600..=1200).contains(&retry), "{retry}");
-    assert_eq!(denied(&server, "other.example").await, None);
+    assert_eq!(denial_for(&server, "other.example").await, None);
 
-    // The next process knows it, too. A new proxy has the exit IP then.
+    // The cooldown outlasts a restart, and applies to a new proxy with the same exit. About a minute of it has passed.
     let server = server.restarted(Duration::from_mins(1)).await;
     server.proxy_with_exit("b", 9, EXIT);
-    let (_, left) = denied(&server, "example.com").await.unwrap();
+    let (_, left) = denial_for(&server, "example.com").await.unwrap();
     assert!(
-        left <= retry - 59 && left + 62 >= retry,
+        (retry - 62..=retry - 59).contains(&left),
         "{left} of {retry}"
     );
     server.clock.advance(Duration::from_secs(left));
-    assert_eq!(denied(&server, "example.com").await, None);
+    assert_eq!(denial_for(&server, "example.com").await, None);
     let deleted = async || server.cooldowns().await.is_empty().then_some(());
     server.until("the cooldown to be deleted", deleted).await;
 }
@@ -111,23 +117,23 @@ async fn a_cooldown_without_an_exit_ip_names_a_proxy_of_its_namespace() {
 
 #[tokio::test]
 async fn a_cooldown_ends_when_its_object_is_deleted() {
-    let (server, _) = leased().await;
+    let (server, _) = server_with_lease().await;
     let limited = json!({"result": "RateLimited", "retryAfterSeconds": 7200, "then": "Release"});
     let (code, answer) = server.report(&CRAWLER, "x", &limited).await;
     assert_eq!((code, &answer["status"]["phase"]), (201, &json!("Revoked")));
     assert_eq!(server.active(), 0);
     assert_eq!(server.get("x").await.unwrap()["status"]["phase"], "Revoked");
-    let (_, retry) = denied(&server, "example.com").await.unwrap();
+    let (_, retry) = denial_for(&server, "example.com").await.unwrap();
     assert_eq!(retry, 7200);
     let cooldowns = server.cooldowns().await;
     let name = cooldowns[0]["metadata"]["name"].as_str().unwrap();
     assert_eq!(server.delete_cooldown(&OWNER, name).await.0, 200);
-    assert_eq!(denied(&server, "example.com").await, None);
+    assert_eq!(denial_for(&server, "example.com").await, None);
 }
 
 #[tokio::test]
 async fn a_user_can_rest_an_exit_until_a_certain_time() {
-    let (server, _) = leased().await;
+    let (server, _) = server_with_lease().await;
     let until = server.clock.now() + Duration::from_hours(2);
     let until = until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let spec = json!({"exitIP": EXIT, "target": "https://news.example.org/x", "until": until});
@@ -136,9 +142,9 @@ async fn a_user_can_rest_an_exit_until_a_certain_time() {
     assert_eq!(made["spec"]["target"], "example.org");
     assert_eq!(made["status"]["reason"], "Requested");
     assert_eq!(server.create_cooldown(&OWNER, &spec).await.0, 409);
-    let (reasons, retry) = denied(&server, "example.org").await.unwrap();
+    let (reasons, retry) = denial_for(&server, "example.org").await.unwrap();
     assert_eq!((reasons, retry), (vec!["InCooldown".to_owned()], 7200));
-    assert_eq!(denied(&server, "other.example").await, None);
+    assert_eq!(denial_for(&server, "other.example").await, None);
 
     for (change, field) in [
         (json!({"exitIP": "eu-1"}), "spec.exitIP"),
@@ -158,7 +164,7 @@ async fn a_user_can_rest_an_exit_until_a_certain_time() {
 
 #[tokio::test]
 async fn sixteen_reports_replace_the_proxy_of_a_lease_once() {
-    let (server, made) = leased().await;
+    let (server, made) = server_with_lease().await;
     for (name, exit) in [("b", "203.0.113.8"), ("c", "203.0.113.9")] {
         server.proxy_with_exit(name, 9, exit);
     }
@@ -193,7 +199,7 @@ async fn sixteen_reports_replace_the_proxy_of_a_lease_once() {
 
 #[tokio::test]
 async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
-    let (server, made) = leased().await;
+    let (server, made) = server_with_lease().await;
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
     server.clock.advance(Duration::from_mins(9));
     let spec = json!({"target": "shop.example.com"});
@@ -203,11 +209,8 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
     });
     let ban = json!({"result": "Banned", "binding": binding, "then": "Release"});
     let (code, answer) = server.report(&CRAWLER, "x", &ban).await;
-    assert_eq!(
-        (code, &answer["status"]["counted"]),
-        (201, &json!(true)),
-        "{answer}"
-    );
+    assert_eq!(code, 201, "{answer}");
+    assert_eq!(answer["status"]["counted"], true, "{answer}");
     assert_eq!(answer["status"]["phase"], "Bound", "the new lease stays");
 
     assert_eq!(next["status"]["phase"], "Bound");
@@ -216,11 +219,8 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
     let limited = json!({"result": "RateLimited", "target": "other.example"});
     assert_eq!(server.report(&stranger, "x", &limited).await.0, 403);
     let (code, answer) = server.report(&CRAWLER, "x", &limited).await;
-    assert_eq!(
-        (code, &answer["status"]["counted"]),
-        (201, &json!(true)),
-        "{answer}"
-    );
+    assert_eq!(code, 201, "{answer}");
+    assert_eq!(answer["status"]["counted"], true, "{answer}");
     assert_eq!(answer["status"]["phase"], Value::Null);
     server.clock.advance(Duration::from_mins(11));
     let (_, late) = server.report(&CRAWLER, "x", &limited).await;
@@ -229,16 +229,14 @@ async fn reports_about_a_deleted_lease_count_for_ten_minutes() {
 
 #[tokio::test]
 async fn a_report_is_about_the_binding_that_it_names() {
-    let (server, _) = leased().await;
+    let (server, _) = server_with_lease().await;
     let other = json!({"proxyUID": "uid-a", "token": 77});
     let ban = json!({"result": "Banned", "binding": other, "then": "Release"});
     let (code, answer) = server.report(&CRAWLER, "x", &ban).await;
     assert_eq!(code, 201, "{answer}");
     let status = &answer["status"];
-    assert_eq!(
-        (&status["counted"], &status["phase"]),
-        (&json!(false), &json!("Bound"))
-    );
+    assert_eq!(status["counted"], false);
+    assert_eq!(status["phase"], "Bound");
     assert!(server.cooldowns().await.is_empty());
 
     for (spec, field) in [
@@ -257,7 +255,7 @@ async fn a_report_is_about_the_binding_that_it_names() {
 
 #[tokio::test]
 async fn a_repeated_report_with_a_longer_retry_after_extends_the_rest_once() {
-    let (server, _) = leased().await;
+    let (server, _) = server_with_lease().await;
     let longer = json!({"result": "RateLimited", "retryAfterSeconds": 3600});
     let first = json!({"result": "Banned"});
     for (report, counted) in [(&first, true), (&longer, true), (&longer, false)] {
@@ -269,13 +267,14 @@ async fn a_repeated_report_with_a_longer_retry_after_extends_the_rest_once() {
     assert_eq!(status["reason"], "Banned");
     assert_eq!(status["level"], 1);
     assert_eq!(server.delete(&CRAWLER, "x").await.0, 200);
-    assert_eq!(denied(&server, "example.com").await.unwrap().1, 3599);
+    let (_, retry) = denial_for(&server, "example.com").await.unwrap();
+    assert_eq!(retry, 3599);
 }
 
 #[tokio::test]
 async fn a_success_after_the_rest_keeps_the_next_rest_short() {
     for (between, level) in [("OK", 1), ("Error", 2)] {
-        let (server, _) = leased().await;
+        let (server, _) = server_with_lease().await;
         let report = async |result| {
             let (code, answer) = server
                 .report(&CRAWLER, "x", &json!({"result": result}))
@@ -294,14 +293,14 @@ async fn a_success_after_the_rest_keeps_the_next_rest_short() {
 
 #[tokio::test]
 async fn the_level_of_a_ban_is_remembered_for_a_day_across_a_restart() {
-    for (downtime, level) in [(23, 2), (25, 1)] {
-        let (server, _) = leased().await;
+    for (downtime_hours, level) in [(23, 2), (25, 1)] {
+        let (server, _) = server_with_lease().await;
         let limited = json!({"result": "RateLimited"});
         assert_eq!(server.report(&CRAWLER, "x", &limited).await.0, 201);
         server.clock.advance(Duration::from_mins(3));
         let deleted = async || server.cooldowns().await.is_empty().then_some(());
         server.until("the end of the cooldown", deleted).await;
-        let server = server.restarted(Duration::from_hours(downtime)).await;
+        let server = server.restarted(Duration::from_hours(downtime_hours)).await;
         server.proxy_with_exit("a", 9, EXIT);
         assert_eq!(server.report(&CRAWLER, "x", &limited).await.0, 201);
         assert_eq!(server.cooldowns().await[0]["status"]["level"], level);

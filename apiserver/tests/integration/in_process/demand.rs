@@ -1,4 +1,9 @@
-//! `leasedemands`, `leasereviews` and `proxymetrics`, and the metrics for autoscalers.
+//! Tests the resources that the server computes for each request, and the metrics for autoscalers.
+//!
+//! A `LeaseDemand` counts the leases that a pool has, has denied, or keeps waiting. Its `forScaling` counts only those that more
+//! proxies would help, and `largestTargetWanted` is the number of exits that the most wanted site needs. A `LeaseReview` says
+//! which proxies a lease could get, and `ProxyMetrics` add up what holders have reported about one proxy.
+//! A request returns its status code and its body.
 
 mod activity;
 mod blocks;
@@ -19,6 +24,7 @@ const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const BASE: &str = "/apis/leases.crawl.example.com/v1alpha1";
 
 impl Server {
+    /// The status of the `LeaseDemand` of the pool `eu`.
     async fn demand(&self) -> Value {
         let path = format!("{BASE}/namespaces/crawlers/leasedemands/eu");
         self.read(&path).await.unwrap()["status"].clone()
@@ -32,11 +38,12 @@ impl Server {
     }
 }
 
+/// The manifest of a lease from the pool `eu`.
 fn wanted(name: &str, target: &str) -> Value {
     lease(name, &json!({"poolRef": {"name": "eu"}, "target": target}))
 }
 
-/// Without a name that the client chooses.
+/// The manifest of a lease from the pool `eu`, whose name the server generates.
 fn generated(spec: &Value) -> Value {
     let mut spec = spec.clone();
     spec["poolRef"] = json!({"name": "eu"});
@@ -118,10 +125,8 @@ async fn the_demand_of_a_pool_counts_each_lease_that_somebody_wants_once() {
         201
     );
     let demand = server.demand().await;
-    assert_eq!(
-        (&demand["active"], &demand["denied"]),
-        (&json!(4), &json!(4))
-    );
+    assert_eq!(demand["active"], 4);
+    assert_eq!(demand["denied"], 4);
 
     // The others give up.
     server.clock.advance(Duration::from_mins(6));
@@ -139,17 +144,10 @@ async fn denials_because_of_cooldowns_are_counted_apart() {
     let (code, _) = server.create(&CRAWLER, &wanted("x", "shop.example")).await;
     assert_eq!(code, 409);
     let demand = server.demand().await;
-    assert_eq!(
-        (&demand["denied"], &demand["deniedInCooldown"]),
-        (&json!(0), &json!(1))
-    );
-    assert_eq!(
-        (
-            &demand["largestTargetWanted"],
-            &demand["largestTargetWantedWithCooldown"]
-        ),
-        (&json!(0), &json!(1))
-    );
+    assert_eq!(demand["denied"], 0);
+    assert_eq!(demand["deniedInCooldown"], 1);
+    assert_eq!(demand["largestTargetWanted"], 0);
+    assert_eq!(demand["largestTargetWantedWithCooldown"], 1);
 }
 
 #[tokio::test]
@@ -164,6 +162,22 @@ async fn demands_are_unavailable_until_the_proxies_are_listed() {
     assert!(message.contains("has not listed the proxies"), "{message}");
 }
 
+/// Returns the metric and the labels of a query such as `sum(name{a="x", b=~"y|z"})`. Of several values, it takes the first.
+fn parse_query(query: &str) -> (&str, Vec<(&str, &str)>) {
+    let (name, rest) = query
+        .trim()
+        .trim_start_matches("sum(")
+        .split_once('{')
+        .unwrap();
+    let (matchers, _) = rest.split_once('}').unwrap();
+    let labels = matchers.split(", ").map(|matcher| {
+        let (label, values) = matcher.split_once('=').unwrap();
+        let first = values.trim_matches(['~', '"']).split('|').next().unwrap();
+        (label, first)
+    });
+    (name, labels.collect())
+}
+
 /// The metrics that the example uses exist with these labels, also for a pool without leases.
 #[tokio::test]
 async fn the_queries_of_the_autoscaling_example_select_metrics() {
@@ -173,17 +187,7 @@ async fn the_queries_of_the_autoscaling_example_select_metrics() {
     let queries: Vec<_> = example.lines().filter(|line| line.contains('{')).collect();
     assert_eq!(queries.len(), 2);
     for query in queries {
-        let (name, labels) = query
-            .trim()
-            .trim_start_matches("sum(")
-            .split_once('{')
-            .unwrap();
-        let labels = labels.split_once('}').unwrap().0.split(", ").map(|label| {
-            let (label, values) = label.split_once('=').unwrap();
-            let first = values.trim_matches(['~', '"']).split('|').next().unwrap();
-            (label, first)
-        });
-        let labels: Vec<_> = labels.collect();
+        let (name, labels) = parse_query(query);
         let metric = server.metric(name, &labels);
         assert!(metric.is_some(), "{name} {labels:?}");
     }
@@ -323,14 +327,15 @@ async fn proxy_metrics_sum_up_what_holders_report_by_site() {
     );
 }
 
-/// Ten crawlers create a lease with `spec` and may wait. The first `resting` proxies are in cooldown for its target.
-async fn demand_of_ten(proxies: usize, slots: usize, resting: usize, mut spec: Value) -> Value {
+/// Returns the demand after ten crawlers have created a lease with `spec`, and may wait. The pool has `proxies` members with
+/// `slots` slots each, of which the first `in_cooldown` have a cooldown for the target.
+async fn demand_of_ten(proxies: usize, slots: usize, in_cooldown: usize, mut spec: Value) -> Value {
     let server = Server::start().await;
     server.pool("eu");
     for number in 0..proxies {
         server.pool_member(&number.to_string(), slots);
     }
-    for number in 0..resting {
+    for number in 0..in_cooldown {
         let mut cooldown =
             json!({"proxyUID": format!("uid-{number}"), "until": "2100-01-01T00:00:00Z"});
         if let Some(target) = spec.get("target") {

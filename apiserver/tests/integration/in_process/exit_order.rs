@@ -1,4 +1,9 @@
-//! An exit whose latest result for a site was bad comes last.
+//! Tests the order in which leases get exits. An exit is *bad* for a site if its latest result there was a ban, a failure or
+//! slowness, and a bad exit comes last.
+//!
+//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its exit in exchange for another.
+//! If the offer says `canRetry`, the lease may get a bad exit *on trial*, to find out whether that works again.
+//! The exits are numbered, and without other reasons a lease gets the lowest number.
 
 use std::time::Duration;
 
@@ -10,17 +15,19 @@ use crate::lease;
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-fn plain() -> Value {
+/// The spec of a lease that belongs to no crawl.
+fn single_lease() -> Value {
     json!({"target": SITE, "ttlSeconds": 3600, "waitSeconds": 60})
 }
 
 fn of_crawl() -> Value {
-    let mut spec = plain();
+    let mut spec = single_lease();
     spec["keepsPace"] = true.into();
     spec["crawl"] = json!({"id": "a"});
     spec
 }
 
+/// The report that the proxy passes no requests on, with the wish for another one.
 fn proxy_failure() -> Value {
     let failure = json!({"owner": "Proxy", "host": SITE, "answer": "502 Bad Gateway"});
     json!({"result": "OK", "failure": failure, "then": "Replace"})
@@ -35,12 +42,12 @@ fn offer(flags: &[&str]) -> Value {
     json!({"result": "OK", "rotation": rotation})
 }
 
-fn number(status: &Value) -> u32 {
+fn exit_number(status: &Value) -> u32 {
     status["proxy"]["name"].as_str().unwrap().parse().unwrap()
 }
 
 impl Server {
-    /// The proxies are named by numbers, and the first one has the lowest latency.
+    /// Adds proxies that are named by numbers. The higher the number, the higher the latency.
     fn ever_slower_exits(&self, exits: u32) {
         for exit in 0..exits {
             let mut proxy = Self::proxy_info(&exit.to_string(), 9);
@@ -49,10 +56,11 @@ impl Server {
         }
     }
 
+    /// Creates a lease, and returns its exit.
     async fn take_exit(&self, name: &str, spec: &Value) -> u32 {
         let (code, made) = self.create(&CRAWLER, &lease(name, spec)).await;
         assert_eq!(code, 201, "{made}");
-        number(&made["status"])
+        exit_number(&made["status"])
     }
 
     /// The exit that a new lease would get.
@@ -65,7 +73,7 @@ impl Server {
             .call(&CRAWLER, "POST", &path, "application/json", Some(&body))
             .await;
         assert_eq!(code, 201, "{made}");
-        number(&made["status"])
+        exit_number(&made["status"])
     }
 
     /// The exit that the lease `a` has after each of these reports.
@@ -78,12 +86,12 @@ impl Server {
                     .await
                     .filter(|it| it["status"]["phase"] == "Bound")
             };
-            exits.push(number(&self.until("an exit", bound).await["status"]));
+            exits.push(exit_number(&self.until("an exit", bound).await["status"]));
         }
         exits
     }
 
-    /// Bans the first exits, uses the next one, and lets the cooldowns end.
+    /// Gets the first `banned` exits banned, uses the next one with success, and lets 25 hours pass, so that the cooldowns end.
     async fn crawl_yesterday(&self, banned: u32) {
         for exit in 0..=banned {
             assert_eq!(self.take_exit("a", &of_crawl()).await, exit);
@@ -115,7 +123,7 @@ async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
     let server = Server::start().await;
     server.ever_slower_exits(4);
     server.crawl_yesterday(3).await;
-    for spec in [plain(), of_crawl()] {
+    for spec in [single_lease(), of_crawl()] {
         assert_eq!(server.next_exit("crawlers", &spec).await, 3);
     }
     let other_site = json!({"target": "other.example"});
@@ -126,20 +134,21 @@ async fn banned_exits_come_last_after_their_cooldowns_and_after_a_restart() {
     server.ever_slower_exits(4);
     assert_eq!(server.take_exit("a", &of_crawl()).await, 3);
     assert_eq!(server.exits_after(&[offer(&["canRetry"])]).await, [3]);
-    let banned = server.take_exit("b", &plain()).await;
+    let banned = server.take_exit("b", &single_lease()).await;
     server.report_status("b", &json!({"result": "OK"})).await;
     server.wait_for_stored_bans(2).await;
     server.delete(&CRAWLER, "b").await;
-    assert_eq!(server.next_exit("crawlers", &plain()).await, banned);
+    assert_eq!(server.next_exit("crawlers", &single_lease()).await, banned);
 
     let server = server.restarted(MINUTE * 60 * 24 * 8).await;
     server.ever_slower_exits(4);
-    assert_eq!(server.next_exit("crawlers", &plain()).await, 0);
+    assert_eq!(server.next_exit("crawlers", &single_lease()).await, 0);
     server.wait_for_stored_bans(0).await;
 }
 
 #[tokio::test]
 async fn a_refusal_that_no_cooldown_has_followed_is_remembered_unless_it_looks_like_a_rate_limit() {
+    // A refusal after some pages looks like a rate limit, so exit 0 still comes first.
     for (earlier_pages, next) in [(0, 1), (5, 0)] {
         let server = Server::start().await;
         server.ever_slower_exits(2);
@@ -159,7 +168,7 @@ async fn a_refusal_that_no_cooldown_has_followed_is_remembered_unless_it_looks_l
                 .then_some(())
         };
         server.until("the end of the pause", forgotten).await;
-        assert_eq!(server.next_exit("crawlers", &plain()).await, next);
+        assert_eq!(server.next_exit("crawlers", &single_lease()).await, next);
     }
 }
 
@@ -168,7 +177,7 @@ async fn deleting_the_cooldown_or_the_site_forgets_a_ban() {
     let server = Server::start().await;
     server.ever_slower_exits(4);
     server.crawl_yesterday(1).await;
-    assert_eq!(server.take_exit("a", &plain()).await, 1);
+    assert_eq!(server.take_exit("a", &single_lease()).await, 1);
     server
         .report_status("a", &json!({"result": "Banned", "then": "Release"}))
         .await;
@@ -176,17 +185,17 @@ async fn deleting_the_cooldown_or_the_site_forgets_a_ban() {
     server
         .delete_cooldown(&CRAWLER, name.as_str().unwrap())
         .await;
-    assert_eq!(server.next_exit("crawlers", &plain()).await, 1);
+    assert_eq!(server.next_exit("crawlers", &single_lease()).await, 1);
     server.create_site("crawlers", SITE, &json!({})).await;
     server.delete_site("crawlers").await;
-    assert_eq!(server.next_exit("crawlers", &plain()).await, 0);
+    assert_eq!(server.next_exit("crawlers", &single_lease()).await, 0);
 }
 
 #[tokio::test]
 async fn the_results_of_one_namespace_do_not_change_the_order_for_another() {
     let server = Server::start().await;
     server.foreign_pool(0..3);
-    let mut spec = plain();
+    let mut spec = single_lease();
     spec["poolRef"] = json!({"namespace": "fleet", "name": "eu"});
     assert_eq!(server.take_exit("a", &spec).await, 0);
     server
@@ -208,7 +217,7 @@ async fn a_lease_returns_to_a_replaced_exit_only_after_it_has_had_all_others() {
         for session in [Value::Null, "account".into()] {
             let server = Server::start().await;
             server.ever_slower_exits(3);
-            let mut spec = plain();
+            let mut spec = single_lease();
             spec["session"] = session;
             assert_eq!(server.take_exit("a", &spec).await, 0);
             let exits = server.exits_after(&vec![report.clone(); 5]).await;
@@ -275,11 +284,8 @@ async fn a_lease_shows_that_its_exit_is_on_trial_and_can_leave_it_unused() {
         (&trying, true),
     ] {
         let next = &server.report_status("a", report).await["rotation"]["lease"];
-        assert_eq!(
-            [number(next) == 0, next["onTrial"] == true],
-            [is_trial; 2],
-            "{next}"
-        );
+        assert_eq!(exit_number(next) == 0, is_trial, "{next}");
+        assert_eq!(next["onTrial"] == true, is_trial, "{next}");
         server.clock.advance(MINUTE);
     }
 }
@@ -296,10 +302,8 @@ async fn a_crawl_that_waits_for_a_rate_uses_slow_exits() {
         [1, 2]
     );
     let kept = &server.report_status("a", &offer(&[])).await["rotation"];
-    assert_eq!(
-        (&kept["outcome"], &kept["freeExits"]),
-        (&json!("Kept"), &json!(2))
-    );
+    assert_eq!(kept["outcome"], "Kept");
+    assert_eq!(kept["freeExits"], 2);
 
     // The slow exit is ready, whereas the good one has just been used.
     server.clock.advance(Duration::from_secs(8));
@@ -340,13 +344,14 @@ async fn only_a_crawl_that_names_its_sender_gets_a_replaced_exit_again_at_once()
     server.ever_slower_exits(1);
     server.take_exit("a", &of_crawl()).await;
     let status = server.get("a").await.unwrap()["status"].take();
-    let released = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
-    let mut present = released.clone();
-    present["binding"] = json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
-    present["sender"] = json!({"id": "me", "sequence": 1});
-    assert_eq!(server.exits_after(&[present]).await, [0]);
+    let without_sender = json!({"result": "OK", "inTraffic": true, "then": "Replace"});
+    let mut with_sender = without_sender.clone();
+    with_sender["binding"] =
+        json!({"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]});
+    with_sender["sender"] = json!({"id": "me", "sequence": 1});
+    assert_eq!(server.exits_after(&[with_sender]).await, [0]);
 
-    server.report_status("a", &released).await;
+    server.report_status("a", &without_sender).await;
     assert_eq!(server.delete(&CRAWLER, "a").await.0, 200);
     let next = lease("b", &json!({"target": SITE}));
     assert_ne!(server.create(&CRAWLER, &next).await.0, 201);

@@ -1,4 +1,9 @@
-//! Fallback pools. The rule is in `allocator/limits/closed_pools.rs`.
+//! Tests fallback pools. A pool that a site keeps refusing is *closed* for that site and one namespace, whose leases then move to
+//! the next pool. After ten minutes the closed pool is *on trial*: a success opens it, and a refusal closes it again.
+//! The rule is in `allocator/limits/closed_pools.rs`.
+//!
+//! Here, leases ask for the pool `cheap`, and fall back to `dear`. A *crawl* is a group of leases that one crawler uses for one
+//! site. A *tunnel* is a connection whose responses the client cannot see, and a *plain* client has only tunnels and reports only bans.
 
 use std::time::Duration;
 
@@ -11,8 +16,13 @@ use super::sites::{CRAWLER, SITE};
 use super::{Caller, LEASES, Server};
 use crate::lease;
 
-const TRIAL: Duration = Duration::from_mins(10);
+/// The time after which a closed pool goes on trial.
+const TIME_UNTIL_TRIAL: Duration = Duration::from_mins(10);
+/// The number of refusals in a row that closes a pool.
+const REFUSALS_TO_CLOSE: usize = 16;
 
+/// Adds or changes a pool in the namespace `owner`, with `exits` further proxies. Two names are special: the proxies of `dear` are
+/// gateways, and those of `unfit` must not be used for [`SITE`].
 pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
     spec["template"] = json!({"spec": {"mode": "External"}});
     let pool = json!({"metadata": {"name": name, "namespace": "owner"}, "spec": spec});
@@ -37,6 +47,7 @@ pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Valu
     }
 }
 
+/// Adds the pool `cheap` and its fallback pools, of which only `dear` can serve the site.
 pub(super) fn with_pools(server: Server, cheap_exits: usize) -> Server {
     add_pool(&server, "dear", 1, json!({}));
     add_pool(&server, "unfit", 1, json!({}));
@@ -45,6 +56,7 @@ pub(super) fn with_pools(server: Server, cheap_exits: usize) -> Server {
     server
 }
 
+/// The manifest of a lease from the pool `cheap`. Its target is [`SITE`], unless `spec` has another.
 fn of_cheap(name: &str, mut spec: Value) -> Value {
     spec["poolRef"] = json!({"namespace": "owner", "name": "cheap"});
     spec["ttlSeconds"] = json!(3600);
@@ -54,12 +66,14 @@ fn of_cheap(name: &str, mut spec: Value) -> Value {
     lease(name, &spec)
 }
 
-async fn crawl(server: &Server, name: &str) {
+/// Creates a lease that is a crawl of its own.
+async fn start_crawl(server: &Server, name: &str) {
     let spec = json!({"keepsPace": true, "waitSeconds": 3600, "crawl": {"id": name}});
     let (code, made) = server.create(&CRAWLER, &of_cheap(name, spec)).await;
     assert_eq!(code, 201, "{made}");
 }
 
+/// Waits until a lease has a proxy, and returns the pool of that proxy.
 async fn pool_of(server: &Server, name: &str) -> String {
     let bound = async || {
         Some(
@@ -71,6 +85,7 @@ async fn pool_of(server: &Server, name: &str) -> String {
     server.until("a proxy", bound).await
 }
 
+/// The pool from which a new lease would get its proxy. It is null if the lease would get none.
 async fn next_pool(server: &Server, caller: &Caller, spec: Value) -> Value {
     let (_, made) = server
         .create_at(caller, &of_cheap("next", spec), "?dryRun=All")
@@ -78,7 +93,7 @@ async fn next_pool(server: &Server, caller: &Caller, spec: Value) -> Value {
     made["status"]["pool"].clone()
 }
 
-/// Returns the pool that the lease has after `pages` pages have come through the fallback pool.
+/// Reports `pages` times that a page which `cheap` did not get has come through the fallback pool. Returns the lease's pool afterwards.
 async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
     for _ in 0..pages {
         assert_eq!(pool_of(server, name).await, "cheap");
@@ -92,10 +107,11 @@ async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
     pool_of(server, name).await
 }
 
-pub(super) async fn closed() -> Server {
+/// Starts a server on which the pool `cheap` is closed, so that the lease `a` has moved to `dear`.
+pub(super) async fn with_closed_pool() -> Server {
     let server = with_pools(Server::start().await, 4);
-    crawl(&server, "a").await;
-    assert_eq!(fall_back(&server, "a", 16).await, "dear");
+    start_crawl(&server, "a").await;
+    assert_eq!(fall_back(&server, "a", REFUSALS_TO_CLOSE).await, "dear");
     server
 }
 
@@ -103,21 +119,17 @@ fn refusal(status: u16) -> Value {
     json!({"result": "RateLimited", "httpStatus": status, "pace": {"mayMove": true, "evidence": {"unexplained": status != 429}}})
 }
 
+/// Renews a lease with nine successful requests, and returns its pool.
 async fn renew(server: &Server, name: &str) -> String {
-    assert_eq!(
-        server
-            .renew_with(&CRAWLER, name, &json!({"spec": {"ok": 9}}))
-            .await
-            .0
-            / 100,
-        2
-    );
+    let counts = json!({"spec": {"ok": 9}});
+    let (code, answer) = server.renew_with(&CRAWLER, name, &counts).await;
+    assert_eq!(code / 100, 2, "{answer}");
     pool_of(server, name).await
 }
 
 #[tokio::test]
 async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_lease_the_next() {
-    let server = closed().await;
+    let server = with_closed_pool().await;
     assert_eq!(
         server.get("a").await.unwrap()["status"]["fallbackPools"],
         json!(["dear"])
@@ -145,7 +157,7 @@ async fn a_pool_is_closed_only_for_one_site_one_namespace_and_those_who_may_leas
 
 #[tokio::test]
 async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
-    let server = closed().await;
+    let server = with_closed_pool().await;
     server
         .site_with("crawlers", |it| {
             it["closedPools"][0]["cause"] == "Refused" && it["leases"] == 1
@@ -160,7 +172,8 @@ async fn a_closed_pool_outlasts_a_restart_and_opens_when_its_site_is_deleted() {
 #[tokio::test]
 async fn a_crawl_is_back_within_twenty_minutes_after_a_closed_hour_and_trials_start_no_cooldown() {
     for refused in [refusal(403), json!({"result": "Banned", "then": "Replace"})] {
-        let server = closed().await;
+        let server = with_closed_pool().await;
+        // The site refuses `cheap` during the first hour, and then accepts it again.
         let mut trials = 0;
         for minute in (2..=100).step_by(2) {
             server.clock.advance(Duration::from_mins(2));
@@ -184,7 +197,7 @@ async fn a_crawl_is_back_within_twenty_minutes_after_a_closed_hour_and_trials_st
 async fn rate_limits_outages_and_a_full_pool_close_nothing() {
     for status in [429, 403, 503] {
         let server = with_pools(Server::start().await, 1);
-        crawl(&server, "a").await;
+        start_crawl(&server, "a").await;
         for _ in 0..40 {
             server.report_status("a", &refusal(status)).await;
             server.clock.advance(Duration::from_secs(16));
@@ -197,8 +210,8 @@ async fn rate_limits_outages_and_a_full_pool_close_nothing() {
 #[tokio::test]
 async fn a_pool_stays_open_while_it_works_for_another_crawler() {
     let server = with_pools(Server::start().await, 4);
-    crawl(&server, "a").await;
-    crawl(&server, "b").await;
+    start_crawl(&server, "a").await;
+    start_crawl(&server, "b").await;
     fall_back(&server, "a", 1).await;
     renew(&server, "b").await;
     assert_eq!(fall_back(&server, "a", 20).await, "cheap");
@@ -213,7 +226,7 @@ async fn the_ban_of_the_last_exit_moves_waiting_leases_but_a_rate_limit_does_not
     for (last, next) in [("Banned", json!("dear")), ("RateLimited", Value::Null)] {
         let server = with_pools(Server::start().await, 2);
         for name in ["a", "b", "waits"] {
-            crawl(&server, name).await;
+            start_crawl(&server, name).await;
         }
         server
             .report_status("a", &json!({"result": "Banned", "then": "Replace"}))
@@ -222,22 +235,24 @@ async fn the_ban_of_the_last_exit_moves_waiting_leases_but_a_rate_limit_does_not
             .report_status("b", &json!({"result": last, "then": "Release"}))
             .await;
         assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, next);
-        for name in ["a", "waits"].into_iter().filter(|_| !next.is_null()) {
-            assert_eq!(pool_of(&server, name).await, "dear");
+        if !next.is_null() {
+            for name in ["a", "waits"] {
+                assert_eq!(pool_of(&server, name).await, "dear");
+            }
         }
     }
 }
 
 #[tokio::test]
 async fn a_crawl_returns_at_a_rotation_but_a_session_and_a_silent_holder_stay() {
-    let server = closed().await;
+    let server = with_closed_pool().await;
     server
         .create(&CRAWLER, &of_cheap("me", json!({"session": "me"})))
         .await;
     server
         .create(&CRAWLER, &of_cheap("silent", json!({})))
         .await;
-    server.clock.advance(TRIAL);
+    server.clock.advance(TIME_UNTIL_TRIAL);
     let offer = json!({"result": "OK", "rotation": {}});
     assert_eq!(
         server.report_status("a", &offer).await["rotation"]["outcome"],
@@ -258,7 +273,7 @@ async fn a_crawl_returns_at_a_rotation_but_a_session_and_a_silent_holder_stay() 
 
 #[tokio::test]
 async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
-    let server = closed().await;
+    let server = with_closed_pool().await;
     add_pool(&server, "cheap", 0, json!({}));
     assert_eq!(renew(&server, "a").await, "cheap");
 }
@@ -267,9 +282,9 @@ async fn a_lease_leaves_a_pool_that_is_no_fallback_pool_any_more() {
 async fn bans_close_a_large_pool_only_if_no_pages_come_between_them() {
     for (tunnels, pool) in [(1, "dear"), (5, "cheap")] {
         let server = with_pools(Server::start().await, 100);
-        crawl(&server, "a").await;
+        start_crawl(&server, "a").await;
         let ban = json!({"result": "Banned", "then": "Replace", "traffic": {"ok": tunnels, "refusals": 1}});
-        for _ in 0..16 {
+        for _ in 0..REFUSALS_TO_CLOSE {
             assert_eq!(pool_of(&server, "a").await, "cheap");
             server.report_status("a", &ban).await;
         }
@@ -307,14 +322,14 @@ async fn send_tunnels(server: &Server, name: &str) {
 #[tokio::test]
 async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_follow_its_closure() {
     let server = with_pools(Server::start().await, 4);
-    crawl(&server, "a").await;
-    crawl(&server, "curl").await;
-    crawl(&server, "rotates").await;
+    start_crawl(&server, "a").await;
+    start_crawl(&server, "curl").await;
+    start_crawl(&server, "rotates").await;
     let rotation = json!({"onlyIfNeeded": true, "traffic": {"ok": 9, "tunnels": 9}});
     let offer = json!({"result": "OK", "rotation": rotation});
     let rotate =
         async || server.report_status("rotates", &offer).await["rotation"]["outcome"].clone();
-    for _ in 0..16 {
+    for _ in 0..REFUSALS_TO_CLOSE {
         assert_eq!(rotate().await, "Kept");
         send_tunnels(&server, "curl").await;
         fall_back(&server, "a", 1).await;
@@ -325,7 +340,7 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
     assert_eq!(next_pool(&server, &CRAWLER, json!({})).await, "dear");
     assert_eq!(pool_of(&server, "curl").await, "dear");
 
-    server.clock.advance(TRIAL);
+    server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew_with_tunnels(&server, "curl").await, "cheap");
     send_tunnels(&server, "curl").await;
     assert_eq!(renew(&server, "a").await, "cheap");
@@ -334,8 +349,8 @@ async fn tunnels_neither_outweigh_reported_refusals_nor_open_a_pool_and_they_fol
 
 #[tokio::test]
 async fn a_seen_success_among_tunnels_opens_a_pool() {
-    let server = closed().await;
-    server.clock.advance(TRIAL);
+    let server = with_closed_pool().await;
+    server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew(&server, "a").await, "cheap");
     let counts = json!({"spec": {"ok": 9}, "tunnels": 8});
     server.renew_with(&CRAWLER, "a", &counts).await;
@@ -353,8 +368,8 @@ async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
         (reported_ban, true, "dear"),
     ] {
         let server = with_pools(Server::start().await, 100);
-        crawl(&server, "a").await;
-        for _ in 0..16 {
+        start_crawl(&server, "a").await;
+        for _ in 0..REFUSALS_TO_CLOSE {
             assert_eq!(pool_of(&server, "a").await, "cheap");
             if renews {
                 renew_with_tunnels(&server, "a").await;
@@ -367,13 +382,13 @@ async fn tunnels_outweigh_only_the_scattered_bans_of_a_plain_client() {
 
 #[tokio::test]
 async fn a_plain_ban_ends_a_trial_unless_tunnels_without_a_ban_have_come_before() {
-    let server = closed().await;
-    server.clock.advance(TRIAL);
+    let server = with_closed_pool().await;
+    server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew_with_tunnels(&server, "a").await, "cheap");
     server.report_status("a", &plain_ban(5)).await;
     assert_eq!(pool_of(&server, "a").await, "dear");
 
-    server.clock.advance(TRIAL);
+    server.clock.advance(TIME_UNTIL_TRIAL);
     assert_eq!(renew_with_tunnels(&server, "a").await, "cheap");
     renew_with_tunnels(&server, "a").await;
     let status = server.report_status("a", &plain_ban(1)).await;

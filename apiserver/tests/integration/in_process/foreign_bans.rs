@@ -1,4 +1,5 @@
-//! What the bans that one namespace reports do to the proxies of another.
+//! Tests *foreign* bans, which a crawler reports about a pool of another namespace. Their cooldowns also keep the pool's other
+//! users away, so one namespace may cause only a few such shared cooldowns in an hour: two, in a pool of ten exits.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::lease;
 const CRAWLER: Caller = Caller::named("crawler");
 
 impl Server {
-    /// The pool `fleet/eu`, whose exits are `203.0.113.<number>`.
+    /// Adds the pool `fleet/eu`, whose exits are `203.0.113.<number>`.
     pub(super) fn foreign_pool(&self, numbers: impl Iterator<Item = usize>) {
         let pool = json!({
             "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
@@ -29,7 +30,7 @@ impl Server {
         }
     }
 
-    /// Returns how many cooldowns concern everybody afterwards.
+    /// Leases `exits` exits of that pool, and reports a ban for each. Returns the number of shared cooldowns afterwards.
     async fn ban_foreign_exits(&self, exits: usize) -> usize {
         let spec =
             json!({"poolRef": {"namespace": "fleet", "name": "eu"}, "target": "shop.example"});
@@ -45,6 +46,7 @@ impl Server {
         self.cooldowns_of_fleet().await
     }
 
+    /// The number of cooldowns in the pool's namespace, which apply to all its users.
     async fn cooldowns_of_fleet(&self) -> usize {
         let path = "/apis/leases.crawl.example.com/v1alpha1/namespaces/fleet/proxycooldowns";
         self.read(path).await.unwrap()["items"]
@@ -59,7 +61,7 @@ async fn the_limit_on_foreign_bans_is_rebuilt_from_cooldowns_alone() {
     let server = Server::start().await;
     server.foreign_pool(0..10);
     assert_eq!(server.ban_foreign_exits(3).await, 2);
-    // As in a store of an earlier release.
+    // A store of an earlier release has the cooldowns, but no records of the bans.
     let store = &server.context.store;
     for record in store
         .list("/internal/bans/", None, None, None)
@@ -79,14 +81,16 @@ async fn the_limit_on_foreign_bans_is_rebuilt_from_cooldowns_alone() {
 
 #[tokio::test]
 async fn foreign_bans_count_for_an_hour_across_a_restart() {
-    for (downtime, shared) in [(1, 0), (40, 2)] {
+    for (downtime_minutes, shared) in [(1, 0), (40, 2)] {
         let server = Server::start().await;
         server.foreign_pool(0..10);
         assert_eq!(server.ban_foreign_exits(2).await, 2);
         server.clock.advance(Duration::from_mins(21));
         let ended = async || (server.cooldowns_of_fleet().await == 0).then_some(());
         server.until("the end of the cooldowns", ended).await;
-        let server = server.restarted(Duration::from_mins(downtime)).await;
+        let server = server
+            .restarted(Duration::from_mins(downtime_minutes))
+            .await;
         // Other exits, because one that counts already may be banned again.
         server.foreign_pool(10..20);
         assert_eq!(server.ban_foreign_exits(2).await, shared);

@@ -1,4 +1,5 @@
-//! Leases on a full etcd can still be deleted and expire.
+//! Tests the server on an etcd that has reached its quota. Creates and renewals then get status 507, but leases can still be
+//! deleted and expire.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -18,8 +19,9 @@ use super::{Caller, Server};
 use crate::lease;
 
 const ALICE: Caller = Caller::named("alice");
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
+/// An etcd of this test alone, with a quota in bytes.
 struct Etcd {
     url: String,
     peer: String,
@@ -70,7 +72,7 @@ impl Etcd {
             .arg(format!("--quota-backend-bytes={quota}"))
             .arg("--log-level=warn");
         self.process = Some(self.group.spawn("etcd", command).unwrap());
-        wait_for("etcd to serve", PATIENCE, async || {
+        wait_for("etcd to serve", TIMEOUT, async || {
             let options = Options::new(&self.url, "/probe");
             Ok(EtcdStore::connect(options).await.ok())
         })
@@ -99,7 +101,7 @@ impl Etcd {
         panic!("the quota is never reached");
     }
 
-    /// What `etcdctl alarm disarm` does.
+    /// Clears the alarm that etcd has raised at its quota, as `etcdctl alarm disarm` does.
     fn disarm(&self) {
         let alarms = self.alarm(&json!({"action": "GET"}));
         let alarms = alarms["alarms"].as_array().unwrap();
@@ -122,7 +124,7 @@ impl Etcd {
     }
 }
 
-async fn is_gone(server: &Server, name: &str) {
+async fn wait_until_gone(server: &Server, name: &str) {
     let what = format!("{name} to be gone");
     server
         .until(&what, async || {
@@ -133,7 +135,7 @@ async fn is_gone(server: &Server, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_on_a_full_store_can_be_deleted_and_expire_and_free_their_slots() {
-    tokio::time::timeout(2 * PATIENCE, fill_and_empty())
+    tokio::time::timeout(2 * TIMEOUT, fill_and_empty())
         .await
         .unwrap();
 }
@@ -151,25 +153,23 @@ async fn fill_and_empty() {
     }
     etcd.fill().await;
     let (code, refused) = server.renew(&ALICE, "x3").await;
-    assert_eq!(
-        (code, &refused["reason"]),
-        (507, &json!("InsufficientStorage"))
-    );
+    assert_eq!(code, 507, "{refused}");
+    assert_eq!(refused["reason"], "InsufficientStorage");
 
     // A create is refused before it takes a slot. Otherwise deletes would have to wait.
     let (code, refused) = server.create(&ALICE, &lease("x4", &json!({}))).await;
     assert_eq!(code, 507, "{refused}");
     assert_eq!(server.active(), 4);
 
-    // The grants record of the proxy cannot be written.
+    // A delete succeeds, although the server cannot update its record of the proxy's grants.
     for name in ["x0", "x1"] {
         let (code, body) = server.delete(&ALICE, name).await;
         assert_eq!(code, 200, "{body}");
         assert!(server.get(name).await.is_none());
     }
     server.clock.advance(Duration::from_secs(301));
-    is_gone(&server, "x2").await;
-    is_gone(&server, "x3").await;
+    wait_until_gone(&server, "x2").await;
+    wait_until_gone(&server, "x3").await;
     let causes = ["x0 Deleted", "x1 Deleted", "x2 NotRenewed", "x3 NotRenewed"];
     log.expect(&server, &causes).await;
 
@@ -179,10 +179,8 @@ async fn fill_and_empty() {
     assert_eq!(server.active(), 0);
     let wanted = lease("y", &json!({}));
     let (code, refused) = server.create(&ALICE, &wanted).await;
-    assert_eq!(
-        (code, &refused["reason"]),
-        (507, &json!("InsufficientStorage"))
-    );
+    assert_eq!(code, 507, "{refused}");
+    assert_eq!(refused["reason"], "InsufficientStorage");
     // The refused create left no slot taken, and a dry run gets the same answer.
     assert_eq!(server.active(), 0);
     let (code, dry) = server.create_at(&ALICE, &wanted, "?dryRun=All").await;

@@ -1,5 +1,5 @@
-//! Large invalid requests get small refusals. The requests are built from the OpenAPI document that the server publishes, so
-//! they include each new kind and field. Set `REFUSALS_SEED` to try other ones.
+//! Tests that a large invalid request gets a small error response, which this file calls a *refusal*. The requests are built from
+//! the OpenAPI document that the server publishes, so they include each new kind and field. Set `REFUSALS_SEED` to try other ones.
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -15,7 +15,7 @@ const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
-/// The most bytes of a refusal. JSON needs up to six bytes for one of its message.
+/// The most bytes that a refusal may have. It allows for JSON, which needs up to six bytes for one byte of a message.
 const MAX_REFUSAL_BYTES: usize = 64 * 1024;
 /// The documented limit of values in a request.
 const MAX_VALUES: usize = 12_000;
@@ -27,6 +27,7 @@ struct Generator<'a> {
 }
 
 impl<'a> Generator<'a> {
+    /// Follows the schema's reference to another schema, if it has one.
     fn resolve(&self, schema: &'a Value) -> &'a Value {
         let reference = schema["$ref"]
             .as_str()
@@ -126,6 +127,7 @@ impl Server {
     }
 }
 
+/// Asserts that `status` is a well-formed error of the client, and is small. `request` describes the request for a failure message.
 fn assert_small(request: &str, code: u16, status: &Value) {
     let bytes = status.to_string().len();
     assert!(bytes <= MAX_REFUSAL_BYTES, "{request}: {bytes} bytes");
@@ -154,6 +156,19 @@ async fn a_sample_of_the_fields_of_every_kind_gets_small_refusals() {
 #[ignore = "group: slow"]
 async fn every_field_of_every_kind_gets_a_small_refusal() {
     check_fields(usize::MAX).await;
+}
+
+/// The method, the media type and the body of each request that writes the fields of `body` into the object `stored`.
+fn ways_to_change(stored: &Value, body: &Value) -> [(&'static str, &'static str, Value); 4] {
+    let mut whole = body.clone();
+    fill_in(&mut whole, stored);
+    let replacement = json!([{"op": "replace", "path": "", "value": whole}]);
+    [
+        ("PUT", JSON, whole),
+        ("PATCH", MERGE_PATCH, body.clone()),
+        ("PATCH", APPLY, body.clone()),
+        ("PATCH", JSON_PATCH, replacement),
+    ]
 }
 
 /// Makes up to `per_route` fields of each kind and subresource large, one after the other.
@@ -187,18 +202,7 @@ async fn check_fields(per_route: usize) {
                     "apiVersion": stored["apiVersion"], "kind": stored["kind"], "metadata": {"name": name}, "spec": stored["spec"],
                 });
                 fill_in(&mut body, &base);
-                let mut whole = body.clone();
-                fill_in(&mut whole, stored);
-                let changes = [
-                    ("PUT", JSON, whole.clone()),
-                    ("PATCH", MERGE_PATCH, body.clone()),
-                    ("PATCH", APPLY, body.clone()),
-                    (
-                        "PATCH",
-                        JSON_PATCH,
-                        json!([{"op": "replace", "path": "", "value": whole}]),
-                    ),
-                ];
+                let changes = ways_to_change(stored, &body);
                 let (method, media_type, change) =
                     changes.choose(&mut generator.random).unwrap().clone();
                 requests.push((method, format!("{collection}/{name}"), media_type, change));
@@ -295,6 +299,7 @@ async fn no_verb_decodes_or_builds_too_many_values() {
     server.writable_objects().await;
     let many = lease_with_invalid_values(MAX_VALUES);
     let one = format!("{LEASES}/a?fieldManager=test");
+    // Each copy of this patch doubles the list, so a small request would build a huge object.
     let mut copies = vec![json!({"op": "add", "path": "/a", "value": [0]})];
     copies.extend(vec![
         json!({"op": "copy", "from": "/a", "path": "/a/-"});

@@ -1,4 +1,8 @@
-//! Requests to the lease API, with a store in memory and a clock that the test advances.
+//! Tests the basic requests to the lease API: creates and their repeats, renewals, reports, expiry, waiting, owners and deletion.
+//! The store is in memory, and the clock moves only when a test advances it.
+//!
+//! A request returns its status code and its body. The *endpoint* of a proxy is its `ProxyEndpoint`, in which the server shows
+//! what it knows of that proxy. A lease's `lastToken` is a number that rises with each grant of its proxy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +18,13 @@ use crate::lease;
 
 const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const OTHER: Caller = Caller::named("system:serviceaccount:crawlers:other");
+
+/// Asserts that a response has this status code and this reason.
+#[track_caller]
+fn assert_error(code: u16, status: &Value, expected_code: u16, expected_reason: &str) {
+    assert_eq!(code, expected_code, "{status}");
+    assert_eq!(status["reason"], expected_reason, "{status}");
+}
 
 #[tokio::test]
 async fn a_name_is_an_idempotency_key_for_its_holder_and_spec() {
@@ -39,14 +50,14 @@ async fn a_name_is_an_idempotency_key_for_its_holder_and_spec() {
 
     let other_spec = json!({"target": "shop.example.com", "ttlSeconds": 60});
     let (code, refused) = server.create(&CRAWLER, &lease("shop", &other_spec)).await;
-    assert_eq!((code, &refused["reason"]), (409, &json!("AlreadyExists")));
+    assert_error(code, &refused, 409, "AlreadyExists");
     let text = refused["message"].as_str().unwrap();
     assert!(
         text.ends_with("already exists with spec.ttlSeconds 300 instead of 60"),
         "{text}"
     );
     let (code, refused) = server.create(&OTHER, &lease("shop", &spec)).await;
-    assert_eq!((code, &refused["reason"]), (409, &json!("AlreadyExists")));
+    assert_error(code, &refused, 409, "AlreadyExists");
     let text = refused["message"].as_str().unwrap();
     assert!(
         text.ends_with("already exists and is held by another user"),
@@ -105,11 +116,7 @@ async fn a_create_with_generated_name_can_be_repeated_with_its_request_id() {
     let (_, other) = server.create(&CRAWLER, &generated("r2", 60)).await;
     assert_ne!(other["metadata"]["name"], first["metadata"]["name"]);
     let (code, reused) = server.create(&CRAWLER, &generated("r1", 61)).await;
-    assert_eq!(
-        (code, &reused["reason"]),
-        (409, &json!("RequestIDReused")),
-        "{reused}"
-    );
+    assert_error(code, &reused, 409, "RequestIDReused");
     let text = reused["message"].as_str().unwrap();
     assert!(
         text.contains("\"r1\" was used with another spec")
@@ -142,10 +149,11 @@ async fn a_client_that_repeats_a_create_after_a_timeout_gets_the_first_lease() {
     let mut generated = lease("", &json!({"requestID": "r1"}));
     generated["metadata"] = json!({"generateName": "shop-"});
     let named = lease("shop", &json!({}));
-    for (made, body) in [generated, named].iter().enumerate() {
+    for (earlier_leases, body) in [generated, named].iter().enumerate() {
+        // The client gives up on its first create while the store stalls.
         let stall = store.stall().await;
         let submitted = server.until("the grant", async || {
-            (server.active() == made + 1).then_some(())
+            (server.active() == earlier_leases + 1).then_some(())
         });
         tokio::select! {
             (_, answer) = server.create(&CRAWLER, body) => panic!("the disk stalls: {answer}"),
@@ -159,13 +167,14 @@ async fn a_client_that_repeats_a_create_after_a_timeout_gets_the_first_lease() {
         let ((code, repeated), ()) = tokio::join!(repeat, go_on);
         assert_eq!(code, 201, "{repeated}");
         let leases = server.list().await;
-        assert_eq!(leases.len(), made + 1, "{leases:?}");
-        assert_eq!(server.active(), made + 1);
+        assert_eq!(leases.len(), earlier_leases + 1, "{leases:?}");
+        assert_eq!(server.active(), earlier_leases + 1);
     }
 }
 
 #[tokio::test]
 async fn a_create_can_be_repeated_with_its_request_id_after_the_stores_response_was_lost() {
+    // In the second case, the proxies are drained, so that the lease waits.
     for wait in [0, 60] {
         let (server, store) = start_on_a_faulty_store().await;
         for name in ["a", "b"] {
@@ -182,7 +191,7 @@ async fn a_create_can_be_repeated_with_its_request_id_after_the_stores_response_
         body["metadata"] = json!({"generateName": "shop-"});
         store.set_loses_responses(true);
         let (code, lost) = server.create(&CRAWLER, &body).await;
-        assert_eq!((code, &lost["reason"]), (500, &json!("ServerTimeout")));
+        assert_error(code, &lost, 500, "ServerTimeout");
         store.set_loses_responses(false);
         // Controllers retry after a delay.
         server.clock.advance(Duration::from_secs(1));
@@ -220,7 +229,8 @@ async fn of_sixty_four_concurrent_creates_thirty_get_the_thirty_slots() {
             denied += 1;
         }
     }
-    assert_eq!((tokens.len(), denied), (30, 34));
+    assert_eq!(tokens.len(), 30);
+    assert_eq!(denied, 34);
     assert_eq!(server.active(), 30);
 }
 
@@ -287,6 +297,7 @@ async fn nothing_is_granted_after_the_endpoint_shows_that_a_proxy_does_not_accep
                 })
             })
             .collect();
+        // In each round, the drain begins at another point among the creates.
         for _ in 0..round * 40 {
             tokio::task::yield_now().await;
         }
@@ -405,7 +416,7 @@ async fn a_lease_that_is_not_renewed_expires_and_is_deleted_a_minute_later() {
     assert_eq!(server.get("x").await.unwrap()["status"]["phase"], "Bound");
 
     let (code, denied) = server.create(&CRAWLER, &lease("y", &json!({}))).await;
-    assert_eq!((code, &denied["reason"]), (409, &json!("NoProxyAvailable")));
+    assert_error(code, &denied, 409, "NoProxyAvailable");
     assert_eq!(denied["details"]["retryAfterSeconds"], 1);
     assert_eq!(denied["details"]["kind"], "proxyleases");
     assert_eq!(denied["details"]["causes"][0]["reason"], "AtCapacity");
@@ -418,7 +429,7 @@ async fn a_lease_that_is_not_renewed_expires_and_is_deleted_a_minute_later() {
     assert_eq!(expired["status"]["phase"], "Expired");
     assert_eq!(condition(&expired, "Bound")["reason"], "NotRenewed");
     let (code, refused) = server.renew(&CRAWLER, "x").await;
-    assert_eq!((code, &refused["reason"]), (409, &json!("LeaseExpired")));
+    assert_error(code, &refused, 409, "LeaseExpired");
 
     server
         .until("the expired lease to go", async || {
@@ -429,7 +440,7 @@ async fn a_lease_that_is_not_renewed_expires_and_is_deleted_a_minute_later() {
 }
 
 /// Waits until the `ProxyEndpoint` shows this time of the last success.
-async fn shows_report(server: &Server, name: &str, at: jiff::Timestamp) {
+async fn wait_for_success_time(server: &Server, name: &str, at: jiff::Timestamp) {
     server
         .until("the endpoint to show the report", async || {
             let endpoint = server.endpoint(name).await?;
@@ -452,7 +463,7 @@ async fn a_reported_success_is_shown_by_the_endpoint() {
     assert_eq!(answer["spec"]["httpStatus"], 403);
     let reported = server.clock.now();
     server.clock.advance(Duration::from_secs(5));
-    shows_report(&server, "a", reported).await;
+    wait_for_success_time(&server, "a", reported).await;
     let labels = [("result", "OK"), ("status", "4xx")];
     let requests = server.counted("lease_apiserver_reported_requests_total", &labels);
     assert!((requests - 1.0).abs() < f64::EPSILON, "{requests}");
@@ -470,7 +481,7 @@ async fn a_reported_success_is_shown_by_the_endpoint() {
             (server.endpoint("a").await?["status"]["max"] == 2).then_some(())
         })
         .await;
-    shows_report(&server, "a", reported).await;
+    wait_for_success_time(&server, "a", reported).await;
 }
 
 #[tokio::test]
@@ -493,8 +504,9 @@ async fn reports_every_second_cause_one_write_every_fifteen_seconds() {
     for second in 0..60_u64 {
         let (code, _) = server.report(&CRAWLER, "x", &json!({"result": "OK"})).await;
         assert_eq!(code, 201);
+        // The endpoint shows the first report of each period of fifteen seconds.
         let step = Duration::from_secs(second / 15 * 15);
-        shows_report(&server, "a", begun + step).await;
+        wait_for_success_time(&server, "a", begun + step).await;
         server.clock.advance(Duration::from_secs(1));
     }
     assert_eq!(server.endpoint_writes("a").await - before, 4);
@@ -512,18 +524,13 @@ async fn traffic_in_renewals_is_counted_and_updates_the_time_of_the_last_success
     server.clock.advance(Duration::from_secs(20));
     let mixed = json!({"spec": {"ok": 40, "errors": 1, "bytes": 900}});
     let (code, renewed) = server.renew_with(&CRAWLER, "x", &mixed).await;
-    assert_eq!(
-        (
-            code,
-            &renewed["spec"],
-            &renewed["status"]["remainingSeconds"]
-        ),
-        (201, &mixed["spec"], &json!(300))
-    );
+    assert_eq!(code, 201, "{renewed}");
+    assert_eq!(renewed["spec"], mixed["spec"]);
+    assert_eq!(renewed["status"]["remainingSeconds"], 300);
     // Failures do not change the time, so this is the first one that is shown.
     let reported = server.clock.now();
     server.clock.advance(Duration::from_secs(5));
-    shows_report(&server, "a", reported).await;
+    wait_for_success_time(&server, "a", reported).await;
     let totals = [
         counted(&[("result", "OK")]),
         counted(&[("result", "Error")]),
@@ -539,7 +546,7 @@ async fn traffic_in_renewals_is_counted_and_updates_the_time_of_the_last_success
         let (code, refused) = server
             .renew_with(&CRAWLER, "x", &json!({"spec": spec}))
             .await;
-        assert_eq!((code, &refused["reason"]), (422, &json!("Invalid")));
+        assert_error(code, &refused, 422, "Invalid");
         assert_eq!(refused["details"]["causes"][0]["field"], field);
     }
 }
@@ -556,11 +563,11 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
     server.create(&CRAWLER, &lease("waits", &waits)).await;
 
     let (code, refused) = server.report(&OTHER, "x", &ok).await;
-    assert_eq!((code, &refused["reason"]), (403, &json!("Forbidden")));
+    assert_error(code, &refused, 403, "Forbidden");
     let text = refused["message"].as_str().unwrap();
     assert!(text.contains("cannot report on") && text.contains("manage"));
     let (code, refused) = server.report(&CRAWLER, "waits", &ok).await;
-    assert_eq!((code, &refused["reason"]), (409, &json!("LeasePending")));
+    assert_error(code, &refused, 409, "LeasePending");
 
     for unknown in ["Blocked", "ok"] {
         let (code, refused) = server
@@ -597,7 +604,7 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
     assert_eq!(server.report(&manager, "x", &ok).await.0, 201);
     let reported = server.clock.now();
     server.clock.advance(Duration::from_secs(5));
-    shows_report(&server, "a", reported).await;
+    wait_for_success_time(&server, "a", reported).await;
     let counted = |result| {
         server.counted(
             "lease_apiserver_reported_requests_total",
@@ -620,6 +627,7 @@ async fn only_the_holder_of_a_bound_lease_can_report_and_only_known_results() {
     server.clock.advance(Duration::from_mins(10));
 }
 
+/// The condition of a lease that has this type. It is null if there is none.
 fn condition(lease: &Value, type_: &str) -> Value {
     let conditions = lease["status"]["conditions"].as_array().unwrap();
     conditions
@@ -644,7 +652,7 @@ async fn a_waiting_lease_is_bound_when_a_slot_becomes_free_or_expires() {
         assert_eq!(condition(&pending, "Bound")["reason"], "Waiting");
     }
     let (code, refused) = server.renew(&CRAWLER, "first").await;
-    assert_eq!((code, &refused["reason"]), (409, &json!("LeasePending")));
+    assert_error(code, &refused, 409, "LeasePending");
 
     server.delete(&CRAWLER, "x").await;
     let bound = server
@@ -684,7 +692,7 @@ async fn only_the_holder_and_users_with_the_verb_manage_can_change_a_lease() {
     server.proxy("a", 5);
     server.create(&CRAWLER, &lease("x", &json!({}))).await;
     let (code, refused) = server.delete(&OTHER, "x").await;
-    assert_eq!((code, &refused["reason"]), (403, &json!("Forbidden")));
+    assert_error(code, &refused, 403, "Forbidden");
     assert!(
         refused["message"].as_str().unwrap().contains("manage"),
         "{refused}"
@@ -851,7 +859,7 @@ async fn missing_owners_and_second_pods_are_refused() {
         ),
         (json!([&pod, second]), "only one owner may be a pod"),
     ];
-    let is_refused = |(code, answer): (u16, Value), why: &str| {
+    let assert_refused = |(code, answer): (u16, Value), why: &str| {
         assert_eq!(code, 422, "{answer}");
         let cause = &answer["details"]["causes"][0];
         assert_eq!(cause["field"], "metadata.ownerReferences[1]", "{answer}");
@@ -861,14 +869,14 @@ async fn missing_owners_and_second_pods_are_refused() {
     let mut owned = lease("x", &json!({}));
     for (owners, why) in &refused {
         owned["metadata"]["ownerReferences"] = owners.clone();
-        is_refused(server.create(&CRAWLER, &owned).await, why);
+        assert_refused(server.create(&CRAWLER, &owned).await, why);
     }
     assert_eq!(server.active(), 0);
     owned["metadata"]["ownerReferences"] = json!([pod, pool]);
     assert_eq!(server.create(&CRAWLER, &owned).await.0, 201);
     for (owners, why) in &refused {
         let patch = json!({"metadata": {"ownerReferences": owners}});
-        is_refused(server.patch(&CRAWLER, "x", &patch).await, why);
+        assert_refused(server.patch(&CRAWLER, "x", &patch).await, why);
     }
 }
 

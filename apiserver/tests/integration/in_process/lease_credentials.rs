@@ -1,4 +1,5 @@
-//! Leases on proxies that need a password.
+//! Tests leases on proxies that need a password. The password is never stored in the lease. Its holder gets it in the response
+//! to the create, and from the subresource `credentials`. A request returns its status code and its body.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +12,9 @@ use crate::lease;
 const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const OTHER: Caller = Caller::named("system:serviceaccount:crawlers:other");
 const MANAGER: Caller = Caller::named("manager");
+/// The URL of the proxy `a` with its login, as the holder gets it.
 const URL: &str = "http://me:p%40ss@a:3128";
+/// The URL of that proxy without its login, as the stored lease has it.
 const STORED_URL: &str = "http://a:3128";
 
 async fn server_with_protected_proxy() -> Server {
@@ -62,6 +65,7 @@ async fn bound_condition(server: &Server, proxy: &str) -> Value {
     server.until("the lease to have the proxy", read).await
 }
 
+/// Whether a condition tells the user how to get the password. It also asserts that the condition does not reveal it.
 fn says_where_the_password_is(condition: &Value) -> bool {
     let message = condition["message"].as_str().unwrap();
     assert!(!message.contains("p@ss") && !message.contains("p%40ss"));
@@ -135,6 +139,7 @@ async fn only_the_holder_and_managers_get_the_credentials() {
 
 #[tokio::test]
 async fn each_lease_on_a_gateway_has_a_session_of_its_own_and_keeps_it() {
+    // A gateway chooses its exit by a random text in the login, which vendors call a session.
     let server = Server::start().await;
     server.secret("a", "p@ss");
     let session = json!({"usernameTemplate": "{{username}}-session-{{session}}", "alphabet": "xyz", "length": 32});
@@ -211,7 +216,7 @@ async fn a_proxy_whose_secret_cannot_be_read_is_not_leased() {
     let server = Server::start().await;
     server.protected_proxy("a", 1).await;
     let shop = lease("shop", &json!({}));
-    let refusal = async || {
+    let denial_message = async || {
         let (code, refused) = server.create(&CRAWLER, &shop).await;
         assert_eq!(
             (code, &refused["reason"]),
@@ -221,7 +226,7 @@ async fn a_proxy_whose_secret_cannot_be_read_is_not_leased() {
         assert_eq!(cause, "CredentialsUnavailable");
         refused["message"].as_str().unwrap().to_owned()
     };
-    let message = refusal().await;
+    let message = denial_message().await;
     let command = "kubectl create rolebinding lease-apiserver-secrets -n crawlers \
                    --clusterrole=lease-apiserver-secrets \
                    --serviceaccount=proxy-operator:lease-apiserver";
@@ -237,17 +242,17 @@ async fn a_proxy_whose_secret_cannot_be_read_is_not_leased() {
     retry().await;
     server
         .until("the Secret to be read", async || {
-            let message = refusal().await;
+            let message = denial_message().await;
             message.contains("does not allow its use").then_some(())
         })
         .await;
 
     server.secret("a", "p@ss");
     retry().await;
-    server
-        .until("a lease", async || {
-            let (code, created) = server.create(&CRAWLER, &shop).await;
-            (code == 201).then(|| assert_eq!(url(&created), URL))
-        })
-        .await;
+    let granted = async || {
+        let (code, created) = server.create(&CRAWLER, &shop).await;
+        (code == 201).then_some(created)
+    };
+    let created = server.until("a lease", granted).await;
+    assert_eq!(url(&created), URL);
 }

@@ -1,4 +1,8 @@
-//! Proxies with `auth.perLease`: the logins of their leases, and the bindings that their machines are told of.
+//! Tests proxies with `auth.perLease`, on which each lease has a login of its own.
+//!
+//! A *binding* is one grant of a proxy to a lease, and its *token* is a number that rises with each grant. The login is computed
+//! from the token and the proxy's key. The proxy's `ProxyEndpoint` lists the tokens that are live, so that its machine can refuse
+//! the logins of all others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +22,7 @@ use crate::lease;
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 
 impl Server {
+    /// Adds a proxy whose logins are signed with `key`, and waits until the server has read that key.
     async fn proxy_with_key(&self, name: &str, key: &str) {
         let secret = json!({
             "metadata": {"name": "key", "annotations": {"crawl.example.com/allowed-hosts": "*"}},
@@ -60,7 +65,7 @@ fn proxy_name(status: &Value) -> &str {
     status["proxy"]["name"].as_str().unwrap()
 }
 
-/// The URL that the protocol gives the binding in the status of a lease.
+/// Computes the URL with the login that a lease with this status must have.
 fn url_of(status: &Value) -> String {
     let uid = status["proxy"]["uid"].as_str().unwrap();
     let key = SigningKey::new(KEY).unwrap();
@@ -101,6 +106,7 @@ async fn an_exchange_ends_the_binding_on_the_old_proxy() {
     let spec = json!({"target": SITE, "keepsPace": true, "crawl": {"id": "c"}});
     let (_, created) = server.create(&CRAWLER, &lease("shop", &spec)).await;
     let old = &created["status"];
+    // The holder offers its exit in exchange for another.
     let offer = json!({"result": "OK", "rotation": {"idleMilliseconds": 0}});
     let report = server.report_status("shop", &offer).await;
     assert_eq!(report["rotation"]["outcome"], "Exchanged");

@@ -1,4 +1,7 @@
-//! Tests of the lease API without a network and without a cluster.
+//! Tests of the lease API without a network and without a cluster, and their shared [`Server`].
+//!
+//! That server has the real API, controllers and allocator, which decides who gets which proxy. Its clock moves only when a test
+//! advances it, and the tests tell it about proxies, pools and pods in place of its watches.
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
@@ -72,6 +75,7 @@ use tower::ServiceExt;
 
 use self::access::Permissions;
 
+/// The longest real time for which a test waits for a condition.
 const DEADLINE: Duration = Duration::from_mins(2);
 const LEASES: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases";
 const COOLDOWNS: &str =
@@ -79,10 +83,12 @@ const COOLDOWNS: &str =
 const ENDPOINTS: &str =
     "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyendpoints";
 
+/// The user who sends a request.
 #[derive(Clone, Copy)]
 pub struct Caller {
     name: &'static str,
     group: Option<&'static str>,
+    /// The name and the uid of the pod to which the user's token is bound.
     pod: Option<(&'static str, &'static str)>,
 }
 
@@ -102,7 +108,7 @@ impl Caller {
         }
     }
 
-    /// With a token that is bound to this pod.
+    /// The same user, with a token that is bound to this pod.
     pub const fn in_pod(self, name: &'static str, uid: &'static str) -> Self {
         Self {
             pod: Some((name, uid)),
@@ -134,10 +140,10 @@ impl Authenticator for HeaderAuthenticator {
     }
 }
 
-/// Only a Secret and an owner with the uid `uid-eu` exist.
+/// Answers the server's questions about the cluster. Only one Secret and one owner, with the uid `uid-eu`, exist there.
 #[derive(Default)]
 struct FakeLookup {
-    /// Without it, the server may not read Secrets.
+    /// The Secret that every name stands for. While it is `None`, the server is forbidden to read Secrets.
     secret: Mutex<Option<Secret>>,
     /// The labels of every namespace.
     labels: Mutex<BTreeMap<String, String>>,
@@ -173,6 +179,7 @@ impl ClusterLookup for FakeLookup {
     }
 }
 
+/// A lease API server that runs inside the test.
 #[derive(Clone)]
 pub struct Server {
     service: ApiService,
@@ -185,7 +192,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// All users have all rights, except that only `manager` has the verb `manage`.
+    /// Starts a server on an empty store. All users have all rights, except that only `manager` has the verb `manage`, and that
+    /// `guest` lacks the verb `lease`.
     pub async fn start() -> Self {
         let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
         Self::start_on(store, SteppedClock::default()).await
@@ -261,6 +269,7 @@ impl Server {
 
 /// Proxies and pods, as the watches would deliver them.
 impl Server {
+    /// Describes a healthy proxy in the namespace `crawlers` that belongs to no pool.
     fn proxy_info(name: &str, max_leases: usize) -> ProxyInfo {
         let mut proxy = testing::proxy(name, max_leases);
         proxy.namespace = "crawlers".into();
@@ -268,7 +277,7 @@ impl Server {
         proxy
     }
 
-    /// A pool in the namespace of the crawlers.
+    /// Adds a pool in the namespace `crawlers`.
     pub fn pool(&self, name: &str) {
         let pool = json!({
             "apiVersion": "crawl.example.com/v1alpha1", "kind": "ProxyPool",
@@ -283,7 +292,7 @@ impl Server {
         self.context.cluster.insert_pool(key, pool);
     }
 
-    /// A proxy of the pool `eu`.
+    /// Adds a proxy to the pool `eu`.
     pub fn pool_member(&self, name: &str, max_leases: usize) {
         let mut proxy = Self::proxy_info(name, max_leases);
         proxy.pool = Some(PoolKey {
@@ -293,7 +302,7 @@ impl Server {
         self.context.allocator.observe_proxy(proxy);
     }
 
-    /// As on a replica that is not the leader.
+    /// Makes the server believe that it has not listed the proxies yet, like a replica that is not the leader.
     pub fn forget_watches(&self) {
         self.context.cluster.set_proxies_watch(WatchState::Starting);
     }
@@ -303,12 +312,12 @@ impl Server {
         self.context.allocator.observe_proxy(proxy);
     }
 
-    /// A proxy that needs the password in this version of the Secret `vendor`.
+    /// Adds a proxy that needs the password in this version of the Secret `vendor`.
     pub async fn protected_proxy(&self, name: &str, resource_version: u64) {
         self.gateway(name, resource_version, None).await;
     }
 
-    /// The same, with a session in the user name.
+    /// Adds a proxy that needs a password. With `session`, it is a gateway that chooses its exit by a text in the login.
     pub async fn gateway(&self, name: &str, resource_version: u64, session: Option<ExitSession>) {
         let mode = if session.is_some() {
             ExitMode::Session
@@ -333,6 +342,7 @@ impl Server {
         self.credentials_read().await;
     }
 
+    /// Waits until the server has read the Secrets of its proxies.
     pub async fn credentials_read(&self) {
         let read = self.context.credential_reads.wait_until_read();
         tokio::time::timeout(DEADLINE, read).await.unwrap();
@@ -353,6 +363,7 @@ impl Server {
         self.context.allocator.observe_proxy(proxy);
     }
 
+    /// Marks a proxy as draining, with a deadline in 15 minutes.
     pub fn drain(&self, name: &str, resource_version: u64) {
         let mut proxy = Self::proxy_info(name, 64);
         proxy.resource_version = resource_version;
@@ -371,7 +382,7 @@ impl Server {
     }
 }
 
-/// Requests.
+/// Requests in the namespace `crawlers`. Those with a caller return the status code and the body of the response.
 impl Server {
     async fn call(
         &self,
@@ -423,7 +434,7 @@ impl Server {
             .await
     }
 
-    /// A query may follow the `name`.
+    /// Asks for the login of a lease. A query such as `?dryRun=All` may follow the `name`.
     pub async fn credentials(&self, caller: &Caller, name: &str) -> (u16, Value) {
         let (name, query) = name.split_once('?').unwrap_or((name, ""));
         let path = format!("{LEASES}/{name}/credentials?{query}");
@@ -431,7 +442,7 @@ impl Server {
             .await
     }
 
-    /// A query may follow the `name`.
+    /// Sends a report about a lease. A query such as `?dryRun=All` may follow the `name`.
     pub async fn report(&self, caller: &Caller, name: &str, spec: &Value) -> (u16, Value) {
         let (name, query) = name.split_once('?').unwrap_or((name, ""));
         let path = format!("{LEASES}/{name}/report?{query}");
@@ -504,11 +515,12 @@ impl Server {
 
 /// Allocator, store and metrics.
 impl Server {
+    /// The number of leases that hold a slot.
     pub fn active(&self) -> usize {
         self.context.allocator.totals().active_leases
     }
 
-    /// Revision and key of every lease that was ever created.
+    /// The revision at which each lease was created, with its key. It includes the leases that have been deleted since.
     pub async fn created(&self) -> Vec<(u64, String)> {
         let events = self.events("/registry/leases.crawl.example.com/proxyleases/");
         events

@@ -1,4 +1,8 @@
-//! Which bans the demand of a pool lists for their replacement, and how a pool counts an IPv6 /64 as one exit.
+//! Tests two things that a pool's owner can set: `replaceBanned` and `ipv6PrefixLength`.
+//!
+//! With `replaceBanned`, the pool's `LeaseDemand` lists the banned members, so that the operator can replace them. It lists only
+//! bans that the owner's namespace or a trusted one has reported. A *tenant* is another namespace that may use the pool.
+//! With `ipv6PrefixLength`, all addresses of one IPv6 network count as one exit.
 
 use std::time::Duration;
 
@@ -15,19 +19,21 @@ const TENANT: &str = "crawlers";
 const STRANGER: &str = "strangers";
 const SHOP: &str = "shop.example";
 const ADDRESS: &str = "203.0.113.7";
-const DAY: u32 = 86_400;
+const SECONDS_PER_DAY: u32 = 86_400;
 
 fn path(namespace: &str, rest: &str) -> String {
     format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{rest}")
 }
 
-/// The pool `fleet/eu`, which the tenant may use too.
-struct Pool(Server);
+/// A server with the pool `fleet/eu`, which the namespaces [`TENANT`] and [`STRANGER`] may use too.
+struct Pool {
+    server: Server,
+}
 
 impl Pool {
-    /// Its members are named by their position.
+    /// Adds the pool to a server, with a member for each address. The members are named by their position.
     fn on(server: Server, spec: Value, addresses: &[&str]) -> Self {
-        let pool = Self(server);
+        let pool = Self { server };
         pool.set_spec(spec);
         for (number, address) in addresses.iter().enumerate() {
             pool.add_member(&number.to_string(), address);
@@ -35,6 +41,7 @@ impl Pool {
         pool
     }
 
+    /// A pool with `replaceBanned` and one member.
     async fn replacing() -> Self {
         Self::on(
             Server::start().await,
@@ -48,7 +55,7 @@ impl Pool {
         spec["allowedNamespaces"] = json!({"names": [TENANT, STRANGER]});
         let mut pool = ProxyPool::new("eu", serde_json::from_value(spec).unwrap());
         pool.metadata.namespace = Some(OWNER.into());
-        let context = &self.0.context;
+        let context = &self.server.context;
         let info = Some(PoolInfo::of(&pool));
         let trusted = pool
             .spec
@@ -66,12 +73,12 @@ impl Pool {
     fn add_member(&self, name: &str, address: &str) {
         let mut proxy = testing::proxy(name, 9);
         proxy.exit_ip = Some(address.into());
-        self.0.context.allocator.observe_proxy(proxy);
+        self.server.context.allocator.observe_proxy(proxy);
     }
 
     async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Value> {
         let sent = self
-            .0
+            .server
             .call(&CRAWLER, method, path, "application/json", body);
         let (code, body) = sent.await;
         if code < 300 { Ok(body) } else { Err(body) }
@@ -86,7 +93,7 @@ impl Pool {
         self.send("DELETE", &path, None).await.unwrap();
     }
 
-    /// Returns the exit IP, or `None` if the lease is denied.
+    /// Creates a lease, and returns its exit IP. Returns `None` if the lease is denied.
     async fn lease(&self, namespace: &str, name: &str, mut spec: Value) -> Option<String> {
         spec["poolRef"] = json!({"namespace": OWNER, "name": "eu"});
         spec["ttlSeconds"] = json!(3600);
@@ -110,6 +117,7 @@ impl Pool {
         self.post(namespace, &rest, body).await.unwrap();
     }
 
+    /// Lets a crawler in this namespace lease an exit for the shop, report a ban, and delete its lease.
     async fn ban(&self, namespace: &str) {
         self.lease_shop(namespace, "ban").await.unwrap();
         self.report(namespace, "ban", json!({"result": "Banned"}))
@@ -117,14 +125,30 @@ impl Pool {
         self.delete(namespace, "proxyleases/ban").await;
     }
 
+    /// The bans that the pool's demand lists.
     async fn bans(&self) -> Vec<Value> {
-        let demand = self.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
+        let demand = self
+            .server
+            .read(&path(OWNER, "leasedemands/eu"))
+            .await
+            .unwrap();
         demand["status"]["bans"].as_array().unwrap().clone()
     }
 
+    /// The number of bans that the demand does not list, because their namespaces are not trusted.
     async fn ignored(&self) -> u64 {
-        let demand = self.0.read(&path(OWNER, "leasedemands/eu")).await.unwrap();
+        let demand = self
+            .server
+            .read(&path(OWNER, "leasedemands/eu"))
+            .await
+            .unwrap();
         demand["status"]["ignoredBans"].as_u64().unwrap()
+    }
+
+    /// Asserts how many bans the demand lists, and how many it ignores.
+    async fn assert_listed_and_ignored(&self, listed: usize, ignored: u64) {
+        assert_eq!(self.bans().await.len(), listed);
+        assert_eq!(self.ignored().await, ignored);
     }
 
     async fn only_ban(&self) -> Value {
@@ -132,20 +156,25 @@ impl Pool {
         ban
     }
 
+    /// Asserts that exactly one ban is listed, and that it lasts as long as the first ban of an exit does: 10 to 20 minutes.
     async fn assert_first_ban(&self) {
         let left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
         assert!((590..=1201).contains(&left), "{left}");
     }
 
     async fn cooldowns(&self) -> Vec<Value> {
-        let list = self.0.read(&path(OWNER, "proxycooldowns")).await.unwrap();
+        let list = self
+            .server
+            .read(&path(OWNER, "proxycooldowns"))
+            .await
+            .unwrap();
         list["items"].as_array().unwrap().clone()
     }
 
     async fn wait_for_end_of_cooldowns(&self) {
-        self.0.clock.advance(Duration::from_hours(3));
+        self.server.clock.advance(Duration::from_hours(3));
         let ended = async || self.cooldowns().await.is_empty().then_some(());
-        self.0.until("the end of the cooldowns", ended).await;
+        self.server.until("the end of the cooldowns", ended).await;
     }
 
     /// Which members a lease for the shop could get.
@@ -170,18 +199,18 @@ async fn a_ban_of_the_owner_outlasts_a_restart_and_passes_to_the_next_proxy_with
     let pool = Pool::replacing().await;
     pool.ban(OWNER).await;
     let spec = json!({"replaceBanned": {}});
-    let pool = Pool::on(pool.0.restarted(Duration::ZERO).await, spec, &[ADDRESS]);
+    let pool = Pool::on(
+        pool.server.restarted(Duration::ZERO).await,
+        spec,
+        &[ADDRESS],
+    );
     pool.assert_first_ban().await;
     pool.add_member("new", ADDRESS);
     let [old, new] = pool.bans().await.try_into().unwrap();
-    assert_eq!(
-        (&old["site"], &old["refusedAtOnce"]),
-        (&json!(SHOP), &json!(true))
-    );
-    assert_eq!(
-        (&old["inherited"], &new["inherited"]),
-        (&Value::Null, &json!(true))
-    );
+    assert_eq!(old["site"], SHOP);
+    assert_eq!(old["refusedAtOnce"], true);
+    assert_eq!(old["inherited"], Value::Null);
+    assert_eq!(new["inherited"], true);
 }
 
 #[tokio::test]
@@ -196,14 +225,15 @@ async fn another_namespace_can_neither_report_nor_prolong_nor_hide_a_ban() {
     pool.lease(TENANT, "other", json!({})).await.unwrap();
     pool.ban(OWNER).await;
     pool.assert_first_ban().await;
-    let prolonged = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    let prolonged =
+        json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(TENANT, "other", prolonged).await;
     assert_eq!(
         pool.cooldowns().await[0]["status"]["reporterNamespace"],
         TENANT
     );
     pool.assert_first_ban().await;
-    pool.0.clock.advance(Duration::from_mins(21));
+    pool.server.clock.advance(Duration::from_mins(21));
     assert!(pool.bans().await.is_empty());
     assert_eq!(pool.cooldowns().await.len(), 1);
 }
@@ -213,7 +243,7 @@ async fn a_ban_of_the_owner_counts_although_a_tenant_has_reported_it_first() {
     let pool = Pool::replacing().await;
     pool.lease_shop(OWNER, "own").await.unwrap();
     pool.lease(TENANT, "other", json!({})).await.unwrap();
-    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(TENANT, "other", long).await;
     pool.report(OWNER, "own", json!({"result": "Banned"})).await;
     pool.assert_first_ban().await;
@@ -228,6 +258,7 @@ async fn bans_of_the_owner_in_a_row_double_the_time() {
         pool.wait_for_end_of_cooldowns().await;
     }
     pool.ban(OWNER).await;
+    // The third ban lasts at least four times the ten minutes of the first.
     assert!(pool.only_ban().await["secondsLeft"].as_u64().unwrap() >= 2400);
 }
 
@@ -245,7 +276,7 @@ async fn a_rate_limit_is_no_ban_and_prolongs_none() {
     }
     pool.report(OWNER, "own", json!({"result": "Banned", "httpStatus": 403}))
         .await;
-    let limit = json!({"result": "RateLimited", "retryAfterSeconds": DAY});
+    let limit = json!({"result": "RateLimited", "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(OWNER, "own", limit).await;
     pool.assert_first_ban().await;
 }
@@ -272,8 +303,8 @@ async fn sessions_and_leases_for_other_sites_keep_a_member() {
 async fn a_block_or_a_cooldown_of_the_owner_keeps_a_member() {
     let block = json!({"metadata": {"name": SHOP}, "spec": {"blocked": true}});
     let until = "2999-01-01T00:00:00Z";
-    let cool = json!({"spec": {"exitIP": ADDRESS, "target": SHOP, "until": until}});
-    for (resource, object) in [("proxysites", block), ("proxycooldowns", cool)] {
+    let cooldown = json!({"spec": {"exitIP": ADDRESS, "target": SHOP, "until": until}});
+    for (resource, object) in [("proxysites", block), ("proxycooldowns", cooldown)] {
         for spec in [json!({"target": SHOP}), json!({})] {
             let pool = Pool::replacing().await;
             pool.lease(OWNER, "own", spec).await.unwrap();
@@ -281,7 +312,7 @@ async fn a_block_or_a_cooldown_of_the_owner_keeps_a_member() {
             assert_eq!(pool.only_ban().await["keptFor"], Value::Null);
             pool.post(OWNER, resource, object.clone()).await.unwrap();
             let kept = async || (pool.only_ban().await["keptFor"] == "SiteBlocked").then_some(());
-            pool.0.until("the block", kept).await;
+            pool.server.until("the block", kept).await;
         }
     }
 }
@@ -292,12 +323,12 @@ async fn only_a_success_of_the_owner_or_a_longer_use_shows_that_an_address_has_w
     {
         let pool = Pool::replacing().await;
         // The member is idle at first.
-        pool.0.clock.advance(Duration::from_hours(5));
+        pool.server.clock.advance(Duration::from_hours(5));
         pool.lease_shop(OWNER, "own").await.unwrap();
         pool.lease(namespace, "other", json!({})).await.unwrap();
         pool.report(namespace, "other", json!({"result": "OK", "target": SHOP}))
             .await;
-        pool.0.clock.advance(Duration::from_mins(minutes));
+        pool.server.clock.advance(Duration::from_mins(minutes));
         pool.report(OWNER, "own", json!({"result": "Banned"})).await;
         assert_eq!(pool.only_ban().await["refusedAtOnce"] == true, at_once);
     }
@@ -312,9 +343,9 @@ async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_on
     let pool = Pool::replacing().await;
     assert_eq!(pool.ignored().await, 0);
     pool.ban(TENANT).await;
-    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 1));
+    pool.assert_listed_and_ignored(0, 1).await;
     let demand = pool
-        .0
+        .server
         .read(&path(OWNER, "leasedemands/eu"))
         .await
         .unwrap()
@@ -330,7 +361,7 @@ async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_on
     pool.assert_first_ban().await;
     assert_eq!(pool.ignored().await, 0);
     pool.set_spec(json!({"replaceBanned": {"trustedNamespaces": [STRANGER]}}));
-    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 1));
+    pool.assert_listed_and_ignored(0, 1).await;
     pool.wait_for_end_of_cooldowns().await;
     assert_eq!(pool.ignored().await, 0);
 }
@@ -339,7 +370,7 @@ async fn the_ban_of_a_tenant_counts_while_the_pool_trusts_it_and_is_otherwise_on
 async fn a_trusted_ban_outlasts_a_restart_and_passes_to_the_next_proxy_with_the_address() {
     let pool = Pool::on(Server::start().await, trusting_tenant(), &[ADDRESS]);
     pool.ban(TENANT).await;
-    let restarted = pool.0.restarted(Duration::ZERO).await;
+    let restarted = pool.server.restarted(Duration::ZERO).await;
     let pool = Pool::on(restarted, trusting_tenant(), &[ADDRESS]);
     pool.assert_first_ban().await;
     pool.add_member("new", ADDRESS);
@@ -360,7 +391,7 @@ async fn a_stranger_can_neither_prolong_nor_overwrite_a_trusted_ban() {
     pool.lease(STRANGER, "other", json!({})).await.unwrap();
     pool.ban(TENANT).await;
     pool.assert_first_ban().await;
-    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": DAY});
+    let long = json!({"result": "Banned", "target": SHOP, "retryAfterSeconds": SECONDS_PER_DAY});
     pool.report(STRANGER, "other", long).await;
     pool.assert_first_ban().await;
     assert_eq!(pool.ignored().await, 0);
@@ -389,7 +420,7 @@ async fn a_trusted_tenant_replaces_nothing_with_a_rate_limit_and_its_success_cou
         json!({"result": "Banned", "httpStatus": 429}),
     ] {
         pool.report(TENANT, "a", spec).await;
-        assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 0));
+        pool.assert_listed_and_ignored(0, 0).await;
     }
     let ban = json!({"result": "Banned", "httpStatus": 403});
     pool.report(TENANT, "a", ban).await;
@@ -405,9 +436,9 @@ async fn trust_does_not_lift_the_limit_of_a_tenant_and_shows_none_of_its_private
         pool.ban(TENANT).await;
     }
     assert_eq!(pool.cooldowns().await.len(), 2);
-    assert_eq!((pool.bans().await.len(), pool.ignored().await), (2, 0));
+    pool.assert_listed_and_ignored(2, 0).await;
     pool.set_spec(json!({"replaceBanned": {}}));
-    assert_eq!((pool.bans().await.len(), pool.ignored().await), (0, 2));
+    pool.assert_listed_and_ignored(0, 2).await;
 }
 
 const SAME_NETWORK: [&str; 2] = ["2001:db8::1", "2001:db8::2"];
@@ -432,7 +463,7 @@ async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
     let pool = Pool::on(Server::start().await, json!({}), &SAME_NETWORK[..1]);
     pool.ban(OWNER).await;
     let pool = Pool::on(
-        pool.0.restarted(Duration::ZERO).await,
+        pool.server.restarted(Duration::ZERO).await,
         by_network(),
         &SAME_NETWORK,
     );
@@ -445,7 +476,7 @@ async fn a_cooldown_keeps_its_meaning_when_the_prefix_length_changes() {
     assert_eq!(cooldown["spec"]["prefixLength"], 64);
     assert!(pool.usable().await.is_empty());
     let pool = Pool::on(
-        pool.0.restarted(Duration::ZERO).await,
+        pool.server.restarted(Duration::ZERO).await,
         json!({}),
         &SAME_NETWORK,
     );

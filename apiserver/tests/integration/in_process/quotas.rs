@@ -1,4 +1,5 @@
-//! Limits on the number of leases, and shares of a pool.
+//! Tests the limits on the number of leases: a `ResourceQuota`, the server's limits for a namespace and a pod, and a namespace's
+//! fair share of a pool. A request returns its status code and its body.
 
 use std::sync::Arc;
 
@@ -14,8 +15,10 @@ use super::{Caller, Server};
 use crate::lease;
 
 const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
+/// The name under which a quota counts leases.
 const COUNT: &str = "count/proxyleases.leases.crawl.example.com";
 
+/// Tells the server of a `ResourceQuota` in the namespace `crawlers`.
 fn quota(server: &Server, name: &str, limit: Option<usize>) {
     let key = ("crawlers".into(), name.into());
     server.context.allocator.observe_quota(key, limit);
@@ -56,7 +59,8 @@ async fn a_create_above_a_quota_is_forbidden_in_the_words_of_kubernetes() {
     assert!((denials - 14.0).abs() < f64::EPSILON, "{denials}");
 
     // A repeated create is the same lease.
-    let first = created[0].1["metadata"]["name"].as_str().unwrap();
+    let (_, first_lease) = &created[0];
+    let first = first_lease["metadata"]["name"].as_str().unwrap();
     let again = server.create(&CRAWLER, &lease(first, &json!({}))).await;
     assert_eq!(again.0, 201, "{again:?}");
 
@@ -137,6 +141,7 @@ async fn a_pod_has_at_most_64_leases_also_if_it_takes_over_those_of_another() {
         "{text}"
     );
     assert_eq!(server.create(&two, &more).await.0, 201);
+    // The second pod has one lease, so it can take over only 63 of the first pod's 64.
     let codes: Vec<_> = join_all((0..64).map(|number| {
         let server = server.clone();
         async move {
@@ -170,6 +175,7 @@ async fn a_refusal_because_of_the_share_says_so() {
     proxy.pool = Some(pool);
     server.context.allocator.observe_proxy(proxy);
 
+    // The pool is shared, so one namespace gets only two of its three slots.
     let spec = json!({"poolRef": {"name": "eu"}});
     for name in ["one", "two"] {
         assert_eq!(server.create(&CRAWLER, &lease(name, &spec)).await.0, 201);

@@ -1,7 +1,9 @@
-//! What a report does to its lease, its exit and its session. The cases are in `report_decisions.txt`.
+//! Tests what a report does to its lease, its exit and its sticky session. The cases are the rows of the table in
+//! `report_decisions.txt`, whose head explains their words.
 //!
 //! Each case has a pool, a site and a lease of its own. It sends one report, and then looks at what later leases would get.
 //! The cases in one paragraph of the table share a server, because starting one takes much longer than a case.
+//! A *binding* is one grant of a proxy to a lease, and an *offer* asks to exchange the exit for another.
 
 use std::time::Duration;
 
@@ -32,11 +34,17 @@ const SESSION_TTL: Duration = Duration::from_mins(30);
 struct Case<'a> {
     /// The name of the case's pool and lease.
     name: &'a str,
+    /// The kind of lease: `plain`, `session`, `new-crawl` or `crawl`.
     lease: &'a str,
+    /// The kind of proxy: `fixed`, `gateway` or `gateway+fallback`.
     proxy: &'a str,
+    /// What has happened before the report.
     state: &'a str,
+    /// The name of a report in [`report_named`].
     report: &'a str,
+    /// The value of the report's `spec.then`, or `-`.
     then: &'a str,
+    /// What the report names: `nothing`, its `binding`, or also its `sender`.
     names: &'a str,
 }
 
@@ -70,7 +78,7 @@ impl Case<'_> {
         spec
     }
 
-    /// `granted` is the status with which the lease was created.
+    /// The report of this case. `granted` is the status with which the lease was created.
     fn report_spec(self, granted: &Value) -> Value {
         let mut spec = report_named(self.report);
         if self.report == "failure" {
@@ -123,8 +131,8 @@ fn report_named(name: &str) -> Value {
     }
 }
 
-/// The names of the proxies end in numbers. Proxy 0 has the lowest latency, so a lease gets it unless something speaks
-/// against it.
+/// Adds the pool of a case. The names of its proxies end in numbers. Proxy 0 has the lowest latency, so a lease gets it unless
+/// something speaks against it.
 fn add_proxies(server: &Server, case: Case<'_>) {
     let mut pool = json!({});
     if case.proxy == "gateway+fallback" {
@@ -226,7 +234,8 @@ fn describe_lease(status: &Value) -> String {
     }
 }
 
-/// What has happened to proxy 0 right after the report.
+/// The words for what has happened to proxy 0 right after the report. It is `avoided` if the lease keeps away from it for a few
+/// seconds, and `failing` if the site's activity does not count it as working.
 async fn marks_of_exit(server: &Server, site: &str, lease_uid: &str) -> Vec<&'static str> {
     let mut marks = Vec::new();
     let avoidance = CooldownKey {
@@ -258,6 +267,7 @@ async fn next_grant(server: &Server, spec: &Value) -> Value {
     made["status"].clone()
 }
 
+/// The word for what the next lease of the session gets: the same exit, another address at the same gateway, or another proxy.
 async fn describe_session(server: &Server, case: Case<'_>, granted: &Value) -> String {
     if case.lease != "session" {
         return "-".to_owned();
@@ -273,7 +283,7 @@ async fn describe_session(server: &Server, case: Case<'_>, granted: &Value) -> S
     }
 }
 
-/// Returns the right half of the row, without padding.
+/// Runs a case, and returns its result in the form of the right half of its row, without padding.
 async fn run(server: &Server, case: Case<'_>) -> String {
     server.allow_all();
     add_proxies(server, case);

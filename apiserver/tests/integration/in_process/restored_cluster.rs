@@ -1,4 +1,5 @@
-//! After the cluster's etcd was restored from a snapshot, proxies have lower resource versions than before.
+//! Tests that proxies are still leased after the cluster's etcd was restored from a snapshot, although they then have lower
+//! resource versions than before. A lease's token is a number that rises with each grant of its proxy, and it must keep rising.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! `spec.rotation` of a report, and the shares of a ceiling that dead crawlers keep.
+//! Tests how leases exchange their exits, and what happens to a dead crawler's share of a ceiling.
+//!
+//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its exit in a report. The outcome is
+//! `Exchanged` for another exit, `Kept`, or `GaveWay` to a lease that waits. A *binding* is one grant of a proxy to a lease, and a
+//! *late* report is about a binding that has ended. A ceiling is divided among the leases for its site, and each has a *share*.
 
 use std::time::Duration;
 
@@ -13,6 +17,7 @@ fn of_crawl(id: &str) -> Value {
     json!({"target": SITE, "keepsPace": true, "waitSeconds": 60, "crawl": {"id": id}})
 }
 
+/// The offer of an exit whose last request has started `idle_milliseconds` ago.
 fn offer(idle_milliseconds: u32) -> Value {
     json!({"result": "OK", "rotation": {"idleMilliseconds": idle_milliseconds}})
 }
@@ -40,16 +45,20 @@ async fn an_exchange_is_stored_at_once_and_a_late_ban_still_hits_the_old_exit() 
 #[tokio::test]
 async fn a_late_refusal_pauses_the_exit_that_the_lease_has_left() {
     assert_eq!(pause_after_late_refusal(7).await, 7000);
+    // A pause lasts at most two minutes.
     assert_eq!(pause_after_late_refusal(3600).await, 120_000);
 }
 
-async fn pause_after_late_refusal(asked: u32) -> Value {
+/// Reports a refusal with `Retry-After` for an exit that the lease has left. Returns the pause, in milliseconds, that the next
+/// lease of that exit gets.
+async fn pause_after_late_refusal(retry_after_seconds: u32) -> Value {
     let server = Server::start().await;
     server.exits(2);
-    let old = &server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await.1["status"];
+    let (_, made) = server.create(&CRAWLER, &lease("a", &of_crawl("a"))).await;
+    let old = &made["status"];
     server.report_status("a", &offer(0)).await;
     let binding = json!({"proxyUID": old["proxy"]["uid"], "token": old["lastToken"]});
-    let refusal = json!({"result": "RateLimited", "retryAfterSeconds": asked, "binding": binding, "pace": {}});
+    let refusal = json!({"result": "RateLimited", "retryAfterSeconds": retry_after_seconds, "binding": binding, "pace": {}});
     assert_eq!(
         server.report_status("a", &refusal).await["restUntil"],
         Value::Null
@@ -124,10 +133,9 @@ async fn the_next_crawler_gets_the_exit_and_waits_for_the_rest_of_its_interval()
             .filter(|it| it["status"]["phase"] == "Bound")
     };
     let pace = &server.until("the exit", bound).await["status"]["pace"];
-    assert_eq!(
-        (&pace["waitMilliseconds"], &pace["pauseMilliseconds"]),
-        (&json!(5000), &json!(0))
-    );
+    // The ceiling allows a request every eight seconds, and the last one was three seconds ago.
+    assert_eq!(pace["waitMilliseconds"], 5000);
+    assert_eq!(pace["pauseMilliseconds"], 0);
 }
 
 #[tokio::test]
@@ -159,6 +167,7 @@ async fn after_a_restart_a_dead_crawler_keeps_only_the_share_that_it_had() {
         .await;
     let mut pace = server.paced_lease("dead").await;
     server.paced_lease("gone").await;
+    // The crawler reports that it is idle, so it gives up nearly all of its share.
     for _ in 0..2 {
         let mut idle = paced("OK", &pace, 0);
         idle["pace"]["heldBack"] = false.into();
@@ -173,10 +182,9 @@ async fn after_a_restart_a_dead_crawler_keeps_only_the_share_that_it_had() {
 
 #[tokio::test]
 async fn a_silent_holder_is_named_and_loses_its_share_only_if_the_site_asks_for_that() {
-    for (timeout, expected) in [
-        (None, (json!(0.0), json!("dead"))),
-        (Some(30), (json!(2.0), Value::Null)),
-    ] {
+    for (timeout, expected_rate, held_by) in
+        [(None, 0.0, json!("dead")), (Some(30), 2.0, Value::Null)]
+    {
         let server = Server::start().await;
         server.exits(2);
         let spec = json!({"maxRequestsPerSecond": 2, "shareTimeoutSeconds": timeout});
@@ -188,9 +196,7 @@ async fn a_silent_holder_is_named_and_loses_its_share_only_if_the_site_asks_for_
             .site_with("crawlers", |status| status["leases"] == 2)
             .await;
         let pace = &server.report_status("next", &paced("OK", &first, 0)).await["pace"];
-        assert_eq!(
-            (pace["requestsPerSecond"].clone(), pace["heldBy"].clone()),
-            expected
-        );
+        assert_eq!(pace["requestsPerSecond"], expected_rate);
+        assert_eq!(pace["heldBy"], held_by);
     }
 }

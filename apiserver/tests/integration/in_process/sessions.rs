@@ -1,4 +1,5 @@
-//! Leases with `spec.session`.
+//! Tests sticky sessions. All leases with the same `spec.session` get the same exit, and a lease that cannot have it says why in
+//! its condition `SessionMoved`. A request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ async fn delete(server: &Server, name: &str) {
 }
 
 /// Reason of the condition `SessionMoved`.
-fn moved(lease: &Value) -> Option<&str> {
+fn reason_of_move(lease: &Value) -> Option<&str> {
     let conditions = lease["status"]["conditions"].as_array()?;
     let moved = conditions
         .iter()
@@ -51,7 +52,7 @@ fn moved(lease: &Value) -> Option<&str> {
     moved["reason"].as_str()
 }
 
-async fn bound(server: &Server, name: &str) -> Value {
+async fn wait_until_bound(server: &Server, name: &str) -> Value {
     let is_bound = async || {
         let lease = server.get(name).await?;
         (lease["status"]["phase"] == "Bound").then_some(lease)
@@ -69,7 +70,7 @@ async fn a_session_returns_to_its_exit_after_a_release_and_a_restart() {
     assert_ne!(&other["status"]["exitIP"], exit);
     let again = create(&server, "x", &spec("account-1")).await;
     assert_eq!(&again["status"]["exitIP"], exit);
-    assert_eq!(moved(&again), None);
+    assert_eq!(reason_of_move(&again), None);
 
     // The lease expires.
     server.clock.advance(Duration::from_mins(6));
@@ -89,9 +90,9 @@ async fn a_session_that_has_moved_says_so_and_one_that_may_not_is_refused_with_a
     let exit = first["status"]["exitIP"].as_str().unwrap();
     let until = server.clock.now() + Duration::from_hours(2);
     let until = until.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let rest = json!({"exitIP": exit, "target": "shop.example.com", "until": until});
+    let cooldown = json!({"exitIP": exit, "target": "shop.example.com", "until": until});
     let owner = Caller::named("owner");
-    assert_eq!(server.create_cooldown(&owner, &rest).await.0, 201);
+    assert_eq!(server.create_cooldown(&owner, &cooldown).await.0, 201);
 
     let mut required = spec("account-1");
     required["sessionPolicy"] = json!("Required");
@@ -110,20 +111,18 @@ async fn a_session_that_has_moved_says_so_and_one_that_may_not_is_refused_with_a
     assert_eq!(waiting["status"]["phase"], "Pending");
 
     let substitute = create(&server, "x", &spec("account-1")).await;
-    assert_eq!(moved(&substitute), Some("ExitUnavailable"));
+    assert_eq!(reason_of_move(&substitute), Some("ExitUnavailable"));
     assert_ne!(substitute["status"]["exitIP"], exit);
     delete(&server, "x").await;
 
     let cooldowns = server.cooldowns().await;
     let name = cooldowns[0]["metadata"]["name"].as_str().unwrap();
     assert_eq!(server.delete_cooldown(&owner, name).await.0, 200);
-    let waited = bound(&server, "waiting").await;
+    let waited = wait_until_bound(&server, "waiting").await;
     assert_eq!(waited["status"]["exitIP"], exit);
     let back = create(&server, "x", &spec("account-1")).await;
-    assert_eq!(
-        (&back["status"]["exitIP"], moved(&back)),
-        (&json!(exit), None)
-    );
+    assert_eq!(back["status"]["exitIP"], exit);
+    assert_eq!(reason_of_move(&back), None);
 }
 
 #[tokio::test]
@@ -132,9 +131,9 @@ async fn a_replaced_exit_is_that_of_the_session_from_then_on() {
     let first = create(&server, "x", &spec("account-1")).await;
     let ban = json!({"result": "Banned", "then": "Replace"});
     assert_eq!(server.report(&CRAWLER, "x", &ban).await.0, 201);
-    let second = bound(&server, "x").await;
+    let second = wait_until_bound(&server, "x").await;
     assert_ne!(second["status"]["exitIP"], first["status"]["exitIP"]);
-    assert_eq!(moved(&second), Some("ExitReplaced"));
+    assert_eq!(reason_of_move(&second), Some("ExitReplaced"));
     delete(&server, "x").await;
     for cooldown in server.cooldowns().await {
         let name = cooldown["metadata"]["name"].as_str().unwrap();
@@ -151,9 +150,9 @@ async fn a_session_returns_to_an_exit_that_was_rate_limited() {
     let first = create(&server, "x", &spec("account-1")).await;
     let limited = json!({"result": "RateLimited", "then": "Replace"});
     assert_eq!(server.report(&CRAWLER, "x", &limited).await.0, 201);
-    let second = bound(&server, "x").await;
+    let second = wait_until_bound(&server, "x").await;
     assert_ne!(second["status"]["exitIP"], first["status"]["exitIP"]);
-    assert_eq!(moved(&second), Some("ExitUnavailable"));
+    assert_eq!(reason_of_move(&second), Some("ExitUnavailable"));
     delete(&server, "x").await;
     server.clock.advance(Duration::from_mins(3));
     let third = create(&server, "x", &spec("account-1")).await;
@@ -167,6 +166,7 @@ async fn a_session_has_one_exit_at_a_gateway_until_a_ban() {
     let template = json!({"usernameTemplate": "{{username}}-session-{{session}}"});
     let template: ExitSession = serde_json::from_value(template).unwrap();
     server.gateway("a", 1, Some(template)).await;
+    // A gateway chooses the exit by a text in the login, so the same URL means the same exit.
     let url = async |name: &str, session: &str| {
         let created = create(&server, name, &spec(session)).await;
         let (_, credentials) = server.credentials(&CRAWLER, name).await;
@@ -238,6 +238,6 @@ async fn a_dry_run_says_the_same_as_the_create_if_the_exit_is_gone() {
         let (_, made) = server
             .create_at(&CRAWLER, &lease("x", &spec("account-1")), query)
             .await;
-        assert_eq!(moved(&made), Some("ExitGone"), "{query}");
+        assert_eq!(reason_of_move(&made), Some("ExitGone"), "{query}");
     }
 }

@@ -1,4 +1,8 @@
-//! The pace of leases, and `ProxySite` objects.
+//! Tests the pace of leases, and `ProxySite` objects.
+//!
+//! A `ProxySite` holds what a user has set for a site, such as a ceiling or a block, and the rate that the server has learned from
+//! refusals. A lease with `keepsPace` gets a rate from the server, and reports what it has done at that rate. A refusal *pauses* its
+//! exit for some seconds, and only lasting refusals start a cooldown. A request returns its status code and its body.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +19,7 @@ use crate::lease;
 pub(super) const CRAWLER: Caller = Caller::named("crawler");
 pub(super) const SITE: &str = "shop.example";
 
+/// The path of the `ProxySite` objects of a namespace.
 fn sites(namespace: &str) -> String {
     format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/proxysites")
 }
@@ -35,6 +40,7 @@ pub(super) fn paced(result: &str, pace: &Value, successes: u32) -> Value {
 }
 
 impl Server {
+    /// Adds `number` proxies to the pool `eu`.
     pub(super) fn exits(&self, number: usize) {
         for exit in 0..number {
             self.pool_member(&exit.to_string(), 9);
@@ -70,7 +76,7 @@ impl Server {
         self.until("the status of the site", probe).await
     }
 
-    /// Returns the first pace of the lease.
+    /// Creates a lease that keeps pace, and returns its first pace.
     pub(super) async fn paced_lease(&self, name: &str) -> Value {
         let spec = json!({"target": "www.shop.example", "keepsPace": true, "ttlSeconds": 3600});
         let (code, made) = self.create(&CRAWLER, &lease(name, &spec)).await;
@@ -78,13 +84,15 @@ impl Server {
         made["status"]["pace"].clone()
     }
 
+    /// Sends a report that must succeed, and returns the status of the response.
     pub(super) async fn report_status(&self, name: &str, spec: &Value) -> Value {
         let (code, report) = self.report(&CRAWLER, name, spec).await;
         assert!(code == 201 || code == 200, "{report}");
         report["status"].clone()
     }
 
-    /// Two exits get ten pages in a second, and are then asked to wait for one. So the site accepts five a second.
+    /// Teaches the server that the site accepts five requests a second, and returns the new pace. The leases `a` and `b` each get ten
+    /// pages in one second, and are then asked to wait for another second.
     async fn learn_five_a_second(&self) -> Value {
         for name in ["a", "b"] {
             let mut refusal = paced("RateLimited", &Value::Null, 10);
@@ -122,10 +130,8 @@ async fn a_refusal_pauses_the_exit_and_the_learned_rate_survives_a_restart() {
     let site = server.site_with("crawlers", has_rate).await;
     assert_eq!(site["status"]["refusals"], 2);
     let host = &site["status"]["hosts"][0];
-    assert_eq!(
-        (&host["name"], &host["lastChangeCause"]),
-        (&json!("www.shop.example"), &json!("Refused"))
-    );
+    assert_eq!(host["name"], "www.shop.example");
+    assert_eq!(host["lastChangeCause"], "Refused");
 
     let server = server.restarted(Duration::from_hours(1)).await;
     server.exits(3);
@@ -166,14 +172,16 @@ async fn a_report_without_a_pace_starts_a_cooldown_as_in_earlier_releases() {
 
 #[tokio::test]
 async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_work() {
-    for other_exit_works in [true, false] {
+    const PAUSE_SECONDS: [u64; 13] = [1, 2, 4, 8, 16, 16, 16, 16, 16, 16, 16, 16, 16];
+    // If another exit works, a cooldown takes the place of the twelfth pause.
+    for (other_exit_works, pause_count) in [(true, 11), (false, PAUSE_SECONDS.len())] {
         let server = Server::start().await;
         server.exits(2);
         for name in ["a", "b"] {
             server.paced_lease(name).await;
         }
         let mut pauses = Vec::new();
-        while pauses.len() < 13 {
+        while pauses.len() < PAUSE_SECONDS.len() {
             let refusal = paced("RateLimited", &Value::Null, 0);
             let status = server.report_status("a", &refusal).await;
             if status["restUntil"].is_string() {
@@ -185,9 +193,7 @@ async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_w
             let other = paced("OK", &Value::Null, other_exit_works.into());
             server.report_status("b", &other).await;
         }
-        let expected = &[1, 2, 4, 8, 16, 16, 16, 16, 16, 16, 16, 16, 16]
-            [..if other_exit_works { 11 } else { 13 }];
-        assert_eq!(pauses, expected);
+        assert_eq!(pauses, PAUSE_SECONDS[..pause_count]);
         assert_eq!(
             server.cooldowns().await.len(),
             usize::from(other_exit_works)
@@ -195,6 +201,7 @@ async fn refusals_that_outlast_the_pauses_start_a_cooldown_only_if_other_exits_w
     }
 }
 
+/// The report of a 403 for a page that has then come through another exit. The lease is willing to move.
 fn forbidden() -> Value {
     let mut report = paced("RateLimited", &Value::Null, 0);
     report["httpStatus"] = 403.into();
@@ -414,6 +421,14 @@ async fn leases_that_keep_no_pace_get_a_warning_and_are_counted_in_the_status() 
     assert_eq!(site["status"]["unpacedLeases"], 1);
 }
 
+/// A simulated holder of a lease.
+#[derive(Debug)]
+struct Holder {
+    /// The last pace that has reached it.
+    pace: Value,
+    is_alive: bool,
+}
+
 /// Holders join, are killed, lose responses and change their need, and the server restarts. A killed holder counts as if it
 /// went on at its rate until its lease is deleted.
 #[tokio::test]
@@ -426,50 +441,62 @@ async fn the_rates_that_holders_keep_never_add_up_to_more_than_the_ceiling() {
         server.exits(8);
         let ceiling = json!({"maxRequestsPerSecond": CEILING});
         server.create_site("crawlers", SITE, &ceiling).await;
-        // The pace that each holder keeps, and whether it is alive.
-        let mut holders: BTreeMap<String, (Value, bool)> = BTreeMap::new();
-        let sum = |holders: &BTreeMap<String, (Value, bool)>| -> f64 {
-            holders.values().map(|(pace, _)| rate(pace)).sum()
-        };
+        let mut holders: BTreeMap<String, Holder> = BTreeMap::new();
         for step in 0..250 {
             let name = format!("lease-{}", random.random_range(0..8));
-            match (holders.get_mut(&name), random.random_range(0..20)) {
-                (None, _) => {
-                    holders.insert(name.clone(), (server.paced_lease(&name).await, true));
+            // The draw decides what happens to this holder.
+            let draw = random.random_range(0..20);
+            match holders.get_mut(&name) {
+                None => {
+                    let pace = server.paced_lease(&name).await;
+                    holders.insert(
+                        name.clone(),
+                        Holder {
+                            pace,
+                            is_alive: true,
+                        },
+                    );
                 },
-                (Some((_, is_alive)), 0) => *is_alive = false,
-                (Some(_), 1) if step % 2 == 0 => {
+                Some(holder) if draw == 0 => holder.is_alive = false,
+                Some(_) if draw == 1 && step % 2 == 0 => {
                     server = server.restarted(Duration::from_secs(1)).await;
                     server.exits(8);
                 },
-                (Some((_, false)), 2..10) | (Some(_), 2) => {
+                // The lease of a killed holder is deleted sooner than that of a living one.
+                Some(holder) if draw == 2 || (!holder.is_alive && (2..10).contains(&draw)) => {
                     assert_eq!(server.delete(&CRAWLER, &name).await.0, 200);
                     holders.remove(&name);
                 },
-                (Some((pace, true)), kind) => {
-                    let report = paced("OK", pace, if kind < 6 { 0 } else { 20 });
+                Some(holder) if holder.is_alive => {
+                    let successes = if draw < 6 { 0 } else { 20 };
+                    let report = paced("OK", &holder.pace, successes);
                     let status = server.report_status(&name, &report).await;
-                    if random.random_bool(0.8) {
-                        *pace = status["pace"].clone();
+                    let response_arrives = random.random_bool(0.8);
+                    if response_arrives {
+                        holder.pace = status["pace"].clone();
                     }
                 },
-                (Some((_, false)), _) => {},
+                Some(_) => {},
             }
+            let total: f64 = holders.values().map(|holder| rate(&holder.pace)).sum();
             assert!(
-                sum(&holders) <= CEILING + 1e-6,
+                total <= CEILING + 1e-6,
                 "seed {seed}, step {step}: {holders:?}"
             );
         }
-        for (name, _) in holders.extract_if(.., |_, (_, is_alive)| !*is_alive) {
+
+        // Without further trouble, the living holders arrive at equal shares.
+        for (name, _) in holders.extract_if(.., |_, holder| !holder.is_alive) {
             server.delete(&CRAWLER, &name).await;
         }
         for _ in 0..4 {
-            for (name, (pace, _)) in &mut holders {
-                *pace = server.report_status(name, &paced("OK", pace, 20)).await["pace"].clone();
+            for (name, holder) in &mut holders {
+                let report = paced("OK", &holder.pace, 20);
+                holder.pace = server.report_status(name, &report).await["pace"].clone();
             }
         }
         let equal = CEILING / f64::from(u8::try_from(holders.len()).unwrap());
-        let is_equal = |(pace, _): &(Value, bool)| (rate(pace) - equal).abs() < 0.001;
+        let is_equal = |holder: &Holder| (rate(&holder.pace) - equal).abs() < 0.001;
         assert!(holders.values().all(is_equal), "seed {seed}: {holders:?}");
     }
 }

@@ -1,6 +1,8 @@
-//! Starts on stores that earlier releases wrote, and on damaged ones.
+//! Tests that the server starts on stores that earlier releases wrote, and what it does with damaged ones.
 //!
-//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each has 20 leases on 25 slots, and one or two that wait.
+//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each folder is named after the commit that wrote it, and has one store
+//! whose server was `closed` properly and one whose server was `killed`. A store has 20 leases on 25 slots, and one or two that wait.
+//! Its *journal* is a file with the latest writes. A lease's *token* rises with each grant of its proxy, and must never repeat.
 
 mod backups;
 mod tenants_and_selectors;
@@ -82,6 +84,7 @@ impl Fixture {
         fixture
     }
 
+    /// The objects of this kind that the old server returned last.
     fn served(&self, kind: &str) -> Vec<&Value> {
         self.served
             .iter()
@@ -97,7 +100,8 @@ impl Fixture {
         self.start_on(Arc::new(self.open().unwrap())).await
     }
 
-    /// At the time at which the store was written, so that no daily usage has aged out, and with the same proxies.
+    /// Starts a server on `store`, with the proxies that the stored leases have. Its clock shows the time at which the store was
+    /// written, so that no daily usage has aged out.
     async fn start_on(&self, store: Arc<dyn Store>) -> Server {
         data_format::check_and_record(&*store).await.unwrap();
         let leases = self.served("ProxyLease");
@@ -135,6 +139,7 @@ impl Fixture {
         self.assert_whole_on(Arc::new(self.open().unwrap())).await
     }
 
+    /// Starts a server on `store`, and asserts that it has everything that the old server has served.
     async fn assert_whole_on(&self, store: Arc<dyn Store>) -> Server {
         let server = self.start_on(store).await;
         let collections = &server.context.collections;
@@ -177,7 +182,7 @@ fn lasting_fields_of_site(site: &Value) -> Value {
     json!({"metadata": site["metadata"], "spec": site["spec"], "status": status})
 }
 
-/// `new` has all fields of `old` with the same values, except those that a restart changes.
+/// Asserts that `new` has all fields of `old` with the same values, except those that a restart changes.
 fn assert_contains(new: &Value, old: &Value, path: &str) {
     if let Some(fields) = old.as_object() {
         for (name, old) in fields {
@@ -349,6 +354,7 @@ async fn years_later_only_the_cooldowns_that_have_not_ended_apply() {
     assert_eq!(server.create(&CRAWLER, &news("second")).await.0, 409);
 }
 
+/// Asserts that the four stored sessions return to their exits, and that a lease for `news.example` gets the only exit without a cooldown.
 async fn assert_sessions_and_cooldowns_apply(server: &Server) {
     let manager = Caller::named("manager");
     for name in ["lease-20", "lease-15", "lease-10", "lease-5"] {
@@ -379,12 +385,13 @@ async fn an_old_journal_without_its_last_unused_byte_loses_nothing() {
 
 #[test]
 fn an_old_journal_with_a_damaged_salt_or_first_entry_is_refused() {
-    for at in [3, 4096, 4100, 4200] {
-        let error = Fixture::with_journal(|bytes| bytes[at] ^= 1)
+    // The salt is at the start of the file, and the first entry begins at byte 4096.
+    for offset in [3, 4096, 4100, 4200] {
+        let error = Fixture::with_journal(|bytes| bytes[offset] ^= 1)
             .open()
             .unwrap_err();
         let expected = format!("{JOURNAL} is damaged at byte 4096");
-        assert!(error.to_string().contains(&expected), "{at}: {error}");
+        assert!(error.to_string().contains(&expected), "{offset}: {error}");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Targets as people type them, and `allowedTargets` and `deniedTargets`.
+//! Tests how the server reads the target of a lease as people type it, and how it applies a proxy's lists `allowedTargets` and
+//! `deniedTargets`. A request returns its status code and its body.
 
 use crawl_api::proxy::{Proxy, ProxySpec};
 use http::Request;
@@ -14,6 +15,7 @@ use crate::lease;
 const CRAWLER: Caller = Caller::named("crawler");
 
 impl Server {
+    /// Adds a proxy with these lists. They pass through a `Proxy` object, so that the server normalises them as usual.
     fn proxy_with_lists(&self, name: &str, allowed: &[&str], denied: &[&str]) {
         let mut proxy = Proxy::new(name, ProxySpec::managed("p"));
         let metadata =
@@ -29,6 +31,7 @@ impl Server {
         });
     }
 
+    /// Whether a lease for this target is granted. Only the lists may be the reason if it is not.
     async fn grants(&self, target: &str) -> bool {
         let (code, response) = self
             .create(&CRAWLER, &lease("x", &json!({"target": target})))
@@ -44,6 +47,7 @@ impl Server {
         code == 201
     }
 
+    /// Creates a lease and deletes it again. Returns the warnings of the create as one text.
     pub(super) async fn warnings_of_create(&self, spec: &Value) -> String {
         let request = Request::post(LEASES)
             .header("x-user", CRAWLER.name)

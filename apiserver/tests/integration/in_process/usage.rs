@@ -1,4 +1,7 @@
-//! The daily sums and the budgets. The clock of a new server starts at midnight UTC.
+//! Tests the daily sums of requests, bytes and costs, and the daily budget of a pool, which each namespace has for itself.
+//!
+//! A `ProxyUsage` shows one day to the namespace of the leases, and a `PoolUsage` shows it to the pool's owner. The namespaces `a`
+//! and `b` lease here. The clock of a new server starts at midnight UTC on 1970-01-02.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +22,16 @@ const GB: u64 = 1_000_000_000;
 const DAY: Duration = Duration::from_hours(24);
 
 /// A server with the pool `fleet/eu`, in which a GB costs 4 and the budget is 10.
-struct Fleet(Server);
+struct Fleet {
+    server: Server,
+}
 
 impl Fleet {
     fn on(server: Server) -> Self {
-        let fleet = Self(server);
+        let fleet = Self { server };
         fleet.set_pool("4", "10");
         fleet
-            .0
+            .server
             .context
             .allocator
             .observe_proxy(testing::proxy("p", 9));
@@ -37,7 +42,7 @@ impl Fleet {
         let spec = json!({"replicas": 1, "template": {"spec": {"mode": "External"}}, "pricePerGB": price, "budgetPerDay": budget});
         let pool = json!({"metadata": {"name": "eu", "namespace": "fleet"}, "spec": spec});
         let pool: ProxyPool = serde_json::from_value(pool).unwrap();
-        let context = &self.0.context;
+        let context = &self.server.context;
         context
             .allocator
             .observe_pool(&testing::pool(), Some(PoolInfo::of(&pool)));
@@ -45,14 +50,15 @@ impl Fleet {
         context.usage.enforce_budgets();
     }
 
+    /// Stops the server properly, and starts a new one when `later` has passed.
     async fn restarted(self, later: Duration) -> Self {
-        self.0.context.usage.save_at_stop().await;
-        Self::on(self.0.restarted(later).await)
+        self.server.context.usage.save_at_stop().await;
+        Self::on(self.server.restarted(later).await)
     }
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
         let path = format!("{BASE}/{path}");
-        self.0
+        self.server
             .call(&ALICE, "POST", &path, "application/json", Some(&body))
             .await
     }
@@ -76,6 +82,7 @@ impl Fleet {
         assert_eq!(code, 201, "{answer}");
     }
 
+    /// Renews a lease with one page of this size.
     async fn spend(&self, namespace: &str, name: &str, bytes: u64) {
         self.send(
             namespace,
@@ -86,7 +93,7 @@ impl Fleet {
     }
 
     async fn read(&self, path: &str) -> Value {
-        self.0.read(&format!("{BASE}/{path}")).await.unwrap()
+        self.server.read(&format!("{BASE}/{path}")).await.unwrap()
     }
 
     /// The day, the namespace, the site and the cost of each row.
@@ -106,12 +113,13 @@ impl Fleet {
         costs
     }
 
+    /// Whether a lease in the namespace `a` has this phase.
     async fn has_phase(&self, name: &str, phase: &str) -> bool {
         self.read(&format!("a/proxyleases/{name}")).await["status"]["phase"] == phase
     }
 
     async fn until_bound(&self, name: &str) {
-        self.0
+        self.server
             .until("a proxy", async || {
                 self.has_phase(name, "Bound").await.then_some(())
             })
@@ -121,7 +129,7 @@ impl Fleet {
     /// How often each record was written.
     async fn writes(&self) -> Vec<u64> {
         let stored = self
-            .0
+            .server
             .context
             .store
             .list("/internal/usage/", None, None, None)
@@ -135,7 +143,7 @@ impl Fleet {
     }
 
     async fn until_written(&self, writes: &[u64]) {
-        self.0
+        self.server
             .until("the records", async || {
                 (self.writes().await == writes).then_some(())
             })
@@ -143,7 +151,7 @@ impl Fleet {
     }
 
     fn spent_ratio(&self, namespace: &str) -> Option<f64> {
-        let ratio = self.0.metric(
+        let ratio = self.server.metric(
             "lease_apiserver_budget_spent_ratio",
             &[("namespace", namespace)],
         );
@@ -157,7 +165,7 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
     let line = Arc::new(Mutex::new(Value::Null));
     let logged = Arc::clone(&line);
     fleet
-        .0
+        .server
         .context
         .past_bindings
         .log()
@@ -210,17 +218,17 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
     ];
     let counted = ["pages", "refusals", "errors", "bytes"].map(|name| {
         fleet
-            .0
+            .server
             .counted(&format!("lease_apiserver_usage_{name}_total"), &labels)
     });
     assert_eq!(json!(counted), json!([13.0, 13.0, 1.0, 1500.0]));
-    let released = ["OK", "Banned"].map(|result| {
-        fleet.0.counted(
+    let by_result = ["OK", "Banned"].map(|result| {
+        fleet.server.counted(
             "lease_apiserver_reported_requests_total",
             &[("result", result)],
         )
     });
-    assert_eq!(json!(released), json!([13.0, 1.0]));
+    assert_eq!(json!(by_result), json!([13.0, 1.0]));
 
     // Responses can arrive after the lease has ended.
     fleet
@@ -239,11 +247,12 @@ async fn each_request_counts_once_in_the_usage_the_metrics_and_the_log() {
 #[tokio::test]
 async fn bytes_have_the_price_of_the_moment_and_each_team_has_its_own_rows() {
     let fleet = Fleet::on(Server::start().await);
-    assert!(fleet.lease("a", "shop").await && fleet.lease("b", "news").await);
+    assert!(fleet.lease("a", "shop").await);
+    assert!(fleet.lease("b", "news").await);
     fleet.spend("a", "shop", GB).await;
     fleet.set_pool("0.5", "10");
     fleet.spend("a", "shop", 1).await;
-    fleet.0.context.cluster.remove_pool(&testing::pool());
+    fleet.server.context.cluster.remove_pool(&testing::pool());
     fleet.spend("b", "news", GB).await;
     let rows = [
         "1970-01-02 a shop.example 4.0000000005",
@@ -263,27 +272,27 @@ async fn many_renewals_are_one_write_that_survives_a_kill_for_35_days() {
     for _ in 0..10 {
         fleet.spend("a", "shop", GB / 10).await;
     }
-    fleet.0.clock.advance(Duration::from_secs(10));
+    fleet.server.clock.advance(Duration::from_secs(10));
     fleet.until_written(&[1]).await;
 
-    let fleet = Fleet::on(fleet.0.restarted(DAY * 34).await);
+    let fleet = Fleet::on(fleet.server.restarted(DAY * 34).await);
     fleet.spend("a", "shop", GB / 4).await;
     let rows = ["1970-01-02 a shop.example 4", "1970-02-05 a shop.example 1"];
     assert_eq!(fleet.costs("a/proxyusages").await, rows);
     for _ in 0..2 {
         // At shutdown, two saves can run at the same time. They must not both write the record.
-        let usage = &fleet.0.context.usage;
+        let usage = &fleet.server.context.usage;
         tokio::join!(usage.save_at_stop(), usage.save_at_stop());
         assert_eq!(fleet.writes().await, [1, 1]);
     }
-    fleet.0.clock.advance(DAY);
+    fleet.server.clock.advance(DAY);
     assert_eq!(fleet.costs("a/proxyusages").await, rows[1..]);
     fleet.until_written(&[1]).await;
-    let series = || fleet.0.metric("lease_apiserver_usage_cost_total", &[]);
+    let series = || fleet.server.metric("lease_apiserver_usage_cost_total", &[]);
     assert!(series().is_some());
-    fleet.0.clock.advance(DAY * 34);
+    fleet.server.clock.advance(DAY * 34);
     fleet
-        .0
+        .server
         .until("the series to go", async || {
             series().is_none().then_some(())
         })
@@ -302,7 +311,7 @@ async fn a_failing_store_neither_loses_nor_doubles_usage() {
         assert!(fleet.lease("a", "shop").await);
         fleet.spend("a", "shop", GB).await;
         fault(&store, true);
-        fleet.0.context.usage.save_at_stop().await;
+        fleet.server.context.usage.save_at_stop().await;
         fault(&store, false);
         let fleet = fleet.restarted(Duration::ZERO).await;
         assert_eq!(
@@ -318,12 +327,14 @@ async fn a_spent_budget_stops_one_namespace_until_it_is_raised() {
     assert!(fleet.lease("a", "shop").await);
     fleet.spend("a", "shop", 2 * GB).await;
     assert_eq!(fleet.spent_ratio("a"), Some(0.8));
-    assert!(fleet.lease("a", "idle").await && fleet.has_phase("shop", "Bound").await);
+    assert!(fleet.lease("a", "idle").await);
+    assert!(fleet.has_phase("shop", "Bound").await);
 
     fleet.spend("a", "shop", GB / 2).await;
     assert!(!fleet.lease("a", "new").await);
     fleet.send("a", "idle/renew", json!({})).await;
-    assert!(fleet.has_phase("shop", "Pending").await && fleet.has_phase("idle", "Pending").await);
+    assert!(fleet.has_phase("shop", "Pending").await);
+    assert!(fleet.has_phase("idle", "Pending").await);
     assert!(fleet.lease("b", "news").await);
     fleet.spend("b", "news", GB).await;
     assert_eq!(fleet.spent_ratio("b"), Some(0.4));
@@ -345,9 +356,10 @@ async fn a_spent_budget_outlasts_a_restart_and_ends_at_midnight() {
     fleet.spend("a", "shop", 3 * GB).await;
 
     let fleet = fleet.restarted(minute / 2).await;
-    assert!(!fleet.lease("a", "new").await && fleet.has_phase("shop", "Pending").await);
+    assert!(!fleet.lease("a", "new").await);
+    assert!(fleet.has_phase("shop", "Pending").await);
     assert_eq!(fleet.spent_ratio("a"), Some(1.2));
-    fleet.0.clock.advance(minute / 2);
+    fleet.server.clock.advance(minute / 2);
     fleet.until_bound("shop").await;
     assert_eq!(fleet.spent_ratio("a"), None);
     fleet.spend("a", "shop", GB).await;

@@ -1,4 +1,6 @@
-//! Replicas of lease-apiserver are killed while 64 clients lease proxies.
+//! Kills replicas of lease-apiserver while 64 clients lease proxies, and checks that no lease is lost or granted twice.
+//!
+//! A *grant* is the assignment of a proxy to a lease. Each grant of a proxy has another token, which is a rising number.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,12 +22,12 @@ use crate::lease;
 
 const CLIENTS: usize = 64;
 const PROXIES: usize = 6;
-/// There are fewer slots than clients.
+/// The slots of each proxy. All proxies together have fewer slots than there are clients.
 const MAX_LEASES: usize = 8;
 const KILLS: usize = 4;
 /// Leases that are granted between two kills.
 const GRANTS_PER_KILL: usize = 64;
-/// Before a request is repeated. Longer if there is no proxy, because such requests slow the others down.
+/// The pause before a request is repeated. It is four times as long after a denial, because such requests slow the others down.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the clients know from responses.
@@ -39,7 +41,7 @@ struct Granted {
 
 struct Crawler {
     number: usize,
-    /// One for each replica.
+    /// A client for each replica.
     apis: Vec<Api<ProxyLease>>,
     granted: Arc<Mutex<Granted>>,
 }
@@ -59,6 +61,7 @@ impl Crawler {
         &self.apis[(self.number + attempt) % self.apis.len()]
     }
 
+    /// Creates a lease, renews it, repeats the create and deletes the lease, again and again until `end`.
     async fn lease_until(self, end: CancellationToken) {
         let mut round = 0;
         while !end.is_cancelled() {
@@ -99,6 +102,7 @@ impl Crawler {
         None
     }
 
+    /// Notes a grant, and checks that its token is new and that its proxy has room. Returns the uids of the proxy and of the lease.
     fn record(&self, lease: &ProxyLease) -> (String, String) {
         let status = lease.status.as_ref().unwrap();
         let proxy = status.proxy.as_ref().unwrap().uid.clone();
@@ -229,7 +233,7 @@ async fn lease_while_replicas_are_killed(mut replicas: Replicas) {
             (failed || grants() >= wanted).then_some(())
         };
         cluster.until("leases to be granted", enough).await;
-        // Each replica in turn, so the leader is among them.
+        // The replicas are killed in turn, so that the leader is among them.
         let killed = (first + kill) % replicas.members.len();
         replicas.members[killed].kill();
         replicas.members[killed].start(&replicas.cluster);

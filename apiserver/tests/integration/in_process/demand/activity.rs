@@ -1,4 +1,5 @@
-//! What the crawlers are doing now, in today's `ProxyUsage`.
+//! Tests `status.activity` of today's `ProxyUsage`, which shows for each site what its crawlers are doing now: their speed, the
+//! refusals, and why leases wait. A *crawl* is a group of leases that one crawler uses for one site.
 
 use std::time::Duration;
 
@@ -10,18 +11,21 @@ use super::super::sites::{CRAWLER, SITE, paced};
 use super::failures::{crawled_pool, create, of_crawl, pool_of, review};
 use super::{BASE, Server, wanted};
 
+/// Selects the usage of the day on which the clock of a test server starts.
 const TODAY: &str = "fieldSelector=metadata.name%3D1970-01-02";
 
 async fn items(server: &Server, path: &str) -> Value {
     server.read(&format!("{BASE}/{path}")).await.unwrap()["items"].clone()
 }
 
+/// Today's activity at the first site.
 async fn activity(server: &Server) -> Value {
     items(server, &format!("proxyusages?{TODAY}")).await[0]["status"]["activity"][0].clone()
 }
 
 #[tokio::test]
 async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
+    // The leases `a` and `b` each get four pages and one refusal a second, and report them every `interval` seconds.
     for interval in [1_u64, 5, 20, 100] {
         let server = crawled_pool().await;
         for second in 1..=(2 * interval).max(70) {
@@ -34,7 +38,8 @@ async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
                 }
             }
             // The first count of b comes early, so only its second one shows its interval.
-            if second >= interval + interval / 2 && second % 7 == 0 {
+            let are_intervals_known = second >= interval + interval / 2;
+            if are_intervals_known && second % 7 == 0 {
                 let found = activity(&server).await;
                 let rates = json!([found["pagesPerSecond"], found["refusalsPerSecond"]]);
                 assert_eq!(rates, json!([8.0, 2.0]), "every {interval} s, at {second}");
@@ -51,6 +56,7 @@ async fn what_a_crawl_catches_up_on_after_a_restart_does_not_raise_its_speed() {
         .await
         .restarted(Duration::from_secs(30))
         .await;
+    // At four pages a second, the first renewal carries the pages of 31 seconds, and the next those of one.
     for pages in [4 * 31, 4] {
         server.clock.advance(Duration::from_secs(1));
         let counts = json!({"spec": {"ok": pages}});
@@ -121,12 +127,9 @@ async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
     server.report_status("a", &refusal).await;
     let metrics = items(&server, "proxymetrics").await;
     let site = &metrics[0]["status"]["sites"][0];
-    let counted = [
-        &site["requests"]["rateLimited"],
-        &site["requests"]["refusals"],
-        &site["refusalStatus"],
-    ];
-    assert_eq!(counted, [1, 1, 403]);
+    assert_eq!(site["requests"]["rateLimited"], 1);
+    assert_eq!(site["requests"]["refusals"], 1);
+    assert_eq!(site["refusalStatus"], 403);
 
     server
         .report_status("b", &json!({"result": "Banned", "then": "Release"}))
@@ -135,17 +138,15 @@ async fn a_refusal_has_its_status_and_a_replacement_is_no_ban() {
         .report_status("c", &json!({"result": "OK", "then": "Replace"}))
         .await;
     let found = activity(&server).await;
-    assert_eq!(
-        json!([found["bannedProxies"], found["refusedWith"]]),
-        json!([2, ["403"]])
-    );
+    assert_eq!(found["bannedProxies"], 2);
+    assert_eq!(found["refusedWith"], json!(["403"]));
     let reviewed = review(&server, "crawlers", SITE).await;
-    let resting = reviewed["proxies"]
+    let in_cooldown = reviewed["proxies"]
         .as_array()
         .unwrap()
         .iter()
         .filter(|it| it["reason"] == "InCooldown");
-    let mut replaced: Vec<_> = resting.map(|it| it["justReplaced"] == true).collect();
+    let mut replaced: Vec<_> = in_cooldown.map(|it| it["justReplaced"] == true).collect();
     replaced.sort_unstable();
     assert_eq!(replaced, [false, true]);
 

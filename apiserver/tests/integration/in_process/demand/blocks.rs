@@ -1,4 +1,5 @@
-//! Reports that name a block page.
+//! Tests reports that name a block page, such as `aws-waf`. The server shows that name in the metrics of the proxy and in a
+//! `LeaseReview`, which says what a new lease could expect. It bans an exit only if the same page came through another one.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use super::super::sites::{CRAWLER, SITE, paced};
 use super::failures::{crawled_pool, create, leases_for_scaling, of_crawl, pool_of, review};
 use super::{BASE, Server};
 
-/// A refusal with status 429 that asks for a pause.
+/// The report of a challenge with status 429. `other_exit_worked` says whether the same page then came through another exit.
 fn challenge(other_exit_worked: bool) -> Value {
     let mut report = paced("RateLimited", &Value::Null, 0);
     report["httpStatus"] = json!(429);
@@ -17,6 +18,7 @@ fn challenge(other_exit_worked: bool) -> Value {
     report
 }
 
+/// The report that every exit gets the same block page, so that the host is at fault.
 fn every_exit_is_blocked() -> Value {
     let failure = json!({"owner": "Host", "host": SITE, "answer": "202", "block": "aws-waf"});
     json!({"result": "OK", "inTraffic": true, "failure": failure})
@@ -64,7 +66,8 @@ async fn a_challenge_with_status_429_is_a_refusal_but_no_rate_limit() {
         server.report_status("a", &report).await;
     }
     let requests = &site_metrics(&server).await["requests"];
-    assert_eq!([&requests["rateLimited"], &requests["refusals"]], [0, 2]);
+    assert_eq!(requests["rateLimited"], 0);
+    assert_eq!(requests["refusals"], 2);
     let labels = [("result", "RateLimited")];
     assert!(server.counted("lease_apiserver_reported_requests_total", &labels) < 1.0);
     assert!(server.cooldowns().await.is_empty());

@@ -1,4 +1,7 @@
-//! Failures that belong to a proxy or a host, and the target for a control CONNECT.
+//! Tests reports of a *failure*: requests keep failing, and the proxy or the host is at fault and not the exit. A failure starts no
+//! cooldown, and a failing host makes no pool grow. The last test is about `probeTarget`, with which a client finds out who is at fault.
+//!
+//! A *crawl* is a group of leases that one crawler uses for one site. A `LeaseReview` says what a new lease could expect.
 
 use std::time::Duration;
 
@@ -12,17 +15,20 @@ use crate::lease;
 
 const HOST: &str = "www.shop.example";
 
+/// The report of a failure. `owner` is who is at fault, `Proxy` or `Host`, and `answer` is what that has answered.
 fn failure(owner: &str, answer: &str) -> Value {
     let failure = json!({"owner": owner, "host": HOST, "answer": answer});
     json!({"result": "OK", "inTraffic": true, "failure": failure})
 }
 
+/// The manifest of a lease of the crawl `first`, which may wait for a proxy of the pool `eu`.
 pub(super) fn of_crawl(name: &str, target: &str) -> Value {
     let spec = json!({"poolRef": {"name": "eu"}, "target": target, "keepsPace": true,
         "ttlSeconds": 3600, "waitSeconds": 3600, "crawl": {"id": "first"}});
     lease(name, &spec)
 }
 
+/// Starts a server whose pool `eu` has this number of exits.
 pub(super) async fn pool_of(exits: usize) -> Server {
     let server = Server::start().await;
     server.pool("eu");
@@ -30,14 +36,14 @@ pub(super) async fn pool_of(exits: usize) -> Server {
     server
 }
 
-/// Returns the status of the new lease.
+/// Creates a lease, and returns its status.
 pub(super) async fn create(server: &Server, lease: &Value) -> Value {
     let (code, made) = server.create(&CRAWLER, lease).await;
     assert_eq!(code, 201, "{made}");
     made["status"].clone()
 }
 
-/// A pool of two exits. The leases `a` and `b` of a crawl have them, and `c` waits.
+/// Starts a server with a pool of two exits. The leases `a` and `b` of a crawl have them, and `c` waits.
 pub(super) async fn crawled_pool() -> Server {
     let server = pool_of(2).await;
     for name in ["a", "b", "c"] {
@@ -46,10 +52,12 @@ pub(super) async fn crawled_pool() -> Server {
     server
 }
 
+/// The number of leases for the site that an autoscaler would size the pool for.
 pub(super) async fn leases_for_scaling(server: &Server) -> Value {
     server.demand().await["forScaling"]["largestTargetWanted"].clone()
 }
 
+/// Reports that the proxy of a lease fails, and returns the lease's status once it has a proxy again.
 async fn replace_after_failure(server: &Server, name: &str) -> Value {
     let mut report = failure("Proxy", "502 Bad Gateway");
     report["then"] = json!("Replace");
@@ -76,10 +84,9 @@ pub(super) async fn review(server: &Server, namespace: &str, target: &str) -> Va
 async fn further_leases_of_a_crawl_count_for_scaling_only_while_its_host_works() {
     let server = crawled_pool().await;
     let demand = server.demand().await;
-    assert_eq!(
-        (&demand["active"], &demand["extra"]),
-        (&json!(2), &json!(1))
-    );
+    assert_eq!(demand["active"], 2);
+    // Until its host is known to work, a crawl needs only one lease, so the second one is extra.
+    assert_eq!(demand["extra"], 1);
     assert_eq!(demand["forScaling"]["waiting"], 0);
     for (report, counted) in [
         (failure("Proxy", "402 Payment Required"), 1),
@@ -108,6 +115,7 @@ async fn a_host_that_refuses_every_exit_makes_no_pool_grow() {
 #[tokio::test]
 async fn tunnels_count_for_scaling_but_do_not_show_that_the_host_has_worked() {
     let server = crawled_pool().await;
+    // A forwarder cannot see the responses inside a tunnel, so it does not know whether they were pages.
     let tunnels = json!({"spec": {"ok": 2}, "tunnels": 2});
     assert_eq!(server.renew_with(&CRAWLER, "a", &tunnels).await.0, 201);
     assert_eq!(leases_for_scaling(&server).await, 3);
@@ -149,6 +157,7 @@ async fn the_proxy_site_shows_a_failing_host_until_a_page_comes() {
     server.report_status("a", &failure("Host", &answer)).await;
     let is_failing = |status: &Value| status["failingHosts"][0]["host"] == HOST;
     let site = server.site_with("crawlers", is_failing).await;
+    // The answer is escaped, and cut to 200 characters.
     let shown = site["status"]["failingHosts"][0]["answer"].as_str();
     assert_eq!(
         shown,
@@ -264,7 +273,8 @@ async fn a_wrong_failure_is_refused_with_its_field() {
         *report.pointer_mut(pointer).unwrap() = json!(value);
         let (code, error) = server.report(&CRAWLER, "a", &report).await;
         let text = error.to_string();
-        assert!(code >= 400 && text.contains(words), "{text}");
+        assert!(code >= 400, "{text}");
+        assert!(text.contains(words), "{text}");
         assert!(!text.contains("secret"), "{text}");
     }
 }

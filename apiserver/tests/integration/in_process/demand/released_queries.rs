@@ -1,4 +1,5 @@
-//! Evaluates the PromQL queries in `tests/released` with promtool, on the metrics of a server.
+//! Checks that the PromQL queries of earlier releases still give their results. `tests/released/*/queries.yaml` has each query
+//! with its result in several named states. The test brings a server into each state, and lets promtool query its metrics.
 
 use std::process::Command;
 
@@ -18,11 +19,13 @@ async fn start_in(state: &str) -> Server {
     let spec = if has_price { price } else { json!({}) };
     server.pool_with_spec("crawlers", "eu", spec);
     server.pool_member("a", 2);
-    let create = async |name: &str, target: &str, wait: u32| {
+    // Returns the status code.
+    let create = async |name: &str, target: &str, wait_seconds: u32| {
         let mut lease = wanted(name, target);
-        lease["spec"]["waitSeconds"] = json!(wait);
+        lease["spec"]["waitSeconds"] = json!(wait_seconds);
         server.create(&CRAWLER, &lease).await.0
     };
+    // The only proxy is either in a cooldown or full. So three further leases wait, and one is denied.
     if state == "banned" {
         assert_eq!(create("first", "shop.example", 0).await, 201);
         let ban = json!({"result": "Banned", "then": "Release"});
@@ -47,6 +50,7 @@ async fn start_in(state: &str) -> Server {
             "binding": {"proxyUID": status["proxy"]["uid"], "token": status["lastToken"]},
             "sender": {"id": "worker", "sequence": 1, "totals": totals},
         });
+        // The repeated report must not count again.
         for _ in 0..2 {
             assert_eq!(server.report(&CRAWLER, "first", &report).await.0, 201);
         }

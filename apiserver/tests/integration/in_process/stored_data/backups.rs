@@ -1,4 +1,5 @@
-//! The program makes backups of these stores, and restores them.
+//! Tests the commands `backup`, `check-backup` and `restore` of lease-apiserver with the stores that earlier releases wrote.
+//! A [`Fixture`] is a copy of such a store. Its name has the commit that wrote it, and says whether its server was closed or killed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::control_plane::TestCluster;
 use crate::control_plane::backups::{fails, store_flag, succeeds};
 
 impl Fixture {
+    /// The flag `--store` for this copy.
     fn flag(&self) -> String {
         store_flag(&self.folder.path().join(DATABASE))
     }
@@ -137,6 +139,7 @@ async fn a_refused_restore_changes_nothing_and_names_the_remedy() {
         fails(&replace, file, remedy);
         fails(&["check-backup"], file, remedy);
     }
+    // This store says that a later version has written it.
     let newer = Fixture::unpack("dc3ed24/closed");
     let put = Op::Put("/internal/format".into(), "99".into());
     newer

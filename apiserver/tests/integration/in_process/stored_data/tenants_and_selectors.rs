@@ -1,10 +1,12 @@
-//! The bans of tenants, the names of proxies in cooldowns, and flat selectors, which stores have had since 0.6.0.
+//! Tests that the server still understands what release 0.6.0 first stored: a ban that a *tenant* has reported, which is another
+//! namespace than the pool's, the name of a proxy in a cooldown, and a selector that was written without `matchLabels`.
 
 use lease_apiserver::allocator::testing;
 use serde_json::json;
 
 use super::{Fixture, Server};
 
+/// The stores of that release in `tests/stores`.
 const STORES: [&str; 2] = ["353ed95c/killed", "353ed95c/closed"];
 const FLEET: &str = "/apis/leases.crawl.example.com/v1alpha1/namespaces/fleet";
 

@@ -1,4 +1,5 @@
-//! The running totals and the remembered bans, which stores have had since 0.5.0.
+//! Tests that the server still understands what release 0.5.0 first stored: the running totals of requests that each client has
+//! reported, and the exits that were banned, which leases get last even after their cooldowns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use serde_json::json;
 use super::{CRAWLER, Caller, Fixture, Server, USAGES};
 use crate::lease;
 
+/// The stores of that release and of later ones in `tests/stores`.
 const STORES: [&str; 4] = [
     "9b033be1/killed",
     "9b033be1/closed",
@@ -68,6 +70,7 @@ async fn exits_that_were_banned_under_an_earlier_release_come_last_after_their_c
         server
             .until("the end of the leases and of the reported cooldowns", ended)
             .await;
+        // Each of the five exits serves one lease for the site, and the two banned ones come last.
         let mut today = String::new();
         for number in 0..5 {
             let new = lease(&format!("new-{number}"), &json!({"target": SITE}));
