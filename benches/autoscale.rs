@@ -100,20 +100,13 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         let Ok(scrape) = scrape::scrape(admin).await else {
             return Ok(None);
         };
+        // On average, each AutoScaler has then been evaluated twice.
         let is_ready = evaluations(&scrape) >= 2.0 * f64::from(u32::try_from(count).unwrap_or(0));
         Ok(is_ready.then_some(()))
     })
     .await?;
     progress.say("waiting until nothing is written for 10 s");
-    let mut last = f64::NAN;
-    for _ in 0..30 {
-        clock.sleep(Duration::from_secs(10)).await;
-        let now = writes(&scrape::scrape(admin).await?);
-        if now.total_cmp(&last).is_eq() {
-            break;
-        }
-        last = now;
-    }
+    wait_until_idle(admin, &*clock).await?;
 
     progress.say(&format!("measuring for {} s", flags.seconds));
     let before = scrape::scrape(admin).await?;
@@ -167,6 +160,21 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
+/// Waits until the operator has written nothing for ten seconds, but at most for five minutes.
+async fn wait_until_idle(admin: SocketAddr, clock: &dyn Clock) -> Result<()> {
+    let mut writes_before = f64::NAN;
+    for _ in 0..30 {
+        clock.sleep(Duration::from_secs(10)).await;
+        let writes_now = writes(&scrape::scrape(admin).await?);
+        if writes_now.total_cmp(&writes_before).is_eq() {
+            break;
+        }
+        writes_before = writes_now;
+    }
+    Ok(())
+}
+
+/// How often the operator has evaluated an AutoScaler.
 fn evaluations(scrape: &Scrape) -> f64 {
     scrape.sum("proxy_operator_autoscaler_lag_seconds_count", |_| true)
 }
@@ -181,7 +189,8 @@ fn writes(scrape: &Scrape) -> f64 {
     })
 }
 
-/// Creates paused Deployments, so that they have no pods.
+/// Creates `count` Deployments with an AutoScaler each, and the two profiles of their metrics. The Deployments are paused, so that they
+/// have no pods.
 async fn create_objects(client: &Client, count: usize) -> Result<()> {
     let profiles: Api<MetricProfile> = Api::all(client.clone());
     for source in ["main", "hanging"] {
@@ -237,6 +246,7 @@ async fn create_objects(client: &Client, count: usize) -> Result<()> {
 
 /// Starts the operator with a source that answers at once, and one that never does.
 async fn start_operator(cluster: &Cluster) -> Result<(Process, SocketAddr)> {
+    // This load is exactly the target of the AutoScalers, so none of them scales.
     let load = REPLICAS * 100;
     let answer = json!({
         "status": "success",

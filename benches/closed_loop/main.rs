@@ -60,9 +60,9 @@ struct Flags {
 }
 
 impl Flags {
-    /// Returns the value that the user has chosen, or else the default for a usual or a quick run.
-    fn choose(&self, chosen: Option<u16>, usual: u16, quick: u16) -> u16 {
-        chosen.unwrap_or(if self.quick { quick } else { usual })
+    /// Returns the first value in a usual run, and the second with `--quick`.
+    fn usual_or_quick(&self, usual: u16, quick: u16) -> u16 {
+        if self.quick { quick } else { usual }
     }
 }
 
@@ -80,10 +80,16 @@ async fn main() -> ExitCode {
 async fn benchmark(flags: &Flags) -> Result<()> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
-    let poll_seconds = flags.choose(None, 15, 5);
-    let window_seconds = flags.choose(None, 60, 10);
-    let crawlers = flags.choose(flags.crawlers, 200, 40);
-    let boot = Duration::from_secs(flags.choose(flags.boot_seconds, 30, 3).into());
+    let poll_seconds = flags.usual_or_quick(15, 5);
+    let window_seconds = flags.usual_or_quick(60, 10);
+    let crawlers = flags
+        .crawlers
+        .unwrap_or_else(|| flags.usual_or_quick(200, 40));
+    let boot_seconds = flags
+        .boot_seconds
+        .unwrap_or_else(|| flags.usual_or_quick(30, 3));
+    let boot = Duration::from_secs(boot_seconds.into());
+    let rounds = flags.rounds.unwrap_or_else(|| flags.usual_or_quick(3, 1));
 
     progress.say("starting a control plane, mock-cloud, lease-apiserver and the operator");
     let options = Options::default()
@@ -119,12 +125,14 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     scalers::create_autoscaler(&env, ours, poll_seconds, window_seconds).await?;
     scalers::serve_demand(&env).await?;
     scalers::create_hpa(&env, default, window_seconds, json!(null)).await?;
+    // This policy lets the HorizontalPodAutoscaler reach any size in one step.
     let one_step = json!({"policies": [{"type": "Pods", "value": 1000, "periodSeconds": 1}]});
     scalers::create_hpa(&env, unlimited, window_seconds, one_step).await?;
 
     let mut pools = POOLS.map(|name| Pool::new(&env, name));
+    // Each pool gets the figures of each round.
     let mut figures = POOLS.map(|_| Vec::new());
-    for round in 1..=flags.choose(flags.rounds, 3, 1) {
+    for round in 1..=rounds {
         progress.say(&format!("round {round}: {crawlers} crawlers come"));
         let is_served = |seen: &Observation| seen.is_served(crawlers);
         let starts = pools
@@ -137,14 +145,14 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         observe_until(&env, &mut pools, "the crawlers to go", is_over).await?;
 
         progress.say("the crawlers go");
-        let left = clock.elapsed();
+        let crawlers_left_at = clock.elapsed();
         for pool in &mut pools {
             pool.stop_crawlers().await?;
         }
         let is_small = |seen: &Observation| seen.proxies == MIN_PROXIES;
         observe_until(&env, &mut pools, "small pools", is_small).await?;
         for (pool, figures) in pools.iter().zip(&mut figures) {
-            let computed = pool.compute_figures(crawlers, left);
+            let computed = pool.compute_figures(crawlers, crawlers_left_at);
             figures.push(computed.context("a pool did not follow its crawlers")?);
         }
     }

@@ -1,4 +1,5 @@
-//! A pool, its simulated crawlers, and what was observed of both.
+//! One pool of the benchmark `closed-loop`, with its simulated crawlers. In each round, the crawlers come, lease proxies and go.
+//! Meanwhile the pool is observed twice a second, and the figures show how closely its size has followed them.
 
 use std::time::Duration;
 
@@ -35,9 +36,9 @@ pub(crate) const ROWS: [(&str, &str); 5] = [
 
 const SITES: u16 = 10;
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of lots, of which one is drawn after each observation. The site of the crawler with that number bans its
-/// exit, which happens to each crawler every five minutes on average.
-const BAN_LOTS: usize = 600;
+/// After each observation, a number below this one is drawn. If a crawler has that number, its site bans its exit. That happens
+/// to each crawler every five minutes on average.
+const OBSERVATIONS_PER_BAN: usize = 600;
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// Number of concurrent requests.
 const CLIENTS: usize = 16;
@@ -159,13 +160,15 @@ impl<'a> Pool<'a> {
         }
     }
 
-    /// Computes the figures of [`ROWS`] for the last round. Returns `None` if the pool did not follow the crawlers.
+    /// Computes the figures of [`ROWS`] for the last round, whose crawlers went at the time `left`. Returns `None` if the pool did not
+    /// follow them.
     pub(crate) fn compute_figures(&self, crawlers: u16, left: Duration) -> Option<[f64; 5]> {
-        let seconds_until = |from: Duration, is_so: &dyn Fn(&Observation) -> bool| {
+        let seconds_until = |from: Duration, condition: &dyn Fn(&Observation) -> bool| {
             let mut later = self.observations.iter().filter(|seen| seen.at >= from);
-            let found = later.find(|seen| is_so(seen))?;
+            let found = later.find(|seen| condition(seen))?;
             Some(found.at.saturating_sub(from).as_secs_f64())
         };
+        // Adds up a value over the round, weighted with the minutes for which it held.
         let sum_over_minutes = |value: &dyn Fn(&Observation) -> f64| {
             let pairs = self
                 .observations
@@ -206,7 +209,7 @@ pub(crate) async fn observe_until(
         for (pool, done) in pools.iter_mut().zip(&mut done) {
             *done |= is_done(&pool.observe().await?);
         }
-        let banned = rand::random_range(0..BAN_LOTS);
+        let banned = rand::random_range(0..OBSERVATIONS_PER_BAN);
         for pool in &*pools {
             pool.ban(banned).await?;
         }

@@ -1,4 +1,5 @@
-//! Creates the autoscalers. All see the same demand, and have the same settings.
+//! Creates the autoscalers that the benchmark `closed-loop` compares: our AutoScaler, and Kubernetes' HorizontalPodAutoscaler. All size
+//! their pool by its demand for leases, with the same settings. `window_seconds` is how long they wait before they scale down.
 
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub(crate) async fn create_autoscaler(
         }],
         "behavior": {
             "scaleDownStabilizationSeconds": window_seconds,
-            // As the HorizontalPodAutoscaler: all at once.
+            // It scales down in one step, as the HorizontalPodAutoscaler does.
             "scaleDownMaxStep": "100%",
             "scaleDownMinIntervalSeconds": 0,
         },

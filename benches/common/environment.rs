@@ -1,4 +1,5 @@
-//! Starts the control plane and all other processes, as release builds.
+//! Starts the processes that the benchmarks need on a control plane, as release builds: mock-cloud, lease-apiserver, the operator, and
+//! the *echo target*, which is the server that the operator's probes are sent to.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -29,12 +30,14 @@ pub(crate) struct Environment {
     pub(crate) cloud: mock_cloud::client::Client,
     pub(crate) lease_apiserver: Process,
     pub(crate) lease_port: u16,
+    /// The processes of mock-cloud and of the echo target.
     others: Vec<Process>,
     /// The flags that each operator gets.
     flags: Vec<String>,
     folder: PathBuf,
 }
 
+/// A running proxy-operator, with the address of its metrics.
 pub(crate) struct Operator {
     pub(crate) process: Process,
     pub(crate) admin: SocketAddr,
@@ -224,7 +227,7 @@ impl Operator {
     }
 }
 
-/// Returns the process and its port. It runs as an administrator.
+/// Starts lease-apiserver with the rights of an administrator. Returns the process and its port.
 async fn start_lease_apiserver(cluster: &Cluster, folder: &Path) -> Result<(Process, u16)> {
     let port = cluster.free_port()?;
     let registered = cluster

@@ -1,4 +1,4 @@
-//! An external metrics API, for the HorizontalPodAutoscaler controller.
+//! Serves Kubernetes' external metrics API inside a benchmark, so that a HorizontalPodAutoscaler can read the benchmark's values.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -58,6 +58,7 @@ where
     available.context("the external metrics API is not available")
 }
 
+/// Answers a request for a metric's value or for the API's discovery document.
 async fn respond<F>(path: &str, read: impl Fn(String) -> F) -> Response<String>
 where
     F: Future<Output = Option<u32>>,

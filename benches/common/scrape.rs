@@ -1,4 +1,4 @@
-//! Parses the text format of Prometheus.
+//! Reads the metrics of a process for a benchmark, and parses their Prometheus text format.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

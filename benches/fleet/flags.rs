@@ -1,4 +1,4 @@
-//! Command line flags.
+//! The flags of the benchmark `fleet`, and the [`Plan`] that they give for each kind and size of pool.
 
 use std::time::Duration;
 
@@ -80,16 +80,18 @@ pub(crate) struct Plan<'a> {
     flags: &'a Flags,
     pub(crate) pool: Pool,
     proxies: u16,
+    /// Whether this is the first size of the first kind of pool, which by default goes through all phases.
     is_first: bool,
 }
 
 impl Flags {
     /// Returns a plan for each size.
     pub(crate) fn plans(&self, pool: Pool) -> Vec<Plan<'_>> {
-        let sizes: &[u16] = match (self.proxies.is_empty(), self.quick) {
-            (false, _) => &self.proxies,
-            (true, true) => &[40],
-            (true, false) => &[1000, 10_000],
+        let default_sizes: &[u16] = if self.quick { &[40] } else { &[1000, 10_000] };
+        let sizes: &[u16] = if self.proxies.is_empty() {
+            default_sizes
+        } else {
+            &self.proxies
         };
         let plan = |(index, proxies): (usize, &u16)| Plan {
             flags: self,
@@ -102,11 +104,12 @@ impl Flags {
 }
 
 impl Plan<'_> {
-    /// For example `list-1000`.
+    /// The kind and the size of the pool, such as `list-1000`.
     pub(crate) fn name(&self) -> String {
         format!("{:?}-{}", self.pool, self.proxies).to_lowercase()
     }
 
+    /// Whether this pool goes through the phase.
     pub(crate) fn has(&self, phase: Phase) -> bool {
         if self.flags.phases.is_empty() {
             self.is_first || phase <= Phase::Sites
@@ -133,17 +136,18 @@ impl Plan<'_> {
         flags
     }
 
+    /// How long a steady state is measured.
     pub(crate) fn window(&self) -> Duration {
         let usual = if self.flags.quick { 10 } else { 60 };
         Duration::from_secs(u64::from(self.flags.seconds.unwrap_or(usual)))
     }
 
-    /// The API's default, except with `--quick`.
+    /// The time between two probes of a proxy. It is the API's default, except with `--quick`.
     pub(crate) fn interval(&self) -> Duration {
         Duration::from_secs(if self.flags.quick { 3 } else { 30 })
     }
 
-    /// The API's default, except with `--quick`.
+    /// The timeout of a probe. It is the API's default, except with `--quick`.
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_secs(if self.flags.quick { 1 } else { 5 })
     }

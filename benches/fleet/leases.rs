@@ -1,4 +1,5 @@
-//! Creates leases and sites at lease-apiserver directly, with the headers that kube-apiserver would send.
+//! Creates and deletes the leases and `ProxySite` objects of the benchmark `fleet`. The requests go to lease-apiserver directly, with
+//! the headers that kube-apiserver would send.
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::{Server, send};
@@ -13,7 +14,7 @@ use crate::pool::POOL;
 use crate::prepare::NAMESPACE;
 
 const CLIENTS: usize = 32;
-/// Stands for the number of an object.
+/// The placeholder in a name or a body that is replaced with the number of each object.
 const NUMBER: &str = "$NUMBER";
 
 /// Objects that differ only in their number.

@@ -38,8 +38,8 @@ use crate::peer::PeerResult;
 use crate::phases::{Bench, number};
 use crate::usage::Cost;
 
-/// kube-controller-manager deletes the members of a pool. Its default of 20 requests per second
-/// would be the bottleneck.
+/// The flags that raise the request rate of kube-controller-manager, which deletes the members of a pool. Its default of 20 requests
+/// per second would be the bottleneck.
 const COLLECTOR_RATE: [&str; 2] = ["--kube-api-qps=500", "--kube-api-burst=1000"];
 
 /// The factor by which a cost may grow faster than the pool: ten times the proxies may cost eleven times as much.
@@ -72,8 +72,10 @@ async fn benchmark(flags: &Flags) -> Result<()> {
         }
         anyhow::Ok(work)
     };
+    // The peer is a client that only creates the objects. It is measured once for each size.
     let mut peers = BTreeMap::new();
     for pool in &flags.pools {
+        // The size and the cost of the first pool of this kind, which the larger ones are compared with.
         let mut first: Option<(usize, Cost)> = None;
         for plan in flags.plans(*pool) {
             let name = plan.name();
@@ -108,15 +110,19 @@ async fn benchmark(flags: &Flags) -> Result<()> {
 /// Compares the costs of two pools, of which one has `factor` times as many proxies.
 fn growth(small: &Cost, large: &Cost, factor: f64) -> Vec<Row> {
     let goal = Some(Goal::AtMost(factor * GROWTH_MARGIN));
-    let compared = large.iter().filter_map(|(name, unit, large)| {
-        let (.., small) = small.iter().find(|(other, ..)| other == name)?;
-        let row = Row::new(format!("growth, {name}"), unit, Some(*large));
-        Some(row.beside(Some(*small), "the first size", goal))
+    let compared = large.iter().filter_map(|figure| {
+        let earlier = small.iter().find(|other| other.name == figure.name)?;
+        let row = Row::new(
+            format!("growth, {}", figure.name),
+            figure.unit,
+            Some(figure.value),
+        );
+        Some(row.beside(Some(earlier.value), "the first size", goal))
     });
     compared.collect()
 }
 
-/// Each measurement has a control plane of its own, so that it does not pay for the one before.
+/// Starts a control plane. Each measurement has its own, so that it does not pay for the one before.
 async fn start_cluster(folder: &Path) -> Result<(Cluster, kube::Client)> {
     let durable = Options::default().durable().dir(folder.join("cluster"));
     let options = COLLECTOR_RATE
@@ -127,7 +133,7 @@ async fn start_cluster(folder: &Path) -> Result<(Cluster, kube::Client)> {
     Ok((cluster, client))
 }
 
-/// Returns the rows before the first error, and that error.
+/// Measures one pool. Returns the rows that it has got, and either the pool's cost or the error that has ended the measurement early.
 async fn measure(
     plan: &Plan<'_>,
     peer: Option<PeerResult>,

@@ -1,4 +1,5 @@
-//! The phases with leases and sites, and the memory that both servers need for them.
+//! The phases of the benchmark `fleet` that create and delete leases and sites. They measure the memory that the operator and
+//! lease-apiserver need for these objects.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ const MEMORY_MIB: f64 = 90.0;
 const AFTER_BURST: Duration = Duration::from_secs(70);
 
 impl Bench<'_> {
+    /// Runs those of the phases `Leases`, `Sites` and `Release` that the plan has.
     pub(crate) async fn measure_leases(&mut self, operator: &Operator) -> Result<()> {
         let count = self.plan.proxies();
         let before = self.resident_mib(operator)?;
@@ -30,7 +32,8 @@ impl Bench<'_> {
             created.extend(leases);
             let name = format!("leases: resident memory, both, with {wanted} leases");
             let row = Row::new(name, "MiB", Some(self.resident_mib(operator)?));
-            self.row(if (count, wanted) == (1000, 10_000) {
+            let has_size_of_goal = count == 1000 && wanted == 10_000;
+            self.row(if has_size_of_goal {
                 row.beside(Some(MEMORY_MIB), "the goal", Some(Goal::AtMost(1.0)))
             } else {
                 row
@@ -63,7 +66,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// The figures of the processes include a short wait after the last create.
+    /// Creates the objects, and adds the rows of this phase. The figures of the processes include a short wait after the last create.
     async fn measure_creates(
         &mut self,
         phase: &str,

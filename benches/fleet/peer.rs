@@ -1,4 +1,5 @@
-//! The peer: a client that creates the same number of Proxies and writes each status once.
+//! The *peer* that the operator's start of a pool is compared with: a client that only creates the same number of Proxies, and writes
+//! each status once.
 //!
 //! It sends and reads plain text, because this code is not optimized and must not be the bottleneck.
 
@@ -13,12 +14,13 @@ use serde_json::json;
 use crate::phases::number;
 use crate::prepare::NAMESPACE;
 
-/// The operator's default for `--max-concurrent-reconciles`.
+/// The number of concurrent writes. It is the operator's default for `--max-concurrent-reconciles`.
 const WRITERS: usize = 8;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerResult {
     pub(crate) seconds: f64,
+    /// The writes per second.
     pub(crate) writes: f64,
 }
 
@@ -29,7 +31,7 @@ pub(crate) async fn measure(
 ) -> Result<PeerResult> {
     let path = Proxy::url_path(&(), Some(NAMESPACE));
     let mut proxy = Proxy::new("$NAME", ProxySpec::managed("local"));
-    let new = serde_json::to_string(&proxy)?;
+    let without_status = serde_json::to_string(&proxy)?;
     proxy.metadata.resource_version = Some("$VERSION".to_owned());
     proxy.status = Some(serde_json::from_value(status())?);
     let with_status = serde_json::to_string(&proxy)?;
@@ -43,7 +45,7 @@ pub(crate) async fn measure(
     };
     let create = async |number| {
         let name = format!("p-{number:05}");
-        let created = send(Request::post(&path), new.replace("$NAME", &name)).await?;
+        let created = send(Request::post(&path), without_status.replace("$NAME", &name)).await?;
         let version = resource_version(&created).context("a new Proxy has no version")?;
         let body = with_status
             .replace("$NAME", &name)
@@ -68,7 +70,8 @@ pub(crate) async fn measure(
 
 fn resource_version(object: &str) -> Option<&str> {
     let (_, rest) = object.rsplit_once(r#""resourceVersion":""#)?;
-    Some(rest.split_once('"')?.0)
+    let (version, _) = rest.split_once('"')?;
+    Some(version)
 }
 
 fn status() -> serde_json::Value {

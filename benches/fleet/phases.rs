@@ -1,5 +1,7 @@
-//! The measurements, in this order: create the proxies, stay idle, lease them, restart the
-//! operator, break most proxies, and delete all.
+//! The phases in which the benchmark `fleet` measures one pool, in this order: create the proxies, stay idle, lease them, restart
+//! the operator, break most proxies, and delete all.
+//!
+//! A [`Span`] has what the processes did between two moments. A *pass* is one reconcile, and the *lag* is how late a probe starts.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -102,7 +104,7 @@ impl Bench<'_> {
         self.progress.say(&format!("{}: {line}", self.plan.name()));
     }
 
-    /// Also prints the IDs of all processes, so that a profiler can attach.
+    /// Starts the operator. It also prints the IDs of all processes, so that a profiler can attach.
     fn start_operator(&self) -> Result<Operator> {
         let operator = self.env.start_operator(&self.plan.operator_flags())?;
         self.operator_pid.set(Some(operator.process.pid()));
@@ -226,7 +228,8 @@ impl Bench<'_> {
             )
             .none_wanted(),
         );
-        let changed = number(changed(&before, &self.env.read_proxies().await?).len());
+        let changed =
+            number(with_changed_readiness(&before, &self.env.read_proxies().await?).len());
         self.row(
             Row::new(
                 "both restarts: proxies whose Ready changed".to_owned(),
@@ -238,6 +241,7 @@ impl Bench<'_> {
         Ok(operator)
     }
 
+    /// Starts the operator, and measures how soon it has reconciled every proxy. `how` begins the names of the rows.
     async fn start_again(&mut self, how: &str) -> Result<Operator> {
         let begin = self.env.clock.elapsed();
         let operator = self.start_operator()?;
@@ -263,6 +267,7 @@ impl Bench<'_> {
         Ok(operator)
     }
 
+    /// Breaks four of five proxies, and measures the operator while it notices that, and afterwards.
     async fn measure_failures(&mut self, operator: &Operator) -> Result<()> {
         let before = self.env.read_proxies().await?;
         let (broken, working) = before.split_at(before.len() * 4 / 5);
@@ -311,7 +316,8 @@ impl Bench<'_> {
             "s/h",
             span.processor_time(OPERATOR) * per_hour,
         );
-        let changed = number(changed(working, &self.env.read_proxies().await?).len());
+        let changed =
+            number(with_changed_readiness(working, &self.env.read_proxies().await?).len());
         self.row(
             Row::new(
                 "80 % dead: others whose Ready changed".to_owned(),
@@ -394,6 +400,7 @@ impl Bench<'_> {
         Ok(())
     }
 
+    /// Adds the rows for the lag of the probes.
     fn lag(&mut self, when: &str, span: &Span) {
         let lag = span.lag();
         let row = |name: &str, share| {
@@ -407,6 +414,7 @@ impl Bench<'_> {
         self.row(p99.beside(Some(interval), "one interval", Some(Goal::AtMost(1.0))));
     }
 
+    /// Adds the row for the peak of the operator's open sockets.
     fn sockets(&mut self, when: &str, span: &Span) {
         let row = Row::new(
             format!("{when}: open sockets of the operator at peak"),
@@ -440,10 +448,10 @@ impl Bench<'_> {
     pub(crate) async fn wait_until(
         &self,
         what: &str,
-        mut is_so: impl AsyncFnMut() -> Result<bool>,
+        mut condition: impl AsyncFnMut() -> Result<bool>,
     ) -> Result<()> {
         let end = self.env.clock.elapsed() + TIMEOUT;
-        while !is_so()
+        while !condition()
             .await
             .with_context(|| format!("while waiting for {what}"))?
         {
@@ -457,6 +465,7 @@ impl Bench<'_> {
         Ok(())
     }
 
+    /// Adds a row with a single value.
     pub(crate) fn figure(&mut self, name: &str, unit: &'static str, value: f64) {
         self.row(Row::new(name.to_owned(), unit, Some(value)));
     }
@@ -473,7 +482,7 @@ fn ready_since(proxy: &Proxy) -> Option<(String, Timestamp)> {
 }
 
 /// Returns the proxies whose condition Ready has changed, or that were deleted.
-fn changed(before: &[Proxy], now: &[Proxy]) -> Vec<String> {
+fn with_changed_readiness(before: &[Proxy], now: &[Proxy]) -> Vec<String> {
     let now: BTreeMap<_, _> = now
         .iter()
         .map(|proxy| (proxy.uid(), ready_since(proxy)))

@@ -1,4 +1,5 @@
-//! Creates the pool, and the proxies that a list names.
+//! Creates the pool of the benchmark `fleet`. Its members are either machines that the operator creates at mock-cloud, or external
+//! proxies from a vendor's list.
 
 use std::fmt::Write as _;
 
@@ -27,11 +28,12 @@ pub(crate) async fn status(env: &Environment) -> Result<ProxyPoolStatus> {
     Ok(pool.status.unwrap_or_default())
 }
 
+/// The number of the pool's proxies that are Ready.
 pub(crate) async fn ready(env: &Environment) -> Result<usize> {
     Ok(status(env).await?.ready_replicas.try_into()?)
 }
 
-/// A pool of the kind [`Pool::List`] needs [`create_list`] first.
+/// Creates the pool. One of the kind [`Pool::List`] needs [`create_list`] first.
 pub(crate) async fn create(env: &Environment, plan: &Plan<'_>) -> Result<()> {
     let health_check = json!({
         "intervalSeconds": plan.interval().as_secs(),

@@ -1,4 +1,5 @@
-//! Measures metrics, writes and processor time during a span of time.
+//! Measures what happens during a span of time in the benchmark `fleet`: the growth of the operator's metrics, the writes to
+//! kube-apiserver, the calls of mock-cloud, and the processor time. [`Measurement::begin`] starts a span, and its `end` returns it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use crate::environment::{Environment, Operator};
 use crate::scrape::{Histogram, Scrape};
 use crate::usage::{self, Usage};
 
+/// The time between two counts of the operator's sockets.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Counters {
@@ -145,7 +147,7 @@ impl Span {
         self.grown("proxy_operator_provider_requests_total", |_| true)
     }
 
-    /// Delay of probes.
+    /// The histogram of how late the probes have started.
     pub(crate) fn lag(&self) -> Histogram {
         let name = "proxy_operator_probe_lag_seconds";
         let after = self.after.counters.operator.histogram(name);

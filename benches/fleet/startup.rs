@@ -1,4 +1,5 @@
-//! The phase from the creation of the pool until all of its proxies are Ready.
+//! The first phase of the benchmark `fleet`, from the creation of the pool until all of its proxies are Ready. It is compared with a
+//! *peer*, a client that only creates the objects.
 
 use anyhow::Result;
 use bench_support::table::{Goal, Row};
@@ -72,7 +73,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// mock-cloud counts the calls, because the operator's metric does not say what a list is for.
+    /// Adds the rows for the operator's calls of the cloud. They use mock-cloud's counts, because the operator's metric does not say
+    /// what a list is for.
     fn cloud_calls(&mut self, span: &Span) {
         let proxies = number(self.plan.proxies());
         let by_proxy = span.cloud_calls(&format!("list by {}", names::TAG_PROXY_UID));

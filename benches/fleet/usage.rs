@@ -1,4 +1,4 @@
-//! The processor time and memory of each process.
+//! Reads the processor time and the memory of each process in the benchmark `fleet`, and adds them to its table.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -18,9 +18,16 @@ pub(crate) const LEASE_APISERVER: &str = "lease-apiserver";
 pub(crate) const CLOUD: &str = "mock-cloud";
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The figures of our servers that are compared between sizes: name, unit and value.
-pub(crate) type Cost = Vec<(String, &'static str, f64)>;
+/// The figures of our servers that are compared between the sizes of a pool.
+pub(crate) type Cost = Vec<CostFigure>;
 
+pub(crate) struct CostFigure {
+    pub(crate) name: String,
+    pub(crate) unit: &'static str,
+    pub(crate) value: f64,
+}
+
+/// What one process has used so far.
 pub(crate) struct Usage {
     pub(crate) name: String,
     /// Processor time.
@@ -75,7 +82,7 @@ pub(crate) async fn report_progress(
 }
 
 impl Bench<'_> {
-    /// Adds the rows of each process.
+    /// Adds the rows of each process for a phase, and keeps the figures of our two servers as the pool's cost.
     pub(crate) fn usage(&mut self, phase: &str, span: &Span) {
         for usage in span.usage() {
             let process = usage.name.as_str();
@@ -86,10 +93,10 @@ impl Bench<'_> {
             ] {
                 let name = format!("{phase}: {figure}, {process}");
                 self.figure(&name, unit, value);
-                // While leases and sites are created, the operator only probes, for however long that takes.
+                // While leases and sites are created, the operator only probes, so its time says nothing about their cost.
                 let only_probes = unit == "s" && ["leases", "sites"].contains(&phase);
                 if process == LEASE_APISERVER || (process == OPERATOR && !only_probes) {
-                    self.cost.push((name, unit, value));
+                    self.cost.push(CostFigure { name, unit, value });
                 }
             }
         }

@@ -23,7 +23,7 @@ pub(crate) struct Candidate {
     process: Process,
 }
 
-/// What all candidates get.
+/// The settings that all candidates share.
 pub(crate) struct Setup<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) upstream: SocketAddr,
@@ -57,7 +57,7 @@ fn family(pid: i32) -> Result<Vec<i32>> {
 }
 
 impl Setup<'_> {
-    /// Leases the upstream proxy from a real lease-apiserver.
+    /// Starts our forwarder, which leases the upstream proxy from a real lease-apiserver.
     pub(crate) async fn forwarder(&self, env: &Environment) -> Result<Candidate> {
         let proxy = json!({
             "apiVersion": "crawl.example.com/v1alpha1",
@@ -170,6 +170,7 @@ impl Setup<'_> {
     }
 }
 
+/// Returns the path of a program that the system has installed.
 fn installed(name: &str) -> Result<String> {
     let paths = ["/usr/sbin", "/usr/bin"].map(|folder| format!("{folder}/{name}"));
     let found = paths.into_iter().find(|path| Path::new(path).exists());

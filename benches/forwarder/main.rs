@@ -119,6 +119,7 @@ async fn main() -> ExitCode {
 async fn benchmark(flags: &Flags) -> Result<()> {
     let clock = SystemClock::shared();
     let progress = Progress::new(&clock);
+    // A candidate needs two sockets for each tunnel.
     let open_files = open_files()?.min(2 * flags.tunnels + OTHER_FILES);
     let tunnels = open_files.saturating_sub(OTHER_FILES) / 2;
     if tunnels < flags.tunnels {
@@ -188,7 +189,8 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
-/// Each round measures all candidates, beginning with another one, and then the clients without a candidate.
+/// Measures one kind of traffic, and returns its rows. Each round measures all candidates, beginning with another one each time, and
+/// then the clients straight at the upstream proxy.
 async fn measure(
     load: &Load,
     candidates: &[Candidate],
@@ -197,6 +199,7 @@ async fn measure(
     clock: &Arc<dyn Clock>,
 ) -> Result<Vec<Row>> {
     let time = Duration::from_millis(flags.milliseconds);
+    // Returns the units of traffic, which are tunnels or GiB, and their rate.
     let send = |proxy| {
         let start = clock.elapsed();
         let units = traffic::run(load.client, load.clients, proxy, time)?;
@@ -247,7 +250,7 @@ async fn measure(
     Ok(rows)
 }
 
-/// A row for each peer. The first figure is ours.
+/// Returns a row that compares our figure with that of each other candidate. `figures` has the order of `candidates`, and ours is first.
 fn compare(
     (name, unit): (&str, &'static str),
     figures: &[f64],
@@ -261,7 +264,7 @@ fn compare(
         .collect()
 }
 
-/// The limit of this process, which the candidates inherit.
+/// Reads this process's limit of open files, which the candidates inherit.
 fn open_files() -> Result<u32> {
     let limits = std::fs::read_to_string("/proc/self/limits")?;
     let line = limits

@@ -1,6 +1,5 @@
-//! Both ends of the tunnels: the clients, and an upstream proxy that also plays the sites.
-//!
-//! They use threads and blocking calls, so nearly all of their time is spent in the kernel.
+//! The traffic of the benchmark `forwarder`. Here are both ends of its tunnels: the clients, and an upstream proxy that also plays the
+//! sites. They use threads and blocking calls, so nearly all of their time is spent in the kernel.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -57,7 +56,7 @@ impl Upstream {
     }
 }
 
-/// Returns the stream if it is to stay open.
+/// Serves one connection as the upstream proxy and as the site behind it. Returns the stream if it is to stay open.
 fn serve(mut stream: TcpStream) -> io::Result<Option<TcpStream>> {
     let head = read_head(&mut stream)?;
     let Some(target) = head.strip_prefix("CONNECT ") else {
@@ -78,7 +77,7 @@ fn serve(mut stream: TcpStream) -> io::Result<Option<TcpStream>> {
     Ok(target.starts_with(IDLE).then_some(stream))
 }
 
-/// Nothing follows a head until it is answered, so this cannot read too much.
+/// Reads the head of a request or a response. Nothing follows a head until it is answered, so this cannot read too much.
 fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     let mut buffer = [0; 2048];
     let mut length = 0;
@@ -108,6 +107,7 @@ fn open(proxy: SocketAddr, target: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
+/// Opens `count` tunnels that stay open, from several threads.
 pub(crate) fn open_idle(proxy: SocketAddr, count: u32) -> Result<Vec<TcpStream>> {
     thread::scope(|scope| {
         let open_share = |first| {

@@ -1,4 +1,7 @@
-//! Workers that lease their exits. The allocator is the real one; each of its transactions is committed at once.
+//! The policy of lease-apiserver in the simulated crawl: each worker leases its exit, and reports refusals.
+//!
+//! It uses the real allocator, which is the part of the server that decides who gets which proxy. There is no store, so each of the
+//! allocator's transactions counts as committed at once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,16 +25,17 @@ use crate::sites::{Exit, SITES, SiteAnswer};
 
 /// After this number of requests, a worker takes another exit.
 const REQUESTS_PER_LEASE: u32 = 10;
-/// Every exit can serve all sites at the same time.
+/// The slots of each proxy. With one for each site, every exit can serve all sites at the same time.
 const MAX_LEASES: usize = SITES.len();
-/// Leases do not end by themselves.
+/// The lifetime of a lease, which is long enough that none expires.
 const TTL: Duration = Duration::from_hours(24);
 
 pub(crate) struct Leases {
     clock: SteppedClock,
     allocator: Allocator,
-    /// By the number of the worker.
+    /// The lease of each worker, by the worker's number.
     by_worker: HashMap<usize, Lease>,
+    /// The number of leases so far, which also names the next one.
     created: u64,
 }
 
@@ -39,6 +43,7 @@ struct Lease {
     uid: Arc<str>,
     /// `None` while the lease waits for a proxy.
     proxy: Option<ProxyInfo>,
+    /// The number of requests that the site has served through this lease.
     served: u32,
 }
 
@@ -66,7 +71,7 @@ impl Leases {
         }
     }
 
-    /// Does what the controllers of lease-apiserver do.
+    /// Moves the clock to `now`, and does what the server's controllers would: it ends cooldowns, and gives waiting leases their proxies.
     fn advance(&mut self, now: Duration) {
         self.clock.advance(now.saturating_sub(self.clock.elapsed()));
         if self
@@ -92,6 +97,7 @@ impl Leases {
         }
     }
 
+    /// Asks for a lease, which gets a proxy or waits for one. After a denial, the worker has no lease.
     fn create(&mut self, worker: Worker) {
         self.created += 1;
         let uid: Arc<str> = self.created.to_string().into();
@@ -200,6 +206,7 @@ fn target(worker: Worker) -> Arc<str> {
     format!("{}.example", worker.site).into()
 }
 
+/// Tells the allocator that its transaction was stored, at revision 1.
 fn commit(extras: TxnExtras) {
     if let Some(hook) = extras.on_commit {
         hook.committed(1);

@@ -1,4 +1,5 @@
-//! How workers choose the exit of a request.
+//! The policies by which the simulated workers choose the exit of a request. Here are the two that leases are compared with:
+//! a random choice, and the rule of the proxy manager Scrapoxy.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +14,7 @@ pub(crate) trait Policy {
     /// The exit for the next request of a worker; `None` if there is none yet.
     fn choose(&mut self, worker: Worker, now: Duration) -> Option<Exit>;
 
-    /// A worker has got an answer.
+    /// Tells the policy how the site has answered a worker's request through `exit`.
     fn observe(&mut self, worker: Worker, exit: Exit, answer: SiteAnswer, now: Duration);
 }
 
@@ -25,8 +26,9 @@ pub(crate) struct RandomRotation(StdRng);
 pub(crate) struct StopOnRefusal {
     random: StdRng,
     running: Vec<Exit>,
-    /// With the time at which each runs again.
+    /// The stopped exits, each after the time at which it runs again.
     stopped: VecDeque<(Duration, Exit)>,
+    /// How long an exit stays stopped.
     restart: Duration,
     /// The next new exit, if an exit gets another address when it starts again.
     next_address: Option<Exit>,
@@ -47,12 +49,12 @@ impl Policy for RandomRotation {
 }
 
 impl StopOnRefusal {
-    /// For proxies that were bought, or machines with static addresses.
+    /// The rule for exits that come back with the same address, such as bought proxies or machines with static addresses.
     pub(crate) fn with_same_address(seed: u64) -> Self {
         Self::new(seed, Duration::from_mins(10), None)
     }
 
-    /// For machines of a cloud that never gives an address to the same customer twice.
+    /// The rule for exits that come back with a new address, as in a cloud that never gives one to the same customer twice.
     pub(crate) fn with_new_address(seed: u64) -> Self {
         Self::new(seed, Duration::from_mins(2), Some(EXITS))
     }
@@ -82,10 +84,10 @@ impl Policy for StopOnRefusal {
             return;
         }
         // Other requests that were in flight may have stopped it already.
-        let Some(at) = self.running.iter().position(|running| *running == exit) else {
+        let Some(index) = self.running.iter().position(|running| *running == exit) else {
             return;
         };
-        self.running.swap_remove(at);
+        self.running.swap_remove(index);
         let next = self.next_address.unwrap_or(exit);
         self.next_address = self.next_address.map(|address| address + 1);
         self.stopped.push_back((now + self.restart, next));

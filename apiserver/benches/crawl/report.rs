@@ -1,11 +1,11 @@
-//! Compares the policies.
+//! Prints the results of the simulated crawls. It compares our policy for choosing exits with the others, which are its *peers*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bench_support::table::{Goal, Row, number};
 
-use crate::rate_limits;
+use crate::rate_limits::{self, CrawlResult};
 use crate::simulation::Counts;
 use crate::sites::SITES;
 
@@ -16,33 +16,36 @@ pub(crate) const OURS: &str = "leases";
 #[derive(Default)]
 pub(crate) struct Report(BTreeMap<&'static str, Vec<[Counts; SITES.len()]>>);
 
-/// What is compared, with its unit and the goal for the ratio to each peer.
-type Figure = (
-    &'static str,
-    &'static str,
-    Goal,
-    fn(Counts, Duration) -> f64,
-);
+/// A figure by which the policies are compared.
+#[derive(Clone, Copy)]
+struct Figure {
+    name: &'static str,
+    unit: &'static str,
+    /// The goal for the ratio of our figure to that of each peer.
+    goal: Goal,
+    /// Computes the figure from the counts and the length of a crawl.
+    compute: fn(Counts, Duration) -> f64,
+}
 
 const FIGURES: [Figure; 3] = [
-    (
-        "successful requests",
-        "/min",
-        Goal::AtLeast(1.0),
-        Counts::served_per_minute,
-    ),
-    (
-        "bans of 1,000 requests",
-        "",
-        Goal::AtMost(1.0),
-        |counts, _| counts.ban_rate(),
-    ),
-    (
-        "requests that were refused",
-        "%",
-        Goal::AtMost(1.0),
-        |counts, _| counts.refused_percent(),
-    ),
+    Figure {
+        name: "successful requests",
+        unit: "/min",
+        goal: Goal::AtLeast(1.0),
+        compute: Counts::served_per_minute,
+    },
+    Figure {
+        name: "bans of 1,000 requests",
+        unit: "",
+        goal: Goal::AtMost(1.0),
+        compute: |counts, _| counts.ban_rate(),
+    },
+    Figure {
+        name: "requests that were refused",
+        unit: "%",
+        goal: Goal::AtMost(1.0),
+        compute: |counts, _| counts.refused_percent(),
+    },
 ];
 
 impl Report {
@@ -50,7 +53,7 @@ impl Report {
         self.0.entry(policy).or_default().push(counts);
     }
 
-    /// The sorted results of a policy over all seeds; of all sites if `site` is `None`.
+    /// Returns a figure of a policy for each seed, in ascending order. It is that of one site, or of all together if `site` is `None`.
     fn results(
         &self,
         policy: &str,
@@ -69,7 +72,7 @@ impl Report {
         results
     }
 
-    /// The sum of all sites, beside that of each peer.
+    /// Returns a row for each figure and each peer, with our median over all sites beside the peer's.
     pub(crate) fn rows(&self, length: Duration) -> Vec<Row> {
         let median = |policy, figure: fn(Counts, Duration) -> f64| {
             let results = self.results(policy, None, |counts| figure(counts, length));
@@ -77,9 +80,13 @@ impl Report {
         };
         let peers = self.0.keys().filter(|policy| **policy != OURS);
         let rows = peers.flat_map(|peer| {
-            FIGURES.map(|(name, unit, goal, figure)| {
-                let row = Row::new(name.to_owned(), unit, median(OURS, figure));
-                row.beside(median(peer, figure), peer, Some(goal))
+            FIGURES.map(|figure| {
+                let row = Row::new(
+                    figure.name.to_owned(),
+                    figure.unit,
+                    median(OURS, figure.compute),
+                );
+                row.beside(median(peer, figure.compute), peer, Some(figure.goal))
             })
         });
         rows.collect()
@@ -98,8 +105,8 @@ impl Report {
                 "successful /min", "bans of 1,000", "refused %"
             );
             for policy in self.0.keys() {
-                let cells = FIGURES.map(|(_, _, _, figure)| {
-                    let results = self.results(policy, site, |counts| figure(counts, length));
+                let cells = FIGURES.map(|Figure { compute, .. }| {
+                    let results = self.results(policy, site, |counts| compute(counts, length));
                     let [min, median, max] = [0, results.len() / 2, results.len() - 1]
                         .map(|at| number(results.get(at).copied()));
                     format!("{median} ({min} - {max})")
@@ -109,6 +116,12 @@ impl Report {
             }
         }
     }
+}
+
+fn median_of(crawls: &[CrawlResult], figure: fn(&CrawlResult) -> f64) -> f64 {
+    let mut figures: Vec<_> = crawls.iter().map(figure).collect();
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
 }
 
 /// Prints the medians for each site with a rate limit: of a crawl of 15 minutes with ten exits, and of a second one of two
@@ -123,22 +136,14 @@ pub(crate) fn print_rate_limits(seeds: u64) {
             let first = rate_limits::crawl(rules, 10, 900.0, seed, None);
             let later = rules.at_later_rate();
             let second = rate_limits::crawl(&later, 10, 120.0, seed, first.learned);
-            let cooldowns = f64::from(first.cooldowns);
-            [
-                first.pages,
-                first.refused,
-                cooldowns,
-                second.pages,
-                second.refused,
-            ]
+            (first, second)
         });
-        let crawls: Vec<_> = crawls.collect();
-        let [pages, refused, cooldowns, second_pages, second_refused] =
-            [0, 1, 2, 3, 4].map(|column| {
-                let mut figures: Vec<_> = crawls.iter().map(|crawl| crawl[column]).collect();
-                figures.sort_by(f64::total_cmp);
-                figures[figures.len() / 2]
-            });
+        let (first, second): (Vec<_>, Vec<_>) = crawls.unzip();
+        let pages = median_of(&first, |crawl| crawl.pages);
+        let refused = median_of(&first, |crawl| crawl.refused);
+        let cooldowns = median_of(&first, |crawl| f64::from(crawl.cooldowns));
+        let second_pages = median_of(&second, |crawl| crawl.pages);
+        let second_refused = median_of(&second, |crawl| crawl.refused);
         println!(
             "| {}{} | {:.0} % | {:.1} % | {cooldowns} | {:.0} % | {:.1} % |",
             if rules.is_hard { "hard: " } else { "" },

@@ -1,4 +1,4 @@
-//! Workers that crawl the sites, in simulated time.
+//! Lets workers crawl the sites in simulated time, and counts the answers. A [`Policy`] chooses the exit of each request.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -13,7 +13,7 @@ use crate::sites::{Exit, SITES, Site, SiteAnswer};
 
 pub(crate) const WORKERS: usize = 1000;
 pub(crate) const EXITS: usize = 400;
-/// From one request of a worker to its next one, which it sends when the answer is processed.
+/// The time from one request of a worker to its next one.
 const REQUEST_TIME: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(4);
 /// A worker without an exit asks again after this time.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -29,14 +29,15 @@ pub(crate) struct Worker {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) served: u32,
-    /// Includes those that began a ban.
+    /// The refused requests, including those that began a ban.
     pub(crate) refused: u32,
     pub(crate) bans: u32,
 }
 
-/// A worker sends its next request. First it gets the answer to the last one.
+/// The time at which a worker sends its next request, that worker, and the exit and the answer of its last request.
 type Event = (Duration, Worker, Option<(Exit, SiteAnswer)>);
 
+/// Simulates a crawl of this length, and returns the counts of each site.
 pub(crate) fn run(policy: &mut dyn Policy, seed: u64, length: Duration) -> [Counts; SITES.len()] {
     let mut random = StdRng::seed_from_u64(seed);
     let mut sites = SITES.each_ref().map(Site::new);
@@ -48,10 +49,10 @@ pub(crate) fn run(policy: &mut dyn Policy, seed: u64, length: Duration) -> [Coun
             Reverse((start, Worker { number, site }, None))
         })
         .collect();
-    while let Some(Reverse((now, worker, last))) = events.pop()
+    while let Some(Reverse((now, worker, last_request))) = events.pop()
         && now < length
     {
-        if let Some((exit, answer)) = last {
+        if let Some((exit, answer)) = last_request {
             policy.observe(worker, exit, answer, now);
         }
         let Some(exit) = policy.choose(worker, now) else {
@@ -90,7 +91,7 @@ impl Counts {
         f64::from(self.served) * 60.0 / length.as_secs_f64()
     }
 
-    /// Of 1,000 requests.
+    /// The number of bans in 1,000 requests.
     pub(crate) fn ban_rate(self) -> f64 {
         self.per_request(self.bans) * 1000.0
     }

@@ -1,4 +1,4 @@
-//! Sites that ban an exit if it sends too many requests.
+//! Simulated sites that ban an exit if it sends too many requests. Each site has a token bucket for each exit.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use lease_apiserver::allocator::ban_history::BanKind;
 /// Identifies an exit. Its address is always the same.
 pub(crate) type Exit = usize;
 
-/// An exit with this time without a ban starts again with the shortest one.
+/// The time without a ban after which an exit's next ban is the shortest one again.
 const FORGIVEN_AFTER: Duration = Duration::from_hours(1);
 
 pub(crate) struct Rules {
@@ -17,13 +17,13 @@ pub(crate) struct Rules {
     pub(crate) requests_per_minute: u32,
     /// Requests that an exit may send at once after a pause.
     pub(crate) burst: u32,
-    /// Each further ban is twice as long.
+    /// The length of an exit's first ban. Each further ban is twice as long as the one before.
     pub(crate) first_ban: Duration,
     /// What the status code of a refused request says.
     pub(crate) refusal: BanKind,
 }
 
-/// The workers want 12.5 requests a minute from each exit, if all exits get the same number.
+/// The sites of the crawl. For comparison, the workers want to send each site 12.5 requests a minute through each exit.
 pub(crate) const SITES: [Rules; 4] = [
     Rules {
         name: "tolerant",

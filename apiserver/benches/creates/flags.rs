@@ -1,4 +1,7 @@
-//! Command line and environment variables.
+//! The flags and environment variables of the benchmark that measures creates of leases.
+//!
+//! A *peer* is another server that lease-apiserver is compared with, and a *subject* is one server with one route to it.
+//! The *instant peer* stores nothing and answers at once.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -90,8 +93,9 @@ impl Plan {
 
     /// Duration of one measurement.
     pub(crate) fn measured(&self) -> Duration {
-        let usual = if self.quick { 500 } else { 1750 };
-        self.seconds.unwrap_or_else(|| Duration::from_millis(usual))
+        let milliseconds = if self.quick { 500 } else { 1750 };
+        self.seconds
+            .unwrap_or_else(|| Duration::from_millis(milliseconds))
     }
 
     /// Time before a measurement, in which creates are not counted.
@@ -107,6 +111,7 @@ impl Plan {
         self.max_leases.unwrap_or(if self.quick { 100 } else { 40 })
     }
 
+    /// Whether this number of clients is measured.
     pub(crate) fn includes(&self, clients: usize) -> bool {
         self.clients.is_empty() || self.clients.contains(&clients)
     }

@@ -33,20 +33,21 @@ pub(crate) const GROUP: &str = "instant.bench.example.com";
 pub(crate) const VERSION: &str = "v1alpha1";
 pub(crate) const RESOURCE: &str = "proxyleases";
 
-/// Returns the number of open watches.
+/// The path that returns the number of open watches.
 pub(crate) const WATCHERS: &str = "/bench/watchers";
-/// PUT sets the response to all creates.
+/// The path at which a PUT sets the response to all creates.
 pub(crate) const ANSWER: &str = "/bench/answer";
 
 /// Events that a watcher may lag behind before its watch ends, as in kube-apiserver.
 const WATCH_BUFFER: usize = 4096;
-/// Events written at once.
+/// The most waiting events that are added to one chunk of a watch.
 const WATCH_BATCH: usize = 256;
 const WATCH_DURATION: Duration = Duration::from_mins(5);
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 struct Peer {
+    /// The body of the response to every create.
     answer: ArcSwap<Bytes>,
     revision: AtomicU64,
     events: broadcast::Sender<Event>,
@@ -111,7 +112,7 @@ impl Peer {
             return json_answer(StatusCode::OK, watchers.to_string().into());
         }
         if path == ANSWER {
-            return self.take_answer(request).await;
+            return self.store_answer(request).await;
         }
         if !(path.starts_with(&group_version) && of_collection) {
             return json_answer(StatusCode::NOT_FOUND, failure(404, "NotFound").into());
@@ -142,7 +143,7 @@ impl Peer {
         json_answer(StatusCode::OK, list.to_string().into())
     }
 
-    async fn take_answer(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn store_answer(&self, request: Request<Incoming>) -> Response<Body> {
         let Ok(body) = request.into_body().collect().await else {
             return json_answer(StatusCode::BAD_REQUEST, failure(400, "BadRequest").into());
         };
@@ -155,13 +156,11 @@ impl Peer {
             return json_answer(StatusCode::BAD_REQUEST, failure(400, "BadRequest").into());
         }
         let revision = self.revision.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.events.receiver_count() > 0
-            && self
-                .events
-                .send(Event::Added(added(revision).into()))
-                .is_err()
-        {
-            tracing::debug!("the last watcher has just gone");
+        if self.events.receiver_count() > 0 {
+            let sent = self.events.send(Event::Added(added(revision).into()));
+            if sent.is_err() {
+                tracing::debug!("the last watcher has just gone");
+            }
         }
         json_answer(StatusCode::CREATED, Bytes::clone(&self.answer.load()))
     }
@@ -182,7 +181,8 @@ impl Peer {
     }
 }
 
-/// Writes events that are waiting together.
+/// Turns events into the chunks of a watch's response. Events that are already waiting share a chunk. The stream ends with an error
+/// if the watcher has to list again.
 fn chunks_of(events: broadcast::Receiver<Event>) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(Some(events), async |events| {
         let mut events = events?;
@@ -208,6 +208,7 @@ fn chunks_of(events: broadcast::Receiver<Event>) -> impl Stream<Item = Bytes> + 
     })
 }
 
+/// The line of a watch for the object that was created at this revision.
 fn added(revision: u64) -> String {
     format!(
         concat!(
@@ -236,6 +237,7 @@ fn initial_events_end(revision: u64) -> String {
     format!("{event}\n")
 }
 
+/// The line that ends a watch, and makes its client list again.
 fn too_old() -> String {
     format!(
         "{{\"type\":\"ERROR\",\"object\":{}}}\n",

@@ -4,6 +4,7 @@
 //! ```text
 //! setup, servers    start the control plane and all servers, create a user and proxies
 //! subjects          list what is measured: servers, routes and requests
+//! instant           is a server that stores nothing, and so shows the highest possible rate
 //! rounds, load      measure each subject in each round
 //! memory, sync      measure resident memory and the time of a sync to disk
 //! report            compares the results, and writes target/bench/creates.json
@@ -81,6 +82,7 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
     })
 }
 
+/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, and the figures of memory.
 async fn on_cluster(
     plan: &Plan,
     cluster: &Cluster,
@@ -101,7 +103,7 @@ async fn on_cluster(
     progress.say("starting lease-apiserver, sample-apiserver and the instant peer");
     let ours = servers::start_lease_apiserver(cluster, folder).await?;
     let sample = devcluster::sample_apiserver(cluster).await?;
-    // It is registered last: when it is watched, the others are too.
+    // The instant peer is registered last. Once kube-controller-manager watches it, it watches the others too.
     let instant = servers::start_instant_peer(cluster).await?;
     let mut memory = vec![memory::resident(&ours.process, "idle", clock).await?];
     memory.extend(memory::resident_operator(cluster, folder, "idle", clock).await?);
@@ -143,7 +145,7 @@ async fn on_cluster(
     Ok((measured, memory))
 }
 
-/// The response of lease-apiserver to a create, for the instant peer, so that both responses have the same size.
+/// Returns a real response of lease-apiserver to a create. The instant peer sends it too, so that both responses have the same size.
 async fn real_answer(subjects: &[Subject], clock: &Arc<dyn Clock>) -> Result<String> {
     let direct = subject(subjects, ServerKind::Leases, Route::Direct)?;
     let name = "the-real-answer";

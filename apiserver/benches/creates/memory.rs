@@ -1,4 +1,4 @@
-//! Resident memory of both binaries: idle, with the fleet, and with a thousand leases.
+//! Measures the resident memory of lease-apiserver and proxy-operator: when idle, with the proxies, and with a thousand leases.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::subjects::Subject;
 
 /// Leases of the row "with 1,000 leases".
 const LEASES: usize = 1000;
-/// Time for background work after a change.
+/// The longest wait for background work to end before a measurement.
 const SETTLING: Duration = Duration::from_secs(3);
 
 pub(crate) struct Resident {
-    /// Process and state.
+    /// The name of the process and its state, for the row of the table.
     pub(crate) of: String,
     pub(crate) mib: f64,
 }
@@ -39,7 +39,7 @@ pub(crate) async fn resident(
     })
 }
 
-/// `None` if there is no release build of proxy-operator.
+/// Starts proxy-operator, reads its memory, and stops it. Returns `None` if there is no release build of it.
 pub(crate) async fn resident_operator(
     cluster: &Cluster,
     folder: &Path,
@@ -74,9 +74,9 @@ pub(crate) async fn with_leases(
     };
     let outcome = load::run(&subject.target, &load, clock).await?;
     outcome.sample.context("cannot create leases")?;
-    let mut figures = vec![resident(ours, "with the fleet and 1,000 leases", clock).await?];
-    let operator = "with the fleet and 1,000 leases";
-    figures.extend(resident_operator(cluster, folder, operator, clock).await?);
+    let state = "with the fleet and 1,000 leases";
+    let mut figures = vec![resident(ours, state, clock).await?];
+    figures.extend(resident_operator(cluster, folder, state, clock).await?);
     subject.cleanup.clean(outcome.names).await?;
     Ok(figures)
 }

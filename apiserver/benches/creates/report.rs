@@ -1,4 +1,5 @@
-//! Compares the results with each other and with the goals.
+//! Turns the measurements of creates into the rows of a table, which compare lease-apiserver with other servers, its *peers*, and
+//! with the goals. The *instant peer* stores nothing and answers at once. A [`Cell`] is one server, route and number of clients.
 
 use bench_support::table::{Goal, Row, number};
 
@@ -6,7 +7,7 @@ use crate::memory::Resident;
 use crate::rounds::{Cell, Measured};
 use crate::subjects::{CLIENTS, Route, ServerKind};
 
-/// Milliseconds that a create may take longer than the instant peer, besides one sync.
+/// The milliseconds by which a create may be slower than at the instant peer, in addition to one sync to disk.
 const ALLOWANCE: f64 = 0.15;
 
 pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
@@ -23,7 +24,7 @@ pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
             let ours = (ServerKind::Leases, route, clients);
             let theirs = (peer, route, clients);
             if was_run(measured, &[ours, theirs]) {
-                let name = format!("creates {}, {}", route.name(), count(clients));
+                let name = format!("creates {}, {}", route.name(), describe_clients(clients));
                 let goal = goal_of(route, peer).filter(|_| clients == 64);
                 rows.push(Row::new(name, "1/s", rate(ours)).beside(
                     rate(theirs),
@@ -52,7 +53,7 @@ pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {
     rows
 }
 
-/// Whether the flags have left out none of these cells. They may have failed.
+/// Whether all these cells were measured, with or without success. The flags can leave some out.
 fn was_run(measured: &Measured, cells: &[Cell]) -> bool {
     let was_run =
         |cell| measured.samples.contains_key(cell) || measured.failures.contains_key(cell);
@@ -76,7 +77,11 @@ fn latencies(measured: &Measured) -> Vec<Row> {
                 ("p50", p50(ours), p50(instant)),
                 ("p99", p99(ours), p99(instant)),
             ] {
-                let name = format!("{what} of a create {}, {}", route.name(), count(clients));
+                let name = format!(
+                    "{what} of a create {}, {}",
+                    route.name(),
+                    describe_clients(clients)
+                );
                 let row = Row::new(name, "ms", time);
                 rows.push(if was_run(measured, &[instant]) {
                     row.beside(peer, ServerKind::Instant.name(), None)
@@ -104,6 +109,7 @@ fn latencies(measured: &Measured) -> Vec<Row> {
     rows
 }
 
+/// The goal for our rate, as a multiple of the peer's.
 fn goal_of(route: Route, peer: ServerKind) -> Option<Goal> {
     match (route, peer) {
         (Route::Aggregator, ServerKind::Instant) => Some(Goal::AtLeast(0.85)),
@@ -114,7 +120,7 @@ fn goal_of(route: Route, peer: ServerKind) -> Option<Goal> {
     }
 }
 
-fn count(clients: usize) -> String {
+fn describe_clients(clients: usize) -> String {
     if clients == 1 {
         "1 client".to_owned()
     } else {
@@ -150,7 +156,7 @@ pub(crate) fn print(measured: &Measured) {
             "\nNO FIGURE for {} {}, {}: {failure}",
             server_kind.name(),
             route.name(),
-            count(clients)
+            describe_clients(clients)
         );
     }
 }

@@ -1,4 +1,5 @@
-//! Measures all subjects one after the other, in several rounds, so that other load on the machine affects all of them.
+//! Measures all subjects one after the other. A *subject* is one server with one route to it. There are several rounds, so that other
+//! load on the machine affects all subjects alike.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::flags::Plan;
 use crate::subjects::{CLIENTS, Route, ServerKind, Subject};
 use crate::sync;
 
-/// Server, route and number of clients.
+/// What one measurement is about: the server, the route and the number of clients.
 pub(crate) type Cell = (ServerKind, Route, usize);
 
 #[derive(Default)]
@@ -29,7 +30,8 @@ pub(crate) struct Measured {
     pub(crate) syncs: Vec<f64>,
 }
 
-const QUIET_PATIENCE: Duration = Duration::from_millis(700);
+/// The longest wait for a quiet machine before a measurement.
+const QUIET_TIMEOUT: Duration = Duration::from_millis(700);
 /// Longest time until every user has sent a request.
 const USER_WARM_UP: Duration = Duration::from_secs(10);
 
@@ -50,14 +52,14 @@ pub(crate) async fn run(
             .filter(|&clients| plan.includes(clients))
         {
             for route in [Route::Aggregator, Route::Direct] {
-                let mut turn: Vec<&Subject> = subjects
+                let mut order: Vec<&Subject> = subjects
                     .iter()
                     .filter(|subject| subject.route == route && subject.clients.contains(&clients))
                     .collect();
                 // The order changes, because a subject can slow down the next one.
-                let shift = usize::from(round) % turn.len().max(1);
-                turn.rotate_left(shift);
-                for subject in turn {
+                let shift = usize::from(round) % order.len().max(1);
+                order.rotate_left(shift);
+                for subject in order {
                     cluster.check_running()?;
                     measure(plan, subject, clients, round, clock, &mut measured).await?;
                 }
@@ -67,6 +69,8 @@ pub(crate) async fn run(
     Ok(measured)
 }
 
+/// Measures one subject with one number of clients, adds the result to `measured`, and deletes the objects. It skips a cell that
+/// has failed before.
 async fn measure(
     plan: &Plan,
     subject: &Subject,
@@ -106,7 +110,7 @@ async fn measure(
             .await
             .with_context(|| label.clone())?;
     }
-    machine::wait_until_quiet(QUIET_PATIENCE, clock).await?;
+    machine::wait_until_quiet(QUIET_TIMEOUT, clock).await?;
     let outcome = load::run(&subject.target, &load, clock)
         .await
         .with_context(|| label.clone())?;
@@ -133,7 +137,7 @@ impl Measured {
         Some(machine::median(samples.iter().map(of).collect()))
     }
 
-    /// Median, in milliseconds.
+    /// The median time of a sync to disk, in milliseconds.
     pub(crate) fn sync(&self) -> f64 {
         machine::median(self.syncs.clone())
     }

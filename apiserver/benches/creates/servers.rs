@@ -1,4 +1,5 @@
-//! Starts lease-apiserver, the instant peer and proxy-operator. All are release builds, and end with the cluster.
+//! Starts lease-apiserver, proxy-operator and the *instant peer*, a server for comparison that stores nothing and answers at once.
+//! All are release builds, and end with the cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +23,7 @@ pub(crate) struct Served {
 }
 
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
-/// kube-controller-manager looks for new APIs every 30 seconds.
+/// The longest wait until kube-controller-manager watches a new API. It looks for new ones every 30 seconds.
 const WATCHED_TIMEOUT: Duration = Duration::from_secs(90);
 const WATCHED_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -140,6 +141,7 @@ async fn wait_for_port(process: &Process, address: &str) -> Result<()> {
     Ok(waited.await?)
 }
 
+/// The program that cargo has built for this benchmark. The other programs are beside it.
 const BUILT: &str = env!("CARGO_BIN_EXE_lease-apiserver");
 
 /// `<target>/bench`, where results and data go.

@@ -36,6 +36,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Proxies written at once.
 const WRITERS: usize = 16;
 
+/// Creates the namespace and the ServiceAccount of the clients, and lets them create, get and delete objects in these API groups.
 pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()> {
     let namespaces = Api::<Namespace>::all(client.clone());
     apply(
@@ -74,7 +75,7 @@ pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()
     .await
 }
 
-/// The definitions of Proxy and ProxyPool, and one with the schema of a lease, in another group.
+/// Installs the project's CRDs, and one for comparison that has the schema of a lease in another group.
 pub(crate) async fn install_definitions(client: &Client) -> Result<()> {
     let mut peer = ProxyLease::crd();
     CRD_GROUP.clone_into(&mut peer.spec.group);
@@ -111,7 +112,7 @@ fn is_established(
     condition.type_ == "Established" && condition.status == "True"
 }
 
-/// A pool and its members, ready to be leased.
+/// Creates a pool and its members, ready to be leased.
 pub(crate) async fn create_fleet(client: &Client, proxies: usize, max_leases: u16) -> Result<()> {
     let pools = Api::<ProxyPool>::namespaced(client.clone(), NAMESPACE);
     let spec = |host: &str| {
@@ -178,7 +179,7 @@ async fn create_proxy(api: Api<Proxy>, object: Value, number: usize) -> Result<(
             "observedGeneration": generation, "lastTransitionTime": "2026-01-01T00:00:00Z",
         })
     };
-    // Each proxy has its own exit IP. There are not enough documentation addresses.
+    // Each proxy has its own exit IP. The ranges for documentation are too small for that, so it is a private one.
     let exit = format!(
         "10.{}.{}.{}",
         number >> 16 & 255,
@@ -241,6 +242,7 @@ pub(crate) async fn wait_for_endpoints(cluster: &Cluster, proxies: usize) -> Res
         cluster.client().await?,
         NAMESPACE,
     );
+    // The number of proxies that accept leases, and of those that do not. A timeout shows both.
     let mut seen = BTreeMap::new();
     let waited = wait_for("lease-apiserver to know the fleet", TIMEOUT, async || {
         cluster.check_running()?;

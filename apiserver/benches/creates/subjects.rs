@@ -1,4 +1,4 @@
-//! The subjects of the benchmark: servers, the routes of requests to them, and how their objects are deleted.
+//! Lists the *subjects* of the benchmark. Each is a server, a route of requests to it, and a way to delete the created objects.
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::Server;
@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::instant;
 use crate::setup::{CRAWLERS, CRD_GROUP, NAMESPACE, POOL};
 
-/// kube-apiserver sends all requests for one backend through one connection, as observed with 1 to 64 clients.
+/// The number of connections of a direct route. kube-apiserver also uses only one for each backend, as observed with 1 to 64 clients.
 const AGGREGATOR_CONNECTIONS: usize = 1;
 /// Numbers of clients that every subject is measured with.
 pub(crate) const CLIENTS: [usize; 3] = [1, 16, 64];
@@ -26,7 +26,7 @@ pub(crate) enum ServerKind {
     Leases,
     /// lease-apiserver, with a thousand users.
     LeasesManyUsers,
-    /// The watched instant peer.
+    /// A server that stores nothing and answers at once, while kube-controller-manager watches it.
     Instant,
     /// A CRD.
     Crd,
@@ -59,7 +59,7 @@ pub(crate) struct Subject {
     pub(crate) clients: &'static [usize],
     pub(crate) target: Target,
     pub(crate) cleanup: Cleanup,
-    /// Users that send a request before a measurement, so that the server has them in its caches.
+    /// The number of users that send a request before a measurement, so that the server has them in its caches.
     pub(crate) known_users: Option<usize>,
     /// Maximal number of creates in one measurement.
     pub(crate) limit: usize,
@@ -68,11 +68,14 @@ pub(crate) struct Subject {
 /// What the subjects are built from.
 pub(crate) struct Parts<'a> {
     pub(crate) cluster: &'a Cluster,
+    /// The token of the clients' ServiceAccount.
     pub(crate) token: &'a str,
+    /// The headers with which kube-apiserver would name that ServiceAccount.
     pub(crate) account: &'a [(&'static str, String)],
     pub(crate) lease_port: u16,
     pub(crate) instant_port: u16,
     pub(crate) sample: &'a SampleApiserver,
+    /// The number of leases that all proxies together can have.
     pub(crate) slots: usize,
 }
 
@@ -183,6 +186,7 @@ impl Parts<'_> {
             ),
             subject(ServerKind::Leases, Route::Direct, ours, &lease_cleanup),
             Subject {
+                // This subject is measured only with the most clients.
                 clients: &CLIENTS[2..],
                 known_users: Some(USERS),
                 ..subject(
@@ -245,6 +249,7 @@ impl Parts<'_> {
         self.as_front_proxy(port, path, body, headers(&account)?)
     }
 
+    /// A target that deletes objects directly at a server, as an administrator.
     fn cleaner(&self, port: u16, path: &str) -> Result<Target> {
         let administrator = headers(&[
             ("x-remote-user", "bench:cleaner"),
@@ -253,6 +258,7 @@ impl Parts<'_> {
         self.as_front_proxy(port, path, NAME, administrator)
     }
 
+    /// A target that reaches a server directly, with the client certificate of kube-apiserver.
     fn as_front_proxy(
         &self,
         port: u16,
@@ -271,7 +277,7 @@ impl Parts<'_> {
         })
     }
 
-    /// An administrator at kube-apiserver.
+    /// A target that deletes objects at kube-apiserver, as an administrator.
     fn administrator(&self, path: &str) -> Result<Target> {
         let ca = self.cluster.client_ca();
         let pair = ca.client("bench:cleaner", &["system:masters"])?;

@@ -1,4 +1,5 @@
-//! Requests to the replicas in turn, with the certificate and headers that kube-apiserver would send.
+//! The client of the soak test. It sends its requests to the replicas in turn, with the certificate and headers that kube-apiserver
+//! would send, and repeats each request until it gets a clear answer.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,6 +22,7 @@ use crate::setup::NAMESPACE;
 
 pub(crate) const LEASES: &str = "proxyleases";
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
+/// The pause before a request is repeated.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 /// A request that has not succeeded for this time ends the run.
 pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
@@ -28,6 +30,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_mins(5);
 type Sender = SendRequest<Full<Bytes>>;
 
 pub(crate) struct Api {
+    /// Each replica with its open connection.
     replicas: Vec<(Server, tokio::sync::Mutex<Option<Sender>>)>,
     next: AtomicUsize,
     /// How many requests were repeated, by cause.
@@ -36,7 +39,7 @@ pub(crate) struct Api {
 
 pub(crate) enum Response {
     Success(Bytes),
-    /// With the reason that the caller expects.
+    /// The server has refused the request, with the reason that the caller expects.
     Refused,
 }
 
@@ -61,7 +64,7 @@ struct Status {
 }
 
 impl Lease {
-    /// `None` if it is not bound.
+    /// Returns the proxy and the token that this lease has got, or `None` if it is not bound.
     pub(crate) fn grant(&self) -> Option<Grant> {
         let status = Some(&self.status).filter(|status| status.phase == "Bound")?;
         Some(Grant {
@@ -101,6 +104,7 @@ impl Api {
                 .header("x-remote-user", "soak")
                 .header("x-remote-group", "system:masters")
                 .body(Full::new(body.clone()))?;
+            // A clear answer returns from here. Otherwise, `cause` says why the request is repeated.
             let cause = if let Ok(Ok(sender)) = timeout(REQUEST_TIMEOUT, self.connect()).await {
                 let cause = match timeout(REQUEST_TIMEOUT, send(sender, request)).await {
                     Ok(Ok((200..300, body))) => return Ok(Response::Success(body)),
@@ -125,7 +129,7 @@ impl Api {
         }
     }
 
-    /// Fails if it is too late for another attempt.
+    /// Counts the cause of a repeat, and pauses. Fails if it is too late for another attempt.
     pub(crate) async fn pause_before_repeat(&self, cause: String, give_up: Instant) -> Result<()> {
         if Instant::now() > give_up {
             bail!("it has failed for {PATIENCE:?}: {cause}");
@@ -144,7 +148,7 @@ impl Api {
         struct List<T> {
             items: Vec<T>,
         }
-        let path = request.1;
+        let (_, path, _) = request;
         let Response::Success(body) = self.call(request, "Forbidden", || ()).await? else {
             bail!("{path} is forbidden");
         };
@@ -154,6 +158,7 @@ impl Api {
         Ok(list.items)
     }
 
+    /// Returns a connection to the next replica. It opens a new one if the last one has closed.
     async fn connect(&self) -> Result<Sender> {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         let (server, sender) = &self.replicas[next % self.replicas.len()];

@@ -1,4 +1,5 @@
-//! Clients that keep all slots of the pool in use, and write what they are told into the ledger.
+//! The clients of the soak test. They keep all slots of the pool in use, and report pages for their leases. They write every answer
+//! into the [`Ledger`], which finds leases that the server has lost or granted twice.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +30,7 @@ pub(crate) struct Clients {
     pub(crate) ledger: Mutex<Ledger>,
     /// The leases and when they were asked for, oldest first.
     held: Mutex<VecDeque<(Totals, Instant)>>,
+    /// The number in the name of the next lease.
     names: AtomicU64,
     /// The pages of all leases so far.
     pages: AtomicU64,
@@ -75,7 +77,7 @@ impl Clients {
         Ok(true)
     }
 
-    /// Returns whether the lease existed, or may have until an earlier attempt.
+    /// Deletes a lease. Returns whether it existed, or may have existed until an earlier attempt deleted it.
     async fn delete(&self, name: &str) -> Result<bool> {
         let path = format!("{LEASES}/{name}");
         let mut was_repeated = false;
@@ -87,6 +89,7 @@ impl Clients {
         Ok(was_repeated || matches!(response, Response::Success(_)))
     }
 
+    /// Reports the last page of the oldest lease, and deletes that lease.
     async fn release_oldest(&self) -> Result<()> {
         let Some((mut totals, asked)) = self.held.lock().pop_front() else {
             return Ok(());
@@ -109,7 +112,7 @@ impl Clients {
         Ok(())
     }
 
-    /// Returns the item of a batch that reports the page.
+    /// Counts one more page for a lease, and returns the item of a batch that reports it.
     fn count_page(&self, totals: &mut Totals, is_last: bool) -> Value {
         self.pages.fetch_add(1, Ordering::Relaxed);
         totals.pages += 1;
@@ -124,7 +127,8 @@ impl Clients {
                 let mut held = self.held.lock();
                 next = if next < held.len() { next } else { 0 };
                 let due = held.iter_mut().skip(next).take(LEASES_IN_BATCH);
-                due.map(|it| self.count_page(&mut it.0, false)).collect()
+                due.map(|(totals, _)| self.count_page(totals, false))
+                    .collect()
             };
             next += items.len();
             reports::send(&self.api, items).await?;
@@ -147,11 +151,17 @@ impl Clients {
 
     /// Takes all slots. Fails if some stay unavailable.
     pub(crate) async fn fill(&self, slots: usize) -> Result<()> {
-        let mut last_grant = (0, Instant::now());
+        let mut most_held = 0;
+        let mut last_progress = Instant::now();
         loop {
             let until_refused = async || {
                 // A server that grants too many must not keep this running.
-                while self.held.lock().len() <= slots && self.create().await? {}
+                while self.held.lock().len() <= slots {
+                    let is_granted = self.create().await?;
+                    if !is_granted {
+                        break;
+                    }
+                }
                 anyhow::Ok(())
             };
             try_join_all((0..CLIENTS).map(|_| until_refused())).await?;
@@ -160,11 +170,12 @@ impl Clients {
             if held >= slots {
                 return Ok(());
             }
-            if held > last_grant.0 {
-                last_grant = (held, Instant::now());
+            if held > most_held {
+                most_held = held;
+                last_progress = Instant::now();
             }
             ensure!(
-                last_grant.1.elapsed() < PATIENCE,
+                last_progress.elapsed() < PATIENCE,
                 "clients hold {held} leases, and get none of the other {} slots",
                 slots - held
             );
@@ -185,7 +196,8 @@ impl Clients {
         };
         let ask_for_more = async {
             while Instant::now() < end {
-                if !self.create().await? {
+                let is_granted = self.create().await?;
+                if !is_granted {
                     sleep(PAUSE).await;
                 }
             }
@@ -196,7 +208,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Compares a list of all leases with the ledger, and deletes those of late creates.
+    /// Compares a list of all leases with the ledger. It deletes the leases of creates that the server has carried out after their
+    /// client had moved on.
     pub(crate) async fn audit(&self) -> Result<()> {
         let begun = self.ledger.lock().next_step();
         let listed = self.api.list().await?;

@@ -1,4 +1,4 @@
-//! Command line and environment variables.
+//! The flags and environment variables of the soak test, which `make soak` runs.
 
 use std::time::Duration;
 

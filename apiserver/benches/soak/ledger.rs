@@ -1,5 +1,8 @@
-//! What clients were told, and whether that can all be true. It knows only the order of requests and responses, so
-//! delays cannot cause a fault.
+//! The ledger of the soak test. It records what the clients were told, and checks whether all of that can be true.
+//!
+//! A lease is *lost* if it has vanished or changed while its client held it. It is *doubled* if it should not exist: its proxy was
+//! full, it had ended, or its *token*, which must rise with each grant of a proxy, is not new. The ledger knows only the order of
+//! requests and responses, so delays cannot cause a fault.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,11 +19,13 @@ pub(crate) struct Grant {
 
 #[derive(Debug, Default)]
 struct Lease {
+    /// When its client sent the first create.
     asked: Step,
+    /// When its client learned of the grant, and that grant.
     grant: Option<(Step, Grant)>,
     /// Its client has begun to delete it.
     is_released: bool,
-    /// Since then the server has said that it is deleted or refused.
+    /// When the server said that it is deleted or refused.
     ended: Option<Step>,
     /// A create got no clear response, so the server may carry it out at any later time.
     may_come_late: bool,
@@ -28,6 +33,7 @@ struct Lease {
 
 #[derive(Debug, Default)]
 struct Proxy {
+    /// The number of its leases that clients hold.
     held: usize,
     tokens: HashSet<i64>,
     /// The highest token after each grant.
@@ -40,8 +46,11 @@ pub(crate) struct Ledger {
     step: Step,
     leases: HashMap<String, Lease>,
     proxies: HashMap<String, Proxy>,
+    /// The number of grants so far.
     pub(crate) grants: u32,
+    /// A description of each lost lease.
     pub(crate) lost: Vec<String>,
+    /// A description of each doubled lease.
     pub(crate) doubled: Vec<String>,
 }
 
@@ -66,15 +75,17 @@ impl Ledger {
         self.leases.entry(name.to_owned()).or_default()
     }
 
-    /// Before the first create of a name. No name is used for a second lease.
+    /// Records that a client is about to send the first create of a name. No name is used for a second lease.
     pub(crate) fn ask(&mut self, name: &str) {
         self.lease(name).asked = self.next_step();
     }
 
+    /// Records that a create got no clear response.
     pub(crate) fn create_unanswered(&mut self, name: &str) {
         self.lease(name).may_come_late = true;
     }
 
+    /// Records a grant, and checks that the proxy had a free slot and that the token is new.
     pub(crate) fn granted(&mut self, name: &str, grant: Grant) {
         let step = self.next_step();
         let asked = self.lease(name).asked;
@@ -85,6 +96,7 @@ impl Ledger {
             self.doubled
                 .push(format!("{name} is lease {held} of its proxy: {grant:?}"));
         }
+        // The token must be above all that clients had seen before this lease was asked for.
         let earlier = proxy.highest.partition_point(|(step, _)| *step < asked);
         let floor = proxy.highest[..earlier]
             .last()
@@ -100,7 +112,7 @@ impl Ledger {
         self.grants += 1;
     }
 
-    /// Before the first delete.
+    /// Records that a client is about to send the first delete. From then on, another lease may get the slot.
     pub(crate) fn release(&mut self, name: &str) {
         let lease = self.leases.entry(name.to_owned()).or_default();
         lease.is_released = true;
@@ -109,13 +121,13 @@ impl Ledger {
         }
     }
 
-    /// The lease is deleted, or was refused and is not asked for again.
+    /// Records that the lease is deleted, or was refused and is not asked for again.
     pub(crate) fn ended(&mut self, name: &str) {
         self.lease(name).ended = Some(self.next_step());
     }
 
-    /// Compares a list that was requested at `begun`. `None` is a lease that is not bound. Returns the leases that late
-    /// creates have made, which nobody holds.
+    /// Checks a list of all leases that was requested at `begun`, in which `None` stands for a lease that is not bound. Returns the
+    /// names of the leases that nobody holds, because the server has carried out an unanswered create late.
     pub(crate) fn compare(
         &mut self,
         begun: Step,

@@ -42,9 +42,11 @@ use crate::clients::Clients;
 use crate::flags::{Plan, StoreKind};
 use crate::replicas::Replicas;
 
+/// The number of times that memory, store and load are sampled during a run.
 const SAMPLES: u32 = 100;
-/// Growth that still counts as flat.
+/// The growth of memory or of the store that does not yet count as a leak.
 const FLAT: Goal = Goal::AtMost(1.1);
+/// The longest time between the kill of a replica and its next start.
 const MAX_DOWNTIME: Duration = Duration::from_secs(2);
 
 #[tokio::main]
@@ -114,6 +116,7 @@ struct Soak<'a> {
     replicas: Replicas<'a>,
     clients: Clients,
     kills: Cell<u32>,
+    /// How often a replica has ended without being killed.
     exits: Cell<u32>,
 }
 
@@ -150,12 +153,13 @@ impl Soak<'_> {
         let pages = u32::try_from(clients.check_usage().await?)?;
 
         let row = |name: &str, unit, value: f64| Row::new(name.to_owned(), unit, Some(value));
-        let over = |samples: &[Sample], figure: fn(&Sample) -> f64| {
+        let median_of = |samples: &[Sample], figure: fn(&Sample) -> f64| {
             median(samples.iter().map(figure).collect())
         };
+        // Compares the last tenth of the samples with the eighth tenth. No replica is killed during either.
         let growth = |name, figure| {
-            let earlier = Some(over(&samples[70..80], figure));
-            row(name, "MiB", over(&samples[90..], figure)).beside(
+            let earlier = Some(median_of(&samples[70..80], figure));
+            row(name, "MiB", median_of(&samples[90..], figure)).beside(
                 earlier,
                 "in the eighth tenth",
                 Some(FLAT),
@@ -181,13 +185,13 @@ impl Soak<'_> {
             row(
                 "load average of the machine",
                 "",
-                over(&samples, |sample| sample.load),
+                median_of(&samples, |sample| sample.load),
             ),
         ])
     }
 
-    /// Kills replicas in the first half of the time; a process that keeps starting again would show no leak. Compares a
-    /// list with the ledger after each kill, and as often afterwards.
+    /// Kills replicas at random times, and compares a list of the leases with the ledger after each kill. In the second half of the run
+    /// it only compares, because a process that keeps starting again would show no leak.
     async fn disturb(&self, random: &mut StdRng, begin: Instant) -> Result<()> {
         let mut after = Duration::ZERO;
         loop {
@@ -243,6 +247,7 @@ impl Soak<'_> {
         }
     }
 
+    /// Fails if the ledger has found a lost or doubled lease.
     fn check(&self) -> Result<()> {
         let ledger = self.clients.ledger.lock();
         let lost = &ledger.lost;

@@ -1,4 +1,4 @@
-//! The processes of lease-apiserver.
+//! Starts, kills and measures the processes of lease-apiserver in the soak test: one with the embedded store, or three with etcd.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -126,14 +126,14 @@ impl<'a> Replicas<'a> {
         Ok(exits)
     }
 
-    /// Of the largest replica.
+    /// The resident memory of the largest replica.
     pub(crate) fn resident_mib(&self) -> f64 {
         let resident =
             |replica: &Replica| machine::resident_mib(replica.process.lock().as_ref()?.pid()).ok();
         self.members.iter().filter_map(resident).fold(0.0, f64::max)
     }
 
-    /// Counts blocks, because the file can be sparse.
+    /// The size of the database on the disk. It counts blocks of 512 bytes, because the file can be sparse.
     pub(crate) fn store_mib(&self) -> f64 {
         use std::os::unix::fs::MetadataExt as _;
         let blocks = std::fs::metadata(&self.database).map_or(0, |metadata| metadata.blocks());

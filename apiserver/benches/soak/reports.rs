@@ -1,4 +1,5 @@
-//! Batches of reports with running totals, and the usage that they must add up to.
+//! The reports of the soak test. Each has the running totals of its lease's pages, so it is safe to repeat. In the end, the usage that
+//! the server has counted must be exactly the sum of all totals.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -17,7 +18,7 @@ const PAGE_BYTES: u64 = 50_000;
 pub(crate) struct Totals {
     pub(crate) lease: String,
     grant: Grant,
-    /// Each new report has one more, so this is also the number of the last report.
+    /// The pages so far. Each new report has one more page, so this is also the sequence number of the last report.
     pub(crate) pages: u64,
 }
 
@@ -30,7 +31,7 @@ impl Totals {
         }
     }
 
-    /// An item for a batch.
+    /// Returns the item of a batch that reports these totals. `is_last` says that the lease is deleted next.
     pub(crate) fn report(&self, is_last: bool) -> Value {
         let totals = json!({"ok": self.pages, "bytes": self.pages * PAGE_BYTES});
         let spec = json!({

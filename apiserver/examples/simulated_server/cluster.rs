@@ -1,4 +1,5 @@
-//! Takes the place of Kubernetes. It has one namespace, in which one pod sends all requests.
+//! Takes the place of Kubernetes for the simulated lease server. It has one namespace, in which one pod sends all requests.
+//! The functions here tell the server what its watches would.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub(crate) fn observe_pool(context: &ControllerContext, pool: ProxyPool) -> anyh
     Ok(())
 }
 
-/// All proxies have the same login.
+/// Tells the server of a new or changed proxy. All proxies have the same login.
 pub(crate) fn observe_proxy(context: &ControllerContext, proxy: &Proxy) -> anyhow::Result<()> {
     let info = ProxyInfo::of(proxy, None, context.clock.now())
         .context("a proxy needs a name, a namespace, a uid and a resourceVersion")?;
@@ -58,6 +59,7 @@ pub(crate) fn observe_proxy(context: &ControllerContext, proxy: &Proxy) -> anyho
     Ok(())
 }
 
+/// Says that every request comes from the one pod, and answers the server's questions about other objects.
 pub(crate) struct Cluster;
 
 #[async_trait]

@@ -32,9 +32,10 @@ use crate::clock::VirtualClock;
 use crate::cluster::{self, Cluster};
 use crate::store::MemoryStore;
 
-/// The client numbers its requests.
+/// The number that the client has given a request.
 type RequestId = u64;
 
+/// What the simulation tells the server: a new or changed pool or proxy, a request, or the end of a request.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Command {
@@ -63,6 +64,7 @@ pub(crate) struct Server {
     service: ApiService,
     context: ControllerContext,
     requests: BTreeMap<RequestId, AbortOnDropHandle<()>>,
+    /// What the responses have sent since the last call of [`Server::take_parts`].
     parts: Arc<Mutex<Vec<(RequestId, Part)>>>,
     _controllers: Supervisor,
 }

@@ -1,4 +1,5 @@
-//! A store in memory without a history. The embedded store has a thread, for which paused time would not wait.
+//! A store in memory that keeps no history, for the simulated lease server. That server cannot use the embedded store, which works in
+//! a thread of its own: tokio's paused time would jump ahead without waiting for that thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +73,7 @@ impl State {
         });
     }
 
+    /// Fails for any revision before the present one, because this store has no history.
     fn require_latest(&self, asked: Revision) -> Result<(), Error> {
         let oldest = self.revision;
         if asked < oldest {

@@ -1,4 +1,5 @@
-//! The holder of one lease. It keeps pace and judges refusals as the Python client does.
+//! The simulated holder of one lease. Like the Python client, it sends requests at the pace that the server gives it, pauses after
+//! a refusal, and reports to the server. Times are seconds since the start of the crawl.
 
 use std::time::Duration;
 
@@ -15,32 +16,45 @@ pub(super) struct Request {
     pub(super) refusal: Option<Refusal>,
 }
 
+/// How many requests a holder sends at a time while its exit works.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Overlap {
+    pub(super) without_rate: u16,
+    pub(super) with_rate: u16,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Holder {
-    /// How many requests it sends at a time while its exit works: without a rate, and with one.
-    overlap: (u16, u16),
+    overlap: Overlap,
     pub(super) requests: Vec<Request>,
     pub(super) paused_until: f64,
     pace: Option<Pace>,
+    /// When its last request has started.
     last_start: f64,
-    /// When its last request has ended, and whether that one has worked.
+    /// When its last request has ended.
     free_since: f64,
+    /// Whether that request got its page.
     has_worked: bool,
+    /// When the last pause has begun. Requests that were already on their way then say nothing new.
     refused_at: f64,
     refusals_in_a_row: u32,
     /// A refusal that may be the fault of its page, and when the retry of that page will have come.
     unjudged: Option<(Refusal, f64)>,
-    /// What the next report says, and when it is due.
+    /// The refusal for the next report.
     refusal: Option<Refusal>,
+    /// The successes for the next report.
     successes: u32,
+    /// The successes of requests from before the last pause. They count once a newer request succeeds.
     late_successes: u32,
+    /// Whether a request had to wait since the last report.
     held_back: bool,
     last_report: f64,
+    /// When the next report is due.
     report_at: Option<f64>,
 }
 
 impl Holder {
-    pub(super) fn new(overlap: (u16, u16), granted: f64) -> Self {
+    pub(super) fn new(overlap: Overlap, granted: f64) -> Self {
         Self {
             overlap,
             paused_until: granted,
@@ -55,15 +69,15 @@ impl Holder {
         Some(self.pace.as_ref()?.requests_per_second?.0)
     }
 
-    /// When its next request starts.
-    pub(super) fn turn(&self) -> f64 {
-        let places = match self.rate() {
+    /// When its next request may start. That is never while too many are on their way.
+    pub(super) fn next_start(&self) -> f64 {
+        let most_at_a_time = match self.rate() {
             _ if !self.has_worked => 1,
-            Some(_) => self.overlap.1,
-            None => self.overlap.0,
+            Some(_) => self.overlap.with_rate,
+            None => self.overlap.without_rate,
         };
         let spaced = self.last_start + self.rate().map_or(0.0, f64::recip);
-        if self.requests.len() < usize::from(places) {
+        if self.requests.len() < usize::from(most_at_a_time) {
             spaced.max(self.paused_until)
         } else {
             f64::INFINITY
@@ -106,11 +120,13 @@ impl Holder {
                     self.report_at = Some(now);
                 }
             },
+            // This request was already on its way when the pause began.
             Some(_) if request.started < self.refused_at => {},
             Some(refusal) => {
                 let is_unexplained = refusal.evidence.is_some_and(|it| it.unexplained);
                 let had_worked = std::mem::take(&mut self.has_worked);
                 if had_worked && is_unexplained {
+                    // The page itself may be forbidden, so the holder waits for the result of a retry.
                     let retry_takes = PAGE_SECONDS + self.rate().map_or(0.0, f64::recip) / 2.0;
                     self.unjudged.get_or_insert((refusal, now + retry_takes));
                 } else {
@@ -121,6 +137,8 @@ impl Holder {
         }
     }
 
+    /// Makes a report of the refusal due, and begins a pause. There is no pause if `has_passed`, which means that the exit has got a
+    /// page again since the refusal.
     fn refuse(&mut self, mut refusal: Refusal, has_passed: bool, now: f64) {
         let evidence: &mut Evidence = refusal.evidence.get_or_insert_default();
         // The other exits of a site with a rate limit work from time to time.
@@ -136,6 +154,7 @@ impl Holder {
         self.report_at = Some(now);
     }
 
+    /// Takes over the pace from an answer of the server, with its pause and the time of the next report.
     pub(super) fn adopt(&mut self, pace: Option<Pace>, now: f64) {
         let after = |milliseconds: u32| now + f64::from(milliseconds) / 1000.0;
         if let Some(pace) = &pace {
@@ -146,13 +165,14 @@ impl Holder {
         self.pace = pace;
     }
 
-    /// The first pace of another lease for the site makes it report.
+    /// Makes a report due if this holder has no pace yet. It is called when another holder has got an answer from the server.
     pub(super) fn ask_for_pace(&mut self, now: f64) {
         if self.pace.is_none() && now > self.last_report + 1.0 {
             self.report_at = Some(now);
         }
     }
 
+    /// Returns the next report with its refusal, and starts counting anew.
     pub(super) fn take_report(&mut self, now: f64) -> (PaceReport, Option<Refusal>) {
         let mut report = PaceReport::default();
         report.serial = self.pace.as_ref().map(|pace| pace.serial);
@@ -160,7 +180,7 @@ impl Holder {
         report.successes = std::mem::take(&mut self.successes);
         let time = Duration::from_secs_f64(now - self.last_report);
         report.milliseconds = time.as_millis().max(1).try_into().unwrap_or(u64::MAX);
-        let waits = self.turn().is_finite() && self.turn() > now;
+        let waits = self.next_start().is_finite() && self.next_start() > now;
         report.held_back = self.held_back || waits;
         self.held_back = false;
         self.last_report = now;

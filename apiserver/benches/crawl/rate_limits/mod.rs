@@ -1,5 +1,7 @@
-//! Simulates a crawl of a site with a rate limit. Each exit has one lease. Its requests overlap, and its reports take time.
-//! The allocator and its rule are the real ones, and do not know the limit.
+//! Simulates a crawl of a site with a rate limit, to see how well the server learns that limit.
+//!
+//! Each exit has one lease, whose holder sends overlapping requests and reports to the server. The server's rule is the real one, and
+//! does not know the limit. The simulation jumps from one event to the next, and times are seconds since the start of the crawl.
 
 mod holder;
 mod server;
@@ -12,14 +14,17 @@ use lease_apiserver::allocator::sites::{Learned, Refusal, Verdict};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use self::holder::{Holder, Request};
+use self::holder::{Holder, Overlap, Request};
 use self::server::Server;
 use self::sites::{PAGE_SECONDS, Rules, Says, Visitor};
 
 /// The number of requests that the crawler sends at a time.
 const WORKERS: u32 = 16;
-/// The most requests at a time through one exit: without a rate, and with one.
-const MAX_OVERLAP: [u16; 2] = [4, 8];
+/// The most requests at a time through one exit.
+const MAX_OVERLAP: Overlap = Overlap {
+    without_rate: 4,
+    with_rate: 8,
+};
 /// The time that a refusal takes.
 const REFUSAL_SECONDS: f64 = 0.02;
 /// The longest time that a request takes to reach the site.
@@ -49,22 +54,32 @@ enum Message {
 
 struct Lease {
     holder: Holder,
-    /// With the time of its arrival.
+    /// The message that is on its way, after the time of its arrival.
     message: Option<(f64, Message)>,
 }
 
 impl Lease {
+    /// The time of the next thing that happens to this lease: a message, a report, a request or a response.
     fn next_event(&self) -> f64 {
         let message = self
             .message
             .as_ref()
             .map_or_else(|| self.holder.report_time(), |(arrives, _)| *arrives);
         message
-            .min(self.holder.turn())
+            .min(self.holder.next_start())
             .min(self.holder.next_result())
     }
 }
 
+/// Returns the lease with the earliest next event, and the number of its exit.
+fn earliest(leases: &mut [Lease]) -> Option<(usize, &mut Lease)> {
+    leases
+        .iter_mut()
+        .enumerate()
+        .min_by(|(_, a), (_, b)| a.next_event().total_cmp(&b.next_event()))
+}
+
+/// What a holder learns from a refusal of a site that would accept a request after `wait` seconds.
 fn refusal(rules: &Rules, wait: f64) -> Refusal {
     let mut evidence = Evidence::default();
     evidence.unexplained = rules.says == Says::Nothing;
@@ -75,7 +90,7 @@ fn refusal(rules: &Rules, wait: f64) -> Refusal {
     }
 }
 
-/// Crawls for `seconds`. With `known`, the server has restarted after an earlier crawl that learned this.
+/// Crawls a site for `seconds`. `known` is what an earlier crawl has learned, which the server restores at its start.
 pub(crate) fn crawl(
     rules: &Rules,
     exits: u32,
@@ -85,26 +100,30 @@ pub(crate) fn crawl(
 ) -> CrawlResult {
     let mut random = StdRng::seed_from_u64(seed);
     let mut server = Server::new(exits, known);
-    let [overlap, paced] = MAX_OVERLAP.map(|most| {
+    let workers_per_exit = |most: u16| {
         u16::try_from(WORKERS / exits)
             .unwrap_or(most)
             .clamp(1, most)
-    });
+    };
+    let overlap = Overlap {
+        without_rate: workers_per_exit(MAX_OVERLAP.without_rate),
+        with_rate: workers_per_exit(MAX_OVERLAP.with_rate),
+    };
     let mut leases: Vec<_> = (0..exits)
         .map(|exit| f64::from(exit) * GRANT_SECONDS)
         .map(|granted| Lease {
-            holder: Holder::new((overlap, paced), granted),
+            holder: Holder::new(overlap, granted),
             message: Some((granted, Message::Create)),
         })
         .collect();
     let mut visitors = vec![Visitor::default(); leases.len()];
+    // The site's minutes do not begin with the crawl.
     let clock_offset = random.random_range(0.0..60.0);
     let mut served = 0.0;
     let mut refused = 0.0;
     let mut cooldowns = 0;
     let mut now = 0.0_f64;
-    while let Some((exit, lease)) =
-        (leases.iter_mut().enumerate()).min_by(|a, b| a.1.next_event().total_cmp(&b.1.next_event()))
+    while let Some((exit, lease)) = earliest(&mut leases)
         && lease.next_event() < seconds
     {
         now = now.max(lease.next_event());
@@ -123,10 +142,11 @@ pub(crate) fn crawl(
                 }
             },
             None if lease.holder.next_result() <= now => lease.holder.finish(now),
-            None if lease.holder.turn() <= now => {
+            None if lease.holder.next_start() <= now => {
                 let visitor = &mut visitors[if rules.counts_all_addresses { 0 } else { exit }];
                 let arrival = clock_offset + now + random.random_range(0.0..JITTER_SECONDS);
                 let takes = PAGE_SECONDS * random.random_range(0.8..1.2);
+                // Some sites change their rate after a third of the crawl.
                 let is_later = now > seconds / 3.0;
                 let times = (arrival, arrival + takes - JITTER_SECONDS);
                 let wait = visitor.answer(rules, is_later, times, &mut random).err();
@@ -141,15 +161,18 @@ pub(crate) fn crawl(
                     refusal: wait.map(|wait| refusal(rules, wait)),
                 });
             },
+            // No other event is due, so it is time for a report.
             None => {
                 let (report, refusal) = lease.holder.take_report(now);
                 lease.message = Some((arrives, Message::Report(report, refusal)));
             },
         }
     }
-    let limited = if rules.counts_all_addresses { 1 } else { exits };
-    let allowed = rules.allowed(seconds).map(|it| it * f64::from(limited));
-    let without_limit = f64::from(exits) * f64::from(overlap) * seconds / PAGE_SECONDS;
+    let counted_addresses = if rules.counts_all_addresses { 1 } else { exits };
+    let allowed = rules
+        .allowed(seconds)
+        .map(|it| it * f64::from(counted_addresses));
+    let without_limit = f64::from(exits) * f64::from(overlap.without_rate) * seconds / PAGE_SECONDS;
     CrawlResult {
         pages: served / allowed.unwrap_or(without_limit),
         refused: refused / (served + refused),

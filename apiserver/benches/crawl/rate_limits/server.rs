@@ -1,4 +1,5 @@
-//! The real allocator, with a lease for each exit. Each of its transactions is committed at once.
+//! The server of the simulated crawl. It is the real allocator, which grants leases and learns the rate of the site. There is no
+//! store, so each of its transactions counts as committed at once. Times are seconds since the start of the crawl.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Creates a server with `exits` proxies of one slot each. `known` is what an earlier crawl has learned about the site.
     pub(super) fn new(exits: u32, known: Option<Learned>) -> Self {
         let clock = SteppedClock::default();
         let limits = LeaseLimits {
@@ -56,6 +58,7 @@ impl Server {
         self.clock.advance(now.saturating_sub(self.clock.elapsed()));
     }
 
+    /// Grants the lease with this number, and returns its first pace, if the site has a rate.
     pub(super) fn lease(&mut self, number: usize, now: f64) -> Option<Pace> {
         self.advance(now);
         let uid: Arc<str> = number.to_string().into();
@@ -90,6 +93,7 @@ impl Server {
         slot.pace
     }
 
+    /// Passes on a report of the lease with this number.
     pub(super) fn report(
         &mut self,
         number: usize,
@@ -102,15 +106,10 @@ impl Server {
             .report_pace(&number.to_string(), report, refusal)
     }
 
+    /// What the allocator has learned about the site so far.
     pub(super) fn learned(&mut self) -> Option<Learned> {
-        Some(
-            self.allocator
-                .site_states()
-                .first()?
-                .1
-                .hosts
-                .first()?
-                .learned,
-        )
+        let sites = self.allocator.site_states();
+        let (_, state) = sites.first()?;
+        Some(state.hosts.first()?.learned)
     }
 }

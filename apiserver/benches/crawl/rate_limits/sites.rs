@@ -37,6 +37,7 @@ pub(crate) enum Says {
     Nothing,
 }
 
+/// How one simulated site behaves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     pub(crate) name: &'static str,
@@ -49,7 +50,7 @@ pub(crate) struct Rules {
     pub(crate) is_hard: bool,
 }
 
-const fn ordinary(name: &'static str, limit: Limit) -> Rules {
+const fn with_retry_after(name: &'static str, limit: Limit) -> Rules {
     Rules {
         name,
         limit,
@@ -60,17 +61,18 @@ const fn ordinary(name: &'static str, limit: Limit) -> Rules {
     }
 }
 
-const fn silent(name: &'static str, limit: Limit) -> Rules {
+const fn with_bare_429(name: &'static str, limit: Limit) -> Rules {
     Rules {
         says: Says::TooMany,
-        ..ordinary(name, limit)
+        ..with_retry_after(name, limit)
     }
 }
 
-const fn mute(name: &'static str, limit: Limit) -> Rules {
+/// A site whose refusals do not show that they are about the rate.
+const fn without_429(name: &'static str, limit: Limit) -> Rules {
     Rules {
         says: Says::Nothing,
-        ..ordinary(name, limit)
+        ..with_retry_after(name, limit)
     }
 }
 
@@ -81,6 +83,7 @@ const fn hard(rules: Rules) -> Rules {
     }
 }
 
+/// A token bucket whose rate changes from `rate` to `later`.
 const fn changing(rate: f64, later: f64, burst: f64) -> Limit {
     Limit::Bucket { rate, later, burst }
 }
@@ -90,54 +93,54 @@ const fn bucket(rate: f64, burst: f64) -> Limit {
 }
 
 pub(crate) const SITES: [Rules; 21] = [
-    ordinary("bucket, 5 a second", bucket(5.0, 5.0)),
-    ordinary("bucket, 1 a second, burst of 20", bucket(1.0, 20.0)),
-    silent("bucket, 2 a second, no Retry-After", bucket(2.0, 4.0)),
-    silent("5 a second without a burst, as in nginx", bucket(5.0, 1.0)),
-    ordinary("60 in any minute", Limit::SlidingWindow(60, 60.0)),
-    silent(
+    with_retry_after("bucket, 5 a second", bucket(5.0, 5.0)),
+    with_retry_after("bucket, 1 a second, burst of 20", bucket(1.0, 20.0)),
+    with_bare_429("bucket, 2 a second, no Retry-After", bucket(2.0, 4.0)),
+    with_bare_429("5 a second without a burst, as in nginx", bucket(5.0, 1.0)),
+    with_retry_after("60 in any minute", Limit::SlidingWindow(60, 60.0)),
+    with_bare_429(
         "60 in any minute, no Retry-After",
         Limit::SlidingWindow(60, 60.0),
     ),
-    ordinary(
+    with_retry_after(
         "30 in each 10 seconds of the clock",
         Limit::FixedWindow(30, 10.0),
     ),
-    ordinary("5 a second falls to 2", changing(5.0, 2.0, 5.0)),
-    ordinary("2 a second rises to 6", changing(2.0, 6.0, 5.0)),
-    silent(
+    with_retry_after("5 a second falls to 2", changing(5.0, 2.0, 5.0)),
+    with_retry_after("2 a second rises to 6", changing(2.0, 6.0, 5.0)),
+    with_bare_429(
         "60 in each minute of the clock, as in Flask-Limiter",
         Limit::FixedWindow(60, 60.0),
     ),
-    mute(
+    without_429(
         "503 above 1 a second, burst of 5, as in nginx",
         bucket(1.0, 6.0),
     ),
-    mute("503 above 2 a second without a burst", bucket(2.0, 1.0)),
-    mute("503 above one request at a time", Limit::Concurrent(1)),
-    mute(
+    without_429("503 above 2 a second without a burst", bucket(2.0, 1.0)),
+    without_429("503 above one request at a time", Limit::Concurrent(1)),
+    without_429(
         "403 above 10 in 10 s, as in HAProxy",
         Limit::CountingWindow(10.0, 10.0),
     ),
-    hard(mute(
+    hard(without_429(
         "403 above 60 in a minute, as in HAProxy",
         Limit::CountingWindow(60.0, 60.0),
     )),
-    mute("403 above 60 in any minute", Limit::SlidingWindow(60, 60.0)),
-    hard(mute("403 at random, 2 %", Limit::Random(0.02))),
+    without_429("403 above 60 in any minute", Limit::SlidingWindow(60, 60.0)),
+    hard(without_429("403 at random, 2 %", Limit::Random(0.02))),
     hard(Rules {
         penalty: 60.0,
-        ..ordinary(
+        ..with_retry_after(
             "30 in 10 s, then a minute of refusals",
             Limit::SlidingWindow(30, 10.0),
         )
     }),
     hard(Rules {
         counts_all_addresses: true,
-        ..ordinary("20 a second for all addresses together", bucket(20.0, 20.0))
+        ..with_retry_after("20 a second for all addresses together", bucket(20.0, 20.0))
     }),
-    hard(ordinary("429 at random, 1 %", Limit::Random(0.01))),
-    hard(ordinary("429 at random, 3 %", Limit::Random(0.03))),
+    hard(with_retry_after("429 at random, 1 %", Limit::Random(0.01))),
+    hard(with_retry_after("429 at random, 3 %", Limit::Random(0.03))),
 ];
 
 impl Rules {
@@ -176,13 +179,16 @@ pub(crate) struct Visitor {
     full_at: f64,
     /// When each request of its window no longer counts.
     window: VecDeque<f64>,
-    /// The number of its present period, and its requests in that one and in the one before.
-    periods: (f64, f64, f64),
+    /// The number of the present period of a counting window.
+    period: f64,
+    requests_in_period: f64,
+    requests_in_period_before: f64,
     refused_until: f64,
 }
 
 impl Visitor {
-    /// Answers a request, whose page `ends` later. A refusal has the seconds after which a request would be accepted.
+    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`. `is_later` says whether a changing rate
+    /// has changed. The error is a refusal, with the seconds after which a request would be accepted.
     pub(crate) fn answer(
         &mut self,
         rules: &Rules,
@@ -210,13 +216,20 @@ impl Visitor {
             },
             Limit::CountingWindow(most, seconds) => {
                 let period = (now / seconds).floor();
-                let (known, requests, before) = self.periods;
-                self.periods = match period - known {
-                    ..0.5 => (period, requests + 1.0, before),
-                    0.5..1.5 => (period, 1.0, requests),
-                    _ => (period, 1.0, 0.0),
+                self.requests_in_period_before = match period - self.period {
+                    // It is still the same period.
+                    ..0.5 => self.requests_in_period_before,
+                    // The next period has begun.
+                    0.5..1.5 => self.requests_in_period,
+                    _ => 0.0,
                 };
-                let counted = self.periods.1 + self.periods.2 * (period + 1.0 - now / seconds);
+                if period - self.period >= 0.5 {
+                    self.requests_in_period = 0.0;
+                }
+                self.period = period;
+                self.requests_in_period += 1.0;
+                let share_left = period + 1.0 - now / seconds;
+                let counted = self.requests_in_period + self.requests_in_period_before * share_left;
                 if counted.floor() <= most {
                     Ok(())
                 } else {
@@ -233,6 +246,7 @@ impl Visitor {
         })
     }
 
+    /// Accepts a request if fewer than `most` count at present. It then counts until `counts_until`.
     fn count(&mut self, most: usize, counts_until: f64, now: f64) -> Result<(), f64> {
         while self.window.pop_front_if(|end| *end <= now).is_some() {}
         if let Some(end) = self.window.front().filter(|_| self.window.len() >= most) {
