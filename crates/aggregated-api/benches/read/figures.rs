@@ -1,11 +1,12 @@
-//! What was measured, by name and server, once per round; and the rows that come of it.
+//! Collects the figures that the benchmark `read` measures for each server in each round, and turns them into the rows of its table.
+//! Our servers are compared with a *peer*, the Go sample-apiserver.
 
 use std::collections::BTreeMap;
 
 use bench_support::machine;
 use bench_support::table::{Goal, Row, number};
 
-use crate::subjects::Who;
+use crate::subjects::ServerKind;
 
 /// All figures of a run, in the order in which they first appeared.
 #[derive(Default)]
@@ -13,33 +14,35 @@ pub(crate) struct Figures {
     metrics: Vec<Metric>,
 }
 
+/// One quantity, with the value of each server in each round.
 struct Metric {
     name: String,
     unit: &'static str,
-    values: BTreeMap<Who, Vec<f64>>,
+    values: BTreeMap<ServerKind, Vec<f64>>,
     /// Why a server has no figure.
-    failures: BTreeMap<Who, String>,
+    failures: BTreeMap<ServerKind, String>,
 }
 
 impl Figures {
     /// Adds the figure of a round.
-    pub(crate) fn add(&mut self, name: String, unit: &'static str, who: Who, value: f64) {
+    pub(crate) fn add(&mut self, name: String, unit: &'static str, kind: ServerKind, value: f64) {
         let metric = self.metric(name, unit);
-        metric.values.entry(who).or_default().push(value);
+        metric.values.entry(kind).or_default().push(value);
     }
 
-    /// Says that a server has no figure.
-    pub(crate) fn fail(&mut self, name: String, unit: &'static str, who: Who, why: String) {
-        self.metric(name, unit).failures.entry(who).or_insert(why);
+    /// Records why a server has no figure. Only the first reason is kept.
+    pub(crate) fn fail(&mut self, name: String, unit: &'static str, kind: ServerKind, why: String) {
+        self.metric(name, unit).failures.entry(kind).or_insert(why);
     }
 
+    /// Returns the metric with this name, and adds it if it is new.
     fn metric(&mut self, name: String, unit: &'static str) -> &mut Metric {
-        let at = self
+        let index = self
             .metrics
             .iter()
             .position(|metric| metric.name == name)
             .unwrap_or(self.metrics.len());
-        if at == self.metrics.len() {
+        if index == self.metrics.len() {
             self.metrics.push(Metric {
                 name,
                 unit,
@@ -47,30 +50,39 @@ impl Figures {
                 failures: BTreeMap::new(),
             });
         }
-        &mut self.metrics[at]
+        &mut self.metrics[index]
     }
 
-    /// Whether everybody has all figures.
+    /// Whether no measurement has failed.
     pub(crate) fn complete(&self) -> bool {
         self.metrics.iter().all(|metric| metric.failures.is_empty())
     }
 
-    /// The rows: ours on redb beside the peer, then ours on etcd where it was measured, and bounds that
-    /// the design sets.
+    /// Returns the rows of the table. Each metric has one that compares our server on redb with the peer, and another for our server on
+    /// etcd if that was measured. `bounds` has upper limits by the name of their metric, and each adds a row.
     pub(crate) fn rows(&self, bounds: &[(String, f64)]) -> Vec<Row> {
         let mut rows = Vec::new();
         for metric in &self.metrics {
-            let peer = metric.median(Who::Sample);
-            let row = |name: &str, who| {
-                let row = Row::new(name.to_owned(), metric.unit, metric.median(who));
-                row.beside(peer, Who::Sample.name(), None)
+            let peer = metric.median(ServerKind::Sample);
+            let row = |name: &str, kind| {
+                let row = Row::new(name.to_owned(), metric.unit, metric.median(kind));
+                row.beside(peer, ServerKind::Sample.name(), None)
             };
-            rows.push(row(&metric.name, Who::Redb));
-            if metric.values.contains_key(&Who::Etcd) || metric.failures.contains_key(&Who::Etcd) {
-                rows.push(row(&format!("{}, ours on etcd", metric.name), Who::Etcd));
+            rows.push(row(&metric.name, ServerKind::Redb));
+            if metric.values.contains_key(&ServerKind::Etcd)
+                || metric.failures.contains_key(&ServerKind::Etcd)
+            {
+                rows.push(row(
+                    &format!("{}, ours on etcd", metric.name),
+                    ServerKind::Etcd,
+                ));
             }
             for (_, bound) in bounds.iter().filter(|(name, _)| *name == metric.name) {
-                let row = Row::new(metric.name.clone(), metric.unit, metric.median(Who::Redb));
+                let row = Row::new(
+                    metric.name.clone(),
+                    metric.unit,
+                    metric.median(ServerKind::Redb),
+                );
                 rows.push(row.beside(Some(*bound), "the design", Some(Goal::AtMost(1.0))));
             }
         }
@@ -85,7 +97,7 @@ impl Figures {
             "spread over the rounds", "min - max"
         );
         for metric in &self.metrics {
-            for (who, values) in &metric.values {
+            for (kind, values) in &metric.values {
                 let least = values.iter().copied().fold(f64::INFINITY, f64::min);
                 let most = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
                 let spread = format!(
@@ -94,22 +106,22 @@ impl Figures {
                     number(Some(most)),
                     metric.unit
                 );
-                println!("{:<66} {spread:>24}  {}", metric.name, who.name());
+                println!("{:<66} {spread:>24}  {}", metric.name, kind.name());
             }
         }
         for metric in &self.metrics {
-            for (who, why) in &metric.failures {
-                println!("\nNO FIGURE for {}, {}: {why}", metric.name, who.name());
+            for (kind, why) in &metric.failures {
+                println!("\nNO FIGURE for {}, {}: {why}", metric.name, kind.name());
             }
         }
     }
 }
 
 impl Metric {
-    fn median(&self, who: Who) -> Option<f64> {
-        if self.failures.contains_key(&who) {
+    fn median(&self, kind: ServerKind) -> Option<f64> {
+        if self.failures.contains_key(&kind) {
             return None;
         }
-        self.values.get(&who).cloned().map(machine::median)
+        self.values.get(&kind).cloned().map(machine::median)
     }
 }

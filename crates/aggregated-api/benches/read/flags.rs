@@ -1,5 +1,5 @@
-//! What can be chosen on the command line or by environment, and what the process itself is: the benchmark,
-//! or our server, which it starts as a process of its own.
+//! The flags and environment variables of the benchmark `read`. The same program also runs as the server that is measured, and
+//! has a hidden subcommand for that.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) struct ServeFlags {
     /// Loopback port to listen on.
     #[arg(long)]
     pub(crate) port: u16,
-    /// Resource certificate, PEM.
+    /// Serving certificate, PEM.
     #[arg(long)]
     pub(crate) cert: PathBuf,
     /// Its key, PEM.
@@ -90,29 +90,31 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Rounds to run.
+    /// The number of rounds.
     pub(crate) fn rounds(&self) -> u16 {
         self.rounds.unwrap_or(if self.quick { 1 } else { 3 })
     }
 
-    /// Time per kind of read, server and round.
+    /// How long each kind of read is measured, for each server in each round.
     pub(crate) fn measured(&self) -> Duration {
-        let usual = if self.quick { 300 } else { 1200 };
-        Duration::from_millis(self.milliseconds.unwrap_or(usual))
+        let default = if self.quick { 300 } else { 1200 };
+        Duration::from_millis(self.milliseconds.unwrap_or(default))
     }
 
-    /// Objects that servers start with.
+    /// The number of objects in the store when the start of a server is measured.
     pub(crate) fn objects(&self) -> u32 {
         self.objects
             .unwrap_or(if self.quick { 20_000 } else { 100_000 })
     }
 
-    /// Numbers of watchers.
+    /// The numbers of watchers with which watches are measured.
     pub(crate) fn watchers(&self) -> Vec<usize> {
-        match (self.watchers.is_empty(), self.quick) {
-            (false, _) => self.watchers.clone(),
-            (true, true) => vec![500],
-            (true, false) => vec![1000, 10_000],
+        if !self.watchers.is_empty() {
+            self.watchers.clone()
+        } else if self.quick {
+            vec![500]
+        } else {
+            vec![1000, 10_000]
         }
     }
 

@@ -1,11 +1,12 @@
-//! Reads and watches of the library's sample server beside the Go sample-apiserver, on one control plane in
-//! one run. `benches/README.md` says what each row means and why the comparison is fair; `make bench`
-//! runs this.
+//! Measures reads, watches and starts of this library's sample server, and compares them with the Go sample-apiserver on the same
+//! control plane. `make bench` runs it, and `benches/README.md` explains the rows and why the comparison is fair.
 //!
 //! ```text
-//! subjects, serve, objects    the servers, each a process of its own, and the same objects for all
-//! reads, watches, starts      what is measured; every server in turn, round after round
-//! figures                     rows, goals, table, target/bench/read.json
+//! subjects, serve    start each server as a process of its own
+//! objects            fills their stores with the same objects
+//! reads, watches     measure each server in turn, in several rounds
+//! starts             measures a start with many objects
+//! figures            collects the results for the table and target/bench/read.json
 //! ```
 
 mod figures;
@@ -37,14 +38,15 @@ use runtime_kit::clock::SystemClock;
 
 use crate::figures::Figures;
 use crate::flags::{Flags, Plan, Role};
-use crate::subjects::{Data, Place, Who};
+use crate::subjects::{Data, Launcher, ServerKind};
 
-const ALL: [Who; 3] = [Who::Redb, Who::Sample, Who::Etcd];
-/// Who is measured where the store makes no difference, or would take long to fill.
-const BOTH: [Who; 2] = [Who::Redb, Who::Sample];
-/// "Ready <= 1 s after start" with 100,000 objects.
+const ALL_SERVERS: [ServerKind; 3] = [ServerKind::Redb, ServerKind::Sample, ServerKind::Etcd];
+/// The servers for the measurements in which our store makes no difference, or in which etcd would take long to fill.
+const WITHOUT_ETCD: [ServerKind; 2] = [ServerKind::Redb, ServerKind::Sample];
+/// The goal for the time from the start of a server with 100,000 objects until it is ready.
 const READY_SECONDS: f64 = 1.0;
-const QUIET_PATIENCE: Duration = Duration::from_secs(1);
+/// The longest wait for a quiet machine before a measurement.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -100,29 +102,29 @@ async fn measure(
     clock: &Arc<dyn Clock>,
     progress: &Progress,
 ) -> Result<Figures> {
-    let place = Place::new(cluster, folder, clock).await?;
+    let launcher = Launcher::new(cluster, folder, clock).await?;
     progress.say("filling the stores");
-    fill(&place, Data::Some, reads::OBJECTS).await?;
+    fill(&launcher, Data::ForReads, reads::OBJECTS).await?;
     if plan.wants("start") {
-        fill(&place, Data::Many, plan.objects()).await?;
+        fill(&launcher, Data::ForStarts, plan.objects()).await?;
     }
     let mut figures = Figures::default();
     if plan.wants("reads") {
         let mut servers = Vec::new();
-        for who in ALL {
-            let running = place.start(who, Data::Some).await?;
+        for kind in ALL_SERVERS {
+            let running = launcher.start(kind, Data::ForReads).await?;
             reads::check(&running, reads::OBJECTS)
                 .await
-                .with_context(|| who.name())?;
-            servers.push((who, running));
+                .with_context(|| kind.name())?;
+            servers.push((kind, running));
         }
         for round in 0..plan.rounds() {
             progress.say(&format!("reads, round {}", round + 1));
-            // Nobody always follows the same neighbour's garbage.
+            // The order changes, because the cleanup of one server can slow down the next.
             servers.rotate_left(1);
-            for (who, running) in &servers {
-                machine::wait_until_quiet(QUIET_PATIENCE, clock).await?;
-                reads::round(&place, *who, running, plan.measured(), &mut figures).await?;
+            for (kind, running) in &servers {
+                machine::wait_until_quiet(QUIET_TIMEOUT, clock).await?;
+                reads::round(&launcher, *kind, running, plan.measured(), &mut figures).await?;
             }
         }
     }
@@ -130,11 +132,11 @@ async fn measure(
         for watchers in plan.watchers() {
             for round in 0..plan.rounds() {
                 progress.say(&format!("{watchers} watchers, round {}", round + 1));
-                for who in turn(round) {
-                    machine::wait_until_quiet(QUIET_PATIENCE, clock).await?;
-                    watches::round(&place, who, watchers, round, &mut figures)
+                for kind in order_in(round) {
+                    machine::wait_until_quiet(QUIET_TIMEOUT, clock).await?;
+                    watches::round(&launcher, kind, watchers, round, &mut figures)
                         .await
-                        .with_context(|| format!("{watchers} watchers of {}", who.name()))?;
+                        .with_context(|| format!("{watchers} watchers of {}", kind.name()))?;
                 }
             }
         }
@@ -142,10 +144,10 @@ async fn measure(
     if plan.wants("start") {
         for round in 0..plan.rounds() {
             progress.say(&format!("starts, round {}", round + 1));
-            for who in turn(round) {
-                starts::round(&place, who, plan.objects(), &mut figures)
+            for kind in order_in(round) {
+                starts::round(&launcher, kind, plan.objects(), &mut figures)
                     .await
-                    .with_context(|| format!("start of {}", who.name()))?;
+                    .with_context(|| format!("start of {}", kind.name()))?;
             }
         }
     }
@@ -153,25 +155,25 @@ async fn measure(
     Ok(figures)
 }
 
-/// Each server first in its turn.
-fn turn(round: u16) -> [Who; 2] {
-    let mut turn = BOTH;
-    turn.rotate_left(usize::from(round) % BOTH.len());
-    turn
+/// The order of the servers in a round. They take turns to be first.
+fn order_in(round: u16) -> [ServerKind; 2] {
+    let mut order = WITHOUT_ETCD;
+    order.rotate_left(usize::from(round) % WITHOUT_ETCD.len());
+    order
 }
 
-/// Fills the stores of all servers with the same objects; ours in etcd only where they are few.
-async fn fill(place: &Place<'_>, data: Data, count: u32) -> Result<()> {
-    let file = RedbStore::open(place.redb(data), redb::Options::default())?;
+/// Fills the stores of all servers with the same objects. Our server on etcd gets only those for the reads.
+async fn fill(launcher: &Launcher<'_>, data: Data, count: u32) -> Result<()> {
+    let file = RedbStore::open(launcher.redb(data), redb::Options::default())?;
     let redb: Arc<dyn Store> = Arc::new(file);
     objects::fill(&redb, count).await.context("into redb")?;
     drop(redb);
-    let prefix = Place::prefix(Who::Sample, data);
-    objects::fill_peer(place.etcd(), &prefix, count)
+    let prefix = Launcher::prefix(ServerKind::Sample, data);
+    objects::fill_peer(launcher.etcd(), &prefix, count)
         .await
         .context("into the peer's etcd")?;
-    if data == Data::Some {
-        let options = etcd::Options::new(place.etcd(), Place::prefix(Who::Etcd, data));
+    if data == Data::ForReads {
+        let options = etcd::Options::new(launcher.etcd(), Launcher::prefix(ServerKind::Etcd, data));
         let etcd: Arc<dyn Store> = Arc::new(EtcdStore::connect(options).await?);
         objects::fill(&etcd, count).await.context("into etcd")?;
     }

@@ -1,5 +1,5 @@
-//! The objects that are read, and how they get into the stores without passing a server: the same bytes
-//! for all.
+//! The objects that the benchmark `read` reads. They are flunders, the kind of Kubernetes' sample-apiserver. They are written
+//! straight into the stores, without a server, so that all servers have the same bytes.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash as _, Hasher as _};
@@ -17,35 +17,35 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
-use crate::subjects::Who;
+use crate::subjects::ServerKind;
 
 /// Group of the objects.
 pub(crate) const GROUP: &str = devcluster::SAMPLE_GROUP;
 /// Namespace of everything that is read.
 pub(crate) const NAMESPACE: &str = "bench";
-/// Annotation that says when an object was written: `<number> <nanoseconds>`. Sorted before the others, so
-/// that it is found soon.
+/// The annotation that has the number and the time of a write, as `<number> <nanoseconds>`. Its name sorts before the others, so that
+/// a watcher finds it early in an event.
 pub(crate) const WRITTEN: &str = "a.bench.example.com/written";
 
 /// The number of pieces of 27 bytes that make an object as large as a lease, which has 1.7 kB.
 const FILLINGS: u32 = 44;
 /// The number of concurrent transactions on our store.
 const IN_FLIGHT: usize = 256;
-/// Objects in one transaction of etcd, which takes 128 operations.
-const AT_ONCE: u32 = 100;
+/// The number of objects in one transaction of etcd, which allows index most 128 operations.
+const PUTS_PER_TRANSACTION: u32 = 100;
 
 /// Name of the object with a number.
 pub(crate) fn name(number: u32) -> String {
     format!("object-{number:06}")
 }
 
-/// An object as a client writes it: the same in every version.
+/// An object as a client writes it. Its fields are the same in every version. `written` is the value of [`WRITTEN`].
 pub(crate) fn object(name: &str, version: &str, written: &str) -> Value {
-    // Half of it repeats, as it does in real objects.
+    // The filling is partly repeated and partly random, so that it compresses like a real object.
     let filling: Vec<String> = (0..FILLINGS)
-        .map(|at| {
+        .map(|index| {
             let mut hasher = DefaultHasher::new();
-            (name, at).hash(&mut hasher);
+            (name, index).hash(&mut hasher);
             format!("proxy.example.com={:08x}", hasher.finish() >> 32)
         })
         .collect();
@@ -63,9 +63,10 @@ pub(crate) fn object(name: &str, version: &str, written: &str) -> Value {
     })
 }
 
-fn stored(who: Who, number: u32) -> (String, Bytes) {
+/// The name and the bytes of an object, with the metadata that a server would have added.
+fn stored(kind: ServerKind, number: u32) -> (String, Bytes) {
     let name = name(number);
-    let mut object = object(&name, who.version(), "-");
+    let mut object = object(&name, kind.version(), "-");
     if let Some(metadata) = object.get_mut("metadata") {
         metadata["uid"] = json!(format!("00000000-0000-4000-8000-{number:012x}"));
         metadata["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
@@ -78,7 +79,7 @@ fn stored(who: Who, number: u32) -> (String, Bytes) {
 pub(crate) async fn fill(store: &Arc<dyn Store>, count: u32) -> Result<()> {
     stream::iter(0..count)
         .map(|number| async move {
-            let (name, value) = stored(Who::Redb, number);
+            let (name, value) = stored(ServerKind::Redb, number);
             let key: Arc<str> = Arc::from(format!("/registry/{GROUP}/flunders/{NAMESPACE}/{name}"));
             let absent = vec![Compare::ModRevision(Arc::clone(&key), 0)];
             let outcome = store.txn(absent, vec![Op::Put(key, value)]).await?;
@@ -99,10 +100,10 @@ pub(crate) async fn fill_peer(etcd: &str, prefix: &str, count: u32) -> Result<()
     let client: Client<_, Full<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
     let mut from = 0;
     while from < count {
-        let until = count.min(from + AT_ONCE);
+        let until = count.min(from + PUTS_PER_TRANSACTION);
         let puts: Vec<Value> = (from..until)
             .map(|number| {
-                let (name, value) = stored(Who::Sample, number);
+                let (name, value) = stored(ServerKind::Sample, number);
                 let key = format!("{prefix}/{GROUP}/flunders/{NAMESPACE}/{name}");
                 json!({ "requestPut": { "key": STANDARD.encode(key), "value": STANDARD.encode(value) } })
             })

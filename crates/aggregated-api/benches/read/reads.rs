@@ -1,5 +1,5 @@
-//! Gets and lists in a closed loop: each client asks again when it was answered. All share one HTTP/2
-//! connection, as the requests that kube-apiserver forwards do.
+//! Measures gets and lists for the benchmark `read`. Each client sends its next request as soon as it has an answer. All clients share
+//! one HTTP/2 connection, as the requests that kube-apiserver forwards do.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use serde_json::Value;
 
 use crate::figures::Figures;
 use crate::objects;
-use crate::subjects::{PAGE, Place, Running, Who};
+use crate::subjects::{Launcher, PAGE, Running, ServerKind};
 
-/// Objects that are read.
+/// The number of objects in the store.
 pub(crate) const OBJECTS: u32 = 10_000;
 /// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_mins(1);
-/// Of an answer, as much as is looked at.
-const HEAD: usize = 1024;
+const TIMEOUT: Duration = Duration::from_mins(1);
+/// The number of bytes that are kept from the start of a response.
+const HEAD_BYTES: usize = 1024;
 
 /// A kind of read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +32,14 @@ enum Read {
     Paged,
 }
 
-/// What is measured: what, by how many clients.
-const CELLS: [(Read, usize); 5] = [
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    Plain,
+    Gzip,
+}
+
+/// The kind of read and the number of clients of each measurement.
+const MEASUREMENTS: [(Read, usize); 5] = [
     (Read::Get, 1),
     (Read::Get, 64),
     (Read::List, 1),
@@ -44,7 +50,16 @@ const CELLS: [(Read, usize); 5] = [
 struct Client<'a> {
     running: &'a Running,
     sender: SendRequest<Full<bytes::Bytes>>,
+    /// The number of the object that it has read last.
     number: u32,
+}
+
+/// What one client has done during a measurement.
+struct ClientResult {
+    /// The number of its reads, including those of the warm-up.
+    reads: usize,
+    /// The duration of each read that began after the warm-up.
+    milliseconds: Vec<f64>,
 }
 
 /// The length and the first bytes of a response's body.
@@ -64,7 +79,7 @@ impl Read {
     }
 }
 
-/// Checks that a server has what it is to be asked for.
+/// Checks that a server has `count` objects.
 pub(crate) async fn check(running: &Running, count: u32) -> Result<()> {
     let mut sender = running.server.connect().await?;
     let response = sender
@@ -82,16 +97,16 @@ pub(crate) async fn check(running: &Running, count: u32) -> Result<()> {
     Ok(())
 }
 
-/// One round on one server.
+/// Measures each kind of read on one server for `time`, and adds the results to `figures`.
 pub(crate) async fn round(
-    place: &Place<'_>,
-    who: Who,
+    launcher: &Launcher<'_>,
+    kind: ServerKind,
     running: &Running,
     time: Duration,
     figures: &mut Figures,
 ) -> Result<()> {
     running.forget_peak()?;
-    for (read, clients) in CELLS {
+    for (read, clients) in MEASUREMENTS {
         let sender = running.server.connect().await?;
         let looping = (0..clients).map(|client| {
             let client = Client {
@@ -99,20 +114,23 @@ pub(crate) async fn round(
                 sender: sender.clone(),
                 number: u32::try_from(client).unwrap_or_default(),
             };
-            client.repeat(place, read, time / 4, time)
+            client.repeat(launcher, read, time / 4, time)
         });
         let before = running.processor_time()?;
-        let begin = place.clock.elapsed();
-        let times = try_join_all(looping)
+        let begin = launcher.clock.elapsed();
+        let results = try_join_all(looping)
             .await
-            .with_context(|| format!("{} from {}", read.name(), who.name()))?;
-        let took = place.clock.elapsed().saturating_sub(begin);
+            .with_context(|| format!("{} from {}", read.name(), kind.name()))?;
+        let took = launcher.clock.elapsed().saturating_sub(begin);
         let used = running.processor_time()?.saturating_sub(before);
-        let all: usize = times.iter().map(|(all, _)| all).sum();
-        let mut counted: Vec<f64> = times.into_iter().flat_map(|(_, counted)| counted).collect();
-        counted.sort_by(f64::total_cmp);
-        let count = |n: usize| u32::try_from(n).map(f64::from);
-        let each = used.as_secs_f64() * 1000.0 / count(all)?;
+        let reads: usize = results.iter().map(|result| result.reads).sum();
+        let reads = f64::from(u32::try_from(reads)?);
+        let mut durations: Vec<f64> = results
+            .into_iter()
+            .flat_map(|result| result.milliseconds)
+            .collect();
+        durations.sort_by(f64::total_cmp);
+        let processor_milliseconds = used.as_secs_f64() * 1000.0 / reads;
         let name = read.name();
         if read == Read::Get {
             let by = if clients == 1 {
@@ -120,57 +138,65 @@ pub(crate) async fn round(
             } else {
                 "64 clients"
             };
-            let rate = count(all)? / took.as_secs_f64();
-            figures.add(format!("{name}, {by}"), "1/s", who, rate);
+            let rate = reads / took.as_secs_f64();
+            figures.add(format!("{name}, {by}"), "1/s", kind, rate);
             figures.add(
                 format!("p50 of a {name}, {by}"),
                 "ms",
-                who,
-                percentile(&counted, 50),
+                kind,
+                percentile(&durations, 50),
             );
             figures.add(
                 format!("p99 of a {name}, {by}"),
                 "ms",
-                who,
-                percentile(&counted, 99),
+                kind,
+                percentile(&durations, 99),
             );
             let thousand = format!("processor time of 1,000 gets, {by}");
-            figures.add(thousand, "ms", who, each * 1000.0);
+            figures.add(thousand, "ms", kind, processor_milliseconds * 1000.0);
         } else {
-            figures.add(name.clone(), "ms", who, percentile(&counted, 50));
-            figures.add(format!("processor time of a {name}"), "ms", who, each);
+            figures.add(name.clone(), "ms", kind, percentile(&durations, 50));
+            figures.add(
+                format!("processor time of a {name}"),
+                "ms",
+                kind,
+                processor_milliseconds,
+            );
         }
     }
     let peak = format!("peak resident memory while {OBJECTS} objects are listed");
-    figures.add(peak, "MiB", who, running.peak()?);
+    figures.add(peak, "MiB", kind, running.peak()?);
     Ok(())
 }
 
 impl Client<'_> {
-    /// How many reads there were, and the milliseconds of those that began after the warm-up.
+    /// Repeats a read during the warm-up and then for `time`, but at least once after the warm-up.
     async fn repeat(
         mut self,
-        place: &Place<'_>,
+        launcher: &Launcher<'_>,
         read: Read,
         warm_up: Duration,
         time: Duration,
-    ) -> Result<(usize, Vec<f64>)> {
-        let begin = place.clock.elapsed();
-        let mut all = 0;
-        let mut counted = Vec::new();
+    ) -> Result<ClientResult> {
+        let begin = launcher.clock.elapsed();
+        let mut reads = 0;
+        let mut milliseconds = Vec::new();
         loop {
-            let sent = place.clock.elapsed();
+            let sent = launcher.clock.elapsed();
             let waited = sent.saturating_sub(begin);
-            if waited >= warm_up + time && !counted.is_empty() {
-                return Ok((all, counted));
+            if waited >= warm_up + time && !milliseconds.is_empty() {
+                return Ok(ClientResult {
+                    reads,
+                    milliseconds,
+                });
             }
-            tokio::time::timeout(PATIENCE, self.read(read))
+            tokio::time::timeout(TIMEOUT, self.read(read))
                 .await
                 .context("no answer in time")??;
-            all += 1;
+            reads += 1;
             if waited >= warm_up {
-                let took = place.clock.elapsed().saturating_sub(sent);
-                counted.push(took.as_secs_f64() * 1000.0);
+                let took = launcher.clock.elapsed().saturating_sub(sent);
+                milliseconds.push(took.as_secs_f64() * 1000.0);
             }
         }
     }
@@ -179,21 +205,23 @@ impl Client<'_> {
         let path = self.running.collection();
         match read {
             Read::Get => {
-                // A walk that visits everything in no order.
+                // The step is a prime, so the client visits all objects, and not in their order.
                 self.number = (self.number + 7919) % OBJECTS;
                 let path = format!("{path}/{}", objects::name(self.number));
-                ensure!(self.ask(&path, false).await?.bytes > 1000, "a short object");
+                let object = self.ask(&path, Encoding::Plain).await?;
+                ensure!(object.bytes > 1000, "a short object");
             },
             Read::List => {
                 let least = usize::try_from(OBJECTS)? * 1000;
-                ensure!(self.ask(&path, false).await?.bytes > least, "a short list");
+                let list = self.ask(&path, Encoding::Plain).await?;
+                ensure!(list.bytes > least, "a short list");
             },
-            Read::ListGzip => drop(self.ask(&path, true).await?),
+            Read::ListGzip => drop(self.ask(&path, Encoding::Gzip).await?),
             Read::Paged => {
                 let mut token = String::new();
                 for page in 0..OBJECTS / PAGE {
                     let path = format!("{path}?limit={PAGE}{token}");
-                    let answer = self.ask(&path, false).await?;
+                    let answer = self.ask(&path, Encoding::Plain).await?;
                     let next = answer.continue_token();
                     ensure!(
                         next.is_some() == (page + 1 < OBJECTS / PAGE),
@@ -208,7 +236,9 @@ impl Client<'_> {
         Ok(())
     }
 
-    async fn ask(&mut self, path: &str, gzip: bool) -> Result<BodySummary> {
+    /// Sends a GET, and reads the whole response.
+    async fn ask(&mut self, path: &str, encoding: Encoding) -> Result<BodySummary> {
+        let gzip = encoding == Encoding::Gzip;
         let mut request = self.running.request(path)?;
         if gzip {
             let headers = request.headers_mut();
@@ -227,7 +257,7 @@ impl Client<'_> {
             let Ok(data) = frame?.into_data() else {
                 continue;
             };
-            let room = HEAD.saturating_sub(answer.head.len()).min(data.len());
+            let room = HEAD_BYTES.saturating_sub(answer.head.len()).min(data.len());
             answer
                 .head
                 .extend_from_slice(data.get(..room).unwrap_or_default());
@@ -242,7 +272,7 @@ impl Client<'_> {
 }
 
 impl BodySummary {
-    /// Lists begin with their metadata, items come last.
+    /// The token for the next page. It is in the head of the body, because a list has its metadata before its items.
     fn continue_token(&self) -> Option<String> {
         let head = String::from_utf8_lossy(&self.head);
         let metadata = head.split("\"items\"").next()?;

@@ -1,5 +1,5 @@
-//! Our server, as the process that is measured: the sample group on the library, with its objects in a
-//! file of redb or in etcd.
+//! Runs the server that the benchmark `read` measures. It is this library's version of Kubernetes' sample-apiserver, and keeps its
+//! objects in a file of redb or in etcd.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

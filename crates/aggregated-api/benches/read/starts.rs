@@ -1,4 +1,4 @@
-//! A start with many objects after a kill, and what an object in memory costs.
+//! Measures how long a server with many objects needs to start after a kill, and how much memory each object takes.
 
 use std::time::Duration;
 
@@ -8,69 +8,76 @@ use http_body_util::BodyExt as _;
 use serde_json::Value;
 
 use crate::figures::Figures;
-use crate::subjects::{Data, PAGE, Place, Running, Who};
+use crate::subjects::{Data, Launcher, PAGE, Running, ServerKind};
 
+/// The longest wait for a quiet machine before the memory is read.
 const SETTLING: Duration = Duration::from_secs(4);
 
-/// The name of the figure that the design bounds, in seconds.
+/// The name of the figure for the seconds until a server is ready. That figure has a goal.
 pub(crate) fn ready(objects: u32) -> String {
     format!("start with {objects} objects: ready after")
 }
 
-/// One round on one server.
+/// Measures one server with `objects` objects, and adds the results to `figures`.
 pub(crate) async fn round(
-    place: &Place<'_>,
-    who: Who,
+    launcher: &Launcher<'_>,
+    kind: ServerKind,
     objects: u32,
     figures: &mut Figures,
 ) -> Result<()> {
-    let idle = place.start(who, Data::Empty).await?;
-    let without = settled(place, &idle).await?;
+    let idle = launcher.start(kind, Data::Empty).await?;
+    let empty_mib = settled_mib(launcher, &idle).await?;
     figures.add(
         "resident memory with no object".to_owned(),
         "MiB",
-        who,
-        without,
+        kind,
+        empty_mib,
     );
     drop(idle);
 
-    // A process that has the store is killed, and the next one started: what a crash costs.
-    let killed = place.spawn(who, Data::Many).await?;
+    // A first process on the store is killed, so that the measured start is one after a crash.
+    let killed = launcher.spawn(kind, Data::ForStarts).await?;
     killed.process.kill9()?;
     drop(killed);
-    let running = place.start(who, Data::Many).await?;
-    figures.add(ready(objects), "s", who, running.ready_after.as_secs_f64());
-    let used = format!("start with {objects} objects: processor time until ready");
-    figures.add(used, "s", who, running.ready_used.as_secs_f64());
-    let page = format!("start with {objects} objects: first page of {PAGE} after");
+    let running = launcher.start(kind, Data::ForStarts).await?;
+    figures.add(ready(objects), "s", kind, running.ready_after.as_secs_f64());
+    let name = format!("start with {objects} objects: processor time until ready");
+    figures.add(name, "s", kind, running.ready_used.as_secs_f64());
+    let name = format!("start with {objects} objects: first page of {PAGE} after");
     let answers = running.answers_after.as_secs_f64();
-    figures.add(page, "s", who, answers);
-    let watch = format!("start with {objects} objects: first watch after");
-    figures.add(watch, "s", who, running.watches_after.as_secs_f64());
+    figures.add(name, "s", kind, answers);
+    let name = format!("start with {objects} objects: first watch after");
+    figures.add(name, "s", kind, running.watches_after.as_secs_f64());
     check(&running, objects).await?;
-    let with = settled(place, &running).await?;
+    let full_mib = settled_mib(launcher, &running).await?;
     let name = format!("resident memory with {objects} objects");
-    figures.add(name, "MiB", who, with);
-    let each = (with - without) * 1024.0 * 1024.0 / f64::from(objects);
-    figures.add("bytes per cached object".to_owned(), "B", who, each);
+    figures.add(name, "MiB", kind, full_mib);
+    let bytes_per_object = (full_mib - empty_mib) * 1024.0 * 1024.0 / f64::from(objects);
+    figures.add(
+        "bytes per cached object".to_owned(),
+        "B",
+        kind,
+        bytes_per_object,
+    );
 
     running.forget_peak()?;
-    let begin = place.clock.elapsed();
+    let begin = launcher.clock.elapsed();
     list(&running, objects).await?;
-    let took = place.clock.elapsed().saturating_sub(begin);
-    figures.add(format!("list of {objects}"), "s", who, took.as_secs_f64());
+    let took = launcher.clock.elapsed().saturating_sub(begin);
+    figures.add(format!("list of {objects}"), "s", kind, took.as_secs_f64());
     let name = format!("peak resident memory while {objects} objects are listed");
-    figures.add(name, "MiB", who, running.peak()?);
+    figures.add(name, "MiB", kind, running.peak()?);
     Ok(())
 }
 
-async fn settled(place: &Place<'_>, running: &Running) -> Result<f64> {
-    machine::wait_until_quiet(SETTLING, &place.clock).await?;
+/// Reads the server's resident memory once the machine is quiet.
+async fn settled_mib(launcher: &Launcher<'_>, running: &Running) -> Result<f64> {
+    machine::wait_until_quiet(SETTLING, &launcher.clock).await?;
     running.process.check_running()?;
     running.resident()
 }
 
-/// All objects are there, as the server counts them.
+/// Checks that the server has all objects, by the count in the first page of a list.
 async fn check(running: &Running, objects: u32) -> Result<()> {
     let body = running
         .ask(&format!("{}?limit=1", running.collection()))
@@ -84,7 +91,7 @@ async fn check(running: &Running, objects: u32) -> Result<()> {
     Ok(())
 }
 
-/// Everything; how much comes is all that is looked at, since looking costs processor time.
+/// Lists all objects. It only counts the bytes, because parsing them would take processor time from the server.
 async fn list(running: &Running, objects: u32) -> Result<()> {
     let mut sender = running.server.connect().await?;
     let request = running.request(&running.collection())?;

@@ -1,4 +1,5 @@
-//! Who is measured: how each server is started on which data, and how it is reached.
+//! Starts the servers that the benchmark `read` compares, and sends requests to them. They are this library's sample server, on redb or
+//! on etcd, and the Go sample-apiserver, which is the *peer*. All serve flunders, the sample's kind.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,17 +27,17 @@ use serde_json::{Value, json};
 
 use crate::objects::{GROUP, NAMESPACE};
 
-/// Caller of all requests; not an administrator, so that it has to be authorized.
+/// The user of all requests. It is no administrator, so the servers have to authorize it.
 const USER: &str = "bench:reader";
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
-/// What client-go's pager asks for.
+/// The number of objects in a page of a list. It is what client-go's pager asks for.
 pub(crate) const PAGE: u32 = 500;
-/// Between two looks whether a server is ready.
+/// The pause between two checks whether a server is ready.
 const READY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A server.
+/// The servers that are measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Who {
+pub(crate) enum ServerKind {
     /// Ours, on a file of redb.
     Redb,
     /// Ours, on the etcd of the peer.
@@ -45,55 +46,54 @@ pub(crate) enum Who {
     Sample,
 }
 
-/// What a server finds in its store.
+/// The stores that a server can be started on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Data {
-    /// Nothing.
+    /// A store without objects.
     Empty,
-    /// What writers leave for watchers: nothing at first.
+    /// The store for the watches. It is empty at first, and keeps the objects that are written for them.
     Watched,
-    /// What is read: 10,000 objects.
-    Some,
-    /// What is started with: 100,000 objects, unless told otherwise.
-    Many,
+    /// The store for gets and lists, with 10,000 objects.
+    ForReads,
+    /// The store for measuring a start, by default with 100,000 objects.
+    ForStarts,
 }
 
-/// Where servers are started.
-pub(crate) struct Place<'a> {
+/// Starts servers on one control plane.
+pub(crate) struct Launcher<'a> {
     cluster: &'a Cluster,
     folder: PathBuf,
     kubeconfig: PathBuf,
     serving: CertFiles,
+    /// The program of the peer.
     sample: PathBuf,
+    /// The headers that name [`USER`], as kube-apiserver would send them.
     headers: HeaderMap,
-    /// Time.
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 /// A server that is ready.
 pub(crate) struct Running {
-    /// Which server.
-    pub(crate) who: Who,
-    /// The process.
+    pub(crate) kind: ServerKind,
     pub(crate) process: Process,
-    /// How it is reached.
+    /// Opens connections to it.
     pub(crate) server: Server,
-    /// Sent with every request.
+    /// The headers of every request.
     headers: HeaderMap,
-    /// From the start of the process until `/readyz` said ok.
+    /// The time from the start of the process until `/readyz` succeeded.
     pub(crate) ready_after: Duration,
-    /// Processor time until then.
+    /// The processor time that it had used by then.
     pub(crate) ready_used: Duration,
-    /// From the start of the process until a page of a list was answered.
+    /// The time from the start of the process until a page of a list was answered.
     pub(crate) answers_after: Duration,
-    /// From the start of the process until a watch began.
+    /// The time from the start of the process until a watch began.
     pub(crate) watches_after: Duration,
     /// When the process was started.
     started: Duration,
 }
 
-impl Who {
-    /// As it is written in tables.
+impl ServerKind {
+    /// The server's name in the table.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Redb => "ours on redb",
@@ -116,14 +116,14 @@ impl Data {
         match self {
             Self::Empty => "empty",
             Self::Watched => "watched",
-            Self::Some => "some",
-            Self::Many => "many",
+            Self::ForReads => "some",
+            Self::ForStarts => "many",
         }
     }
 }
 
-impl<'a> Place<'a> {
-    /// On a cluster, with data in `folder`.
+impl<'a> Launcher<'a> {
+    /// Prepares the cluster for the servers, which keep their data in `folder`.
     pub(crate) async fn new(
         cluster: &'a Cluster,
         folder: &Path,
@@ -146,7 +146,7 @@ impl<'a> Place<'a> {
         Ok(Self {
             cluster,
             folder: folder.to_owned(),
-            // What a server may do costs nothing, what it asks does.
+            // The servers get all rights, which does not affect the results.
             kubeconfig: cluster.user_kubeconfig("servers", &["system:masters"])?,
             serving: serving.write(folder, "serving")?,
             sample: sample.to_owned(),
@@ -161,10 +161,10 @@ impl<'a> Place<'a> {
     }
 
     /// The prefix of a server on etcd.
-    pub(crate) fn prefix(who: Who, data: Data) -> String {
-        let server = match who {
-            Who::Redb | Who::Etcd => "ours",
-            Who::Sample => "sample",
+    pub(crate) fn prefix(kind: ServerKind, data: Data) -> String {
+        let server = match kind {
+            ServerKind::Redb | ServerKind::Etcd => "ours",
+            ServerKind::Sample => "sample",
         };
         format!("/{server}-{}", data.name())
     }
@@ -175,8 +175,8 @@ impl<'a> Place<'a> {
     }
 
     /// Starts a server and waits until it answers everything.
-    pub(crate) async fn start(&self, who: Who, data: Data) -> Result<Running> {
-        let mut running = self.spawn(who, data).await?;
+    pub(crate) async fn start(&self, kind: ServerKind, data: Data) -> Result<Running> {
+        let mut running = self.spawn(kind, data).await?;
         // The Go server says that it is ready some time before it believes a front proxy, and answers
         // 429 to watches and whole lists until its cache is filled.
         let page = format!("{}?limit={PAGE}", running.collection());
@@ -191,18 +191,18 @@ impl<'a> Place<'a> {
     }
 
     /// Starts a server and waits until it says that it is ready.
-    pub(crate) async fn spawn(&self, who: Who, data: Data) -> Result<Running> {
+    pub(crate) async fn spawn(&self, kind: ServerKind, data: Data) -> Result<Running> {
         let port = self.cluster.free_port()?;
-        let command = match who {
-            Who::Redb | Who::Etcd => self.ours(who, data, port)?,
-            Who::Sample => self.peer(data, port),
+        let command = match kind {
+            ServerKind::Redb | ServerKind::Etcd => self.our_command(kind, data, port)?,
+            ServerKind::Sample => self.peer_command(data, port),
         };
         let ca = self.cluster.client_ca().pem();
         let server = Server::new(port, ca, Some(self.cluster.front_proxy_client()))?;
         let started = self.clock.elapsed();
-        let process = self.cluster.spawn(who.name(), command)?;
+        let process = self.cluster.spawn(kind.name(), command)?;
         let mut running = Running {
-            who,
+            kind,
             process,
             server,
             headers: self.headers.clone(),
@@ -219,7 +219,7 @@ impl<'a> Place<'a> {
         Ok(running)
     }
 
-    /// Tries until it works, and tells how long that is after the start.
+    /// Repeats `attempt` until it succeeds. Returns the time since the start of the process.
     async fn wait<T>(
         &self,
         running: &Running,
@@ -240,7 +240,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    fn ours(&self, who: Who, data: Data, port: u16) -> Result<Command> {
+    fn our_command(&self, kind: ServerKind, data: Data, port: u16) -> Result<Command> {
         let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("serve")
@@ -251,16 +251,16 @@ impl<'a> Place<'a> {
             .arg(&self.serving.cert)
             .arg("--key")
             .arg(&self.serving.key);
-        match who {
-            Who::Redb => command.arg("--redb").arg(self.redb(data)),
-            Who::Etcd | Who::Sample => command
+        match kind {
+            ServerKind::Redb => command.arg("--redb").arg(self.redb(data)),
+            ServerKind::Etcd | ServerKind::Sample => command
                 .args(["--etcd", self.etcd()])
-                .args(["--prefix", &Self::prefix(who, data)]),
+                .args(["--prefix", &Self::prefix(kind, data)]),
         };
         Ok(command)
     }
 
-    fn peer(&self, data: Data, port: u16) -> Command {
+    fn peer_command(&self, data: Data, port: u16) -> Command {
         let mut command = Command::new(&self.sample);
         for flag in [
             "--kubeconfig",
@@ -271,7 +271,7 @@ impl<'a> Place<'a> {
         }
         command
             .args(["--etcd-servers", self.etcd()])
-            .args(["--etcd-prefix", &Self::prefix(Who::Sample, data)])
+            .args(["--etcd-prefix", &Self::prefix(ServerKind::Sample, data)])
             .args(["--bind-address", "127.0.0.1"])
             .args(["--secure-port", &port.to_string()])
             .arg("--tls-cert-file")
@@ -283,20 +283,20 @@ impl<'a> Place<'a> {
 }
 
 impl Running {
-    /// Path of the objects, in the version that the server stores: so nothing is converted.
+    /// The path of the objects. It has the version that the server stores, so that nothing is converted.
     pub(crate) fn collection(&self) -> String {
-        let version = self.who.version();
+        let version = self.kind.version();
         format!("/apis/{GROUP}/{version}/namespaces/{NAMESPACE}/flunders")
     }
 
-    /// A GET on a connection of its own; anything but 200 is an error.
+    /// Sends a GET on a new connection, and returns the body. Any status but 200 is an error.
     pub(crate) async fn ask(&self, path: &str) -> Result<Bytes> {
         let mut sender = self.server.connect().await?;
         let request = self.request(path)?;
         send(&mut sender, request, &[StatusCode::OK]).await
     }
 
-    /// The version that a list has now.
+    /// Reads the present resourceVersion of the collection.
     pub(crate) async fn version(&self) -> Result<String> {
         let page = self.ask(&format!("{}?limit=1", self.collection())).await?;
         let page: Value = serde_json::from_slice(&page)?;
@@ -304,7 +304,7 @@ impl Running {
         Ok(version.context("a list without a version")?.to_owned())
     }
 
-    /// Whether a watch from `version` on begins.
+    /// Checks that the server accepts a watch from `version` on.
     async fn watch(&self, version: &str) -> Result<()> {
         let mut sender = self.server.connect().await?;
         let path = format!("{}?watch=true&resourceVersion={version}", self.collection());
@@ -314,7 +314,7 @@ impl Running {
         Ok(())
     }
 
-    /// A GET.
+    /// Builds a GET request.
     pub(crate) fn request(&self, path: &str) -> Result<Request<Full<Bytes>>> {
         let uri = format!("https://localhost:{}{path}", self.server.port);
         let mut request = Request::get(uri).body(Full::default())?;
@@ -338,12 +338,12 @@ impl Running {
             .map(drop)
     }
 
-    /// Resident memory, MiB.
+    /// The resident memory in MiB.
     pub(crate) fn resident(&self) -> Result<f64> {
         machine::resident_mib(self.process.pid())
     }
 
-    /// The most memory that was resident since [`Self::forget_peak`], MiB.
+    /// The highest resident memory since [`Self::forget_peak`], in MiB.
     pub(crate) fn peak(&self) -> Result<f64> {
         process::peak_mib(self.process.pid())
     }

@@ -1,5 +1,5 @@
-//! Fan-out: many watchers on few connections, and one writer. Every watcher must see every write, once and
-//! in order.
+//! Measures how a server delivers the changes of one writer to many watchers, which share a few connections. A *delivery* is one event
+//! at one watcher. The writes come at a steady rate first, and then in a burst. Every watcher must see every write once, in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,20 +18,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::figures::Figures;
 use crate::objects::{self, WRITTEN};
-use crate::subjects::{Data, Place, Running, Who};
+use crate::subjects::{Data, Launcher, Running, ServerKind};
 
-/// Watchers of one connection: below the 1,000 streams that both servers allow.
+/// The number of watchers on one connection. It is below the 1,000 streams that both servers allow.
 const PER_CONNECTION: usize = 500;
-/// Watches that are being opened at once.
+/// The number of watches that are opened at the same time.
 const OPENING: usize = 64;
 /// Deliveries per second while the rate is fixed.
 const DELIVERIES: usize = 20_000;
 /// How long writes come at the fixed rate.
 const STEADY: Duration = Duration::from_secs(4);
-/// Deliveries of the burst.
+/// The number of deliveries in the burst.
 const BURST: usize = 100_000;
-/// After which a watcher that gets nothing more has missed something.
+/// The time without any delivery after which the missing events count as lost.
 const STALLED: Duration = Duration::from_secs(10);
+/// The longest wait for a quiet machine before the memory is read.
 const SETTLING: Duration = Duration::from_secs(2);
 
 /// What a watcher has seen.
@@ -46,29 +47,32 @@ struct Seen {
 
 struct Watcher {
     body: Incoming,
+    /// The number of events that come at the steady rate.
     steady: usize,
+    /// The number of events including those of the burst.
     all: usize,
     clock: Arc<dyn Clock>,
+    /// The deliveries to all watchers together.
     delivered: Arc<AtomicUsize>,
     stop: CancellationToken,
 }
 
-/// One round on one server, with a new process and without the other objects: memory that earlier watchers
-/// or the start left free would be taken for theirs.
+/// Measures one server with this number of watchers, and adds the results to `figures`. It starts a new process on a small store,
+/// because memory that earlier work has freed would hide what the watchers need.
 pub(crate) async fn round(
-    place: &Place<'_>,
-    who: Who,
+    launcher: &Launcher<'_>,
+    kind: ServerKind,
     watchers: usize,
     round: u16,
     figures: &mut Figures,
 ) -> Result<()> {
-    let running = place.start(who, Data::Watched).await?;
-    let steady = watches_of(watchers, STEADY);
+    let running = launcher.start(kind, Data::Watched).await?;
+    let steady = steady_writes(watchers, STEADY);
     let burst = (BURST / watchers).max(1);
-    let idle = settled(place, &running).await?;
-    let begin = place.clock.elapsed();
+    let idle_mib = settled_mib(launcher, &running).await?;
+    let begin = launcher.clock.elapsed();
     let bodies = open(&running, watchers).await?;
-    let opened = place.clock.elapsed().saturating_sub(begin);
+    let opened = launcher.clock.elapsed().saturating_sub(begin);
     let delivered = Arc::new(AtomicUsize::new(0));
     let stop = CancellationToken::new();
     let mut tasks = JoinSet::new();
@@ -77,114 +81,125 @@ pub(crate) async fn round(
             body,
             steady,
             all: steady + burst,
-            clock: Arc::clone(&place.clock),
+            clock: Arc::clone(&launcher.clock),
             delivered: Arc::clone(&delivered),
             stop: stop.clone(),
         };
         tasks.spawn(watcher.watch());
     }
-    let watched = settled(place, &running).await?;
+    let watched_mib = settled_mib(launcher, &running).await?;
     running.forget_peak()?;
 
     let mut writer = Writer {
         sender: running.server.connect().await?,
         running: &running,
-        place,
+        launcher,
         prefix: format!("w{round}-{watchers}"),
         number: 0,
     };
     let used = running.processor_time()?;
-    let begin = place.clock.elapsed();
+    let begin = launcher.clock.elapsed();
     writer
         .write(steady, STEADY / u32::try_from(steady)?)
         .await?;
-    let reached = wait(place, &delivered, watchers * steady).await;
-    let took = place.clock.elapsed().saturating_sub(begin);
+    let reached = wait(launcher, &delivered, watchers * steady).await;
+    let took = launcher.clock.elapsed().saturating_sub(begin);
     let used = running.processor_time()?.saturating_sub(used);
 
-    let begin = place.clock.elapsed();
+    let begin = launcher.clock.elapsed();
     writer.write(burst, Duration::ZERO).await?;
-    let burst_reached = wait(place, &delivered, watchers * (steady + burst)).await;
-    let burst_took = place.clock.elapsed().saturating_sub(begin);
+    let burst_reached = wait(launcher, &delivered, watchers * (steady + burst)).await;
+    let burst_took = launcher.clock.elapsed().saturating_sub(begin);
     let peak = running.peak()?;
     stop.cancel();
 
     let mut lags = Vec::new();
-    let mut short = 0_usize;
+    let mut incomplete_watchers = 0_usize;
     let mut fault = None;
     for seen in tasks.join_all().await {
         lags.extend(seen.lags);
-        short += usize::from(seen.events < steady + burst);
+        incomplete_watchers += usize::from(seen.events < steady + burst);
         fault = fault.or(seen.fault);
     }
     lags.sort_by(f64::total_cmp);
-    let of = |what: &str| format!("{watchers} watchers: {what}");
+    let label = |what: &str| format!("{watchers} watchers: {what}");
     let count = |n: usize| u32::try_from(n).map(f64::from);
-    figures.add(of("opened in"), "s", who, opened.as_secs_f64());
-    let memory = (watched - idle) * 1024.0 / count(watchers)?;
-    figures.add(of("resident memory of a watcher"), "KiB", who, memory);
+    figures.add(label("opened in"), "s", kind, opened.as_secs_f64());
+    let memory = (watched_mib - idle_mib) * 1024.0 / count(watchers)?;
+    figures.add(label("resident memory of a watcher"), "KiB", kind, memory);
     let rate = count(watchers * steady)? / took.as_secs_f64();
     let cost = used.as_secs_f64() * 1e6 / count(watchers * steady)?;
     let at_rate = [
-        (of("events delivered at a fixed rate"), "1/s", rate),
-        (of("lag p50"), "ms", percentile(&lags, 50)),
-        (of("lag p99"), "ms", percentile(&lags, 99)),
-        (of("processor time of a delivery"), "us", cost),
+        (label("events delivered at a fixed rate"), "1/s", rate),
+        (label("lag p50"), "ms", percentile(&lags, 50)),
+        (label("lag p99"), "ms", percentile(&lags, 99)),
+        (label("processor time of a delivery"), "us", cost),
     ];
     for (name, unit, value) in at_rate {
-        match (&reached, &fault) {
-            (Ok(()), _) => figures.add(name, unit, who, value),
-            (Err(error), fault) => {
-                figures.fail(name, unit, who, why(error, fault.as_deref(), short));
+        match &reached {
+            Ok(()) => figures.add(name, unit, kind, value),
+            Err(error) => {
+                let why = describe_failure(error, fault.as_deref(), incomplete_watchers);
+                figures.fail(name, unit, kind, why);
             },
         }
     }
-    let name = of("events delivered in a burst");
+    let name = label("events delivered in a burst");
     let rate = count(watchers * burst)? / burst_took.as_secs_f64();
     match (&burst_reached, &fault) {
-        (Ok(()), None) => figures.add(name, "1/s", who, rate),
-        (Err(error), fault) => figures.fail(name, "1/s", who, why(error, fault.as_deref(), short)),
-        (Ok(()), Some(fault)) => figures.fail(name, "1/s", who, fault.clone()),
+        (Ok(()), None) => figures.add(name, "1/s", kind, rate),
+        (Err(error), fault) => figures.fail(
+            name,
+            "1/s",
+            kind,
+            describe_failure(error, fault.as_deref(), incomplete_watchers),
+        ),
+        (Ok(()), Some(fault)) => figures.fail(name, "1/s", kind, fault.clone()),
     }
-    figures.add(of("peak resident memory"), "MiB", who, peak);
+    figures.add(label("peak resident memory"), "MiB", kind, peak);
     Ok(())
 }
 
-fn watches_of(watchers: usize, time: Duration) -> usize {
+/// The number of writes that cause [`DELIVERIES`] deliveries a second during `time`.
+fn steady_writes(watchers: usize, time: Duration) -> usize {
     let seconds = usize::try_from(time.as_secs()).unwrap_or(1);
     (DELIVERIES * seconds / watchers).max(1)
 }
 
-fn why(error: &anyhow::Error, fault: Option<&str>, short: usize) -> String {
+fn describe_failure(
+    error: &anyhow::Error,
+    fault: Option<&str>,
+    incomplete_watchers: usize,
+) -> String {
     let fault = fault.unwrap_or("they just waited");
-    format!("{error}; {short} watchers missed events, the first: {fault}")
+    format!("{error}; {incomplete_watchers} watchers missed events, the first: {fault}")
 }
 
-/// Resident memory once nothing happens any more, MiB.
-async fn settled(place: &Place<'_>, running: &Running) -> Result<f64> {
-    machine::wait_until_quiet(SETTLING, &place.clock).await?;
+/// Reads the server's resident memory once the machine is quiet.
+async fn settled_mib(launcher: &Launcher<'_>, running: &Running) -> Result<f64> {
+    machine::wait_until_quiet(SETTLING, &launcher.clock).await?;
     running.process.check_running()?;
     running.resident()
 }
 
 /// Waits for a number of deliveries.
-async fn wait(place: &Place<'_>, delivered: &AtomicUsize, goal: usize) -> Result<()> {
-    let mut last = 0;
-    let mut since = place.clock.elapsed();
+async fn wait(launcher: &Launcher<'_>, delivered: &AtomicUsize, goal: usize) -> Result<()> {
+    let mut count_before = 0;
+    let mut last_progress = launcher.clock.elapsed();
     loop {
-        let now = delivered.load(Ordering::Relaxed);
-        if now >= goal {
+        let count = delivered.load(Ordering::Relaxed);
+        if count >= goal {
             return Ok(());
         }
-        if now > last {
-            last = now;
-            since = place.clock.elapsed();
+        if count > count_before {
+            count_before = count;
+            last_progress = launcher.clock.elapsed();
         }
         ensure!(
-            place.clock.elapsed() < since + STALLED,
-            "{now} of {goal} events were delivered"
+            launcher.clock.elapsed() < last_progress + STALLED,
+            "{count} of {goal} events were delivered"
         );
-        place.clock.sleep(Duration::from_millis(1)).await;
+        launcher.clock.sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -227,7 +242,7 @@ async fn open_one(
 struct Writer<'a> {
     sender: SendRequest<Full<Bytes>>,
     running: &'a Running,
-    place: &'a Place<'a>,
+    launcher: &'a Launcher<'a>,
     prefix: String,
     number: usize,
 }
@@ -235,17 +250,17 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Creates objects, one after the other, not sooner than `interval` after each other.
     async fn write(&mut self, count: usize, interval: Duration) -> Result<()> {
-        let mut due = self.place.clock.elapsed();
+        let mut due = self.launcher.clock.elapsed();
         for _ in 0..count {
-            let early = due.saturating_sub(self.place.clock.elapsed());
+            let early = due.saturating_sub(self.launcher.clock.elapsed());
             if !early.is_zero() {
-                self.place.clock.sleep(early).await;
+                self.launcher.clock.sleep(early).await;
             }
             due += interval;
-            let at = self.place.clock.elapsed().as_nanos();
+            let at = self.launcher.clock.elapsed().as_nanos();
             let written = format!("{} {at}", self.number);
             let name = format!("{}-{:04}", self.prefix, self.number);
-            let object = objects::object(&name, self.running.who.version(), &written);
+            let object = objects::object(&name, self.running.kind.version(), &written);
             self.running.create(&mut self.sender, &object).await?;
             self.number += 1;
         }
@@ -279,21 +294,22 @@ impl Watcher {
                 let (line, next) = rest.split_at(end + 1);
                 rest = next;
                 if begun.is_empty() {
-                    self.take(line, &mut seen);
+                    self.check_event(line, &mut seen);
                 } else {
                     begun.extend_from_slice(line);
-                    self.take(&begun, &mut seen);
+                    self.check_event(&begun, &mut seen);
                     begun.clear();
                 }
             }
             begun.extend_from_slice(rest);
         }
-        // A stream that is given up would make the server do something.
+        // The stream stays open until the end, because closing it would cost the server time during the measurement.
         self.stop.cancelled().await;
         seen
     }
 
-    fn take(&self, line: &[u8], seen: &mut Seen) {
+    /// Checks that a line is the next event, and notes its lag.
+    fn check_event(&self, line: &[u8], seen: &mut Seen) {
         let Some((number, at)) = written(line) else {
             let line = String::from_utf8_lossy(line);
             seen.fault = Some(line.chars().take(300).collect());
@@ -312,7 +328,7 @@ impl Watcher {
     }
 }
 
-/// Number and time of the write that an event tells.
+/// Reads the number and the time of a write from the line of its event, without parsing the JSON.
 fn written(line: &[u8]) -> Option<(usize, Duration)> {
     let mark = format!("\"{WRITTEN}\":\"");
     let at = line

@@ -1,5 +1,8 @@
-//! Informers of client-go, with lists and with watch-lists. client-go checks that both have the same objects, and panics
-//! otherwise.
+//! Tests that the informers of client-go keep up with our sample server while it restarts and compacts its history. The objects are
+//! flunders, the kind of Kubernetes' sample-apiserver.
+//!
+//! The program in `go/` runs the informers. One copy starts with a list, and one with a *watch-list*, in which a watch sends the
+//! initial objects. client-go checks that a watch-list has the same objects as a list, and panics otherwise.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,21 +17,21 @@ use crate::test_cluster::{TestCluster, file, run};
 use crate::write_flunders::write_flunders;
 
 const NAMESPACE: &str = "client-go";
-/// Longer than the program waits itself.
-const ANSWER: Duration = Duration::from_mins(2);
+/// The longest wait for a line of the program. It is longer than the program's own timeout.
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The program with the informers, running.
+/// A running copy of the program.
 struct Informers {
     process: Child,
     answers: Lines<BufReader<ChildStdout>>,
 }
 
 impl Informers {
-    fn start(program: &Path, cluster: &TestCluster, streams: bool) -> Self {
+    fn start(program: &Path, cluster: &TestCluster, uses_watch_list: bool) -> Self {
         let mut process = Command::new(program)
             .arg(NAMESPACE)
             .env("KUBECONFIG", cluster.control_plane.kubeconfig_path())
-            .env("KUBE_FEATURE_WatchListClient", streams.to_string())
+            .env("KUBE_FEATURE_WatchListClient", uses_watch_list.to_string())
             .env("KUBE_WATCHLIST_INCONSISTENCY_DETECTOR", "true")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -41,7 +44,7 @@ impl Informers {
     }
 
     async fn answer(&mut self) -> String {
-        let line = tokio::time::timeout(ANSWER, self.answers.next_line()).await;
+        let line = tokio::time::timeout(ANSWER_TIMEOUT, self.answers.next_line()).await;
         match line.expect("an answer in time").unwrap() {
             Some(line) => line,
             None => unreachable!("it ended: {}", self.log().await),
@@ -55,7 +58,8 @@ impl Informers {
         log
     }
 
-    /// Waits until all informers agree with the server, whose counts these are.
+    /// Waits until all informers have the server's objects. The program then prints the count of each of its four informers, of which
+    /// every second one has a label selector.
     async fn agree(&mut self, cluster: &TestCluster) {
         let stdin = self.process.stdin.as_mut().unwrap();
         stdin.write_all(b"check\n").await.unwrap();
@@ -80,7 +84,7 @@ impl Informers {
     }
 }
 
-/// Builds the program; packages that the control plane has too come from Go's cache.
+/// Builds the program. The packages that the control plane also has come from Go's cache.
 async fn build(folder: &Path) -> PathBuf {
     let program = folder.join("informers");
     let output = Command::new("go")
@@ -111,8 +115,8 @@ fn informers_agree_with_the_server_after_restarts_and_compaction() {
         let api = cluster.flunders(NAMESPACE);
         let program = build(cluster.control_plane.dir()).await;
         write_flunders(&api, "seed", 40).await;
-        let mut programs =
-            [true, false].map(|streams| Informers::start(&program, &cluster, streams));
+        let mut programs = [true, false]
+            .map(|uses_watch_list| Informers::start(&program, &cluster, uses_watch_list));
         for informers in &mut programs {
             assert_eq!(informers.answer().await, "synchronised");
         }
@@ -130,10 +134,17 @@ fn informers_agree_with_the_server_after_restarts_and_compaction() {
                 informers.agree(&cluster).await;
             }
         }
-        let [streams, lists] = programs;
-        let streams = streams.end().await;
-        let lists = lists.end().await;
-        assert!(streams.contains("data consistency check for "), "{streams}");
-        assert!(!lists.contains("data consistency check for "), "{lists}");
+        // Only the copy with the watch-list has run the check of client-go.
+        let [with_watch_list, with_list] = programs;
+        let watch_list_log = with_watch_list.end().await;
+        let list_log = with_list.end().await;
+        assert!(
+            watch_list_log.contains("data consistency check for "),
+            "{watch_list_log}"
+        );
+        assert!(
+            !list_log.contains("data consistency check for "),
+            "{list_log}"
+        );
     });
 }

@@ -1,5 +1,8 @@
-//! The garbage collector, quota and namespace controllers of kube-controller-manager. client-go checks that watch-lists
-//! and lists have the same objects, and ends the process otherwise.
+//! Tests that the garbage collector, the quota controller and the namespace controller of kube-controller-manager work with our sample
+//! server. Its objects are flunders, the kind of Kubernetes' sample-apiserver.
+//!
+//! Their informers start with a *watch-list*, in which a watch sends the initial objects. client-go checks that this has the same
+//! objects as a list, and ends the process otherwise.
 
 use std::time::Duration;
 
@@ -14,12 +17,15 @@ use crate::test_cluster::{TIMEOUT, TestCluster, flunder, run};
 use crate::write_flunders::write_flunders;
 
 const NAMESPACE: &str = "controlled";
-/// More than a page of client-go.
+/// The number of flunders that have an owner. They do not fit into one page of client-go.
 const OWNED: usize = 600;
+/// The number of flunders without an owner.
 const FREE: usize = 30;
 const AT_ONCE: usize = 16;
+/// The name under which a quota counts flunders.
 const COUNTED: &str = "count/flunders.wardle.example.com";
 
+/// Creates `count` flunders with this metadata, whose names begin with `name`.
 async fn create(flunders: &Api<DynamicObject>, name: &str, count: usize, metadata: &Value) {
     let objects = (0..count).map(|n| {
         let mut object = json!({"metadata": metadata});
@@ -34,7 +40,7 @@ async fn create(flunders: &Api<DynamicObject>, name: &str, count: usize, metadat
 }
 
 /// Creates a ConfigMap. Returns the metadata of objects that it owns.
-async fn owner(owners: &Api<ConfigMap>, name: &str) -> Value {
+async fn create_owner(owners: &Api<ConfigMap>, name: &str) -> Value {
     let owner = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
     let owner = owners.create(&PostParams::default(), &owner).await.unwrap();
     json!({"ownerReferences": [{
@@ -42,8 +48,8 @@ async fn owner(owners: &Api<ConfigMap>, name: &str) -> Value {
     }]})
 }
 
-/// Waits until there are no more than `count` flunders.
-async fn left(flunders: &Api<DynamicObject>, count: usize) {
+/// Waits until there are exactly `count` flunders.
+async fn wait_for_count(flunders: &Api<DynamicObject>, count: usize) {
     let what = format!("{count} flunders to be left");
     let metadata_only = ListParams::default();
     wait_for(&what, TIMEOUT, async || {
@@ -55,11 +61,20 @@ async fn left(flunders: &Api<DynamicObject>, count: usize) {
     .unwrap();
 }
 
+/// What makes the quota controller count the flunders again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recount {
+    /// The test changes the quota from time to time.
+    AfterChangeOfQuota,
+    /// The controller has to notice the change in its watch.
+    AfterWatchEvent,
+}
+
 /// Waits until the quota has counted `count` flunders.
-async fn quota_counts(quotas: &Api<ResourceQuota>, count: usize, poke: bool) {
+async fn quota_counts(quotas: &Api<ResourceQuota>, count: usize, recount: Recount) {
     let mut hard = 5000;
     let what = format!("the quota to count {count}");
-    let mut asked = 0;
+    let mut attempts = 0;
     wait_for(&what, TIMEOUT, async || {
         let quota = quotas.get("q").await.unwrap();
         let used = quota
@@ -73,8 +88,8 @@ async fn quota_counts(quotas: &Api<ResourceQuota>, count: usize, poke: bool) {
             return Ok(Some(()));
         }
         // The controller counts when the quota changes. It may have discovered the kind later.
-        asked += 1;
-        if poke && asked % 50 == 0 {
+        attempts += 1;
+        if recount == Recount::AfterChangeOfQuota && attempts % 50 == 0 {
             hard += 1;
             let patch = json!({"spec": {"hard": {COUNTED: hard.to_string()}}});
             let patch = Patch::Merge(patch);
@@ -104,14 +119,20 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
         let owners: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), NAMESPACE);
         // The check of client-go lists the revision of the watch-list, and retries for ever if that is compacted. So wait
         // until the informers have synced, which is certain after an object was garbage collected.
-        create(&flunders, "first", 1, &owner(&owners, "first").await).await;
+        create(&flunders, "first", 1, &create_owner(&owners, "first").await).await;
         owners
             .delete("first", &DeleteParams::background())
             .await
             .unwrap();
-        left(&flunders, 0).await;
+        wait_for_count(&flunders, 0).await;
 
-        create(&flunders, "owned", OWNED, &owner(&owners, "owner").await).await;
+        create(
+            &flunders,
+            "owned",
+            OWNED,
+            &create_owner(&owners, "owner").await,
+        )
+        .await;
         create(&flunders, "free", FREE, &json!({})).await;
 
         // The informers must list again, because their watches end and the history is compacted.
@@ -121,26 +142,25 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
             cluster.restart(async {}).await;
             cluster.available().await;
         });
-        let churned = flunders
+        let all = flunders
             .list_metadata(&ListParams::default())
             .await
             .unwrap()
             .items
             .len();
-        let free = churned - OWNED;
+        let free = all - OWNED;
 
         owners
             .delete("owner", &DeleteParams::background())
             .await
             .unwrap();
-        left(&flunders, free).await;
+        wait_for_count(&flunders, free).await;
 
         let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), NAMESPACE);
         let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {COUNTED: "5000"}}});
         let quota = serde_json::from_value(quota).unwrap();
         quotas.create(&PostParams::default(), &quota).await.unwrap();
-        quota_counts(&quotas, free, true).await;
-        // Deletions are seen in the watch.
+        quota_counts(&quotas, free, Recount::AfterChangeOfQuota).await;
         for n in 0..5 {
             let name = format!("free-{n}");
             flunders
@@ -148,7 +168,7 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
                 .await
                 .unwrap();
         }
-        quota_counts(&quotas, free - 5, false).await;
+        quota_counts(&quotas, free - 5, Recount::AfterWatchEvent).await;
 
         let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
         namespaces
@@ -161,7 +181,7 @@ fn garbage_collector_quota_and_namespace_controllers_work() {
         })
         .await
         .unwrap();
-        left(&flunders, 0).await;
+        wait_for_count(&flunders, 0).await;
 
         cluster.control_plane.check_running().unwrap();
         let log = cluster

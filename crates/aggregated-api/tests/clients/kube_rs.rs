@@ -1,4 +1,5 @@
-//! Watchers of kube-rs in all modes, each with a reflector, while flunders change and the server restarts.
+//! Tests the watchers of kube-rs in all their modes against our sample server, while objects change and the server restarts. The objects
+//! are flunders, the kind of Kubernetes' sample-apiserver. Each watcher fills a *reflector*, kube's cache, which must equal the server's list.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -93,6 +94,7 @@ fn version<K: Resource>(object: &K) -> u64 {
 #[async_trait]
 trait Watcher {
     fn name(&self) -> &str;
+    /// Whether it has a label selector.
     fn selects(&self) -> bool;
     fn received(&self) -> Received;
     /// The difference between the reflector and the server.
@@ -117,7 +119,7 @@ where
         + Sync
         + 'static,
 {
-    /// Starts to follow; takes no events while `enabled` is false.
+    /// Starts the watcher. It reads no events while `enabled` is false.
     fn start(
         name: String,
         api: Api<K>,
@@ -209,10 +211,9 @@ where
     }
 }
 
-/// A watcher of whole objects and one of metadata for each way of watching; `enabled` stops and starts
-/// them all.
+/// Starts two watchers for each mode, one of whole objects and one of metadata. `enabled` pauses and resumes them all.
 fn start_watchers(cluster: &TestCluster, enabled: &watch::Receiver<bool>) -> Vec<Box<dyn Watcher>> {
-    let ways = [
+    let modes = [
         ("lists", Config::default()),
         ("pages of three", Config::default().page_size(3)),
         ("any version", Config::default().any_semantic()),
@@ -226,7 +227,7 @@ fn start_watchers(cluster: &TestCluster, enabled: &watch::Receiver<bool>) -> Vec
         ),
     ];
     let mut watchers: Vec<Box<dyn Watcher>> = Vec::new();
-    for (name, config) in ways {
+    for (name, config) in modes {
         let whole: Api<DynamicObject> = cluster.flunders(NAMESPACE);
         let metadata: Api<PartialObjectMeta<DynamicObject>> =
             Api::namespaced_with(cluster.client.clone(), NAMESPACE, &flunders());
@@ -251,13 +252,13 @@ fn start_watchers(cluster: &TestCluster, enabled: &watch::Receiver<bool>) -> Vec
 /// Waits until every watcher has what the server has.
 async fn all_agree(watchers: &[Box<dyn Watcher>]) {
     for watcher in watchers {
-        let mut last = None;
+        let mut difference = None;
         let agreed = wait_for(watcher.name(), TIMEOUT, async || {
-            last = watcher.difference().await;
-            Ok((last.is_none() && watcher.received().ready).then_some(()))
+            difference = watcher.difference().await;
+            Ok((difference.is_none() && watcher.received().ready).then_some(()))
         });
         if let Err(error) = agreed.await {
-            unreachable!("{error}: {}", last.unwrap_or_default());
+            unreachable!("{error}: {}", difference.unwrap_or_default());
         }
         let received = watcher.received();
         assert!(
@@ -292,16 +293,14 @@ fn watchers_of_every_mode_survive_restarts_and_list_again_after_compaction() {
         for watcher in &watchers {
             let name = watcher.name();
             let received = watcher.received();
-            assert_eq!(
-                (received.initial_lists, received.expired),
-                (1, 0),
-                "{name} lost its place"
-            );
+            assert_eq!(received.initial_lists, 1, "{name} lost its place");
+            assert_eq!(received.expired, 0, "{name} lost its place");
+            // A watcher without a selector must have seen every write.
             let missed: Vec<_> = acknowledged
                 .iter()
                 .filter(|version| !watcher.selects() && !received.changes.contains(version))
                 .collect();
-            assert!(missed.is_empty(), "{name} was not received of {missed:?}");
+            assert!(missed.is_empty(), "{name} has not received {missed:?}");
         }
 
         // The watchers are disabled while the server restarts twice and the history is compacted.
@@ -315,11 +314,8 @@ fn watchers_of_every_mode_survive_restarts_and_list_again_after_compaction() {
         for watcher in &watchers {
             let name = watcher.name();
             let received = watcher.received();
-            assert_eq!(
-                (received.initial_lists, received.expired),
-                (2, 1),
-                "{name} started over once"
-            );
+            assert_eq!(received.initial_lists, 2, "{name} started over once");
+            assert_eq!(received.expired, 1, "{name} started over once");
         }
     });
 }

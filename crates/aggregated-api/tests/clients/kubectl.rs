@@ -1,4 +1,5 @@
-//! kubectl in the version of the control plane, and in an older one.
+//! Runs the usual commands of kubectl against our sample server, with the kubectl of the control plane and with an older one. The
+//! objects are flunders, the kind of Kubernetes' sample-apiserver.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -16,6 +17,14 @@ struct Kubectl {
     kubeconfig: PathBuf,
     home: PathBuf,
     namespace: String,
+}
+
+/// How a command of kubectl has ended.
+#[derive(Debug)]
+struct Finished {
+    code: Option<i32>,
+    stdout: String,
+    stderr: String,
 }
 
 /// A running `kubectl get --watch`.
@@ -58,8 +67,8 @@ impl Kubectl {
         command
     }
 
-    /// Exit code, standard output and standard error.
-    async fn outcome(&self, args: &[&str], input: &str) -> (Option<i32>, String, String) {
+    /// Runs a command with `input` on its standard input, and waits for its end.
+    async fn outcome(&self, args: &[&str], input: &str) -> Finished {
         let mut process = self.command(args).spawn().unwrap();
         let mut stdin = process.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).await.unwrap();
@@ -69,11 +78,11 @@ impl Kubectl {
             .expect("kubectl ends")
             .unwrap();
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        (
-            output.status.code(),
-            text(&output.stdout),
-            text(&output.stderr),
-        )
+        Finished {
+            code: output.status.code(),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        }
     }
 
     /// Standard output of a command that has to succeed.
@@ -82,7 +91,11 @@ impl Kubectl {
     }
 
     async fn run_with(&self, args: &[&str], input: &str) -> String {
-        let (code, stdout, stderr) = self.outcome(args, input).await;
+        let Finished {
+            code,
+            stdout,
+            stderr,
+        } = self.outcome(args, input).await;
         assert_eq!(
             code,
             Some(0),
@@ -94,7 +107,11 @@ impl Kubectl {
 
     /// Standard error of a command that has to fail.
     async fn refused(&self, args: &[&str], input: &str) -> String {
-        let (code, stdout, stderr) = self.outcome(args, input).await;
+        let Finished {
+            code,
+            stdout,
+            stderr,
+        } = self.outcome(args, input).await;
         assert_eq!(
             code,
             Some(1),
@@ -104,6 +121,7 @@ impl Kubectl {
         stderr
     }
 
+    /// Reads the field `spec.flunderReference`, which the tests change.
     async fn reference(&self, name: &str) -> String {
         let args = [
             "get",
@@ -173,7 +191,7 @@ async fn discovers_and_explains(kubectl: &Kubectl) {
         "--api-version=wardle.example.com/v1beta1",
     ];
     let explained = wait_for("the schema", TIMEOUT, async || {
-        let (code, stdout, _) = kubectl.outcome(&explain, "").await;
+        let Finished { code, stdout, .. } = kubectl.outcome(&explain, "").await;
         Ok((code == Some(0)).then_some(stdout))
     });
     let explained = explained.await.unwrap();
@@ -215,9 +233,10 @@ async fn creates_changes_and_deletes(kubectl: &Kubectl) {
         "{missing}"
     );
 
+    // The editor is a command of sed, which replaces `before` with `after`.
     kubectl.run(&["edit", "flunder", "a"]).await;
     assert_eq!(kubectl.reference("a").await, "after");
-    for (kind, patch, gives) in [
+    for (kind, patch, expected) in [
         (
             "merge",
             r#"{"spec":{"flunderReference":"merged"}}"#,
@@ -232,7 +251,7 @@ async fn creates_changes_and_deletes(kubectl: &Kubectl) {
         kubectl
             .run(&["patch", "flunder", "a", "--type", kind, "-p", patch])
             .await;
-        assert_eq!(kubectl.reference("a").await, gives);
+        assert_eq!(kubectl.reference("a").await, expected);
     }
     kubectl
         .run(&["label", "flunder", "a", "app=x", "tier=y"])
@@ -269,10 +288,8 @@ async fn creates_changes_and_deletes(kubectl: &Kubectl) {
     let labels = kubectl
         .run(&["get", "flunder", "a", "-o", "jsonpath={.metadata.labels}"])
         .await;
-    assert_eq!(
-        (kubectl.reference("a").await.as_str(), labels.as_str()),
-        ("replaced", "")
-    );
+    assert_eq!(kubectl.reference("a").await, "replaced");
+    assert_eq!(labels, "");
     let stale = kubectl.run(&["get", "flunder", "a", "-o", "yaml"]).await;
     kubectl.run(&["label", "flunder", "a", "app=x"]).await;
     let stale = kubectl.refused(&from_input("replace"), &stale).await;
@@ -308,25 +325,34 @@ async fn applies(kubectl: &Kubectl) {
     let without =
         "apiVersion: wardle.example.com/v1beta1\nkind: Flunder\nmetadata: {name: applied}\n";
     let differs = kubectl.outcome(&["diff", "-f", "-"], without).await;
-    assert_eq!(differs.0, Some(1), "{differs:?}");
-    assert!(differs.1.contains("-  flunderReference: s"), "{differs:?}");
+    assert_eq!(differs.code, Some(1), "{differs:?}");
+    assert!(
+        differs.stdout.contains("-  flunderReference: s"),
+        "{differs:?}"
+    );
     kubectl.run_with(&apply, without).await;
-    let now = [
+    let get_label_and_reference = [
         "get",
         "flunder",
         "applied",
         "-o",
         "jsonpath={.metadata.labels.by} {.spec.flunderReference}",
     ];
-    assert_eq!(kubectl.run(&now).await, "another ");
+    assert_eq!(kubectl.run(&get_label_and_reference).await, "another ");
     assert_eq!(kubectl.run_with(&["diff", "-f", "-"], without).await, "");
     kubectl.run(&["delete", "flunder", "applied"]).await;
 }
 
 async fn lists(kubectl: &Kubectl) {
-    let (code, stdout, stderr) = kubectl.outcome(&["get", "flunders"], "").await;
+    let Finished {
+        code,
+        stdout,
+        stderr,
+    } = kubectl.outcome(&["get", "flunders"], "").await;
     let none = format!("No resources found in {} namespace.\n", kubectl.namespace);
-    assert_eq!((code, stdout, stderr), (Some(0), String::new(), none));
+    assert_eq!(code, Some(0));
+    assert_eq!(stdout, "");
+    assert_eq!(stderr, none);
     let all: String = (0..7)
         .map(|n| manifest(&format!("n{n}"), "r") + "---\n")
         .collect();

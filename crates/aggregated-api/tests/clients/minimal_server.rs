@@ -1,4 +1,4 @@
-//! The server of the README, as kubectl sees it.
+//! Builds the minimal server that this crate's README shows, and tests it with kubectl on a real control plane.
 
 use std::sync::Arc;
 
@@ -19,8 +19,17 @@ struct TicketSpec {
     seats: u8,
 }
 
-/// Output of kubectl, which must succeed or fail as `succeeds` says.
-fn kubectl(cluster: &Cluster, succeeds: bool, args: &[&str]) -> String {
+/// Runs a command of kubectl that must succeed, and returns its output.
+fn kubectl(cluster: &Cluster, args: &[&str]) -> String {
+    run_kubectl(cluster, true, args)
+}
+
+/// Runs a command of kubectl that must fail, and returns its output.
+fn kubectl_fails(cluster: &Cluster, args: &[&str]) -> String {
+    run_kubectl(cluster, false, args)
+}
+
+fn run_kubectl(cluster: &Cluster, succeeds: bool, args: &[&str]) -> String {
     let output = tokio::task::block_in_place(|| cluster.kubectl(args)).unwrap();
     let text = [output.stdout, output.stderr].concat();
     let text = String::from_utf8(text).unwrap();
@@ -68,19 +77,19 @@ async fn kubectl_creates_reads_changes_and_deletes_objects_of_a_minimal_server()
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let refused = kubectl(&cluster, false, &["create", "-f", &manifest(0)]);
+    let refused = kubectl_fails(&cluster, &["create", "-f", &manifest(0)]);
     assert!(refused.contains("spec.seats"), "{refused}");
-    kubectl(&cluster, true, &["create", "-f", &manifest(2)]);
-    let exists = kubectl(&cluster, false, &["create", "-f", &manifest(2)]);
+    kubectl(&cluster, &["create", "-f", &manifest(2)]);
+    let exists = kubectl_fails(&cluster, &["create", "-f", &manifest(2)]);
     assert!(exists.contains("AlreadyExists"), "{exists}");
     let patch = r#"{"spec": {"seats": 3}}"#;
     let patch = ["patch", "tickets", "a", "--type=merge", "--patch", patch];
-    kubectl(&cluster, true, &patch);
-    let table = kubectl(&cluster, true, &["get", "tickets"]);
+    kubectl(&cluster, &patch);
+    let table = kubectl(&cluster, &["get", "tickets"]);
     assert!(table.starts_with("NAME"), "{table}");
     let seats = tickets.get("default", "a").map(|ticket| ticket.spec.seats);
     assert_eq!(seats, Some(3));
-    kubectl(&cluster, true, &["delete", "ticket", "a"]);
+    kubectl(&cluster, &["delete", "ticket", "a"]);
     assert!(tickets.list().is_empty());
 
     stop.cancel();

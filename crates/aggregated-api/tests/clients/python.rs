@@ -1,4 +1,5 @@
-//! The Python client.
+//! Runs `python/client.py`, which tests Kubernetes' Python client against our sample server. That script prints one line for each
+//! scenario that has passed.
 
 use std::path::Path;
 
@@ -14,9 +15,10 @@ fn the_python_client_writes_lists_watches_and_gets_errors() {
     run(async {
         let cluster = shared().await;
         cluster.namespace(NAMESPACE).await;
-        let environment = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../hack/setup/python.sh");
-        let environment = Command::new(environment).output().await.unwrap();
-        let folder = String::from_utf8(environment.stdout).unwrap();
+        // This script prints the folder of a Python that has the client.
+        let setup = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../hack/setup/python.sh");
+        let setup_output = Command::new(setup).output().await.unwrap();
+        let folder = String::from_utf8(setup_output.stdout).unwrap();
         let output = Command::new(Path::new(folder.trim()).join("python3"))
             .arg(file("python/client.py"))
             .arg(NAMESPACE)

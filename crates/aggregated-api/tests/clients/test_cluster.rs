@@ -1,4 +1,5 @@
-//! A control plane with the sample server on it, which can be stopped and started again.
+//! The [`TestCluster`] of the tests with real clients. It is a control plane with our version of Kubernetes' sample-apiserver, whose
+//! objects are called flunders. That server runs in this process, and a test can restart it and compact its history.
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -26,7 +27,7 @@ use crate::wardle::server::sample_server;
 /// The time limit of a wait. Only a broken server or controller reaches it.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(8);
 
-/// The runtime of all tests: servers and clients of a shared cluster live in it.
+/// The runtime of all tests. They share one, because the server and the clients of the shared cluster live in it.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     install_default_provider();
     tokio::runtime::Builder::new_multi_thread()
@@ -41,15 +42,20 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
     RUNTIME.block_on(test);
 }
 
-/// The cluster of tests that leave the server alone. Never dropped: the cluster ends with this process.
+/// The cluster for the tests that do not restart the server. It is never dropped, and ends with this process.
 pub(crate) async fn shared() -> &'static TestCluster {
-    static SITE: OnceCell<TestCluster> = OnceCell::const_new();
-    SITE.get_or_init(|| TestCluster::start(Options::default()))
+    static CLUSTER: OnceCell<TestCluster> = OnceCell::const_new();
+    CLUSTER
+        .get_or_init(|| TestCluster::start(Options::default()))
         .await
 }
 
-/// Stops the server, and completes when it has stopped.
-type Running = (CancellationToken, JoinHandle<Result<(), ServerError>>);
+/// The server while it runs.
+struct Running {
+    stop: CancellationToken,
+    /// Completes when the server has stopped.
+    task: JoinHandle<Result<(), ServerError>>,
+}
 
 /// A control plane and the server.
 pub(crate) struct TestCluster {
@@ -104,18 +110,17 @@ impl TestCluster {
         }
     }
 
-    /// Ends the server and starts another one on the same store, as after an upgrade; `between` is done
-    /// while there is none.
+    /// Stops the server and starts another one on the same store, as an upgrade would. It awaits `between` while no server runs.
     pub(crate) async fn restart(&self, between: impl Future<Output = ()>) {
         let mut running = self.running.lock().await;
-        let (stop, served) = &mut *running;
+        let Running { stop, task } = &mut *running;
         stop.cancel();
-        served.await.unwrap().unwrap();
+        task.await.unwrap().unwrap();
         between.await;
         *running = serve(&self.client, &self.store, self.port, &self.serving).await;
     }
 
-    /// Forgets all of the past: watches that were not there then cannot be resumed.
+    /// Drops the whole history of the store, so that no watch can resume from an earlier revision.
     pub(crate) async fn compact(&self) {
         self.store.compact(self.store.revision()).await.unwrap();
     }
@@ -142,13 +147,13 @@ impl TestCluster {
     }
 }
 
-/// The resource.
+/// Describes the resource `flunders` to kube.
 pub(crate) fn flunders() -> ApiResource {
     let kind = GroupVersionKind::gvk(SAMPLE_GROUP, V1ALPHA1, "Flunder");
     ApiResource::from_gvk_with_plural(&kind, "flunders")
 }
 
-/// A flunder to create.
+/// Builds a flunder from the fields in `value`.
 pub(crate) fn flunder(value: &Value) -> DynamicObject {
     let mut object = json!({
         "apiVersion": format!("{SAMPLE_GROUP}/{V1ALPHA1}"), "kind": "Flunder",
@@ -164,7 +169,7 @@ pub(crate) fn file(name: &str) -> std::path::PathBuf {
         .join(name)
 }
 
-/// A store that has forgotten its first revisions, as any has that is not new.
+/// A store whose first revisions are compacted, like any store that has been in use for a while.
 async fn compacted_store() -> Arc<dyn Store> {
     let store = RedbStore::in_memory(redb::Options::default()).unwrap();
     for _ in 0..10 {
@@ -189,6 +194,6 @@ async fn serve(
         ReloadingCertificate::load(serving.clone()).await.unwrap(),
     );
     let server = sample_server(config).await.unwrap();
-    let served = tokio::spawn(server.run(stop.clone().cancelled_owned()));
-    (stop, served)
+    let task = tokio::spawn(server.run(stop.clone().cancelled_owned()));
+    Running { stop, task }
 }

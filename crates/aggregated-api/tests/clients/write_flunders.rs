@@ -1,4 +1,4 @@
-//! Creates, changes and deletes flunders.
+//! Keeps a server busy during a test: it creates, changes and deletes flunders, the objects of the sample server.
 
 use std::time::Duration;
 
@@ -8,38 +8,38 @@ use serde_json::json;
 
 use crate::test_cluster::{TIMEOUT, flunder};
 
-/// Pause before a request that failed is sent again: the server is being restarted.
+/// The pause before a failed request is repeated, while the server restarts.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Sends `steps` writes to the flunders `<who>-0` to `<who>-10`, and retries them while the server restarts. Returns the
+/// Sends `steps` writes to the flunders `<prefix>-0` to `<prefix>-10`, and retries them while the server restarts. Returns the
 /// resource versions of the writes that succeeded at the first attempt. Each watch must have them.
 pub(crate) async fn write_flunders(
     flunders: &Api<DynamicObject>,
-    who: &str,
+    prefix: &str,
     steps: usize,
 ) -> Vec<u64> {
     let mut acknowledged = Vec::new();
     for step in 0..steps {
-        let name = format!("{who}-{}", step % 11);
-        let mut first = true;
+        let name = format!("{prefix}-{}", step % 11);
+        let mut is_repeat = false;
         let written = tokio::time::timeout(TIMEOUT, async {
             loop {
                 match write(flunders, &name, step).await {
                     Ok(version) => break version,
                     // The first attempt may have succeeded without a response.
-                    Err(kube::Error::Api(status)) if !first && status.code == 409 => break None,
-                    Err(kube::Error::Api(status)) if !first && status.code == 404 => break None,
+                    Err(kube::Error::Api(status)) if is_repeat && status.code == 409 => break None,
+                    Err(kube::Error::Api(status)) if is_repeat && status.code == 404 => break None,
                     Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
-                        unreachable!("{who}, step {step}: {status:?}")
+                        unreachable!("{prefix}, step {step}: {status:?}")
                     },
-                    Err(_) => first = false,
+                    Err(_) => is_repeat = true,
                 }
                 tokio::time::sleep(PAUSE).await;
             }
         })
         .await
         .expect("the server comes back");
-        if first {
+        if !is_repeat {
             acknowledged.extend(written);
         }
     }

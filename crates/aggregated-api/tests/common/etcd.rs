@@ -1,4 +1,5 @@
-//! A real etcd for one test: one member, or several.
+//! Runs a real etcd for one test, with one member or several. The test can stop, kill, pause and restore each member, which it names by
+//! its index.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -33,7 +34,7 @@ impl Etcd {
         Self::start_members(1, arguments, None).await
     }
 
-    /// Starts a cluster; with `tls` it must be served by what the arguments say.
+    /// Starts a cluster of `count` members. `tls` is what clients use, so `arguments` must then set up TLS in etcd.
     pub(crate) async fn start_members(count: usize, arguments: &[&str], tls: Option<Tls>) -> Self {
         let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcd]))
             .await
@@ -72,7 +73,7 @@ impl Etcd {
         format!("{scheme}://127.0.0.1:{}", self.port(index))
     }
 
-    /// Where a member's data are.
+    /// The folder of a member's data.
     pub(crate) fn data(&self, index: usize) -> PathBuf {
         self.folder.path().join(format!("data-{index}"))
     }
@@ -104,15 +105,14 @@ impl Etcd {
         format!("http://127.0.0.1:{port}")
     }
 
-    /// How the members find each other.
+    /// The value of `--initial-cluster`, by which the members find each other.
     fn cluster(&self) -> String {
         let members =
             (0..self.members.len()).map(|index| format!("member-{index}={}", self.peer_url(index)));
         members.collect::<Vec<_>>().join(",")
     }
 
-    /// `etcdutl snapshot restore` of a copy of the first member's database into its place, which must
-    /// be empty.
+    /// Restores the first member from a copy of its database, with `etcdutl snapshot restore`. The member's folder must be empty.
     pub(crate) async fn restore(&self, database: &Path, flags: &[&str]) {
         let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcdutl]))
             .await
@@ -173,18 +173,18 @@ impl Etcd {
         .unwrap();
     }
 
-    /// Lets a member write down all it has.
+    /// Stops a member with SIGTERM, so that its database file is complete.
     pub(crate) async fn stop(&mut self, index: usize) {
         let process = self.members[index].process.take().unwrap();
         process.terminate().await.unwrap();
     }
 
-    /// kill -9.
+    /// Kills a member with SIGKILL.
     pub(crate) fn kill(&mut self, index: usize) {
         self.members[index].process.take().unwrap().kill9().unwrap();
     }
 
-    /// After `SIGSTOP`, returns when all threads of the member have stopped.
+    /// Sends a signal to a member. After `SIGSTOP`, it waits until all threads of the member have stopped.
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
         let process = self.members[index].process.as_ref().unwrap();
         process.signal(signal).unwrap();

@@ -1,4 +1,7 @@
-//! Cases as they stand in `tests/conformance/cases/<section>/*.yaml`, read and checked.
+//! Reads and checks the conformance cases in `tests/conformance/cases/<section>/*.yaml`.
+//!
+//! A case is a series of requests with the expected answers. It is sent to our server and to the *oracle*, the Go sample-apiserver,
+//! whose answers ours are compared with. Each case covers some *rows*, the numbered requirements in `cases/rows.yaml`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -11,36 +14,35 @@ use serde_json::Value;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Case {
-    /// Unique name; `<id>-…` are its namespaces.
+    /// Its unique name, with which the names of its namespaces begin.
     pub(crate) id: String,
     /// The rows of the specification it covers.
     pub(crate) rows: Vec<u16>,
     /// What holds when it passes, as a sentence.
     pub(crate) title: String,
-    /// Ways it is played.
+    /// The routes on which its requests are sent. It runs once for each.
     #[serde(default = "both_routes")]
     pub(crate) routes: Vec<Route>,
-    /// Plays while no other case does: it sees or changes what all share.
+    /// Whether it must run alone, because it reads or changes what all cases share.
     #[serde(default)]
     pub(crate) exclusive: bool,
-    /// The answers are compared with, unless a step says otherwise.
+    /// What the answers are compared with, unless a step says otherwise.
     #[serde(default)]
     pub(crate) compare: Compare,
-    /// The source file that makes upstream's server break its row: only the expectation counts.
+    /// Set if the oracle itself breaks the requirement. It names the source file at fault. Only the expectation counts then.
     #[serde(default)]
     pub(crate) oracle_disagrees: Option<String>,
     /// Why our answers intentionally differ from the oracle's: only the expectation counts.
     #[serde(default)]
     pub(crate) deviation: Option<String>,
-    /// What our server still does wrong: the case has to fail.
+    /// What our server still does wrong. If this is set, the case has to fail.
     #[serde(default)]
     pub(crate) known_failure: Option<String>,
-    /// Variables of its own.
+    /// The variables that it defines for its steps.
     #[serde(default)]
     pub(crate) variables: BTreeMap<String, String>,
-    /// In order.
     pub(crate) steps: Vec<Step>,
-    /// Section of the specification: the folder it stands in.
+    /// Its section of the specification, which is the name of its folder.
     #[serde(skip)]
     pub(crate) section: String,
 }
@@ -49,11 +51,11 @@ fn both_routes() -> Vec<Route> {
     vec![Route::Direct, Route::Aggregated]
 }
 
-/// A way to a server.
+/// The route on which a request reaches a server.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Route {
-    /// As kube-aggregator sends: front-proxy certificate and `X-Remote-*`.
+    /// Straight to the server, with the front proxy's certificate and the `X-Remote-*` headers that kube-apiserver would send.
     Direct,
     /// Through kube-apiserver.
     Aggregated,
@@ -68,7 +70,7 @@ impl Route {
     }
 }
 
-/// What answers are held against.
+/// What our answers are compared with.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Compare {
@@ -81,7 +83,7 @@ pub(crate) enum Compare {
     Ours,
 }
 
-/// One step; exactly one of the verbs is set.
+/// One step of a case. Exactly one of the fields from `request` to `compact` is set, and says what the step does.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Step {
@@ -100,22 +102,22 @@ pub(crate) struct Step {
     /// Expects a stream to end, with nothing more sent.
     #[serde(default)]
     pub(crate) ended: Option<String>,
-    /// Gives a stream up.
+    /// Closes the stream with this name.
     #[serde(default)]
     pub(crate) close: Option<String>,
     /// Runs kubectl.
     #[serde(default)]
     pub(crate) kubectl: Option<Kubectl>,
-    /// Forgets history up to this revision.
+    /// Compacts the store's history up to this revision.
     #[serde(default)]
     pub(crate) compact: Option<String>,
-    /// Expected of the answer: a pattern for `{status, headers, body}`.
+    /// The pattern that the answer's `{status, headers, body}` must match.
     #[serde(default)]
     pub(crate) expect: Option<Value>,
     /// Variables taken from the answer, by JSON pointer.
     #[serde(default)]
     pub(crate) capture: BTreeMap<String, String>,
-    /// Overrides the case's.
+    /// What this step's answer is compared with, if that differs from the rest of the case.
     #[serde(default)]
     pub(crate) compare: Option<Compare>,
     /// Parts of the answer left out of the comparison, by JSON pointer, each with a reason.
@@ -133,16 +135,16 @@ pub(crate) struct Step {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Request {
-    /// Name of a stream.
+    /// The name by which later steps refer to the stream that this request opens.
     #[serde(default)]
     pub(crate) name: String,
     #[serde(default = "get")]
     pub(crate) method: String,
     pub(crate) path: String,
-    /// Encoded in the order of the names.
+    /// The parameters of the query. They are encoded, and sorted by name.
     #[serde(default)]
     pub(crate) query: BTreeMap<String, String>,
-    /// A query sent as it stands, instead.
+    /// A query that is sent without encoding.
     #[serde(default)]
     pub(crate) raw_query: Option<String>,
     #[serde(default)]
@@ -156,7 +158,7 @@ pub(crate) struct Request {
     /// Who sends it.
     #[serde(default = "admin", rename = "as")]
     pub(crate) user: String,
-    /// Overrides the way of the case, for example to create a role at kube-apiserver.
+    /// Overrides the route of the case, for example to create a role at kube-apiserver.
     #[serde(default)]
     pub(crate) via: Option<Route>,
 }
@@ -186,9 +188,9 @@ pub(crate) struct Kubectl {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Events {
-    /// The stream.
+    /// The name of the stream.
     pub(crate) of: String,
-    /// Their order says nothing: they are sorted by type and name.
+    /// Whether the events may come in any order. They are then sorted by name, with bookmarks last.
     #[serde(default)]
     pub(crate) sorted: bool,
     /// One pattern per event.
@@ -199,7 +201,7 @@ pub(crate) struct Events {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Sending {
-    /// The stream.
+    /// The name of the stream.
     pub(crate) to: String,
     pub(crate) message: SentMessage,
 }
@@ -221,7 +223,7 @@ pub(crate) fn folder() -> PathBuf {
 /// Reads every case, in the order of the files.
 ///
 /// # Errors
-/// A file that is no list of cases, an id used twice, a step that is none.
+/// Fails if a file is not a list of cases, an id is used twice, or a step is invalid.
 pub(crate) fn load() -> anyhow::Result<Vec<Case>> {
     let mut cases = Vec::new();
     let mut ids = HashSet::new();
@@ -284,7 +286,7 @@ fn check(case: &Case) -> anyhow::Result<()> {
 }
 
 impl Case {
-    /// What a step's answer is held against.
+    /// What the answer to a step is compared with. If the oracle is known to answer differently, that is only the expectation.
     pub(crate) fn compare_of(&self, step: &Step) -> Compare {
         if self.oracle_disagrees.is_some() || self.deviation.is_some() {
             return match self.compare {

@@ -1,4 +1,5 @@
-//! HTTP/1.1 over TLS, one request at a time per connection, with nothing added, retried or decoded.
+//! The HTTP client of the conformance tests. It speaks HTTP/1.1 over TLS, and neither adds headers nor decodes bodies, so that a case
+//! sees exactly what the server has sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::websocket::WebSocket;
 
-/// How long an answer may take that is not a stream.
+/// The longest wait for a whole answer, or for the head of a stream.
 const DEADLINE: Duration = Duration::from_mins(2);
 
 /// A whole answer.
@@ -39,7 +40,8 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// To `localhost:<port>`, whose certificate is for `name` and signed by `authority` (PEM).
+    /// Prepares connections to a port on loopback. The server's certificate must be for `name`, and signed by the CA in the PEM text
+    /// `authority`. `identity` is the client's certificate.
     pub(crate) fn new(
         port: u16,
         name: &str,
@@ -79,26 +81,27 @@ impl Connections {
         Ok(sender)
     }
 
+    /// Sends a request on an idle connection, or else on a new one. Returns that connection and the head of the response.
     async fn exchange(
         &self,
         request: &Request<Bytes>,
     ) -> anyhow::Result<(SendRequest<Full<Bytes>>, Response<Incoming>)> {
-        let again = || request.clone().map(Full::new);
+        let copy_of_request = || request.clone().map(Full::new);
         let pooled = self.idle.lock().pop();
         if let Some(mut sender) = pooled
             && sender.ready().await.is_ok()
         {
-            // The server may have closed it meanwhile; nothing was answered then.
-            if let Ok(response) = sender.send_request(again()).await {
+            // If the server has closed this connection meanwhile, the request is sent again on a new one.
+            if let Ok(response) = sender.send_request(copy_of_request()).await {
                 return Ok((sender, response));
             }
         }
         let mut sender = self.connect().await.context("cannot connect")?;
-        let response = sender.send_request(again()).await?;
+        let response = sender.send_request(copy_of_request()).await?;
         Ok((sender, response))
     }
 
-    /// Sends, and reads the whole answer.
+    /// Sends a request, and reads the whole answer.
     pub(crate) async fn send(&self, request: &Request<Bytes>) -> anyhow::Result<Reply> {
         let whole = async {
             let (sender, response) = self.exchange(request).await?;
@@ -116,7 +119,7 @@ impl Connections {
             .map_err(|_| anyhow!("no answer in {DEADLINE:?}"))?
     }
 
-    /// Sends, and returns with the head of the answer.
+    /// Sends a request, and returns as soon as the head of the answer has come.
     pub(crate) async fn open(&self, request: &Request<Bytes>) -> anyhow::Result<Stream> {
         let (sender, mut response) = tokio::time::timeout(DEADLINE, self.exchange(request))
             .await
@@ -172,7 +175,7 @@ impl Stream {
         }
     }
 
-    /// Everything up to the end.
+    /// Reads the stream to its end.
     pub(crate) async fn rest(mut self) -> anyhow::Result<Reply> {
         let mut body = Vec::new();
         while let Some(line) = self.line().await? {

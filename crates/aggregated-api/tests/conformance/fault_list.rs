@@ -1,12 +1,15 @@
-//! The deliberate faults, by what they spoil. Each has to be noticed by one of the cases it names.
+//! The deliberate faults with which the conformance cases are themselves tested. Each spoils our server's requests or responses in one
+//! way, and at least one of the cases that it names must then fail.
+//!
+//! An entry has the fault's name, its description, the ids of those cases, and the function that does the damage.
 
 use http::header::{ACCEPT, ACCEPT_ENCODING, IF_NONE_MATCH, LOCATION};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
 use crate::faults::{
-    Fault, Kind, as_text, is, lose, lose_cache_control, lose_etag, lose_retry_after, remove,
-    replace, with_charset, without_parameter,
+    Damage, Fault, as_text, has_type, lose, lose_cache_control, lose_etag, lose_retry_after,
+    remove, replace, with_charset, without_parameter,
 };
 
 macro_rules! fault {
@@ -20,14 +23,13 @@ macro_rules! fault {
     };
 }
 
-/// All of them.
 pub(crate) const FAULTS: &[Fault] = &[
     // Status and headers.
     fault!(
         "code",
         "404 becomes 400",
         ["get-missing"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             if head.status == StatusCode::NOT_FOUND {
                 head.status = StatusCode::BAD_REQUEST;
             }
@@ -37,7 +39,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "created",
         "201 becomes 200",
         ["create-answers-201"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             if head.status == StatusCode::CREATED {
                 head.status = StatusCode::OK;
             }
@@ -47,37 +49,37 @@ pub(crate) const FAULTS: &[Fault] = &[
         "text",
         "JSON is called text",
         ["get-one"],
-        Kind::Head(as_text)
+        Damage::Head(as_text)
     ),
     fault!(
         "charset",
         "the content type gets a charset",
         ["get-one"],
-        Kind::Head(with_charset)
+        Damage::Head(with_charset)
     ),
     fault!(
         "cachecontrol",
         "Cache-Control is lost",
         ["get-one"],
-        Kind::Head(lose_cache_control)
+        Damage::Head(lose_cache_control)
     ),
     fault!(
         "etag",
         "the ETag is lost",
         ["discovery-etag"],
-        Kind::Head(lose_etag)
+        Damage::Head(lose_etag)
     ),
     fault!(
         "retryafter",
         "Retry-After is lost",
         ["get-future-version"],
-        Kind::Head(lose_retry_after)
+        Damage::Head(lose_retry_after)
     ),
     fault!(
         "auditid",
         "the Audit-Id is lost",
         ["audit-id-is-echoed"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             lose(head, "audit-id");
         })
     ),
@@ -85,13 +87,13 @@ pub(crate) const FAULTS: &[Fault] = &[
         "vary",
         "Vary is lost",
         ["discovery-etag"],
-        Kind::Head(|head| lose(head, "vary"))
+        Damage::Head(|head| lose(head, "vary"))
     ),
     fault!(
         "sniff",
         "X-Content-Type-Options is lost",
         ["forbidden"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             lose(head, "x-content-type-options");
         })
     ),
@@ -99,7 +101,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "warning",
         "warnings are lost",
         ["warnings-pass"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             lose(head, "warning");
         })
     ),
@@ -107,7 +109,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "plain",
         "nothing is compressed",
         ["gzip-long"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             parts.headers.remove(ACCEPT_ENCODING);
         })
     ),
@@ -115,7 +117,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "location",
         "every answer has a Location",
         ["no-redirects"],
-        Kind::Head(|head| {
+        Damage::Head(|head| {
             head.headers.insert(LOCATION, HeaderValue::from_static("/"));
         })
     ),
@@ -124,7 +126,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "reason",
         "a Status loses its reason",
         ["get-missing"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "", "reason");
         })
     ),
@@ -132,7 +134,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "details",
         "a Status loses its details",
         ["get-missing"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "", "details");
         })
     ),
@@ -140,7 +142,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "bodycode",
         "a Status tells another code",
         ["get-missing"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             replace(body, "/code", json!(500));
         })
     ),
@@ -148,7 +150,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "causes",
         "details lose their causes",
         ["list-match-without-version"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/details", "causes");
         })
     ),
@@ -157,7 +159,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nullitems",
         "an empty list is null",
         ["list-empty"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body.pointer("/items") == Some(&json!([])) {
                 replace(body, "/items", Value::Null);
             }
@@ -167,7 +169,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nolistversion",
         "a list has no resourceVersion",
         ["list-empty"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body.get("items").is_some() {
                 remove(body, "/metadata", "resourceVersion");
             }
@@ -177,7 +179,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "stalelist",
         "a list's resourceVersion is old",
         ["list-envelope"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body.get("items").is_some() {
                 replace(body, "/metadata/resourceVersion", json!("1"));
             }
@@ -187,7 +189,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "staleobject",
         "an object's resourceVersion is old",
         ["version-grows"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body.get("spec").is_some() {
                 replace(body, "/metadata/resourceVersion", json!("1"));
             }
@@ -197,7 +199,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nocontinue",
         "a page loses its continue token",
         ["list-pages"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/metadata", "continue");
         })
     ),
@@ -205,7 +207,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "remaining",
         "a page loses remainingItemCount",
         ["list-pages"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/metadata", "remainingItemCount");
         })
     ),
@@ -213,7 +215,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "order",
         "a list is in reverse order",
         ["list-envelope"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if let Some(Value::Array(items)) = body.get_mut("items") {
                 items.reverse();
             }
@@ -223,7 +225,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "owner",
         "ownerReferences are lost",
         ["metadata-keeps-owners"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/metadata", "ownerReferences");
             remove(body, "/items/0/metadata", "ownerReferences");
         })
@@ -232,7 +234,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "kind",
         "an object has no kind",
         ["get-one"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "", "kind");
         })
     ),
@@ -240,7 +242,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "partialkind",
         "metadata are given the whole kind",
         ["metadata-of-one"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body["kind"] == "PartialObjectMetadata" {
                 replace(body, "/kind", json!("Flunder"));
             }
@@ -250,7 +252,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "tablerows",
         "an empty table has null rows",
         ["table-empty"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if body.pointer("/rows") == Some(&json!([])) {
                 replace(body, "/rows", Value::Null);
             }
@@ -260,7 +262,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "rowobject",
         "rows carry no object",
         ["table-of-list"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/rows/0", "object");
         })
     ),
@@ -269,7 +271,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "verbs",
         "verbs are not sorted",
         ["discovery-resources"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if let Some(Value::Array(verbs)) = body.pointer_mut("/resources/0/verbs") {
                 verbs.reverse();
             }
@@ -279,7 +281,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "singular",
         "singularName is left out",
         ["discovery-resources"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             remove(body, "/resources/0", "singularName");
         })
     ),
@@ -287,7 +289,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "openapipatch",
         "OpenAPI has no PATCH operation",
         ["openapi-v3-patch"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if let Some(Value::Object(paths)) = body.get_mut("paths") {
                 for path in paths.values_mut().filter_map(Value::as_object_mut) {
                     path.remove("patch");
@@ -299,7 +301,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "openapikey",
         "keys of the index begin with a slash",
         ["openapi-v3-index"],
-        Kind::Body(|body| {
+        Damage::Body(|body| {
             if let Some(Value::Object(paths)) = body.get_mut("paths") {
                 *paths = std::mem::take(paths)
                     .into_iter()
@@ -308,12 +310,12 @@ pub(crate) const FAULTS: &[Fault] = &[
             }
         })
     ),
-    // What is asked.
+    // Requests.
     fault!(
         "nolabels",
         "the label selector is ignored",
         ["label-selectors"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "labelSelector");
         })
     ),
@@ -321,7 +323,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nofields",
         "the field selector is ignored",
         ["field-selectors"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "fieldSelector");
         })
     ),
@@ -329,7 +331,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nolimit",
         "the limit is ignored",
         ["list-pages"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "limit");
         })
     ),
@@ -337,7 +339,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "norestart",
         "the continue token is ignored",
         ["list-pages"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "continue");
         })
     ),
@@ -345,7 +347,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "noexact",
         "resourceVersionMatch is ignored",
         ["list-exact"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "resourceVersionMatch");
         })
     ),
@@ -353,7 +355,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nowatchlist",
         "sendInitialEvents is ignored",
         ["watchlist"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             without_parameter(parts, "sendInitialEvents");
             without_parameter(parts, "resourceVersionMatch");
         })
@@ -362,7 +364,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "noaccept",
         "Accept is ignored",
         ["metadata-of-one"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             parts.headers.remove(ACCEPT);
         })
     ),
@@ -370,7 +372,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nonematch",
         "If-None-Match is ignored",
         ["discovery-etag"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             parts.headers.remove(IF_NONE_MATCH);
         })
     ),
@@ -378,7 +380,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "anybody",
         "everybody is an administrator",
         ["forbidden"],
-        Kind::Request(|parts| {
+        Damage::Request(|parts| {
             parts
                 .headers
                 .insert("x-remote-group", HeaderValue::from_static("system:masters"));
@@ -389,8 +391,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "nobookmark",
         "bookmarks are not sent",
         ["watchlist"],
-        Kind::Events(|_, event| {
-            if is(&event, "BOOKMARK") {
+        Damage::Events(|_, event| {
+            if has_type(&event, "BOOKMARK") {
                 Vec::new()
             } else {
                 vec![event]
@@ -401,7 +403,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "noannotation",
         "the last initial bookmark is like any other",
         ["watchlist"],
-        Kind::Events(|_, mut event| {
+        Damage::Events(|_, mut event| {
             remove(&mut event, "/object/metadata", "annotations");
             vec![event]
         })
@@ -410,8 +412,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "bookmarkkind",
         "a bookmark has no kind",
         ["watchlist"],
-        Kind::Events(|_, mut event| {
-            if is(&event, "BOOKMARK") {
+        Damage::Events(|_, mut event| {
+            if has_type(&event, "BOOKMARK") {
                 remove(&mut event, "/object", "kind");
             }
             vec![event]
@@ -421,8 +423,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "dropped",
         "a MODIFIED event is dropped",
         ["watch-from-version"],
-        Kind::Events(|_, event| {
-            if is(&event, "MODIFIED") {
+        Damage::Events(|_, event| {
+            if has_type(&event, "MODIFIED") {
                 Vec::new()
             } else {
                 vec![event]
@@ -433,13 +435,13 @@ pub(crate) const FAULTS: &[Fault] = &[
         "twice",
         "events are sent twice",
         ["watch-from-version"],
-        Kind::Events(|_, event| { vec![event.clone(), event] })
+        Damage::Events(|_, event| { vec![event.clone(), event] })
     ),
     fault!(
         "swapped",
         "two events change places",
         ["watch-from-version"],
-        Kind::Events(|held, event| {
+        Damage::Events(|held, event| {
             if held.is_empty() {
                 held.push(event);
                 return Vec::new();
@@ -452,9 +454,9 @@ pub(crate) const FAULTS: &[Fault] = &[
         "oldversion",
         "DELETED carries the version before",
         ["watch-deleted-version"],
-        Kind::Events(|held, event| {
+        Damage::Events(|held, event| {
             let mut sent = event.clone();
-            if is(&event, "DELETED")
+            if has_type(&event, "DELETED")
                 && let Some(version) = held
                     .first()
                     .and_then(|last| last.pointer("/object/metadata/resourceVersion"))
@@ -473,8 +475,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "notgone",
         "leaving a selector is MODIFIED",
         ["selector-transitions"],
-        Kind::Events(|_, mut event| {
-            if is(&event, "DELETED") {
+        Damage::Events(|_, mut event| {
+            if has_type(&event, "DELETED") {
                 replace(&mut event, "/type", json!("MODIFIED"));
             }
             vec![event]
@@ -484,7 +486,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         "eventowner",
         "events lose ownerReferences",
         ["watch-metadata-keeps-owners"],
-        Kind::Events(|_, mut event| {
+        Damage::Events(|_, mut event| {
             remove(&mut event, "/object/metadata", "ownerReferences");
             vec![event]
         })
@@ -493,8 +495,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "errorcode",
         "an ERROR event has no code",
         ["watch-too-old"],
-        Kind::Events(|_, mut event| {
-            if is(&event, "ERROR") {
+        Damage::Events(|_, mut event| {
+            if has_type(&event, "ERROR") {
                 remove(&mut event, "/object", "code");
             }
             vec![event]
@@ -504,8 +506,8 @@ pub(crate) const FAULTS: &[Fault] = &[
         "silenterror",
         "an ERROR event is left out",
         ["watch-too-old"],
-        Kind::Events(|_, event| {
-            if is(&event, "ERROR") {
+        Damage::Events(|_, event| {
+            if has_type(&event, "ERROR") {
                 Vec::new()
             } else {
                 vec![event]

@@ -1,5 +1,5 @@
-//! Deliberate faults: a layer around our server that spoils requests or answers when the runner asks
-//! for it in a header, so that the cases themselves are tested.
+//! A layer around our server that spoils requests or responses on purpose, if a request names a fault in a header. The runner uses it to
+//! check that the conformance cases notice such faults. `fault_list.rs` lists them.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -19,7 +19,7 @@ use crate::fault_list::FAULTS;
 /// The header that asks for a fault.
 pub(crate) const FAULT_HEADER: &str = "x-conformance-fault";
 
-/// The fault of which only a case of its own speaks: the handler panics.
+/// The name of a special fault, which makes the handler panic. It is not in the list, because a case asks for it itself.
 const PANIC: &str = "panic";
 
 /// Unwinds as a panic does, but says nothing to the hook that reports panics.
@@ -27,31 +27,32 @@ fn panic_on_purpose() -> Result<Response<Body>, Infallible> {
     std::panic::resume_unwind(Box::new("asked for by a conformance case"))
 }
 
-/// A fault, and the cases each of which is there to notice it.
+/// A fault, and the cases that should notice it.
 pub(crate) struct Fault {
-    /// Short enough for a namespace.
+    /// Its name, which becomes part of the name of a namespace and so must be short.
     pub(crate) name: &'static str,
     /// What goes wrong.
     pub(crate) what: &'static str,
     /// At least one of these cases has to fail.
     pub(crate) cases: &'static [&'static str],
     /// How it goes wrong.
-    pub(crate) kind: Kind,
+    pub(crate) kind: Damage,
 }
 
-/// Where a fault acts.
-pub(crate) enum Kind {
-    /// On what the server is asked.
+/// The part of an exchange that a fault spoils, with the function that does it.
+pub(crate) enum Damage {
+    /// The head of the request.
     Request(fn(&mut request::Parts)),
-    /// On status and headers.
+    /// The status and the headers of the response.
     Head(fn(&mut response::Parts)),
-    /// On a JSON body.
+    /// The JSON body of the response.
     Body(fn(&mut Value)),
-    /// On the events of a watch: from what is held back and the next event to what is sent.
+    /// The events of a watch. The function gets a list in which it can keep events between calls, and the next event. It returns
+    /// the events to send in its place.
     Events(fn(&mut Vec<Value>, Value) -> Vec<Value>),
 }
 
-/// Makes [`Faulty`].
+/// Wraps a server in [`Faulty`].
 #[derive(Clone, Copy)]
 pub(crate) struct FaultLayer;
 
@@ -94,26 +95,26 @@ where
             return Box::pin(self.inner.call(request));
         };
         let (mut parts, body) = request.into_parts();
-        let watch = parts
+        let is_watch = parts
             .uri
             .query()
             .is_some_and(|query| query.contains("watch="));
-        if let Kind::Request(spoil) = fault.kind {
+        if let Damage::Request(spoil) = fault.kind {
             spoil(&mut parts);
         }
         let answering = self.inner.call(Request::from_parts(parts, body));
         Box::pin(async move {
             let response = answering.await?;
             let (mut parts, body) = response.into_parts();
-            let streaming = watch && parts.status == StatusCode::OK;
+            let streaming = is_watch && parts.status == StatusCode::OK;
             let body = match fault.kind {
-                Kind::Head(spoil) => {
+                Damage::Head(spoil) => {
                     spoil(&mut parts);
                     body
                 },
-                Kind::Body(spoil) if !streaming => spoil_body(body, spoil).await,
-                Kind::Events(spoil) if streaming => spoil_events(body, spoil),
-                Kind::Request(_) | Kind::Body(_) | Kind::Events(_) => body,
+                Damage::Body(spoil) if !streaming => spoil_body(body, spoil).await,
+                Damage::Events(spoil) if streaming => spoil_events(body, spoil),
+                Damage::Request(_) | Damage::Body(_) | Damage::Events(_) => body,
             };
             Ok(Response::from_parts(parts, body))
         })
@@ -166,21 +167,21 @@ pub(crate) fn without_parameter(parts: &mut request::Parts, name: &str) {
     }
 }
 
-/// Takes a member out of an object.
+/// Removes the member `name` from the object at the JSON pointer `parent`.
 pub(crate) fn remove(value: &mut Value, parent: &str, name: &str) {
     if let Some(Value::Object(members)) = value.pointer_mut(parent) {
         members.remove(name);
     }
 }
 
-/// Puts a value where there is one.
-pub(crate) fn replace(value: &mut Value, at: &str, with: Value) {
-    if let Some(found) = value.pointer_mut(at) {
+/// Replaces the value at a JSON pointer, if there is one.
+pub(crate) fn replace(value: &mut Value, pointer: &str, with: Value) {
+    if let Some(found) = value.pointer_mut(pointer) {
         *found = with;
     }
 }
 
-/// Lets one header be lost.
+/// Removes a header from a response.
 pub(crate) fn lose(parts: &mut response::Parts, name: &str) {
     parts.headers.remove(name);
 }
@@ -208,6 +209,6 @@ pub(crate) fn with_charset(parts: &mut response::Parts) {
 }
 
 /// Whether an event is of this type.
-pub(crate) fn is(event: &Value, kind: &str) -> bool {
+pub(crate) fn has_type(event: &Value, kind: &str) -> bool {
     event["type"] == json!(kind)
 }

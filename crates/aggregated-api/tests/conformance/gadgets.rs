@@ -1,5 +1,7 @@
-//! A kind with a schema: ours is served by our server, the oracle's is a CustomResourceDefinition with the
-//! same schema, since upstream's sample has no schema beyond its Go types.
+//! The kind `Gadget`, with which the conformance cases test validation, defaults and printer columns.
+//!
+//! The cases usually compare our server with the Go sample-apiserver, but that has no schemas. So our server serves gadgets itself, and
+//! they are compared with a CustomResourceDefinition that has the same schema.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
-//! What became of a case: its answers held against expectation and oracle, and against what the case
-//! says of itself.
+//! Decides whether a conformance case has passed.
+//!
+//! A case runs on each of its routes against our server and the *oracle*, the Go sample-apiserver. Our answers must meet the case's
+//! expectations and equal the oracle's. A case can be *marked* as a known failure or as differing from the oracle, and it also fails
+//! if such a mark is no longer true. A *row* is a requirement that the case covers.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +10,13 @@ use crate::case::{Case, Compare, Route};
 use crate::normalise::{differences, transcript};
 use crate::play::Transcript;
 
-/// The most lines that are reported for one case and way.
-const LINES: usize = 12;
+/// The most lines that are reported for one case and route.
+const MAX_LINES: usize = 12;
 
 /// How a case ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The server does what the row demands, on every way.
+    /// The server does what the row demands, on every route.
     Passed,
     /// The server does what the row demands, except for a deviation with this reason.
     Deviates(String),
@@ -23,55 +26,61 @@ pub(crate) enum Verdict {
     Failed(Vec<String>),
 }
 
-/// The transcripts of one case, by way: ours, and the oracle's when it was asked.
+/// The transcripts of one case for each route: ours, and the oracle's if it was asked.
 pub(crate) type Played = BTreeMap<Route, (Transcript, Option<Transcript>)>;
 
-/// Decides.
+/// Judges a case by its transcripts.
 pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
     let mut by_route = Vec::new();
-    let mut about_the_oracle = Vec::new();
+    let mut oracle_failures = Vec::new();
     for (route, (ours, oracle)) in played {
         let mut lines = ours.failures.clone();
         if let Some(oracle) = oracle {
             lines.extend(compare(ours, oracle));
-            about_the_oracle.extend(
+            oracle_failures.extend(
                 oracle
                     .failures
                     .iter()
                     .map(|failure| format!("{}, the oracle: {failure}", route.name())),
             );
         }
-        let more = lines.len().saturating_sub(LINES);
-        lines.truncate(LINES);
+        let more = lines.len().saturating_sub(MAX_LINES);
+        lines.truncate(MAX_LINES);
         if more > 0 {
             lines.push(format!("{more} more"));
         }
         by_route.push((*route, lines));
     }
     let problems = merged(by_route);
-    let asked = case.compare != Compare::Ours;
-    let disagrees = case.oracle_disagrees.is_some() || case.deviation.is_some();
-    if asked && disagrees && about_the_oracle.is_empty() {
+    let was_oracle_asked = case.compare != Compare::Ours;
+    let is_marked_as_different = case.oracle_disagrees.is_some() || case.deviation.is_some();
+    if was_oracle_asked && is_marked_as_different && oracle_failures.is_empty() {
         return Verdict::Failed(vec![
             "the oracle meets the expectation too: the mark is stale".to_owned(),
         ]);
     }
-    if !disagrees && !about_the_oracle.is_empty() {
-        return Verdict::Failed(about_the_oracle);
+    if !is_marked_as_different && !oracle_failures.is_empty() {
+        return Verdict::Failed(oracle_failures);
     }
-    match (&case.known_failure, &case.deviation, problems.is_empty()) {
-        (Some(_), _, true) => Verdict::Failed(vec![
-            "it passes: take the mark knownFailure away".to_owned(),
-        ]),
-        (Some(what), _, false) => Verdict::KnownFailure(what.clone(), problems),
-        (None, _, false) => Verdict::Failed(problems),
-        (None, Some(reason), true) => Verdict::Deviates(reason.clone()),
-        (None, None, true) => Verdict::Passed,
+    if let Some(what) = &case.known_failure {
+        if problems.is_empty() {
+            return Verdict::Failed(vec![
+                "it passes: take the mark knownFailure away".to_owned(),
+            ]);
+        }
+        return Verdict::KnownFailure(what.clone(), problems);
+    }
+    if !problems.is_empty() {
+        return Verdict::Failed(problems);
+    }
+    match &case.deviation {
+        Some(reason) => Verdict::Deviates(reason.clone()),
+        None => Verdict::Passed,
     }
 }
 
-/// Lines with the way they were found on; those of one way are left out where they say the same as
-/// those of the other.
+/// Joins the problems of all routes, each with the name of its route. If both routes have the same number of problems, these are
+/// taken to be the same, and are listed once.
 fn merged(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
     if let [(_, first), (_, second)] = by_route.as_slice()
         && !first.is_empty()
@@ -92,7 +101,7 @@ fn merged(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
         .collect()
 }
 
-/// Where our answers differ from the oracle's.
+/// Returns a line for each place where our answers differ from the oracle's.
 pub(crate) fn compare(ours: &Transcript, oracle: &Transcript) -> Vec<String> {
     let ours = transcript(&ours.answers);
     let oracle = transcript(&oracle.answers);

@@ -1,9 +1,10 @@
-//! The conformance runner: plays the cases under `tests/conformance/cases/` against our server and against
-//! upstream's, compares, and tells which rows of the specification hold.
+//! The conformance runner. It sends the requests of the cases in `tests/conformance/cases/` to our server and to the *oracle*, the Go
+//! sample-apiserver, and compares their answers. Each case covers some *rows*, the numbered requirements in `cases/rows.yaml`. Those
+//! with the priority P0 are the ones without which clients or the cluster break.
 //!
-//! It is a test target without the test harness. Arguments select cases by a part of their id; a run
-//! of all cases also plays the deliberate faults and checks `conformance.md`
-//! (`UPDATE_GOLDEN=1` rewrites it). Every run checks that no row is missing, and that the tests which rows cite exist.
+//! It is a test target without the test harness. Arguments select cases by a part of their id. A run of all cases also checks that the
+//! cases notice deliberate faults, and that `conformance.md` is up to date (`UPDATE_GOLDEN=1` rewrites it). Every run checks that no row
+//! is missing, and that the tests which rows cite exist.
 
 #![expect(clippy::print_stdout, reason = "the report of a run is what it prints")]
 
@@ -36,7 +37,7 @@ use page::Results;
 use play::{Transcript, play};
 use subjects::Subject;
 
-/// Cases played at a time.
+/// The number of cases that run at the same time.
 const AT_ONCE: usize = 6;
 
 fn main() -> ExitCode {
@@ -65,12 +66,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Plays; `false` when something failed.
+/// Runs the cases that the filters select, or all without a filter. Returns whether everything has passed.
 async fn run(filters: &[String]) -> anyhow::Result<bool> {
     let sections = rows::load()?;
     let mut cases = case::load()?;
-    let all = filters.is_empty();
-    cases.retain(|case| all || filters.iter().any(|filter| case.id.contains(filter)));
+    let runs_all = filters.is_empty();
+    cases.retain(|case| runs_all || filters.iter().any(|filter| case.id.contains(filter)));
     if cases.is_empty() {
         println!("0 passed, 0 failed, 0 skipped");
         return Ok(true);
@@ -78,7 +79,7 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
     let (ours, oracle) = tokio::try_join!(Subject::ours(), Subject::oracle())?;
     let (together, alone): (Vec<_>, Vec<_>) = cases.into_iter().partition(|case| !case.exclusive);
     let mut results = Results::new();
-    let mut transcripts = HashMap::new();
+    let mut oracle_transcripts = HashMap::new();
     for (cases, at_once) in [(together, AT_ONCE), (alone, 1)] {
         let mut playing = futures::stream::iter(cases)
             .map(|case| async {
@@ -88,9 +89,9 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
             .buffer_unordered(at_once);
         while let Some((case, played)) = playing.next().await {
             let verdict = judge(&case, &played);
-            tell(&case, &verdict, !all);
+            print_verdict(&case, &verdict, !runs_all);
             if let Some((_, Some(oracle))) = played.get(&Route::Direct) {
-                transcripts.insert(case.id.clone(), oracle.clone());
+                oracle_transcripts.insert(case.id.clone(), oracle.clone());
             }
             results.push((case, verdict));
         }
@@ -101,8 +102,8 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
         .sort_by(|(a, _), (b, _)| (&a.section, &a.rows, &a.id).cmp(&(&b.section, &b.rows, &b.id)));
     let mut problems = deviations_of_p0(&sections, &results);
     problems.extend(unknown_rows(&sections, &results));
-    if all {
-        problems.extend(unnoticed_faults(&results, &ours, &transcripts).await);
+    if runs_all {
+        problems.extend(unnoticed_faults(&results, &ours, &oracle_transcripts).await);
         problems.extend(stale_page(&page::render(&sections, &results, FAULTS.len())));
         print!("{}", page::summary(&sections, &results));
     }
@@ -113,6 +114,7 @@ async fn run(filters: &[String]) -> anyhow::Result<bool> {
     Ok(summary(&results, problems.len()))
 }
 
+/// Runs a case on each of its routes, against our server and, unless the case excludes that, against the oracle.
 async fn play_everywhere(case: &Case, ours: &Subject, oracle: &Subject) -> Played {
     let mut played = BTreeMap::new();
     for route in &case.routes {
@@ -128,8 +130,8 @@ async fn play_everywhere(case: &Case, ours: &Subject, oracle: &Subject) -> Playe
     played
 }
 
-/// Prints what became of a case; how a known failure fails is for who asks for that case.
-fn tell(case: &Case, verdict: &Verdict, in_full: bool) {
+/// Prints how a case has ended, unless it has simply passed. The details of a known failure are printed only with `in_full`.
+fn print_verdict(case: &Case, verdict: &Verdict, in_full: bool) {
     match verdict {
         Verdict::Passed => {},
         Verdict::Deviates(reason) => println!("deviates: {}: {reason}", case.id),
@@ -150,21 +152,22 @@ fn tell(case: &Case, verdict: &Verdict, in_full: bool) {
     }
 }
 
-/// The cases of a P0 row deviate only if the row allows it.
+/// Returns a problem for each case that deviates from a P0 row which does not allow that.
 fn deviations_of_p0(sections: &[rows::Section], results: &Results) -> Vec<String> {
-    let p0 = |row: &u16| {
+    let forbids_deviation = |row: &u16| {
         rows::all(sections)
             .any(|known| known.number == *row && known.priority == "P0" && !known.may_deviate)
     };
     results
         .iter()
         .filter(|(case, verdict)| {
-            matches!(verdict, Verdict::Deviates(_)) && case.rows.iter().any(p0)
+            matches!(verdict, Verdict::Deviates(_)) && case.rows.iter().any(forbids_deviation)
         })
         .map(|(case, _)| format!("{} deviates from a P0 row without mayDeviate", case.id))
         .collect()
 }
 
+/// Returns a problem for each row that a case names, but that does not exist.
 fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
     let known = |row: &u16| rows::all(sections).any(|known| known.number == *row);
     results
@@ -175,7 +178,7 @@ fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
         .collect()
 }
 
-/// Faults that none of the cases they name notices.
+/// Runs the cases of each deliberate fault with that fault. Returns a problem for each fault that none of them notices.
 async fn unnoticed_faults(
     results: &Results,
     ours: &Subject,
@@ -215,6 +218,7 @@ async fn unnoticed_faults(
     unnoticed
 }
 
+/// Returns a problem if `conformance.md` differs from `page`. With `UPDATE_GOLDEN`, it writes the file instead.
 fn stale_page(page: &str) -> Option<String> {
     let path = page::path();
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
@@ -227,6 +231,7 @@ fn stale_page(page: &str) -> Option<String> {
         .then(|| "conformance.md is stale: UPDATE_GOLDEN=1 make conformance rewrites it".to_owned())
 }
 
+/// Prints the counts of the run, and returns whether nothing has failed.
 fn summary(results: &Results, problems: usize) -> bool {
     let count = |wanted: fn(&Verdict) -> bool| {
         results

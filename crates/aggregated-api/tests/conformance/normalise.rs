@@ -1,6 +1,7 @@
-//! What two correct servers may answer differently, each with the reason. Nothing else is forgiven.
+//! Removes from the answers of a conformance case what two correct servers may answer differently, such as uids and times. After that,
+//! the answers of our server must equal those of the *oracle*, the Go sample-apiserver.
 //!
-//! [`RULES`] are the rules by name, for the page; [`transcript`] applies them.
+//! [`transcript`] applies the rules, and [`RULES`] describes them for the page `conformance.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -10,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use crate::gadgets;
 
-/// Every rule: what is put in place of what, and why.
+/// The name of each rule, with what it changes and why.
 pub(crate) const RULES: [(&str, &str); 18] = [
     (
         "headers",
@@ -83,6 +84,7 @@ pub(crate) const RULES: [(&str, &str); 18] = [
     ),
 ];
 
+/// The headers whose values are compared.
 const HEADERS: [&str; 8] = [
     "content-type",
     "retry-after",
@@ -96,6 +98,7 @@ const HEADERS: [&str; 8] = [
 
 static TIME: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$").ok());
+/// Matches a revision in a message. The first group is the text before the number.
 static REVISION_TEXTS: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(r"(resource version: |current: |in record \(|precondition \(|\()\d+").ok()
 });
@@ -152,7 +155,7 @@ fn is_deprecation(warning: &str) -> bool {
     warning.contains("is deprecated in v1.3+")
 }
 
-/// The versions of the objects of a case, in order.
+/// The resource versions of all objects in the answers of a case. A version's position among them is the same on both servers.
 #[derive(Default)]
 struct Ranks(BTreeSet<u64>);
 
@@ -183,6 +186,7 @@ fn version(metadata: &Value) -> Option<u64> {
     metadata.get("resourceVersion")?.as_str()?.parse().ok()
 }
 
+/// Normalises a value and everything in it. `uids` has the number of each uid that has appeared so far.
 fn rewrite(value: &mut Value, ranks: &Ranks, uids: &mut BTreeMap<String, usize>) {
     match value {
         Value::Object(members) => {
@@ -216,31 +220,15 @@ fn rewrite_object(
             members.remove(name);
         }
     }
-    for name in ["uid"] {
-        if let Some(Value::String(uid)) = members.get_mut(name) {
-            *uid = numbered(uid, uids);
-        }
+    if let Some(Value::String(uid)) = members.get_mut("uid") {
+        *uid = numbered(uid, uids);
     }
     if let Some(Value::String(message)) = members.get_mut("message")
         && let Some(texts) = REVISION_TEXTS.as_ref()
     {
         *message = texts.replace_all(message, "${1}<revision>").into_owned();
     }
-    let list_kind = members
-        .get("kind")
-        .and_then(Value::as_str)
-        .map(ToOwned::to_owned);
-    if let (Some(kind), Some(Value::Array(items))) = (list_kind, members.get_mut("items")) {
-        let item_kind = kind.strip_suffix("List").unwrap_or_default();
-        for item in items.iter_mut().filter_map(Value::as_object_mut) {
-            if item_kind != "PartialObjectMetadata"
-                && item.get("kind").and_then(Value::as_str) == Some(item_kind)
-            {
-                item.remove("kind");
-                item.remove("apiVersion");
-            }
-        }
-    }
+    remove_kind_of_items(members);
     if let Some(addresses) = members.get_mut("serverAddressByClientCIDRs") {
         *addresses = json!("<addresses>");
     }
@@ -256,11 +244,31 @@ fn rewrite_object(
     cut_table(members);
 }
 
+/// Removes `kind` and `apiVersion` from the items of a list, where they only repeat those of the list.
+fn remove_kind_of_items(members: &mut Map<String, Value>) {
+    let list_kind = members
+        .get("kind")
+        .and_then(Value::as_str)
+        .map(ToOwned::to_owned);
+    if let (Some(kind), Some(Value::Array(items))) = (list_kind, members.get_mut("items")) {
+        let item_kind = kind.strip_suffix("List").unwrap_or_default();
+        for item in items.iter_mut().filter_map(Value::as_object_mut) {
+            if item_kind != "PartialObjectMetadata"
+                && item.get("kind").and_then(Value::as_str) == Some(item_kind)
+            {
+                item.remove("kind");
+                item.remove("apiVersion");
+            }
+        }
+    }
+}
+
 fn rewrite_metadata(
     metadata: &mut Map<String, Value>,
     ranks: &Ranks,
     uids: &mut BTreeMap<String, usize>,
 ) {
+    // The metadata of a list, a table or a bookmark has no name.
     let named = metadata.contains_key("name");
     if let Some(Value::String(version)) = metadata.get_mut("resourceVersion")
         && let Ok(number) = version.parse()
@@ -294,6 +302,7 @@ fn rewrite_metadata(
     }
 }
 
+/// Replaces a uid with a number in the order of appearance. A uid that was already replaced stays as it is.
 fn numbered(uid: &str, uids: &mut BTreeMap<String, usize>) -> String {
     if uid.starts_with("<uid ") {
         return uid.to_owned();
@@ -303,6 +312,7 @@ fn numbered(uid: &str, uids: &mut BTreeMap<String, usize>) -> String {
     format!("<uid {number}>")
 }
 
+/// Cuts a table to its first column, which has the name.
 fn cut_table(members: &mut Map<String, Value>) {
     if members.get("kind") != Some(&json!("Table")) {
         return;
@@ -319,18 +329,18 @@ fn cut_table(members: &mut Map<String, Value>) {
     }
 }
 
-/// Where two normalised values differ, one line each.
-pub(crate) fn differences(ours: &Value, oracle: &Value, at: &str) -> Vec<String> {
+/// Returns a line for each place where two normalised values differ. `path` is the place of the values themselves.
+pub(crate) fn differences(ours: &Value, oracle: &Value, path: &str) -> Vec<String> {
     match (ours, oracle) {
         (Value::Object(mine), Value::Object(theirs)) => {
             let names: BTreeSet<_> = mine.keys().chain(theirs.keys()).collect();
             names
                 .into_iter()
                 .flat_map(|name| {
-                    let at = format!("{at}/{name}");
+                    let path = format!("{path}/{name}");
                     match (mine.get(name), theirs.get(name)) {
-                        (Some(mine), Some(theirs)) => differences(mine, theirs, &at),
-                        (mine, theirs) => vec![line(&at, mine, theirs)],
+                        (Some(mine), Some(theirs)) => differences(mine, theirs, &path),
+                        (mine, theirs) => vec![line(&path, mine, theirs)],
                     }
                 })
                 .collect()
@@ -339,16 +349,18 @@ pub(crate) fn differences(ours: &Value, oracle: &Value, at: &str) -> Vec<String>
             .iter()
             .zip(theirs)
             .enumerate()
-            .flat_map(|(index, (mine, theirs))| differences(mine, theirs, &format!("{at}/{index}")))
+            .flat_map(|(index, (mine, theirs))| {
+                differences(mine, theirs, &format!("{path}/{index}"))
+            })
             .collect(),
         _ if ours == oracle => Vec::new(),
-        _ => vec![line(at, Some(ours), Some(oracle))],
+        _ => vec![line(path, Some(ours), Some(oracle))],
     }
 }
 
-fn line(at: &str, ours: Option<&Value>, oracle: Option<&Value>) -> String {
+fn line(path: &str, ours: Option<&Value>, oracle: Option<&Value>) -> String {
     let text = |value: Option<&Value>| {
         value.map_or_else(|| "nothing".to_owned(), crate::pattern::shortened)
     };
-    format!("{at}: ours {}, the oracle {}", text(ours), text(oracle))
+    format!("{path}: ours {}, the oracle {}", text(ours), text(oracle))
 }

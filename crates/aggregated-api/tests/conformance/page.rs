@@ -1,4 +1,5 @@
-//! What is told of a run: the lines of the terminal and the page `conformance.md`.
+//! Writes the results of a conformance run: the summary for the terminal, and the page `conformance.md`. Both are about *rows*, the
+//! numbered requirements on an aggregated API server. The status of a row follows from its cases, and from the other tests that it names.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use crate::judge::Verdict;
 use crate::normalise::RULES;
 use crate::rows::{self, Row, Section};
 
-/// Cases with what became of them.
+/// Each case with its verdict.
 pub(crate) type Results = Vec<(Case, Verdict)>;
 
 /// Where the page is.
@@ -16,18 +17,18 @@ pub(crate) fn path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("conformance.md")
 }
 
-fn of_row<'a>(results: &'a Results, row: &Row) -> Vec<&'a (Case, Verdict)> {
+fn cases_of_row<'a>(results: &'a Results, row: &Row) -> Vec<&'a (Case, Verdict)> {
     results
         .iter()
         .filter(|(case, _)| case.rows.contains(&row.number))
         .collect()
 }
 
-/// How far a row holds.
+/// How well a requirement is met. [`Status::words`] explains each value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Status {
     Passes,
-    Shown,
+    ShownByTests,
     Partly,
     Deviates,
     Fails,
@@ -37,7 +38,7 @@ enum Status {
 impl Status {
     const ALL: [Self; 6] = [
         Self::Passes,
-        Self::Shown,
+        Self::ShownByTests,
         Self::Partly,
         Self::Deviates,
         Self::Fails,
@@ -51,7 +52,7 @@ impl Status {
                 "passes",
                 "its cases pass; tests that it names show the rest",
             ),
-            Self::Shown => (
+            Self::ShownByTests => (
                 "shown by tests",
                 "it has no case, but the named tests check it",
             ),
@@ -68,7 +69,7 @@ impl Status {
 
 /// The status of a row, and the reasons for it.
 fn status(results: &Results, row: &Row) -> (Status, Vec<String>) {
-    let cases = of_row(results, row);
+    let cases = cases_of_row(results, row);
     let mut reasons: Vec<_> = row.deviation.iter().cloned().collect();
     let mut fails = false;
     for (case, verdict) in &cases {
@@ -91,13 +92,17 @@ fn status(results: &Results, row: &Row) -> (Status, Vec<String>) {
     } else if row.unchecked.is_some() {
         Status::Partly
     } else if cases.is_empty() {
-        Status::Shown
+        Status::ShownByTests
     } else {
         Status::Passes
     };
     reasons.extend(row.unchecked.iter().map(|what| match status {
         Status::NoCase => what.clone(),
-        Status::Passes | Status::Shown | Status::Partly | Status::Deviates | Status::Fails => {
+        Status::Passes
+        | Status::ShownByTests
+        | Status::Partly
+        | Status::Deviates
+        | Status::Fails => {
             format!("not checked: {what}")
         },
     }));
@@ -110,7 +115,10 @@ pub(crate) fn summary(sections: &[Section], results: &Results) -> String {
         String::from("| status | meaning | P0 | P1 | P2 | all |\n|---|---|---|---|---|---|\n");
     for wanted in Status::ALL {
         let rows: Vec<_> = rows::all(sections)
-            .filter(|row| status(results, row).0 == wanted)
+            .filter(|row| {
+                let (found, _) = status(results, row);
+                found == wanted
+            })
             .collect();
         if rows.is_empty() {
             continue;
@@ -126,13 +134,15 @@ pub(crate) fn summary(sections: &[Section], results: &Results) -> String {
     out
 }
 
+/// The line of a requirement in the table of its section.
 fn line(results: &Results, row: &Row) -> String {
     let (status, reasons) = status(results, row);
-    let mut status = status.words().0.to_owned();
+    let (status_name, _) = status.words();
+    let mut status = status_name.to_owned();
     if !reasons.is_empty() {
         status = format!("**{status}**: {}", cell(&reasons.join("; ")));
     }
-    let cases = of_row(results, row).into_iter();
+    let cases = cases_of_row(results, row).into_iter();
     let tests = row.tests.iter().flat_map(|(file, names)| {
         names
             .iter()
@@ -151,7 +161,7 @@ fn line(results: &Results, row: &Row) -> String {
     )
 }
 
-/// The page.
+/// Returns the text of the page. `faults` is the number of deliberate faults.
 pub(crate) fn render(sections: &[Section], results: &Results, faults: usize) -> String {
     let mut out = String::from(INTRODUCTION);
     let _infallible = write!(
@@ -189,11 +199,12 @@ pub(crate) fn render(sections: &[Section], results: &Results, faults: usize) -> 
     out
 }
 
+/// Escapes a text for a cell of a Markdown table.
 fn cell(text: &str) -> String {
     escaped(text).replace('|', "\\|")
 }
 
-/// Angle brackets would be read as HTML.
+/// Escapes angle brackets, which would be read as HTML.
 fn escaped(text: &str) -> String {
     text.replace('<', "&lt;")
 }

@@ -1,8 +1,8 @@
-//! Variables in cases, and patterns that answers are matched with.
+//! Fills in the variables of a conformance case, and matches answers with the patterns that the case expects.
 //!
-//! A pattern is a JSON value. Objects match when each of their members does, whatever else the answer
-//! has; arrays match item by item; anything else must be equal. An object with one member whose name
-//! begins with `$` is an operator.
+//! A pattern is a JSON value. An object matches if each of its members does, whatever else the answer has. An array matches item by
+//! item, and anything else must be equal. An object with a single member whose name begins with `$` is an operator, such as
+//! `{"$regex": "^a"}`. The function `operate` has them all.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use serde_json::Value;
 /// Variables of a case, by name.
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// Puts variables in: `${name}`, `${name+N}` for a number, `${name*N}` for a text that is repeated, and
-/// `${name|base64url}` for one that is encoded.
+/// Replaces the variables in a text. `${name}` stands for the value, `${name+N}` for that number plus N, `${name*N}` for the value
+/// repeated N times, and `${name|base64url}` for the encoded value.
 ///
 /// # Errors
-/// A variable that is not set, or is no number where one is needed.
+/// Fails if a variable is not set, or is not a number where one is needed.
 pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text;
@@ -57,10 +57,10 @@ pub(crate) fn fill(text: &str, variables: &Variables) -> Result<String, String> 
     Ok(out)
 }
 
-/// [`fill`] in every string of a value, member names included.
+/// Replaces the variables in every string of a value, including the names of members.
 ///
 /// # Errors
-/// As [`fill`].
+/// Fails where [`fill`] does.
 pub(crate) fn fill_value(value: &Value, variables: &Variables) -> Result<Value, String> {
     Ok(match value {
         Value::String(text) => Value::String(fill(text, variables)?),
@@ -80,25 +80,26 @@ pub(crate) fn fill_value(value: &Value, variables: &Variables) -> Result<Value, 
     })
 }
 
-/// What does not match, one line each; empty when all does.
-pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, at: &str) -> Vec<String> {
+/// Returns a line for each part of `found` that does not match the pattern. `path` is the place of `found` in the answer, with which
+/// each line begins.
+pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, path: &str) -> Vec<String> {
     if let Some((operator, argument)) = operator(pattern) {
-        return operate(operator, argument, found, at);
+        return operate(operator, argument, found, path);
     }
     let Some(found) = found else {
-        return vec![format!("{at}: missing, expected {pattern}")];
+        return vec![format!("{path}: missing, expected {pattern}")];
     };
     match (pattern, found) {
         (Value::Object(members), Value::Object(_)) => members
             .iter()
             .flat_map(|(name, pattern)| {
-                mismatches(pattern, found.get(name), &format!("{at}/{name}"))
+                mismatches(pattern, found.get(name), &format!("{path}/{name}"))
             })
             .collect(),
         (Value::Array(patterns), Value::Array(items)) => {
             if patterns.len() != items.len() {
                 return vec![format!(
-                    "{at}: {} items, expected {}: {}",
+                    "{path}: {} items, expected {}: {}",
                     items.len(),
                     patterns.len(),
                     shortened(found)
@@ -109,56 +110,52 @@ pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, at: &str) -> Ve
                 .zip(items)
                 .enumerate()
                 .flat_map(|(index, (pattern, item))| {
-                    mismatches(pattern, Some(item), &format!("{at}/{index}"))
+                    mismatches(pattern, Some(item), &format!("{path}/{index}"))
                 })
                 .collect()
         },
         _ if pattern == found => Vec::new(),
-        _ => vec![format!("{at}: {}, expected {pattern}", shortened(found))],
+        _ => vec![format!("{path}: {}, expected {pattern}", shortened(found))],
     }
 }
 
+/// Returns the name and the argument of the operator, if the pattern is one.
 fn operator(pattern: &Value) -> Option<(&str, &Value)> {
     let members = pattern.as_object()?;
     let (name, argument) = members.iter().next()?;
     (members.len() == 1 && name.starts_with('$')).then_some((name.as_str(), argument))
 }
 
-fn operate(operator: &str, argument: &Value, found: Option<&Value>, at: &str) -> Vec<String> {
-    let text = found.map_or_else(String::new, |found| {
-        found
-            .as_str()
-            .map_or_else(|| found.to_string(), ToOwned::to_owned)
-    });
+/// Applies an operator to `found`. Returns a line if it does not hold, or if the operator is unknown.
+fn operate(operator: &str, argument: &Value, found: Option<&Value>, path: &str) -> Vec<String> {
+    let text = found.map_or_else(String::new, as_text);
     let number = |text: &str| text.parse::<u64>().ok();
-    let wanted = argument
-        .as_str()
-        .map_or_else(|| argument.to_string(), ToOwned::to_owned);
+    let wanted = as_text(argument);
     let holds = match operator {
         "$absent" => found.is_none(),
         "$present" => found.is_some_and(|found| !found.is_null()),
         "$regex" => Regex::new(&wanted).is_ok_and(|regex| regex.is_match(&text)),
         "$contains" => match found {
             Some(Value::Array(items)) => items.iter().any(|item| {
-                mismatches(argument, Some(item), at).is_empty()
+                mismatches(argument, Some(item), path).is_empty()
                     || item.as_str().is_some_and(|item| item.contains(&wanted))
             }),
             Some(Value::Object(members)) => members
                 .values()
-                .any(|member| mismatches(argument, Some(member), at).is_empty()),
+                .any(|member| mismatches(argument, Some(member), path).is_empty()),
             _ => text.contains(&wanted),
         },
         "$notContains" => !text.contains(&wanted),
-        "$not" => !mismatches(argument, found, at).is_empty(),
+        "$not" => !mismatches(argument, found, path).is_empty(),
         "$anyOf" => argument.as_array().is_some_and(|patterns| {
             patterns
                 .iter()
-                .any(|pattern| mismatches(pattern, found, at).is_empty())
+                .any(|pattern| mismatches(pattern, found, path).is_empty())
         }),
         "$allOf" => argument.as_array().is_some_and(|patterns| {
             patterns
                 .iter()
-                .all(|pattern| mismatches(pattern, found, at).is_empty())
+                .all(|pattern| mismatches(pattern, found, path).is_empty())
         }),
         "$length" => found.is_some_and(|found| {
             let length = match found {
@@ -177,17 +174,26 @@ fn operate(operator: &str, argument: &Value, found: Option<&Value>, at: &str) ->
     } else if let Some(place) = text.find(&wanted).filter(|_| operator == "$notContains") {
         let start = place.saturating_sub(CONTEXT);
         let around: String = text.chars().skip(start).take(2 * CONTEXT).collect();
-        vec![format!("{at}: …{around}…, expected {operator} {argument}")]
+        vec![format!(
+            "{path}: …{around}…, expected {operator} {argument}"
+        )]
     } else {
         let found = found.map_or_else(|| "missing".to_owned(), shortened);
-        vec![format!("{at}: {found}, expected {operator} {argument}")]
+        vec![format!("{path}: {found}, expected {operator} {argument}")]
     }
 }
 
-/// Characters told before and after a text that should not be there.
+/// A string without its quotes, or any other value as JSON.
+fn as_text(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), ToOwned::to_owned)
+}
+
+/// The number of characters that a report shows on each side of the start of a text that should not be there.
 const CONTEXT: usize = 80;
 
-/// A value for a line of a report.
+/// Writes a value as JSON, and cuts it to a length that fits into a report.
 pub(crate) fn shortened(value: &Value) -> String {
     const MOST: usize = 300;
     let text = value.to_string();

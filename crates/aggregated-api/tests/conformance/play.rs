@@ -1,4 +1,5 @@
-//! Plays a case against one server in one way, and writes down what it answered.
+//! Plays a conformance case: it carries out the case's steps against one server on one route, and records the answers. It checks the
+//! case's own expectations at once. The comparison with the other server follows later, from the recorded [`Transcript`].
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(crate) struct Transcript {
     pub(crate) failures: Vec<String>,
 }
 
-/// Plays `case`; a `fault` is asked of our server with every request.
+/// Plays a case. With `fault`, every request asks our server for the deliberate fault of this name.
 pub(crate) async fn play(
     case: &Case,
     subject: &Subject,
@@ -85,6 +86,7 @@ struct Player<'a> {
 }
 
 impl Player<'_> {
+    /// Creates the namespace of the case, sets the variables that all cases can use, and carries out the steps.
     async fn run(&mut self) -> anyhow::Result<()> {
         let mut namespace = format!("{}-{}", self.case.id, self.route.name());
         if let Some(fault) = self.fault {
@@ -113,7 +115,7 @@ impl Player<'_> {
             ),
             ("ns", namespace),
             ("nextCa", self.subject.next_ca.pem().to_owned()),
-            // Longer than what is sent without compression.
+            // This text is long enough for a response with it to be compressed.
             ("long", "0123456789".repeat(14_000)),
         ] {
             self.variables.insert(name.to_owned(), value);
@@ -191,6 +193,7 @@ impl Player<'_> {
         }
     }
 
+    /// Records the unmet expectations of the step with this number.
     fn fail(&mut self, number: usize, mismatches: &[String]) {
         for mismatch in mismatches {
             self.transcript
@@ -199,6 +202,7 @@ impl Player<'_> {
         }
     }
 
+    /// Sends a request, and checks the answer. A step with `eventually` is repeated until its expectation holds.
     async fn exchange(
         &mut self,
         number: usize,
@@ -225,10 +229,11 @@ impl Player<'_> {
                 continue;
             }
             self.fail(number, &missed);
-            return self.note(number, step, answer);
+            return self.record_answer(number, step, answer);
         }
     }
 
+    /// Opens a watch, and keeps its stream under the request's name. If the server refuses it, the error is the answer.
     async fn open(
         &mut self,
         number: usize,
@@ -252,9 +257,10 @@ impl Player<'_> {
             let missed = mismatches(pattern, Some(&answer), "");
             self.fail(number, &missed);
         }
-        self.note(number, step, answer)
+        self.record_answer(number, step, answer)
     }
 
+    /// Reads as many events from a stream as the step expects, and checks them.
     async fn events(
         &mut self,
         number: usize,
@@ -303,7 +309,7 @@ impl Player<'_> {
             ));
         }
         self.fail(number, &missed);
-        self.note(number, step, json!({ "events": seen }))
+        self.record_answer(number, step, json!({ "events": seen }))
     }
 
     async fn kubectl(
@@ -324,7 +330,7 @@ impl Player<'_> {
         if let Some(pattern) = self.expectation(step)? {
             self.fail(number, &mismatches(&pattern, Some(&answer), ""));
         }
-        self.note(number, step, answer)
+        self.record_answer(number, step, answer)
     }
 
     fn expectation(&self, step: &Step) -> anyhow::Result<Option<Value>> {
@@ -336,7 +342,12 @@ impl Player<'_> {
     }
 
     /// Takes variables from an answer, and keeps it for the comparison.
-    fn note(&mut self, number: usize, step: &Step, mut answer: Value) -> anyhow::Result<()> {
+    fn record_answer(
+        &mut self,
+        number: usize,
+        step: &Step,
+        mut answer: Value,
+    ) -> anyhow::Result<()> {
         for (name, pointer) in &step.capture {
             let found = answer
                 .pointer(pointer)
@@ -355,6 +366,7 @@ impl Player<'_> {
         Ok(())
     }
 
+    /// Builds the HTTP request, with the variables filled in and the headers that name its user.
     fn build(&self, request: &case::Request) -> anyhow::Result<http::Request<Bytes>> {
         let fill = |text: &str| fill(text, &self.variables).map_err(|e| anyhow!(e));
         let mut uri = fill(&request.path)?;
@@ -379,9 +391,9 @@ impl Player<'_> {
         for (name, value) in identity {
             built = built.header(name, value);
         }
-        let mut typed = false;
+        let mut has_content_type = false;
         for (name, value) in &request.headers {
-            typed |= name.eq_ignore_ascii_case("content-type");
+            has_content_type |= name.eq_ignore_ascii_case("content-type");
             built = built.header(name, fill(value)?);
         }
         if let Some(fault) = self.fault {
@@ -391,7 +403,7 @@ impl Player<'_> {
             None => String::new(),
             Some(Value::String(text)) => fill(text)?.repeat(request.body_times.unwrap_or(1)),
             Some(value) => {
-                if !typed {
+                if !has_content_type {
                     built = built.header("content-type", "application/json");
                 }
                 fill_value(value, &self.variables)
@@ -403,18 +415,20 @@ impl Player<'_> {
     }
 }
 
-/// A bookmark may come at any time to who takes bookmarks; only the one that ends the initial events has
-/// its place.
+/// Whether an event is an ordinary bookmark that the case does not expect here. A server may send those at any time. Only the bookmark
+/// that ends the initial events has a fixed place, and that one has an annotation.
 fn is_unasked_bookmark(event: &Value, expected: &Value) -> bool {
-    event["type"] == "BOOKMARK"
-        && expected["type"] != "BOOKMARK"
-        && event.pointer("/object/metadata/annotations").is_none()
-        && event
-            .pointer("/object/rows/0/object/metadata/annotations")
-            .is_none()
+    // In a watch of a table, the annotation is in the first row.
+    let has_annotations = [
+        "/object/metadata/annotations",
+        "/object/rows/0/object/metadata/annotations",
+    ]
+    .iter()
+    .any(|pointer| event.pointer(pointer).is_some());
+    event["type"] == "BOOKMARK" && expected["type"] != "BOOKMARK" && !has_annotations
 }
 
-/// Takes away what a JSON pointer names, there or not.
+/// Removes what a JSON pointer names from an answer, if it is there. An item of an array is replaced with a placeholder.
 fn leave_out(answer: &mut Value, pointer: &str) {
     let Some((parent, name)) = pointer.rsplit_once('/') else {
         return;
@@ -473,8 +487,8 @@ fn answer(reply: &Reply, route: Route) -> Value {
     let headers = headers(&reply.headers, route);
     let media = headers["content-type"].as_str().unwrap_or_default();
     let text = String::from_utf8_lossy(&reply.body);
-    let json = media.starts_with("application/json");
-    let body = if json && !text.is_empty() {
+    let is_json = media.starts_with("application/json");
+    let body = if is_json && !text.is_empty() {
         serde_json::from_slice(&reply.body).unwrap_or_else(|_| json!({ "unreadable": text }))
     } else if media.starts_with("application/yaml") {
         serde_saphyr::from_str(&text).unwrap_or_else(|_| json!({ "unreadable": text }))
@@ -482,7 +496,7 @@ fn answer(reply: &Reply, route: Route) -> Value {
         json!(text)
     };
     let mut answer = json!({"status": reply.status, "headers": headers, "body": body});
-    if json {
+    if is_json {
         answer["pretty"] = json!(text.trim_end().contains('\n'));
         answer["newline"] = json!(text.ends_with('\n'));
     }

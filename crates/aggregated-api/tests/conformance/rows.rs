@@ -1,4 +1,5 @@
-//! The rows of the specification, as listed in `tests/conformance/cases/rows.yaml`.
+//! Reads and checks `tests/conformance/cases/rows.yaml`. That file is the specification for the conformance cases: it lists the
+//! requirements on an aggregated API server, which are called *rows*.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +10,7 @@ use serde::Deserialize;
 
 use crate::case::folder;
 
-/// The rows are numbered from 1 to this.
+/// The number of rows. They are numbered from 1, without gaps.
 const ROWS: u16 = 261;
 
 /// A section of the specification.
@@ -30,7 +31,7 @@ pub(crate) struct Row {
     /// Its number.
     #[serde(rename = "row")]
     pub(crate) number: u16,
-    /// `P0`, `P1` or `P2`.
+    /// `P0` if clients or the cluster break without it, `P1` if tools can see the difference, and `P2` if it is optional.
     pub(crate) priority: String,
     pub(crate) title: String,
     /// Tests that show what no case can: their names, by the path of their file in the repository.
@@ -77,6 +78,7 @@ pub(crate) fn all(sections: &[Section]) -> impl Iterator<Item = &Row> {
     sections.iter().flat_map(|section| &section.rows)
 }
 
+/// Checks that each test which a row cites exists in its file.
 fn check_tests(row: &Row) -> anyhow::Result<()> {
     for (file, names) in &row.tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,9 +1,9 @@
-//! The servers: ours and upstream's sample, each on a control plane of its own.
+//! Starts the two servers that the conformance cases compare: ours, and the Go sample-apiserver, which is the *oracle*. A [`Subject`] is
+//! one of them with its control plane.
 //!
-//! Both serve `wardle.example.com`, and a kube-apiserver forwards a group-version to one server, so
-//! there are two control planes. The alternative, ours under another group name, would make group
-//! names, OpenAPI definition names, hashes and messages differ in every answer, and what hides those
-//! differences hides faults too.
+//! Each needs a control plane of its own, because both serve `wardle.example.com`, and kube-apiserver forwards a version of a group to
+//! only one server. With another group name, ours would differ in nearly every answer, and rules that hid that would also hide faults.
+//! Both sides also serve *gadgets*, a kind with a schema, which on the oracle's side is a CustomResourceDefinition.
 
 use std::collections::HashMap;
 use std::process::Stdio;
@@ -47,13 +47,12 @@ use crate::users;
 use crate::wardle::kinds::{V1ALPHA1, V1BETA1};
 use crate::wardle::server::sample_server;
 
-/// What a definition may take to be served.
+/// The longest wait until a CustomResourceDefinition is served.
 const SERVED_WITHIN: Duration = Duration::from_mins(2);
 
-/// Revisions of our store that are forgotten before the first case.
-const PAST: u64 = 100;
+/// The number of revisions that our store has written and compacted before the first case.
+const COMPACTED_REVISIONS: u64 = 100;
 
-/// Which of the two.
 enum Server {
     Ours(Ours),
     Oracle(Box<SampleApiserver>),
@@ -68,12 +67,13 @@ struct Ours {
 /// Connections, and the headers that say who uses them.
 pub(crate) type Identified = (Arc<Connections>, Vec<(&'static str, String)>);
 
-/// A server and the ways to it.
+/// A server with its control plane, and the connections to both.
 pub(crate) struct Subject {
     cluster: Cluster,
     client: Client,
     server: Server,
     port: u16,
+    /// The CA of the server's certificate, in PEM.
     authority: String,
     /// A CA of front proxies that the cluster does not trust at first.
     pub(crate) next_ca: Authority,
@@ -93,7 +93,7 @@ impl Subject {
             .register_apiservice(SAMPLE_GROUP, V1ALPHA1, port)
             .await?;
         let stop = CancellationToken::new();
-        let store = with_a_past().await?;
+        let store = compacted_store().await?;
         let files = KeyPairFiles {
             certificate: registered.files.cert.clone(),
             key: registered.files.key.clone(),
@@ -192,7 +192,7 @@ impl Subject {
         Ok((made, headers))
     }
 
-    /// Runs kubectl, and tells exit code and output.
+    /// Runs kubectl, and returns its exit code and its output.
     pub(crate) async fn kubectl(
         &self,
         args: &[String],
@@ -302,18 +302,18 @@ async fn define_gadgets(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A store that has forgotten its first revisions, as any has that is not new.
-async fn with_a_past() -> anyhow::Result<Arc<dyn Store>> {
+/// A store whose first revisions are compacted, like any store that has been in use for a while.
+async fn compacted_store() -> anyhow::Result<Arc<dyn Store>> {
     let store = RedbStore::in_memory(redb::Options::default())?;
-    for _ in 0..PAST {
+    for _ in 0..COMPACTED_REVISIONS {
         let op = Op::Put("/internal/past".into(), Bytes::from_static(b"x"));
         store.txn(Vec::new(), vec![op]).await?;
     }
-    store.compact(PAST).await?;
+    store.compact(COMPACTED_REVISIONS).await?;
     Ok(Arc::new(store))
 }
 
-/// What the users may do beyond what everybody may.
+/// Gives the users `reader` and `one-name` their roles.
 async fn grant(client: &Client) -> anyhow::Result<()> {
     let rights = [
         (

@@ -1,23 +1,57 @@
-//! Who a request can be sent as.
+//! The users as whom a conformance case can send a request, with their headers and certificates.
+//!
+//! Through kube-apiserver, an ordinary user has a client certificate. On the direct route, the request has the certificate of the
+//! *front proxy*, which is kube-apiserver, and names the user in headers. Further names stand for wrong or unusual credentials.
 
 use anyhow::bail;
 use devcluster::{Authority, CertPair, Cluster, FRONT_PROXY_NAME};
 
 use crate::case::Route;
 
-/// Users of the cluster: what a case calls them, their name and their groups.
-const USERS: [(&str, &str, &[&str]); 5] = [
-    ("admin", "admin", &["system:masters"]),
-    ("bob", "bob", &["people"]),
-    ("reader", "reader", &["readers"]),
-    ("oneName", "one-name", &["people"]),
-    ("noGroups", "system:kube-aggregator", &[]),
+/// An ordinary user of the cluster.
+struct User {
+    /// What the cases call this user.
+    alias: &'static str,
+    name: &'static str,
+    groups: &'static [&'static str],
+}
+
+static USERS: [User; 5] = [
+    User {
+        alias: "admin",
+        name: "admin",
+        groups: &["system:masters"],
+    },
+    User {
+        alias: "bob",
+        name: "bob",
+        groups: &["people"],
+    },
+    User {
+        alias: "reader",
+        name: "reader",
+        groups: &["readers"],
+    },
+    User {
+        alias: "oneName",
+        name: "one-name",
+        groups: &["people"],
+    },
+    User {
+        alias: "noGroups",
+        name: "system:kube-aggregator",
+        groups: &[],
+    },
 ];
+
+fn ordinary_user(alias: &str) -> Option<&'static User> {
+    USERS.iter().find(|user| user.alias == alias)
+}
 
 /// The headers that say who sends a request.
 pub(crate) fn headers(route: Route, user: &str) -> Vec<(&'static str, String)> {
-    match (USERS.iter().find(|(known, ..)| *known == user), route) {
-        (Some((_, name, groups)), Route::Direct) => {
+    match ordinary_user(user) {
+        Some(User { name, groups, .. }) if route == Route::Direct => {
             let groups = groups
                 .iter()
                 .map(|group| ("x-remote-group", (*group).to_owned()));
@@ -25,8 +59,8 @@ pub(crate) fn headers(route: Route, user: &str) -> Vec<(&'static str, String)> {
                 .chain(groups)
                 .collect()
         },
-        (None, _) if user == "badToken" => vec![("authorization", "Bearer bad".to_owned())],
-        _ => Vec::new(),
+        None if user == "badToken" => vec![("authorization", "Bearer bad".to_owned())],
+        Some(_) | None => Vec::new(),
     }
 }
 
@@ -39,18 +73,21 @@ pub(crate) fn certificate(
 ) -> anyhow::Result<Option<CertPair>> {
     let users = cluster.client_ca();
     let proxies = cluster.request_header_ca();
-    let known = USERS.iter().find(|(known, ..)| *known == user);
-    let pair = match (known, route, user) {
-        (Some((_, name, groups)), Route::Aggregated, _) => users.client(name, groups),
-        (Some(_), Route::Direct, _) | (None, _, "frontProxy") => {
-            proxies.client(FRONT_PROXY_NAME, &[])
-        },
-        (None, _, "anonymous" | "badToken") => return Ok(None),
-        (None, _, "bobsCertificate") => users.client("bob", &["people", "team"]),
-        (None, _, "userNamedLikeTheProxy") => users.client(FRONT_PROXY_NAME, &[]),
-        (None, _, "proxyOfAnotherName") => proxies.client("another-proxy", &[]),
-        (None, _, "proxyOfAnUnknownCa") => Authority::new("unknown")?.client(FRONT_PROXY_NAME, &[]),
-        (None, _, "nextProxy") => next_ca.client("next-proxy", &[]),
+    if let Some(User { name, groups, .. }) = ordinary_user(user) {
+        let pair = match route {
+            Route::Aggregated => users.client(name, groups),
+            Route::Direct => proxies.client(FRONT_PROXY_NAME, &[]),
+        };
+        return Ok(Some(pair?));
+    }
+    let pair = match user {
+        "frontProxy" => proxies.client(FRONT_PROXY_NAME, &[]),
+        "anonymous" | "badToken" => return Ok(None),
+        "bobsCertificate" => users.client("bob", &["people", "team"]),
+        "userNamedLikeTheProxy" => users.client(FRONT_PROXY_NAME, &[]),
+        "proxyOfAnotherName" => proxies.client("another-proxy", &[]),
+        "proxyOfAnUnknownCa" => Authority::new("unknown")?.client(FRONT_PROXY_NAME, &[]),
+        "nextProxy" => next_ca.client("next-proxy", &[]),
         _ => bail!("there is no user {user}"),
     };
     Ok(Some(pair?))

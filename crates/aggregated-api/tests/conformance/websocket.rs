@@ -1,4 +1,4 @@
-//! The client of a watch over a WebSocket. Cases see each message as an event.
+//! The client with which a conformance case watches over a WebSocket. The case sees each message as an event.
 
 use anyhow::{Context as _, ensure};
 use futures::{SinkExt as _, StreamExt as _};

@@ -1,4 +1,5 @@
-//! Kinds whose objects are computed respond like those of metrics-server and like `SelfSubjectAccessReview`.
+//! Tests kinds whose objects are computed for each request and never stored. One that can be read must respond like those of
+//! metrics-server, and a *review*, which is a question in a create, like `SelfSubjectAccessReview`.
 
 use std::sync::Arc;
 
@@ -51,6 +52,7 @@ struct NumberReviewStatus {
     even: bool,
 }
 
+/// Computes the objects of both kinds.
 struct Machines;
 
 fn usage(namespace: &str, name: &str, load: i32) -> Usage {
@@ -112,6 +114,7 @@ fn server() -> ApiService {
     .unwrap()
 }
 
+/// Sends a request to a new server, and returns the status code and the body.
 async fn send(method: &str, path: &str, accept: &str, body: Value) -> (u16, Value) {
     let request = Request::builder()
         .method(method)

@@ -1,4 +1,6 @@
-//! Authentication and authorization on a real control plane, of clients that connect through the aggregator and directly.
+//! Tests authentication and authorization on a real control plane, for clients that connect through kube-apiserver and directly. The
+//! server under test has one resource, `whoami`, which returns the user that it has found. The test also checks how the server sees
+//! namespaces that are active, terminating or missing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,6 +36,7 @@ use tokio_util::sync::CancellationToken;
 const GROUP: &str = "whoami.example.com";
 const DEADLINE: Duration = Duration::from_mins(2);
 
+/// Decides who has sent a request, and whether that user may do it. Both parts ask kube-apiserver.
 struct Guard {
     authenticator: DelegatedAuthenticator,
     authorizer: SubjectAccessReviewAuthorizer,
@@ -64,6 +67,7 @@ async fn whoami(State(guard): State<Arc<Guard>>, request: Request) -> Response {
     }
 }
 
+/// Describes a request to the authorizer. Any path but that of `whoami` is one of discovery.
 fn attributes(path: &str) -> Attributes {
     if !path.contains("/whoami/") {
         return Attributes::NonResource {
@@ -107,6 +111,7 @@ where
     api.create(&PostParams::default(), &object).await.unwrap();
 }
 
+/// Binds a ClusterRole to a subject.
 async fn bind(client: &Client, name: &str, role: &str, subject: &Value) {
     let binding = json!({
         "metadata": {"name": name}, "subjects": [subject],
@@ -127,7 +132,7 @@ async fn until<F: AsyncFn() -> bool>(what: &str, condition: F) {
     );
 }
 
-/// The identity that the server under test sees.
+/// Returns the identity that the server sees for this client, or the status code with which it refuses the request.
 async fn ask(client: &Client) -> Result<Value, u16> {
     let request = http::Request::get(format!("/apis/{GROUP}/v1/whoami/me")).body(Vec::new());
     match client.request::<Value>(request.unwrap()).await {
@@ -176,7 +181,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
     });
 
     // Without its RoleBinding, the server may not read the ConfigMap.
-    until("forbidden", async || {
+    wait_until("forbidden", async || {
         config.state() == ConfigState::Forbidden
     })
     .await;
@@ -248,7 +253,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         .await
         .unwrap();
 
-    // Through the aggregator, as a pod.
+    // A pod connects through kube-apiserver.
     create(
         Api::<ClusterRole>::all(admin.clone()),
         json!({
@@ -274,7 +279,7 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         .await
         .unwrap();
     let pod = devcluster::client_for(&pod).await.unwrap();
-    until("the role to be seen", async || ask(&pod).await.is_ok()).await;
+    wait_until("the role to be seen", async || ask(&pod).await.is_ok()).await;
     let seen = ask(&pod).await.unwrap();
     assert_eq!(seen["name"], "system:serviceaccount:servers:server");
     assert_eq!(
@@ -293,7 +298,20 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
             .contains(&json!("system:authenticated"))
     );
 
-    // Directly: by certificate, by token, without credentials, with spoofed headers.
+    check_direct_clients(&cluster, port).await;
+    check_namespaces(&admin, &namespaces).await;
+
+    stop.cancel();
+    let aborted = tokio::time::timeout(DEADLINE, served)
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(aborted, 0);
+}
+
+/// Checks clients that connect to the server's own port: with a certificate, with a token, without rights, with forged
+/// headers, and with an invalid token.
+async fn check_direct_clients(cluster: &Cluster, port: u16) {
     let direct = |kubeconfig: &std::path::Path| {
         let kubeconfig = kubeconfig.to_owned();
         async move {
@@ -357,12 +375,14 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         ..kube::config::AuthInfo::default()
     };
     assert_eq!(ask(&Client::try_from(bad).unwrap()).await, Err(401));
+}
 
-    // Namespaces that are active, terminating and unknown.
-    until("namespaces", async || namespaces.is_synced()).await;
-    let created = Api::<Namespace>::all(admin.clone());
+/// Checks that objects can be created in an active namespace, but not in one that is terminating or missing.
+async fn check_namespaces(admin: &Client, namespaces: &KubeNamespaces) {
+    wait_until("namespaces", async || namespaces.is_synced()).await;
+    let namespace_api = Api::<Namespace>::all(admin.clone());
     create(
-        created.clone(),
+        namespace_api.clone(),
         json!({"metadata": {"name": "going"}, "spec": {"finalizers": ["kubernetes"]}}),
     )
     .await;
@@ -372,12 +392,12 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         json!({"metadata": {"name": "holds", "finalizers": ["example.com/held"]}}),
     )
     .await;
-    created
+    namespace_api
         .delete("going", &kube::api::DeleteParams::default())
         .await
         .unwrap();
     let terminating = Err(NamespaceError::Terminating("going".to_owned()));
-    until("termination", async || {
+    wait_until("termination", async || {
         namespaces.check_create("going").await == terminating
     })
     .await;
@@ -385,11 +405,4 @@ async fn clients_are_authenticated_through_the_aggregator_and_directly() {
         namespaces.check_create("nowhere").await,
         Err(NamespaceError::NotFound("nowhere".to_owned()))
     );
-
-    stop.cancel();
-    let aborted = tokio::time::timeout(DEADLINE, served)
-        .await
-        .unwrap()
-        .unwrap();
-    assert_eq!(aborted, 0);
 }

@@ -1,4 +1,5 @@
-//! Readiness, version, metrics, discovery and OpenAPI. Expected responses are those of `k8s.io/apiserver`.
+//! Tests a server's readiness and metrics, and its documents for discovery and OpenAPI. The expected responses are those of
+//! `k8s.io/apiserver`. The server has one made-up kind, the flunders.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,15 +42,24 @@ async fn server(ready: &Arc<AtomicBool>) -> ApiService {
     .unwrap()
 }
 
-async fn get(server: &ApiService, path: &str) -> (u16, HeaderMap, String) {
+struct Reply {
+    status: u16,
+    headers: HeaderMap,
+    text: String,
+}
+
+async fn get(server: &ApiService, path: &str) -> Reply {
     let request = Request::get(path)
         .header("x-test-user", "bob")
         .body(Body::empty())
         .unwrap();
     let (head, body) = server.clone().oneshot(request).await.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    let text = String::from_utf8(body.to_vec()).unwrap();
-    (head.status.as_u16(), head.headers, text)
+    Reply {
+        status: head.status.as_u16(),
+        headers: head.headers,
+        text: String::from_utf8(body.to_vec()).unwrap(),
+    }
 }
 
 #[tokio::test]
@@ -70,32 +80,40 @@ async fn a_server_responds_with_503_until_it_is_ready_for_the_first_time() {
         "/apis",
         "/openapi/v2",
     ] {
-        let (status, headers, body) = get(&server, path).await;
+        let Reply {
+            status,
+            headers,
+            text,
+        } = get(&server, path).await;
         assert_eq!(status, 503, "{path}");
         assert_eq!(headers["retry-after"], "5", "{path}");
         assert_eq!(
-            serde_json::from_str::<Value>(&body).unwrap(),
+            serde_json::from_str::<Value>(&text).unwrap(),
             not_yet,
             "{path}"
         );
     }
-    assert_eq!(get(&server, "/livez").await.0, 200);
-    assert_eq!(get(&server, "/readyz").await.0, 500);
+    assert_eq!(get(&server, "/livez").await.status, 200);
+    assert_eq!(get(&server, "/readyz").await.status, 500);
     ready.store(true, Ordering::SeqCst);
-    assert_eq!(get(&server, "/readyz").await.0, 200);
-    assert_eq!(get(&server, COLLECTION).await.0, 200);
-    assert_eq!(get(&server, &missing).await.0, 404);
+    assert_eq!(get(&server, "/readyz").await.status, 200);
+    assert_eq!(get(&server, COLLECTION).await.status, 200);
+    assert_eq!(get(&server, &missing).await.status, 404);
     // Later, a failed check does not prevent responses.
     ready.store(false, Ordering::SeqCst);
-    assert_eq!(get(&server, "/readyz").await.0, 500);
-    assert_eq!(get(&server, COLLECTION).await.0, 200);
+    assert_eq!(get(&server, "/readyz").await.status, 500);
+    assert_eq!(get(&server, COLLECTION).await.status, 200);
 }
 
 #[tokio::test]
 async fn metrics_count_requests() {
     let server = server(&Arc::new(AtomicBool::new(true))).await;
-    assert_eq!(get(&server, COLLECTION).await.0, 200);
-    let (status, headers, text) = get(&server, "/metrics").await;
+    assert_eq!(get(&server, COLLECTION).await.status, 200);
+    let Reply {
+        status,
+        headers,
+        text,
+    } = get(&server, "/metrics").await;
     assert_eq!(status, 200);
     let media = headers["content-type"].to_str().unwrap();
     assert!(media.starts_with("text/plain; version=0.0.4"), "{media}");
@@ -107,6 +125,7 @@ async fn metrics_count_requests() {
     assert!(counted, "{text}");
 }
 
+/// Reads the document of aggregated discovery, and returns its ETag and its content.
 async fn aggregated(server: &ApiService) -> (String, Value) {
     let request = Request::get("/apis")
         .header("x-test-user", "bob")
@@ -125,20 +144,24 @@ async fn aggregated(server: &ApiService) -> (String, Value) {
 /// kube-apiserver can read the documents from any replica.
 #[tokio::test]
 async fn replicas_serve_the_same_documents_and_both_forms_of_discovery_agree() {
-    const GV: &str = "/apis/wardle.example.com/v1alpha1";
+    const GROUP_VERSION: &str = "/apis/wardle.example.com/v1alpha1";
     let ready = Arc::new(AtomicBool::new(true));
     let one = server(&ready).await;
     let other = server(&ready).await;
     assert_eq!(aggregated(&one).await, aggregated(&other).await);
-    for path in [GV, "/apis", "/openapi/v2", "/openapi/v3"] {
+    for path in [GROUP_VERSION, "/apis", "/openapi/v2", "/openapi/v3"] {
         let first = get(&one, path).await;
         let second = get(&other, path).await;
-        assert_eq!(first.2, second.2, "{path}");
-        assert_eq!(first.1.get("etag"), second.1.get("etag"), "{path}");
+        assert_eq!(first.text, second.text, "{path}");
+        assert_eq!(
+            first.headers.get("etag"),
+            second.headers.get("etag"),
+            "{path}"
+        );
     }
     let (_, document) = aggregated(&one).await;
-    let legacy: Value = serde_json::from_str(&get(&one, GV).await.2).unwrap();
-    let names = |list: &Value, name: &str| -> Vec<(Value, Value)> {
+    let legacy: Value = serde_json::from_str(&get(&one, GROUP_VERSION).await.text).unwrap();
+    let names_and_verbs = |list: &Value, name: &str| -> Vec<(Value, Value)> {
         let resources = list["resources"].as_array().unwrap();
         resources
             .iter()
@@ -146,6 +169,9 @@ async fn replicas_serve_the_same_documents_and_both_forms_of_discovery_agree() {
             .collect()
     };
     let version = &document["items"][0]["versions"][0];
-    assert_eq!(names(&legacy, "name"), names(version, "resource"));
-    assert_eq!(names(&legacy, "name").len(), 1);
+    assert_eq!(
+        names_and_verbs(&legacy, "name"),
+        names_and_verbs(version, "resource")
+    );
+    assert_eq!(names_and_verbs(&legacy, "name").len(), 1);
 }

@@ -1,4 +1,5 @@
-//! Two replicas on one etcd. Both serve the same objects, resource versions and events.
+//! Tests two replicas of a server that share one etcd. Both must serve the same objects, resource versions and events. A call returns
+//! its status code and its body.
 
 use std::sync::Arc;
 
@@ -96,6 +97,7 @@ async fn two_replicas_create_an_object_of_the_same_name_only_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watches_of_both_replicas_get_the_same_events_after_etcd_was_killed() {
+    // The number of objects that each replica creates in a round.
     const EACH: usize = 30;
     let mut etcd = Etcd::start(&[]).await;
     let servers = [server(&etcd).await, server(&etcd).await];

@@ -1,4 +1,4 @@
-//! Selectors of the fields that a kind declares, as `selectableFields` of a CustomResourceDefinition.
+//! Tests field selectors on a field that a kind declares as selectable, as `selectableFields` does in a CustomResourceDefinition.
 
 use std::sync::Arc;
 
@@ -72,10 +72,8 @@ async fn lists_and_watches_have_only_the_objects_with_the_selected_values() {
     let list = response.into_body().collect().await.unwrap().to_bytes();
     let list: Value = serde_json::from_slice(&list).unwrap();
     let items = list["items"].as_array().unwrap();
-    assert_eq!(
-        (items.len(), &items[0]["metadata"]["name"]),
-        (1, &json!("a"))
-    );
+    assert_eq!(items.len(), 1);
+    assert_eq!(items[0]["metadata"]["name"], "a");
     let unknown = format!("{LAMPS}?fieldSelector=spec.off%3Dtrue");
     assert_eq!(
         send(&server, "GET", &unknown, Value::Null).await.status(),

@@ -1,5 +1,8 @@
-//! Requests to a server in this process. Expected responses are those of `k8s.io/apiserver` and of
-//! CustomResourceDefinitions.
+//! Tests the usual requests to a server that is built on this library: creates, updates, deletes, lists, watches, subresources and
+//! discovery. The expected responses are those of `k8s.io/apiserver` and of CustomResourceDefinitions.
+//!
+//! The server runs in this process, and serves *flunders*, a made-up kind. In a create, it refuses the reference `bad`, warns of `warn`,
+//! and answers `secret` with a status that it does not store. `Server::call` returns the status code and the body.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -11,12 +14,20 @@ use http::Request;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
+/// The path of the flunders of all namespaces.
 const ALL: &str = "/apis/wardle.example.com/v1alpha1/flunders";
 const META_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
+/// The path of the flunder with this name.
 fn item(name: &str) -> String {
     format!("{COLLECTION}/{name}")
+}
+
+/// The resourceVersion of an object or a list.
+fn version(object: &Value) -> u64 {
+    let text = object["metadata"]["resourceVersion"].as_str().unwrap();
+    text.parse().unwrap()
 }
 
 #[tokio::test]
@@ -445,10 +456,8 @@ async fn a_json_patch_is_applied_in_order_and_its_tests_are_checked() {
         server.send(patch(json!({"no": "list"}))).await.status(),
         400
     );
-    assert_eq!(
-        server.call("GET", &item("a"), None).await.1["spec"]["count"],
-        5
-    );
+    let (_, stored) = server.call("GET", &item("a"), None).await;
+    assert_eq!(stored["spec"]["count"], 5);
 }
 
 #[tokio::test]
@@ -546,26 +555,15 @@ async fn pages_are_one_snapshot() {
         let Some(token) = page["metadata"]["continue"].as_str() else {
             break;
         };
-        page = server
-            .call(
-                "GET",
-                &format!("{COLLECTION}?limit=2&continue={token}"),
-                None,
-            )
-            .await
-            .1;
+        let path = format!("{COLLECTION}?limit=2&continue={token}");
+        (_, page) = server.call("GET", &path, None).await;
     }
     assert_eq!(names, ["a", "b", "c", "d", "e"]);
 
     let revision = first["metadata"]["resourceVersion"].as_str().unwrap();
     let exact = format!("{COLLECTION}?resourceVersion={revision}&resourceVersionMatch=Exact");
-    assert_eq!(
-        server.call("GET", &exact, None).await.1["items"]
-            .as_array()
-            .unwrap()
-            .len(),
-        5
-    );
+    let (_, snapshot) = server.call("GET", &exact, None).await;
+    assert_eq!(snapshot["items"].as_array().unwrap().len(), 5);
 }
 
 #[tokio::test]
@@ -665,14 +663,7 @@ async fn lists_and_tables_and_metadata_show_the_same_objects() {
         )
         .await;
     assert_eq!(empty["items"], json!([]));
-    assert!(
-        empty["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-            > 0
-    );
+    assert!(version(&empty) > 0);
 }
 
 #[tokio::test]
@@ -732,14 +723,7 @@ async fn a_watch_after_a_list_gets_each_change_once() {
     assert_eq!(modified, json!({"type": "MODIFIED", "object": patched}));
     let deleted = events.next().await.unwrap();
     assert_eq!(deleted["type"], "DELETED");
-    let number = |v: &Value| {
-        v["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-    };
-    assert!(number(&deleted["object"]) > number(&patched));
+    assert!(version(&deleted["object"]) > version(&patched));
 }
 
 #[tokio::test]
@@ -823,10 +807,8 @@ async fn watches_end_after_their_timeout_and_too_old_ones_with_410() {
         .await;
     let error = old.next().await.unwrap();
     assert_eq!(error["type"], "ERROR");
-    assert_eq!(
-        (&error["object"]["code"], &error["object"]["reason"]),
-        (&json!(410), &json!("Expired"))
-    );
+    assert_eq!(error["object"]["code"], 410);
+    assert_eq!(error["object"]["reason"], "Expired");
     assert_eq!(old.next().await, None);
 }
 
@@ -872,14 +854,11 @@ async fn a_subresource_changes_its_parent_and_returns_its_own_kind() {
     let (status, answer) = server
         .call("POST", &path, Some(json!({"word": "hi"})))
         .await;
-    assert_eq!(
-        (status, &answer["kind"], &answer["word"]),
-        (201, &json!("FlunderPoke"), &json!("hi"))
-    );
-    assert_eq!(
-        server.call("GET", &item("a"), None).await.1["status"]["word"],
-        "hi"
-    );
+    assert_eq!(status, 201);
+    assert_eq!(answer["kind"], "FlunderPoke");
+    assert_eq!(answer["word"], "hi");
+    let (_, stored) = server.call("GET", &item("a"), None).await;
+    assert_eq!(stored["status"]["word"], "hi");
     let strict = format!("{path}?fieldValidation=Strict");
     let (status, refused) = server.call("POST", &strict, Some(json!({"nope": 1}))).await;
     assert_eq!(status, 400);
@@ -910,10 +889,8 @@ async fn a_subresource_changes_its_parent_and_returns_its_own_kind() {
     });
     let dry = format!("{path}?dryRun=All");
     assert_eq!(server.call("POST", &dry, Some(same)).await.0, 201);
-    assert_eq!(
-        server.call("GET", &item("a"), None).await.1["status"]["word"],
-        "hi"
-    );
+    let (_, stored) = server.call("GET", &item("a"), None).await;
+    assert_eq!(stored["status"]["word"], "hi");
     assert_eq!(
         server
             .call("POST", &format!("{}/poke", item("b")), None)

@@ -1,4 +1,5 @@
-//! An outage of the server delays the deletion of namespaces, and nothing else.
+//! Tests that an outage of an aggregated server delays the deletion of a namespace, and nothing else. When the server is back, the
+//! namespace is deleted together with its objects. These are flunders, the kind of our sample server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The aggregator reads discovery every 60 s, and the namespace controller retries with a growing delay.
+/// The longest wait for a condition. It is long, because kube-apiserver reads discovery only every 60 seconds, and the namespace
+/// controller retries with a growing delay.
 const TIMEOUT: Duration = Duration::from_mins(5);
 
 async fn make_namespace(client: &Client, name: &str) {
@@ -52,7 +54,8 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
         .await
         .unwrap();
     let store: Arc<dyn Store> = Arc::new(RedbStore::in_memory(redb::Options::default()).unwrap());
-    let run = async |listener| {
+    // Returns the token that stops the server, and its task.
+    let start_server = async |listener| {
         let stop = CancellationToken::new();
         let files = KeyPairFiles {
             certificate: registered.files.cert.clone(),
@@ -64,7 +67,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
         let served = tokio::spawn(server.run(stop.clone().cancelled_owned()));
         (stop, served)
     };
-    let (stop, served) = run(listener).await;
+    let (stop, served) = start_server(listener).await;
     cluster
         .wait_apiservice_available(GROUP, V1ALPHA1)
         .await
@@ -106,6 +109,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
     )
     .await
     .unwrap();
+    // The rest of the cluster keeps working.
     make_namespace(&client, "staying").await;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "staying");
     let map = serde_json::from_value(json!({"metadata": {"name": "a"}})).unwrap();
@@ -113,7 +117,7 @@ async fn a_namespace_is_deleted_after_an_outage_of_the_server() {
     let kept = store.list(SERVED_PREFIX, None, None, None).await.unwrap();
     assert_eq!(kept.records.len(), 1, "nothing is deleted unseen");
 
-    let (stop, served) = run(TcpListener::bind(address).await.unwrap()).await;
+    let (stop, served) = start_server(TcpListener::bind(address).await.unwrap()).await;
     wait_for("the namespace to be gone", TIMEOUT, async || {
         let gone = namespace(&client, "going").await?.is_none();
         Ok(gone.then_some(()))

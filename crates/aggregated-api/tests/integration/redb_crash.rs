@@ -1,4 +1,5 @@
-//! kill -9: this test binary runs itself as a child that writes, and kills it.
+//! Tests that the redb store keeps every acknowledged write after `kill -9`. The test starts its own program again as a child, which writes
+//! and prints each write that has succeeded. It kills that child at a random point, and opens the store.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -14,13 +15,14 @@ use rand::RngExt;
 use aggregated_api::store::redb::{Options, RedbStore};
 use aggregated_api::store::{Compare, Op, Outcome, Revision, Store};
 
-/// Where the child finds its store; unset in an ordinary run.
-const PATH: &str = "STORE_CRASH_TEST_PATH";
+/// The environment variable with the path of the child's store. It is not set in an ordinary run.
+const PATH_VARIABLE: &str = "STORE_CRASH_TEST_PATH";
 const WRITERS: usize = 8;
 
 /// Writes from several tasks with different keys, and prints each write that succeeded.
 async fn write_forever(path: &Path) {
     let store = Arc::new(RedbStore::open(path, Options::default()).unwrap());
+    // This revision makes the keys differ from those of earlier children.
     let begun = store.revision();
     let acknowledged = Arc::new(AtomicU64::new(begun));
     let writers = (0..WRITERS).map(|writer| {
@@ -56,7 +58,7 @@ async fn write_forever(path: &Path) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_child_of_the_crash_test_writes_until_it_is_killed() {
-    if let Some(path) = std::env::var_os(PATH) {
+    if let Some(path) = std::env::var_os(PATH_VARIABLE) {
         write_forever(Path::new(&path)).await;
     }
 }
@@ -69,7 +71,7 @@ fn run_and_kill(path: &Path, acknowledgements: usize) -> BTreeMap<String, Revisi
             "{module}::a_child_of_the_crash_test_writes_until_it_is_killed"
         ))
         .args(["--exact", "--nocapture"])
-        .env(PATH, path)
+        .env(PATH_VARIABLE, path)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -110,21 +112,22 @@ async fn acknowledged_writes_survive_kill_9_with_their_revisions() {
         acknowledged.extend(of_child);
 
         let store = RedbStore::open(&path, Options::default()).unwrap();
-        let mut owners = BTreeMap::new();
+        let mut keys_by_revision = BTreeMap::new();
         for (key, revision) in &acknowledged {
             let record = store
                 .get(key)
                 .await
                 .unwrap()
                 .expect("an acknowledged key is there");
-            assert_eq!((record.mod_revision, record.version), (*revision, 1));
+            assert_eq!(record.mod_revision, *revision);
+            assert_eq!(record.version, 1);
             assert_eq!(
-                owners.insert(*revision, key),
+                keys_by_revision.insert(*revision, key),
                 None,
                 "a revision was given twice"
             );
         }
-        let last = *owners.last_key_value().unwrap().0;
+        let last = *keys_by_revision.keys().next_back().unwrap();
         assert!(store.revision() >= last);
 
         // The kept history has every revision once.

@@ -1,4 +1,5 @@
-//! Refused requests: too many of one user, slow bodies, an unavailable store, a table of objects without metadata.
+//! Tests requests that a server has to refuse: too many from one user, bodies that never end, objects that take too much space, and
+//! requests while the store is down. The objects are flunders, a made-up kind. `Server::call` returns the status code and the body.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -18,7 +19,12 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-fn post(user: &str, groups: &str, body: Body) -> Request<Body> {
+/// A create by a user who is in no group.
+fn post(user: &str, body: Body) -> Request<Body> {
+    post_in_group(user, "", body)
+}
+
+fn post_in_group(user: &str, groups: &str, body: Body) -> Request<Body> {
     Request::post(COLLECTION)
         .header("x-test-user", user)
         .header("x-test-group", groups)
@@ -40,7 +46,7 @@ async fn an_empty_namespace_in_the_path_deletes_nothing() {
     let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
     let clock = Arc::new(SteppedClock::default());
     let server = Server::with(store, clock, HistoryLimits::default()).await;
-    let created = server.send(post("bob", "", flunder("a"))).await;
+    let created = server.send(post("bob", flunder("a"))).await;
     assert_eq!(created.status(), 201);
     let (before, after) = COLLECTION.split_once("/namespaces/").unwrap();
     let (_namespace, resource) = after.split_once('/').unwrap();
@@ -64,7 +70,7 @@ async fn an_empty_namespace_in_the_path_deletes_nothing() {
 
 type Part = Result<Bytes, Error>;
 
-/// A body of the parts that the sender gets.
+/// Returns a request body, and the sender that feeds it. The body ends only when that sender is dropped.
 fn slow_body() -> (mpsc::Sender<Part>, Body) {
     let (sender, receiver) = mpsc::channel(1);
     (sender, Body::from_stream(ReceiverStream::new(receiver)))
@@ -79,7 +85,7 @@ async fn unfinished_request_bodies_do_not_block_other_writes() {
     let (senders, mut unfinished): (Vec<_>, Vec<_>) = (0..400)
         .map(|_| {
             let (sender, body) = slow_body();
-            (sender, Box::pin(server.send(post("bob", "", body))))
+            (sender, Box::pin(server.send(post("bob", body))))
         })
         .unzip();
     for request in &mut unfinished {
@@ -87,9 +93,10 @@ async fn unfinished_request_bodies_do_not_block_other_writes() {
         tokio::task::yield_now().await;
     }
     for (user, name) in [("alice", "a"), ("bob", "b")] {
-        let created = server.send(post(user, "", flunder(name))).await;
+        let created = server.send(post(user, flunder(name))).await;
         assert_eq!(created.status(), 201);
     }
+    // This is the timeout of a write.
     clock.advance(Duration::from_secs(34));
     for request in unfinished {
         assert_eq!(request.await.status(), 504);
@@ -105,7 +112,7 @@ async fn only_a_user_whose_bodies_use_half_of_the_memory_is_refused() {
         let (sender, body) = slow_body();
         let part = Bytes::from(vec![b' '; 2 << 20]);
         sender.try_send(Ok(part)).unwrap();
-        let mut request = Box::pin(server.send(post("bob", "", body)));
+        let mut request = Box::pin(server.send(post("bob", body)));
         match futures::poll!(&mut request) {
             Poll::Ready(refused) => break refused,
             Poll::Pending => unfinished.push((sender, request)),
@@ -115,7 +122,7 @@ async fn only_a_user_whose_bodies_use_half_of_the_memory_is_refused() {
     assert_eq!(unfinished.len(), 16);
     assert_eq!(refused.status(), 429);
     assert_eq!(refused.headers()["retry-after"], "1");
-    let created = server.send(post("alice", "", flunder("a"))).await;
+    let created = server.send(post("alice", flunder("a"))).await;
     assert_eq!(created.status(), 201);
 }
 
@@ -126,14 +133,14 @@ async fn a_user_with_half_of_the_writes_under_way_gets_429_unless_a_master() {
     let server = Server::on(Arc::<FaultyStore>::clone(&store)).await;
     let stalled = store.stall().await;
     let mut writes: Vec<_> = (0..100)
-        .map(|n| Box::pin(server.send(post("bob", "", flunder(&format!("b{n}"))))))
+        .map(|n| Box::pin(server.send(post("bob", flunder(&format!("b{n}"))))))
         .collect();
     for write in &mut writes {
         assert!(futures::poll!(write).is_pending());
         tokio::task::yield_now().await;
     }
 
-    let refused = server.send(post("bob", "", flunder("c"))).await;
+    let refused = server.send(post("bob", flunder("c"))).await;
     assert_eq!(refused.status(), 429);
     let header = |name: &str| refused.headers()[name].to_str().unwrap().to_owned();
     assert_eq!(header("retry-after"), "1");
@@ -143,8 +150,8 @@ async fn a_user_with_half_of_the_writes_under_way_gets_429_unless_a_master() {
         "Too many requests, please try again later.\n"
     );
     assert_eq!(server.call("GET", COLLECTION, None).await.0, 200);
-    writes.push(Box::pin(server.send(post("alice", "", flunder("a")))));
-    writes.push(Box::pin(server.send(post(
+    writes.push(Box::pin(server.send(post("alice", flunder("a")))));
+    writes.push(Box::pin(server.send(post_in_group(
         "bob",
         "system:masters",
         flunder("m"),
@@ -157,10 +164,7 @@ async fn a_user_with_half_of_the_writes_under_way_gets_429_unless_a_master() {
     for write in writes {
         assert_eq!(write.await.status(), 201);
     }
-    assert_eq!(
-        server.send(post("bob", "", flunder("c"))).await.status(),
-        201
-    );
+    assert_eq!(server.send(post("bob", flunder("c"))).await.status(), 201);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! The subresource `/scale` responds like that of a CustomResourceDefinition.
+//! Tests that the subresource `/scale` responds like that of a CustomResourceDefinition. The objects are gangs, a made-up kind.
 
 use std::sync::Arc;
 
@@ -54,7 +54,9 @@ const GANGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/ns/gangs";
 const SCALE: &str = "/apis/wardle.example.com/v1alpha1/namespaces/ns/gangs/a/scale";
 const MERGE: &str = "application/merge-patch+json";
 
-struct Server(ApiService);
+struct Server {
+    service: ApiService,
+}
 
 impl Server {
     /// Starts a server with a gang `a` that has two of three replicas.
@@ -63,7 +65,7 @@ impl Server {
         let cache = StoreCache::start(store).await.unwrap();
         let clock = SystemClock::shared();
         let gangs: Collection<Gang> = Collection::new(&cache, Arc::clone(&clock)).unwrap();
-        let server = ApiService::builder(
+        let service = ApiService::builder(
             Arc::new(HeaderIdentity),
             Arc::new(ListAuthorizer::allow_all()),
             Arc::new(StaticNamespaces::of(["ns"])),
@@ -72,7 +74,7 @@ impl Server {
         .resource(Resource::crud(gangs))
         .build(&prometheus::Registry::new())
         .unwrap();
-        let server = Self(server);
+        let server = Self { service };
         let gang = json!({"metadata": {"name": "a"}, "spec": {"replicas": 3, "task": "dig"}});
         server.ok("POST", GANGS, "", gang).await;
         let status = json!({"status": {"replicas": 2, "selector": "app=a"}});
@@ -82,6 +84,7 @@ impl Server {
         server
     }
 
+    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the status code and the body.
     async fn send(&self, method: &str, path: &str, media: &str, body: Value) -> (u16, Value) {
         let request = Request::builder()
             .method(method)
@@ -90,7 +93,13 @@ impl Server {
             .header("content-type", media)
             .body(Body::from(body.to_string()))
             .unwrap();
-        let (head, body) = self.0.clone().oneshot(request).await.unwrap().into_parts();
+        let (head, body) = self
+            .service
+            .clone()
+            .oneshot(request)
+            .await
+            .unwrap()
+            .into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         let body = serde_json::from_slice(&body).unwrap_or_default();
         (head.status.as_u16(), body)
@@ -132,10 +141,8 @@ async fn a_scale_shows_and_sets_the_number_of_replicas() {
     let scaled = server.ok("PUT", SCALE, "", scale.clone()).await;
     let object = server.get(&format!("{GANGS}/a")).await;
     assert_eq!(scaled["metadata"], metadata(&object));
-    assert_eq!(
-        (&scaled["spec"], &scaled["status"]["replicas"]),
-        (&json!({"replicas": 5}), &json!(2))
-    );
+    assert_eq!(scaled["spec"], json!({"replicas": 5}));
+    assert_eq!(scaled["status"]["replicas"], 2);
     assert_eq!(object["spec"], json!({"replicas": 5, "task": "dig"}));
     assert_eq!(object["metadata"]["generation"], 2);
     // kubectl scale sends this.
@@ -144,9 +151,10 @@ async fn a_scale_shows_and_sets_the_number_of_replicas() {
         .await;
     assert_eq!(patched["spec"], json!({}), "zero is omitted, as in Go");
     // The resource version is optional.
-    let unlocked = json!({"metadata": {"name": "a", "namespace": "ns"}, "spec": {"replicas": 1}});
+    let without_version =
+        json!({"metadata": {"name": "a", "namespace": "ns"}, "spec": {"replicas": 1}});
     assert_eq!(
-        server.ok("PUT", SCALE, "", unlocked).await["spec"]["replicas"],
+        server.ok("PUT", SCALE, "", without_version).await["spec"]["replicas"],
         1
     );
     for (method, media, body, code) in [

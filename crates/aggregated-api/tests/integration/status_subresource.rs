@@ -1,4 +1,5 @@
-//! The subresource `/status` responds like that of a CustomResourceDefinition.
+//! Tests that the subresource `/status` responds like that of a CustomResourceDefinition. The objects are flunders, a made-up kind whose
+//! status has one field, `word`.
 
 use std::sync::Arc;
 
@@ -17,7 +18,9 @@ use tower::ServiceExt as _;
 
 const MERGE: &str = "application/merge-patch+json";
 
-struct Server(ApiService);
+struct Server {
+    service: ApiService,
+}
 
 impl Server {
     /// Starts a server with a flunder `a`, and returns both.
@@ -26,7 +29,7 @@ impl Server {
         let cache = StoreCache::start(store).await.unwrap();
         let clock = SystemClock::shared();
         let flunders: Collection<Flunder> = Collection::new(&cache, Arc::clone(&clock)).unwrap();
-        let server = ApiService::builder(
+        let service = ApiService::builder(
             Arc::new(HeaderIdentity),
             Arc::new(ListAuthorizer::allow_all()),
             Arc::new(StaticNamespaces::of(["ns"])),
@@ -35,7 +38,7 @@ impl Server {
         .resource(Resource::crud(flunders))
         .build(&prometheus::Registry::new())
         .unwrap();
-        let server = Self(server);
+        let server = Self { service };
         let body = json!({
             "metadata": {"name": "a", "labels": {"app": "x"}},
             "spec": {"reference": "r"},
@@ -47,6 +50,7 @@ impl Server {
         (server, created)
     }
 
+    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the status code and the body.
     async fn send(
         &self,
         method: &str,
@@ -61,7 +65,13 @@ impl Server {
             .header("content-type", media)
             .body(body.map_or_else(Body::empty, |body| Body::from(body.to_string())))
             .unwrap();
-        let (head, body) = self.0.clone().oneshot(request).await.unwrap().into_parts();
+        let (head, body) = self
+            .service
+            .clone()
+            .oneshot(request)
+            .await
+            .unwrap()
+            .into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         let body = serde_json::from_slice(&body).unwrap_or_default();
         (head.status.as_u16(), body)
@@ -74,7 +84,7 @@ impl Server {
     }
 }
 
-fn status_of(name: &str) -> String {
+fn status_path(name: &str) -> String {
     format!("{COLLECTION}/{name}/status")
 }
 
@@ -94,7 +104,7 @@ async fn replacing_the_status_changes_nothing_else() {
     sent["metadata"]["labels"] = json!({"app": "y"});
     sent["metadata"]["finalizers"] = json!(["example.com/f"]);
     sent["status"] = json!({"word": "up"});
-    let (status, changed) = server.send("PUT", &status_of("a"), "", Some(sent)).await;
+    let (status, changed) = server.send("PUT", &status_path("a"), "", Some(sent)).await;
     assert_eq!(status, 200, "{changed}");
     assert_eq!(changed["status"], json!({"word": "up"}));
     assert_eq!(changed, with_status_of(&created, &changed));
@@ -103,7 +113,7 @@ async fn replacing_the_status_changes_nothing_else() {
         text.parse::<u64>().unwrap()
     };
     assert!(version(&changed) > version(&created));
-    for path in [format!("{COLLECTION}/a"), status_of("a")] {
+    for path in [format!("{COLLECTION}/a"), status_path("a")] {
         assert_eq!(server.get(&path).await, changed, "{path}");
     }
 }
@@ -121,12 +131,13 @@ async fn patching_the_status_changes_nothing_else() {
         ("application/json-patch+json", json_patch, "down"),
     ] {
         let (status, changed) = server
-            .send("PATCH", &status_of("a"), media, Some(patch))
+            .send("PATCH", &status_path("a"), media, Some(patch))
             .await;
         assert_eq!(status, 200, "{changed}");
         assert_eq!(changed["status"]["word"], word);
         assert_eq!(changed, with_status_of(&created, &changed));
     }
+    // A write to the object itself cannot change its status.
     let (status, main) = server
         .send(
             "PATCH",
@@ -136,10 +147,8 @@ async fn patching_the_status_changes_nothing_else() {
         )
         .await;
     assert_eq!(status, 200, "{main}");
-    assert_eq!(
-        (&main["spec"]["reference"], &main["status"]["word"]),
-        (&json!("s"), &json!("down"))
-    );
+    assert_eq!(main["spec"]["reference"], "s");
+    assert_eq!(main["status"]["word"], "down");
 }
 
 #[tokio::test]
@@ -152,12 +161,12 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         Some(object)
     };
     let up = json!({"word": "up"});
-    let strict = format!("{}?fieldValidation=Strict", status_of("a"));
-    let dry = format!("{}?dryRun=All", status_of("a"));
+    let strict = format!("{}?fieldValidation=Strict", status_path("a"));
+    let dry = format!("{}?dryRun=All", status_path("a"));
     for (method, path, media, body, code, reason) in [
         (
             "PUT",
-            status_of("a"),
+            status_path("a"),
             "",
             object(json!({"resourceVersion": "1000"}), up.clone()),
             409,
@@ -165,7 +174,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         ),
         (
             "PUT",
-            status_of("a"),
+            status_path("a"),
             "",
             object(json!({"resourceVersion": null}), up.clone()),
             422,
@@ -173,7 +182,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         ),
         (
             "PUT",
-            status_of("a"),
+            status_path("a"),
             "",
             object(json!({"name": "b"}), up.clone()),
             400,
@@ -181,7 +190,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         ),
         (
             "PUT",
-            status_of("a"),
+            status_path("a"),
             "",
             object(json!({}), json!({"word": 1})),
             422,
@@ -197,7 +206,7 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         ),
         (
             "PATCH",
-            status_of("b"),
+            status_path("b"),
             MERGE,
             Some(json!({"status": up})),
             404,
@@ -205,13 +214,20 @@ async fn a_status_update_checks_the_resource_version_and_the_schema() {
         ),
         (
             "POST",
-            status_of("a"),
+            status_path("a"),
             "",
             object(json!({}), up.clone()),
             405,
             "MethodNotAllowed",
         ),
-        ("DELETE", status_of("a"), "", None, 405, "MethodNotAllowed"),
+        (
+            "DELETE",
+            status_path("a"),
+            "",
+            None,
+            405,
+            "MethodNotAllowed",
+        ),
     ] {
         let (status, answer) = server.send(method, &path, media, body).await;
         assert_eq!(
@@ -260,8 +276,6 @@ async fn discovery_and_openapi_have_the_status_subresource() {
             "#/components/schemas/com.example.wardle.v1alpha1.Flunder"
         );
     }
-    assert_eq!(
-        (&item["post"], &item["delete"]),
-        (&Value::Null, &Value::Null)
-    );
+    assert_eq!(item["post"], Value::Null);
+    assert_eq!(item["delete"], Value::Null);
 }

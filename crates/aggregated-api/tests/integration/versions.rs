@@ -1,4 +1,5 @@
-//! A kind with two versions: conversions lose nothing, and each version reads objects stored in the other.
+//! Tests a kind with two versions, the flunder of the example `wardle`. Conversions must lose nothing, and a server with both versions
+//! must read objects that were stored in the older one. The *hub* is the version that is stored and that all others convert to, here `v1beta1`.
 
 use std::sync::Arc;
 

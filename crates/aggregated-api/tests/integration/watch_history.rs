@@ -1,4 +1,5 @@
-//! Watches that start before the history in memory, with both stores.
+//! Tests watches that start at a revision which the server no longer has in memory, so that it must read the history from its store. The
+//! test runs with redb and with etcd.
 
 use std::sync::Arc;
 
@@ -52,6 +53,7 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
         assert_eq!(status, 200, "{body}");
         version(&body)
     };
+    // Each of these is the resource version of a change. The object `a` leaves the selector `app=x`, and enters it again.
     let before = version(&server.create("before", json!({})).await);
     let added = version(&server.create("a", label("x")).await);
     let left = patch("a", label("y")).await;
@@ -61,7 +63,8 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
         .call("DELETE", &format!("{COLLECTION}/a"), None)
         .await;
     assert_eq!(status, 200);
-    let deleted = version(&server.call("GET", COLLECTION, None).await.1);
+    let (_, list) = server.call("GET", COLLECTION, None).await;
+    let deleted = version(&list);
     let last = version(&server.create("c", label("x")).await);
     let event = |kind: &str, name: &str, version| (kind.to_owned(), name.to_owned(), version);
 
@@ -107,10 +110,8 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
     let refused = events.next().await.unwrap();
     assert_eq!(refused["type"], "ERROR", "{refused}");
     let status = &refused["object"];
-    assert_eq!(
-        (&status["code"], &status["reason"]),
-        (&json!(410), &json!("Expired"))
-    );
+    assert_eq!(status["code"], 410);
+    assert_eq!(status["reason"], "Expired");
     let message = status["message"].as_str().unwrap();
     assert!(
         message.starts_with(&format!("too old resource version: {before} (")),

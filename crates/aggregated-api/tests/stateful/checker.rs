@@ -1,5 +1,5 @@
-//! Compares the events of one watch with the model: every change occurs once, in order, with the right type
-//! and object. Bookmarks neither go back nor skip a change.
+//! Checks the events of one watch against the *model*, which is the test's own record of every change in the store. Each change must
+//! occur once, in order, with the right type and object. Bookmarks must neither go back nor skip a change.
 //!
 //! The initial events of a watch do not show their revision; only the bookmark after them does. The checker
 //! therefore keeps a hypothesis for each possible revision and removes those that an event contradicts. If
@@ -62,6 +62,7 @@ struct Hypothesis {
 
 /// Checks one watch, also after it is resumed.
 pub(crate) struct Checker {
+    /// The namespace and the selectors of the watch.
     view: View,
     start: Start,
     /// `None` until the first event, because the model may not have all possible revisions before.
@@ -125,8 +126,8 @@ impl Checker {
         let resume = self.resume.unwrap_or_default();
         let (view, hypotheses) = self.hypotheses(model);
         let mut fault = Fault(format!("unexpected event {event}"));
-        let mut only_changes = true;
-        let mut left = Vec::new();
+        let mut is_past_initial_events = true;
+        let mut surviving = Vec::new();
         for mut hypothesis in hypotheses.drain(..) {
             let verdict = if kind == "BOOKMARK" {
                 let too_old = revision < not_older_than.max(resume);
@@ -139,19 +140,19 @@ impl Checker {
             } else if hypothesis.remaining.is_empty() && !hypothesis.awaits_bookmark {
                 hypothesis.change(model, view, kind, revision, object)
             } else {
-                only_changes = false;
+                is_past_initial_events = false;
                 hypothesis.initial(kind, object)
             };
             match verdict {
-                Ok(()) => left.push(hypothesis),
+                Ok(()) => surviving.push(hypothesis),
                 Err(why) => fault = why,
             }
         }
-        if left.is_empty() {
+        if surviving.is_empty() {
             return Err(fault);
         }
-        *hypotheses = left;
-        if only_changes {
+        *hypotheses = surviving;
+        if is_past_initial_events {
             self.resume = Some(revision);
         }
         Ok(if kind == "BOOKMARK" {
@@ -161,6 +162,7 @@ impl Checker {
         })
     }
 
+    /// Returns the view and the present hypotheses. On the first call, it makes one for each revision at which the watch may have begun.
     fn hypotheses(&mut self, model: &Model) -> (&View, &mut Vec<Hypothesis>) {
         let view = &self.view;
         let start = self.start;
@@ -194,6 +196,7 @@ impl Checker {
 }
 
 impl Hypothesis {
+    /// Checks an initial event, and crosses its object off.
     fn initial(&mut self, kind: &str, object: &Value) -> Result<(), Fault> {
         let key = Key::of(object).ok_or_else(|| Fault(format!("no name in {object}")))?;
         if kind != "ADDED" {
@@ -208,6 +211,7 @@ impl Hypothesis {
         }
     }
 
+    /// Checks that an event is the next change that this watch should get, and moves on.
     fn change(
         &mut self,
         model: &Model,
@@ -222,7 +226,7 @@ impl Hypothesis {
                 self.position
             )));
         }
-        let Some((at, expected)) = self.expected(model, view) else {
+        let Some((index, expected)) = self.expected(model, view) else {
             return Err(Fault(format!("{kind} at {revision} did not happen")));
         };
         if revision != expected.revision {
@@ -243,11 +247,12 @@ impl Hypothesis {
                 expected.object
             )));
         }
-        self.next = at + 1;
+        self.next = index + 1;
         self.position = revision;
         Ok(())
     }
 
+    /// Checks that a bookmark neither goes back nor skips an event, and moves on to its revision.
     fn bookmark(
         &mut self,
         model: &Model,
@@ -284,14 +289,14 @@ impl Hypothesis {
         Ok(())
     }
 
-    /// The next change that the watch must receive.
+    /// The next change that the watch must receive, with its index in the model.
     fn expected(&self, model: &Model, view: &View) -> Option<(usize, crate::model::Shown)> {
         model
             .changes()
             .iter()
             .enumerate()
             .skip(self.next)
-            .find_map(|(at, change)| Some((at, change.shown(view)?)))
+            .find_map(|(index, change)| Some((index, change.shown(view)?)))
     }
 }
 

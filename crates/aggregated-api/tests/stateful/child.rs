@@ -1,4 +1,5 @@
-//! A server in its own process: this test binary starts itself with [`STORE`] set.
+//! Runs a server in a process of its own, so that a test can kill it. For that, the test program starts itself again with the variable
+//! [`STORE`] set, and runs only the test in this file. Without the variable, that test does nothing.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio::net::TcpListener;
 
 use crate::common::Server;
 
-/// An environment variable with the child's store: `redb:PATH` or `etcd:URL`.
+/// The environment variable with the child's store: `redb:PATH` or `etcd:URL`.
 pub(crate) const STORE: &str = "STATEFUL_TEST_STORE";
 /// The test that runs the server in the child.
 pub(crate) const CHILD: &str = "child::serves_until_it_is_killed";

@@ -1,4 +1,4 @@
-//! A client of a server in this process or in another one.
+//! The client of the model-based tests. It sends requests and opens watches, to a server in this process or in another one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::common::Server;
 
-/// For a response or an event.
+/// The longest wait for a response or an event.
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    /// Sends JSON, returns status and body.
+    /// Sends JSON, and returns the status code and the body of the response. A PATCH is a merge patch.
     pub(crate) async fn call(
         &self,
         method: &str,

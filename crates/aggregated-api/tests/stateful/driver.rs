@@ -1,4 +1,8 @@
-//! Executes random steps one after the other and compares every response with the model.
+//! Drives a model-based test. It carries out random steps one after the other, and compares every response with the *model*, the test's
+//! own record of every change in the store.
+//!
+//! The model is built from the *journal*, a watch of all objects, and each of its events must be explained by a write of the test.
+//! After its writes, a step changes one more object, the *sentinel*. When the journal shows that change, the model is complete.
 
 mod lists;
 mod watches;
@@ -60,16 +64,18 @@ const STEP_COUNTS: [(Step, usize); 13] = [
 
 pub(crate) struct Driver {
     rng: StdRng,
-    /// In reverse order.
+    /// The rest of the present 50 steps. They are taken from the end.
     next_steps: Vec<Step>,
     replicas: Replicas,
     model: Model,
-    next_write: u64,
+    /// The number of the last write. Each write puts its number into an annotation.
+    last_write: u64,
     /// Watches all objects. The model is built from its events.
     journal: Watcher,
     watchers: Vec<Watcher>,
+    /// The lists that still have pages to be read.
     lists: Vec<Paging>,
-    /// The compacted revision.
+    /// The revision up to which the store is compacted.
     compacted: Revision,
     counts: BTreeMap<&'static str, usize>,
 }
@@ -95,7 +101,7 @@ impl Driver {
             next_steps: Vec::new(),
             replicas,
             model: Model::new(begin),
-            next_write: 0,
+            last_write: 0,
             journal,
             watchers: Vec::new(),
             lists: Vec::new(),
@@ -107,7 +113,7 @@ impl Driver {
         let (status, created) = first.call("POST", &path, Some(sentinel)).await.unwrap();
         assert_eq!(status, 201);
         driver
-            .settle(Effects::default(), version(&created).unwrap(), &created)
+            .update_model(Effects::default(), version(&created).unwrap(), &created)
             .await;
         driver
     }
@@ -160,12 +166,11 @@ impl Driver {
                 let path = format!("{}/{name}", collection(Some(namespace)));
                 let client = self.any_client();
                 let (_, object) = client.call("GET", &path, None).await.unwrap();
+                let exists = self.model.now().contains_key(&Key::new(namespace, name));
+                let expected_reason = if exists { "" } else { "NotFound" };
                 assert_eq!(
-                    self.model
-                        .now()
-                        .get(&Key::new(namespace, name))
-                        .map_or("NotFound", |_| ""),
-                    object["reason"].as_str().unwrap_or_default()
+                    object["reason"].as_str().unwrap_or_default(),
+                    expected_reason
                 );
             }
         }
@@ -176,12 +181,13 @@ impl Driver {
         while !self.lists.is_empty() {
             self.page().await;
         }
-        for at in 0..self.watchers.len() {
-            self.read(at, usize::MAX).await;
+        for index in 0..self.watchers.len() {
+            self.read_events(index, usize::MAX).await;
         }
     }
 
-    fn view(&mut self) -> View {
+    /// Draws the namespace and the selectors of a list or a watch.
+    fn random_view(&mut self) -> View {
         let has_namespace = self.rng.random_bool(0.6);
         let namespace = if has_namespace {
             Some(NAMESPACES[self.rng.random_range(0..NAMESPACES.len())])
@@ -207,8 +213,8 @@ impl Driver {
         view
     }
 
-    /// A revision that is not compacted.
-    fn some_revision(&mut self) -> Revision {
+    /// Draws a revision that is not compacted.
+    fn random_revision(&mut self) -> Revision {
         let oldest = self.compacted.max(self.model.revision_after(0));
         self.rng.random_range(oldest..=self.model.latest())
     }
@@ -217,8 +223,8 @@ impl Driver {
     async fn write(&mut self, count: usize, kill: Option<usize>) {
         let mut ops = Vec::new();
         for _ in 0..count {
-            self.next_write += 1;
-            let op = Op::random(&mut self.rng, &self.model, self.next_write);
+            self.last_write += 1;
+            let op = Op::random(&mut self.rng, &self.model, self.last_write);
             ops.push((self.any_client(), op));
         }
         let writing = ops.iter().map(|(client, op)| async move {
@@ -250,7 +256,7 @@ impl Driver {
             }
             effects.add_response(&op, &self.model, status, &response);
         }
-        self.sentinel(effects).await;
+        self.write_sentinel(effects).await;
     }
 
     async fn delete_collection(&mut self) {
@@ -272,24 +278,25 @@ impl Driver {
         let mut effects = Effects::default();
         effects.collection_deleted(&self.model, &response);
         self.count("collections deleted");
-        self.sentinel(effects).await;
+        self.write_sentinel(effects).await;
     }
 
-    /// Writes an object after all other writes, and reads the journal up to this write.
-    async fn sentinel(&mut self, effects: Effects) {
-        self.next_write += 1;
+    /// Changes the sentinel, and brings the model up to that change. `effects` are the changes that the step's writes must have caused.
+    async fn write_sentinel(&mut self, effects: Effects) {
+        self.last_write += 1;
         let path = format!("{}/sentinel", collection(Some("ns")));
-        let annotations = json!({"write": self.next_write.to_string()});
+        let annotations = json!({"write": self.last_write.to_string()});
         let patch = json!({"metadata": {"annotations": annotations}});
         let client = self.any_client();
         let (status, object) = client.call("PATCH", &path, Some(patch)).await.unwrap();
         assert_eq!(status, 200, "{object}");
         let revision = version(&object).unwrap();
-        self.settle(effects, revision, &object).await;
+        self.update_model(effects, revision, &object).await;
     }
 
-    /// Reads the journal up to `last`, the revision of `sentinel`.
-    async fn settle(&mut self, mut effects: Effects, last: Revision, sentinel: &Value) {
+    /// Reads the journal into the model, up to `last`, the revision of `sentinel`. Every other event must be one of `effects`, and none
+    /// of those may be missing.
+    async fn update_model(&mut self, mut effects: Effects, last: Revision, sentinel: &Value) {
         while self.model.latest() < last {
             if self.journal.stream.is_none() {
                 self.connect_journal().await;
@@ -362,36 +369,37 @@ impl Driver {
         self.count("kills during a write");
     }
 
+    /// Advances the servers' clock, if it is a stepped one. Each watch that has timed out is read to its end.
     async fn advance_clock(&mut self, by: Duration) {
         if !self.replicas.advance(by) {
             return;
         }
         // Watches can also time out after several short steps.
         self.allow_ended_watches();
-        for at in 0..self.watchers.len() {
-            self.read(at, usize::MAX).await;
-            let Some(mut stream) = self.watchers[at].stream.take() else {
+        for index in 0..self.watchers.len() {
+            self.read_events(index, usize::MAX).await;
+            let Some(mut stream) = self.watchers[index].stream.take() else {
                 continue;
             };
-            if self.watchers[at].opened + WATCH_TIMEOUT <= self.replicas.elapsed() {
-                let mut watcher = self.watchers.remove(at);
+            if self.watchers[index].opened + WATCH_TIMEOUT <= self.replicas.elapsed() {
+                let mut watcher = self.watchers.remove(index);
                 while let Some(event) = stream.next().await {
                     match watcher.checker.observe(&self.model, &event) {
                         Ok(Observed::Change | Observed::Bookmark) => {},
-                        Ok(Observed::Error(410)) => self.expired(&watcher, &event),
+                        Ok(Observed::Error(410)) => self.check_expiry(&watcher, &event),
                         other => panic!("{}: {event}: {other:?}", watcher.query),
                     }
                 }
-                self.watchers.insert(at, watcher);
+                self.watchers.insert(index, watcher);
                 self.count("streams ended");
             } else {
-                self.watchers[at].stream = Some(stream);
+                self.watchers[index].stream = Some(stream);
             }
         }
     }
 
     async fn compact(&mut self) {
-        let revision = self.some_revision();
+        let revision = self.random_revision();
         // The journal must not expire.
         let latest = self.model.latest();
         let revision = revision.min(latest.saturating_sub(1));

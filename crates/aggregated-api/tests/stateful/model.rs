@@ -1,4 +1,5 @@
-//! The model of the store: every change with its revision, and the objects after each change.
+//! The *model* of the model-based tests. It is their own record of the store: every change with its revision, and the objects after each
+//! change. It says what any list or watch must return.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ pub(crate) type Revision = u64;
 /// All objects at one revision.
 pub(crate) type State = OrdMap<Key, Arc<Value>>;
 
-/// Sorted like lists.
+/// The namespace and the name of an object. Keys sort in the order of a list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     pub(crate) namespace: String,
@@ -212,7 +213,9 @@ impl Model {
 
     /// The revision of change number `count`.
     pub(crate) fn revision_after(&self, count: usize) -> Revision {
-        let last = count.checked_sub(1).and_then(|at| self.changes.get(at));
+        let last = count
+            .checked_sub(1)
+            .and_then(|index| self.changes.get(index));
         last.map_or(self.begin, |change| change.revision)
     }
 

@@ -1,4 +1,5 @@
-//! The servers under test.
+//! The servers of a model-based test, which share one store. They run either in this process, with a clock that the test advances, or as
+//! child processes, which it can kill.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -24,7 +25,7 @@ pub(crate) enum Replicas {
         limits: HistoryLimits,
     },
     Processes {
-        /// See [`STORE`].
+        /// The store of the children, as `redb:PATH` or `etcd:URL`.
         store_url: String,
         children: Vec<Running>,
     },
@@ -171,7 +172,7 @@ async fn spawn(store_url: &str) -> Running {
             let (_, address) = line.split_once("listens on ")?;
             Some(address.parse().unwrap())
         });
-        // The test harness of the child ends when it cannot write that a test takes long.
+        // The pipe must stay open. The child's test harness prints a note when a test takes long, and would end if it could not.
         child.stdout = Some(output.into_inner());
         (child, address.expect("the child's address"))
     });

@@ -1,4 +1,5 @@
-//! Runs with both stores, in this process and in processes that are killed.
+//! The runs of the model-based test, in which a driver takes random steps and compares every response with its own record of the store.
+//! They cover both stores, with servers in this process and in processes that are killed.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-/// Executes `steps` random steps. Fails if one of the events in `required` did not occur.
+/// Takes `steps` random steps. The driver counts what happens by name, and the run fails if one of the names in `required` is missing.
 async fn run(replicas: Replicas, seed: u64, steps: u64, required: &[&str]) {
     let seed = setting("STATEFUL_SEED", seed);
     let steps = setting("STATEFUL_STEPS", steps);
@@ -122,7 +123,8 @@ async fn a_list_at_a_compacted_revision_fails() {
         collection(None)
     );
     let (status, list) = server.call("GET", &exact, None).await;
-    assert_eq!((status, list["items"].as_array().unwrap().len()), (200, 2));
+    assert_eq!(status, 200);
+    assert_eq!(list["items"].as_array().unwrap().len(), 2);
 
     let latest = store.revision();
     for name in ["a", "later-0", "later-1", "later-2"] {

@@ -1,5 +1,5 @@
-//! Half of ten thousand watchers do not read. The others receive all events, the memory use stays limited, and the
-//! slow watchers receive the error `Expired`.
+//! Tests a server with ten thousand watchers, half of which do not read. The others must receive all events, the memory must stay
+//! limited, and the slow watchers must get the error `Expired` in the end.
 
 use std::fs;
 use std::sync::Arc;
@@ -138,21 +138,28 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
     let before = resident_bytes();
 
     let changes = format!("resourceVersion={begin}");
-    let state = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    let initial_events =
+        "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut readers = Vec::new();
     let mut slow = Vec::new();
+    // Half of each group begins with the initial events, and half after a revision.
     for n in 0..WATCHERS {
-        let with_state = n % 4 < 2;
-        let query = if with_state { state } else { &changes };
+        let has_initial_events = n % 4 < 2;
+        let query = if has_initial_events {
+            initial_events
+        } else {
+            &changes
+        };
         let watch = Watch::open(&server, query).await;
         let group = if n % 2 == 0 { &mut readers } else { &mut slow };
-        group.push((with_state, watch));
+        group.push((has_initial_events, watch));
     }
-    let mut first = Watch::open(&server, state).await;
-    let initial = first.events(OBJECTS + 1).await;
+    // The events of this watch are parsed and checked. All readers must then get the same bytes.
+    let mut reference = Watch::open(&server, initial_events).await;
+    let initial = reference.events(OBJECTS + 1).await;
     assert_eq!(parsed(&initial)[OBJECTS]["type"], "BOOKMARK");
-    for (with_state, reader) in &mut readers {
-        if *with_state {
+    for (has_initial_events, reader) in &mut readers {
+        if *has_initial_events {
             reader.expect(&initial).await;
         }
     }
@@ -160,7 +167,7 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
     let mut all = Vec::new();
     for number in 1..=ROUNDS {
         let objects = patch_all(&server, number).await;
-        let events = first.events(OBJECTS).await;
+        let events = reference.events(OBJECTS).await;
         let expected: Vec<_> = objects
             .into_iter()
             .map(|object| json!({"type": "MODIFIED", "object": object}))
@@ -188,18 +195,17 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
     );
 
     store.compact(store.revision()).await.unwrap();
-    for (with_state, slow) in slow {
+    for (has_initial_events, slow) in slow {
         let received = slow.rest().await;
+        // The last line is the error.
         let end = received[..received.len() - 1]
             .iter()
             .rposition(|b| *b == b'\n');
         let (received, error) = received.split_at(end.unwrap() + 1);
         let error = &parsed(error)[0];
-        assert_eq!(
-            (&error["type"], &error["object"]["reason"]),
-            (&json!("ERROR"), &json!("Expired"))
-        );
-        let received = if with_state {
+        assert_eq!(error["type"], "ERROR");
+        assert_eq!(error["object"]["reason"], "Expired");
+        let received = if has_initial_events {
             received.strip_prefix(&*initial).unwrap()
         } else {
             received
@@ -207,7 +213,7 @@ async fn slow_watchers_expire_and_others_receive_all_events() {
         assert!(all.starts_with(received), "no gap before the error");
     }
     let object = &patch_all(&server, ROUNDS + 1).await[0];
-    let events = first.events(OBJECTS).await;
+    let events = reference.events(OBJECTS).await;
     assert_eq!(parsed(&events)[0]["object"], *object);
     for (_, reader) in &mut readers {
         reader.expect(&events).await;

@@ -1,4 +1,7 @@
-//! Random writes, the expected responses, and the expected changes.
+//! The random writes of the model-based test, with the responses and the changes that they must cause.
+//!
+//! The *model* is the test's own record of every change in the store. It is built from the *journal*, a watch of all objects, and
+//! [`Effects`] checks that each event of the journal comes from a write. The objects are flunders, a made-up kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,6 +60,7 @@ pub(crate) fn color(rng: &mut StdRng) -> Option<&'static str> {
 }
 
 impl Op {
+    /// Draws a write to a random object. A missing object is usually created.
     pub(crate) fn random(rng: &mut StdRng, model: &Model, number: u64) -> Self {
         let key = Key::new(pick(rng, &NAMESPACES), pick(rng, &NAMES));
         let exists = model.now().contains_key(&key);
@@ -74,8 +78,9 @@ impl Op {
             60..65 => Write::EmptyPatch,
             65..75 => {
                 let count = model.changes().len();
-                let some = rng.random_range(count.saturating_sub(20)..=count);
-                let state = if rng.random_bool(0.7) { count } else { some };
+                let recent = rng.random_range(count.saturating_sub(20)..=count);
+                // Some updates start from an outdated state.
+                let state = if rng.random_bool(0.7) { count } else { recent };
                 match model.state(state).get(&key) {
                     Some(object) => Write::Update((**object).clone()),
                     None => Write::EmptyPatch,
@@ -143,6 +148,24 @@ impl Op {
     }
 }
 
+/// Checks that `object` is `before` with the fields that a delete sets while finalizers keep the object.
+fn check_start_of_deletion(before: &Value, object: &Value) -> Result<(), String> {
+    let mut expected = before.clone();
+    let metadata = &object["metadata"];
+    let generation = expected["metadata"]["generation"]
+        .as_i64()
+        .unwrap_or_default();
+    expected["metadata"]["generation"] = json!(generation + 1);
+    for field in ["deletionTimestamp", "resourceVersion"] {
+        expected["metadata"][field] = metadata[field].clone();
+    }
+    expected["metadata"]["deletionGracePeriodSeconds"] = json!(0);
+    if expected != *object || !metadata["deletionTimestamp"].is_string() {
+        return Err(format!("expected {expected}"));
+    }
+    Ok(())
+}
+
 /// The changes that must follow from the responses to writes.
 #[derive(Default)]
 pub(crate) struct Effects {
@@ -158,6 +181,7 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
+    /// Notes the change that the journal must show after this response.
     pub(crate) fn add_response(&mut self, op: &Op, model: &Model, status: u16, response: &Value) {
         if status >= 400 {
             assert!(matches!(status, 404 | 409), "{op:?}: {response}");
@@ -171,14 +195,19 @@ impl Effects {
         }
         let revision = version(response).expect("a resourceVersion");
         let metadata = &response["metadata"];
-        if metadata.get("deletionTimestamp").is_some() && metadata.get("finalizers").is_none() {
+        let has_lost_last_finalizer =
+            metadata.get("deletionTimestamp").is_some() && metadata.get("finalizers").is_none();
+        if has_lost_last_finalizer {
             let uid = metadata["uid"].as_str().expect("a uid").to_owned();
             self.deleted.insert((op.key.clone(), uid), Some(revision));
         } else if revision <= model.latest() {
             let now = model.now().get(&op.key).map(|object| &**object);
             assert_eq!(now, Some(response), "{op:?} changed nothing");
-        } else if let Some(same) = self.written.insert(revision, response.clone()) {
-            assert_eq!(same, *response, "two states at one revision");
+        } else {
+            let earlier = self.written.insert(revision, response.clone());
+            if let Some(earlier) = earlier {
+                assert_eq!(earlier, *response, "two states at one revision");
+            }
         }
     }
 
@@ -228,20 +257,10 @@ impl Effects {
                 return Err(format!("the response has {response}"));
             }
         } else if self.terminating.remove(&key) {
-            let mut expected = before.as_deref().cloned().ok_or("it does not exist")?;
-            let now = &object["metadata"];
-            let generation = expected["metadata"]["generation"]
-                .as_i64()
-                .unwrap_or_default();
-            expected["metadata"]["generation"] = json!(generation + 1);
-            for field in ["deletionTimestamp", "resourceVersion"] {
-                expected["metadata"][field] = now[field].clone();
-            }
-            expected["metadata"]["deletionGracePeriodSeconds"] = json!(0);
-            if expected != *object || !now["deletionTimestamp"].is_string() {
-                return Err(format!("expected {expected}"));
-            }
+            let before = before.as_deref().ok_or("it does not exist")?;
+            check_start_of_deletion(before, object)?;
         } else {
+            // Only a write whose response was lost can explain this event. A delete is the one that leaves the annotations alone.
             let number = object["metadata"]["annotations"][WRITE]
                 .as_str()
                 .and_then(|number| number.parse().ok());
@@ -251,9 +270,9 @@ impl Effects {
             if is_deletion {
                 self.take_unknown(&key, |write| matches!(write, Write::Delete))?;
             } else {
-                let at = self.unknown.iter().position(|op| Some(op.number) == number);
+                let index = self.unknown.iter().position(|op| Some(op.number) == number);
                 self.unknown
-                    .remove(at.ok_or_else(|| "no write explains it".to_owned())?);
+                    .remove(index.ok_or_else(|| "no write explains it".to_owned())?);
             }
         }
         model.record(revision, key, Some(object.clone()))
@@ -261,12 +280,12 @@ impl Effects {
 
     /// Removes a write to `key` that had no response.
     fn take_unknown(&mut self, key: &Key, fits: impl Fn(&Write) -> bool) -> Result<(), String> {
-        let at = self
+        let index = self
             .unknown
             .iter()
             .position(|op| op.key == *key && fits(&op.write))
             .ok_or_else(|| format!("no write deleted {key}"))?;
-        self.unknown.remove(at);
+        self.unknown.remove(index);
         Ok(())
     }
 

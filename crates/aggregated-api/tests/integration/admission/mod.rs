@@ -1,5 +1,5 @@
-//! Validating admission gives the verdicts of kube-apiserver. The same kind is served as a custom resource and by a server
-//! in this process. Both get the policies and webhooks of one cluster, and the same requests.
+//! Tests that our validating admission decides as kube-apiserver does. The made-up kind `Gadget` is served twice: as a custom resource,
+//! and by our server in this process. Both get the policies and webhooks of one cluster, and the same requests, and must answer alike.
 
 mod servers;
 mod webhook;
@@ -11,21 +11,22 @@ use serde_json::{Value, json};
 use self::servers::{GROUP, Servers, Side, Step};
 use self::webhook::TestWebhook;
 
-/// It has a namespace of the same name.
+/// A policy or some webhooks, as `policies.yaml` and `webhooks.yaml` describe them. Each case has a namespace with its name.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Case {
     name: String,
-    /// Merged into a policy for all operations on gadgets, and into its binding.
+    /// Fields that are merged into a policy which denies all operations on gadgets.
     policy: Option<Value>,
+    /// Fields that are merged into the binding of that policy.
     binding: Option<Value>,
     /// Each is merged into a webhook for all operations on gadgets. `path` selects its response.
     webhooks: Vec<Value>,
-    /// kube-apiserver neither refuses a request nor warns.
+    /// Whether kube-apiserver is expected to admit every request without a warning.
     passes: bool,
     /// Messages are compared up to this text.
     same_until: Option<String>,
-    /// Only one dry run is sent.
+    /// Whether only the first request is sent, which is a dry run.
     is_short: bool,
 }
 
@@ -43,6 +44,7 @@ fn complete_rules(rules: Option<&mut Value>) {
 }
 
 impl Case {
+    /// Creates the namespace, the policy and the webhooks of this case.
     async fn install(&self, servers: &Servers, webhook: &TestWebhook) {
         let name = &self.name;
         let metadata =
@@ -96,27 +98,23 @@ impl Case {
         }
     }
 
-    /// Returns the differences.
+    /// Sends the same requests to both servers. Returns a description of the first difference, if there is one.
     async fn compare(&self, servers: &Servers, webhook: &TestWebhook) -> Vec<String> {
         let mut differences = Vec::new();
         let mut has_effect = false;
-        let steps = Step::all(&self.name);
-        for step in steps
-            .iter()
-            .take(if self.is_short { 1 } else { usize::MAX })
-        {
-            let mut results = Vec::new();
-            for side in [Side::Kubernetes, Side::Ours] {
-                let mut result = servers.send(side, step).await;
-                result["reviews"] = webhook.take_reviews(&self.name);
-                self.normalize(step, &mut result);
-                results.push(result);
-            }
-            has_effect |= results[0].get("error").is_some() || results[0]["warnings"] != json!([]);
-            if results[0] != results[1] {
-                let patch = json_patch::diff(&results[0], &results[1]);
+        let mut steps = Step::all(&self.name);
+        if self.is_short {
+            steps.truncate(1);
+        }
+        for step in &steps {
+            let expected = self
+                .result_of(servers, webhook, Side::Kubernetes, step)
+                .await;
+            let ours = self.result_of(servers, webhook, Side::Ours, step).await;
+            has_effect |= expected.get("error").is_some() || expected["warnings"] != json!([]);
+            if expected != ours {
+                let patch = json_patch::diff(&expected, &ours);
                 let name = &self.name;
-                let expected = &results[0];
                 differences.push(format!(
                     "{name}, {}:\n  kube-apiserver: {expected}\n  we: {patch}",
                     step.name
@@ -130,6 +128,21 @@ impl Case {
         differences
     }
 
+    /// Sends a request to one server. Returns its answer, together with the reviews that the webhooks have got for it.
+    async fn result_of(
+        &self,
+        servers: &Servers,
+        webhook: &TestWebhook,
+        side: Side,
+        step: &Step,
+    ) -> Value {
+        let mut result = servers.send(side, step).await;
+        result["reviews"] = webhook.take_reviews(&self.name);
+        self.normalize(step, &mut result);
+        result
+    }
+
+    /// Removes the parts of a result in which the two servers may differ.
     fn normalize(&self, step: &Step, value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| self.normalize(step, item)),
@@ -155,15 +168,17 @@ impl Case {
     }
 }
 
-/// Each line is a validation that warns. The text of the error may differ if the line begins with `~`.
+/// Turns the CEL expressions in `expressions.txt` into cases, in which each is a validation that only warns. If a line begins with `~`,
+/// the text of its error may differ between the servers.
 fn expression_cases() -> Vec<Case> {
     let lines = include_str!("expressions.txt")
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
     let (inexact, exact): (Vec<_>, Vec<_>) = lines.partition(|line| line.starts_with('~'));
-    // More would exceed the limit of the warnings of a response.
+    // More than twelve in one case would exceed the limit on the warnings of a response.
     let chunks = exact.chunks(12).chain(inexact.chunks(12));
     let cases = chunks.enumerate().map(|(index, lines)| {
+        // The last validation always fails, so that each case has an effect.
         let lines_and_one = lines.iter().chain(&["false"]);
         let validations =
             lines_and_one.map(|line| json!({"expression": line.trim_start_matches('~')}));
@@ -229,7 +244,8 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
 }
 
-/// kube-apiserver admits these requests.
+/// Checks the policies and webhooks that kube-apiserver can evaluate but our server cannot. kube-apiserver admits these requests, and
+/// ours follows the `failurePolicy` and reports the problem.
 async fn what_we_cannot_evaluate_follows_the_failure_policy(
     servers: &Servers,
     webhook: &TestWebhook,
@@ -243,6 +259,7 @@ async fn what_we_cannot_evaluate_follows_the_failure_policy(
             .await;
     }
     let large = json!({"selector": {"matchLabels": {"large": "yes"}}, "namespace": "default", "parameterNotFoundAction": "Allow"});
+    // Each entry has the case, the status code of our server, and the problem that it reports.
     let cases = [
         (
             json!({"name": "large", "policy": {"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [{"expression": "true"}]},

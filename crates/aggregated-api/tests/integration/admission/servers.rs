@@ -1,4 +1,5 @@
-//! The two servers of gadgets, and the requests that they get.
+//! The two servers whose admission is compared, and the requests that they get. Both serve the made-up kind `Gadget` in two versions:
+//! kube-apiserver as a custom resource, and our server in this process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,6 +70,7 @@ impl Convert<v1::Gadget> for v2::Gadget {
     }
 }
 
+/// One request about a gadget.
 pub(super) struct Step {
     pub(super) name: &'static str,
     method: &'static str,
@@ -77,7 +79,7 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// The life of a gadget. The first step is a dry run.
+    /// The requests that create, change and delete a gadget in every way. The first one is a dry run.
     pub(super) fn all(namespace: &str) -> Vec<Self> {
         let gadget = |version: &str| {
             json!({
@@ -91,6 +93,7 @@ impl Step {
         let relabel = json!({"metadata": {"labels": {"tier": "high"}}});
         let options =
             json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0, "dryRun": ["All"]});
+        // Each entry has the name, the method, the version, what follows the path of the collection, and the body.
         let steps = [
             ("dry run", "POST", "v1", "?dryRun=All", gadget("v1")),
             (
@@ -182,7 +185,8 @@ pub(super) enum Side {
     Ours,
 }
 
-/// Wraps a client, so that a read of a ConfigMap named `together-…` waits until a second one has begun.
+/// Wraps a client, so that a read of a ConfigMap named `together-…` waits until a second one has begun. Two policies have these
+/// as their parameters, so their case ends only if our server reads both at once.
 fn holding_back_params(client: Client) -> Client {
     let both = Arc::new(Barrier::new(2));
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -201,6 +205,7 @@ fn holding_back_params(client: Client) -> Client {
 pub(super) struct Servers {
     pub(super) admission: Arc<ValidatingAdmission>,
     admin: Client,
+    /// The client that sends the compared requests to kube-apiserver.
     alice: Client,
     ours: ApiService,
     _watches: AbortOnDropHandle<()>,
@@ -259,6 +264,7 @@ impl Servers {
         servers
     }
 
+    /// Gives a user a ClusterRole with these rules.
     async fn allow(&self, user: &str, rules: Value) {
         let metadata = json!({"name": user});
         let role = json!({"metadata": metadata, "rules": rules});
@@ -287,7 +293,7 @@ impl Servers {
         self.admin.request_text(request).await.unwrap();
     }
 
-    /// Returns the code, the warnings, and the `Status` of an error.
+    /// Sends a request to one server. Returns the status code, the warnings, and the `Status` of an error.
     pub(super) async fn send(&self, side: Side, step: &Step) -> Value {
         let request = step.request();
         let (head, body) = match side {

@@ -1,4 +1,5 @@
-//! A webhook on loopback. The path of a request selects the response.
+//! An admission webhook on loopback for the tests. The path of a request selects the response, which may be a wrong one. Some paths are
+//! served on ports of their own, with unusual certificates. The webhook records the `AdmissionReview` of each request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -21,7 +22,7 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-/// By namespace and path.
+/// The reviews that have arrived, by their namespace and then by their path.
 type Reviews = Arc<Mutex<BTreeMap<String, BTreeMap<String, Vec<Value>>>>>;
 
 pub(super) struct TestWebhook {
@@ -31,7 +32,7 @@ pub(super) struct TestWebhook {
     _servers: JoinSet<()>,
 }
 
-/// A certificate that is its own CA, as those of `openssl req -x509`.
+/// Returns a certificate that is its own CA, like one from `openssl req -x509`, and the `caBundle` for it.
 fn self_signed(name: &str, last_year: i32) -> (CertPair, String) {
     let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -102,6 +103,9 @@ impl TestWebhook {
         let router = Router::new()
             .fallback(respond)
             .with_state(Arc::clone(&reviews));
+        // This CA has the name of the certificate's issuer, but has not signed it.
+        let (pair_of_untrusted_ca, _) = marked_as_ca();
+        let (_, ca_of_same_name) = marked_as_ca();
         let mut ports = BTreeMap::new();
         let mut servers = JoinSet::new();
         for (path, (pair, bundle)) in [
@@ -109,7 +113,7 @@ impl TestWebhook {
             ("untrusted", issued(&other)),
             ("self-signed", self_signed("127.0.0.1", 3000)),
             ("marked-as-ca", marked_as_ca()),
-            ("untrusted-ca", (marked_as_ca().0, marked_as_ca().1)),
+            ("untrusted-ca", (pair_of_untrusted_ca, ca_of_same_name)),
             ("other-name", self_signed("other.example", 3000)),
             ("expired", self_signed("127.0.0.1", 2000)),
         ] {
@@ -156,7 +160,7 @@ fn comparable(mut review: Value) -> Value {
     review
 }
 
-/// The fields of a response that serde_json would not write.
+/// The fields of the response for the paths that answer with odd JSON, which `serde_json` would not write. `None` for other paths.
 fn untidy_fields(path: &str) -> Option<Vec<u8>> {
     let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
     Some(match path {
@@ -201,6 +205,7 @@ async fn respond(
     }
     let mut response = match path {
         "moved" => return Redirect::temporary("/deny").into_response(),
+        // Only the first request to this path is turned away.
         "busy" if reviews.lock()[namespace][path].len() == 1 => {
             return (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "0")]).into_response();
         },

@@ -1,5 +1,7 @@
-//! The same writes go to our server, and to a CustomResourceDefinition with the same schema on kube-apiserver. Both must
-//! respond with the same status codes, objects, managers and conflicts.
+//! Compares our server-side apply with that of kube-apiserver. Random sequences of writes go to our server, and to a
+//! CustomResourceDefinition with the same schema. Both must respond with the same status codes, objects, field managers and conflicts.
+//!
+//! `APPLY_SEED` sets the seed of the first sequence, and `APPLY_SEQUENCES` their number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +18,14 @@ use serde_json::{Value, json};
 use super::sequences::{Action, Generator, Write, reset};
 use super::{APPLY, JSON, JSON_PATCH, MERGE, Server, request, widget, widgets};
 
+/// The status code and the body of a response.
 type Response = (u16, Value);
 
-/// In place of the status code of a write that only kube-apiserver got.
+/// A marker among the status codes, for a write that only kube-apiserver has got.
 const LEFT_OUT: u16 = 0;
-/// In place of the status code of a write after which the servers differ on purpose, so that the sequence ends.
+/// A marker among the status codes, for a write after which the servers differ on purpose. It ends its sequence.
 const DEVIATED: u16 = 1;
-/// Sequences that once showed a difference.
+/// The seeds of sequences that once showed a difference. They always run.
 const KNOWN_SEEDS: [u64; 7] = [1343, 1369, 1396, 1582, 2625, 2831, 3275];
 
 #[expect(clippy::disallowed_methods, reason = "settings of a test")]
@@ -32,6 +35,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 struct Servers {
     ours: Server,
+    /// A client of kube-apiserver.
     theirs: Client,
 }
 
@@ -85,7 +89,7 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     }
 }
 
-/// More updaters than an object keeps. Their names are in the order of their writes, so the times do not matter.
+/// A sequence with more managers than an object keeps apart. Their names are in the order of their writes, so the times do not matter.
 fn many_updaters() -> Vec<Write> {
     let manifest = json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "many"}, "spec": {}});
     let force = false;
@@ -132,8 +136,9 @@ impl Servers {
         (code, serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    /// Returns the status codes, or the story of the first difference.
+    /// Sends the writes to both servers. Returns their status codes, or else the requests that have led to the first difference.
     async fn compare(&self, name: &str, writes: Vec<Write>) -> Result<Vec<u16>, String> {
+        // kube-apiserver tracks managers from the create on, and we only from the first apply. So each create is followed by a reset.
         let writes = writes.into_iter().flat_map(|write| {
             let is_create = matches!(write.action, Action::Create(_));
             let then = is_create.then(|| Write {
@@ -144,49 +149,62 @@ impl Servers {
         });
         let mut story = vec![name.to_owned()];
         let mut codes = Vec::new();
-        // What each server has stored.
-        let mut stored = [Value::Null, Value::Null];
+        let mut our_stored = Value::Null;
+        let mut their_stored = Value::Null;
         for write in writes {
-            let [ours, theirs] = stored.each_ref().map(|old| write.request(name, old));
-            story.push(format!("{} {} {}", ours.method(), ours.uri(), ours.body()));
-            let theirs = self.send_to_theirs(theirs).await;
-            if has_refused_its_own_null(&theirs) {
+            let our_request = write.request(name, &our_stored);
+            let their_request = write.request(name, &their_stored);
+            story.push(format!(
+                "{} {} {}",
+                our_request.method(),
+                our_request.uri(),
+                our_request.body()
+            ));
+            let mut their_response = self.send_to_theirs(their_request).await;
+            if has_refused_its_own_null(&their_response) {
                 story.pop();
                 codes.push(LEFT_OUT);
                 continue;
             }
-            let mut responses = [self.ours.send(ours).await, theirs];
+            let our_response = self.ours.send(our_request).await;
             if matches!(write.action, Action::Create(_)) {
-                responses[1].1["metadata"]["managedFields"].take();
+                let (_, created) = &mut their_response;
+                created["metadata"]["managedFields"].take();
             }
-            if is_documented_deviation(&write, &stored[1], &responses) {
+            if is_documented_deviation(&write, &their_stored, &our_response, &their_response) {
                 codes.push(DEVIATED);
                 break;
             }
-            let [mut ours, mut theirs] = responses.each_ref().map(comparable);
-            if responses[0].0 < 300 && !write.dry_run {
+            let mut ours = comparable(&our_response);
+            let mut theirs = comparable(&their_response);
+            let (code, our_body) = our_response;
+            let (_, their_body) = their_response;
+            if code < 300 && !write.dry_run {
                 // If kube-apiserver stores nothing, we must not. It also stores a new order of managers, which we do not.
                 let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
-                let is_same = |side: usize| version(&responses[side].1) == version(&stored[side]);
-                ours["stores nothing"] = (is_same(0) && is_same(1)).into();
-                theirs["stores nothing"] = is_same(1).into();
-                stored = responses.clone().map(|(_, object)| object);
+                let we_store_nothing = version(&our_body) == version(&our_stored);
+                let they_store_nothing = version(&their_body) == version(&their_stored);
+                ours["stores nothing"] = (we_store_nothing && they_store_nothing).into();
+                theirs["stores nothing"] = they_store_nothing.into();
+                our_stored.clone_from(&our_body);
+                their_stored.clone_from(&their_body);
             }
             if ours != theirs {
                 let story = story.join("\n");
-                let message = responses.map(|(_, body)| body["message"].clone());
+                let message = [&our_body["message"], &their_body["message"]];
                 return Err(format!(
                     "{story}\nours:   {ours}\ntheirs: {theirs}\nmessages: {message:?}"
                 ));
             }
-            story.push(format!("  {}", responses[0].0));
-            codes.push(responses[0].0);
+            story.push(format!("  {code}"));
+            codes.push(code);
         }
         Ok(codes)
     }
 }
 
 impl Write {
+    /// Builds the request for this write. A replace starts from `stored`, the object that the server has returned last.
     fn request(&self, name: &str, stored: &Value) -> Request<String> {
         let collection = widgets(self.version);
         let status = if self.of_status { "/status" } else { "" };
@@ -216,6 +234,8 @@ impl Write {
     }
 }
 
+/// Whether kube-apiserver has refused an apply because of a null that it has left itself.
+///
 /// When an apply removes the last part of an object or list that somebody still owns, kube-apiserver leaves null, and
 /// refuses that for a custom resource. We accept the apply, as it does for built-in kinds.
 fn has_refused_its_own_null((code, body): &Response) -> bool {
@@ -223,14 +243,17 @@ fn has_refused_its_own_null((code, body): &Response) -> bool {
     *code == 422 && message.contains(r#"Invalid value: "null""#)
 }
 
-/// The README of this crate lists the deviations.
-fn is_documented_deviation(write: &Write, old: &Value, [ours, theirs]: &[Response; 2]) -> bool {
+/// Whether the responses to a write differ in one of the ways that this crate's README lists. `old` is what kube-apiserver had
+/// stored before.
+fn is_documented_deviation(write: &Write, old: &Value, ours: &Response, theirs: &Response) -> bool {
     if !matches!(write.action, Action::Apply { .. }) {
         return false;
     }
-    // It has a conflict, and its result cannot be converted. Each server names the fault that it finds first.
-    let message = ours.1["message"].as_str().unwrap_or_default();
-    if message.starts_with("failed to prune fields") && theirs.0 == 409 {
+    // The apply has a conflict, and its result also cannot be converted. Each server names the fault that it finds first.
+    let (_, our_body) = ours;
+    let (their_code, _) = theirs;
+    let message = our_body["message"].as_str().unwrap_or_default();
+    if message.starts_with("failed to prune fields") && *their_code == 409 {
         return true;
     }
     let Some(managers) = old["metadata"]["managedFields"].as_array() else {

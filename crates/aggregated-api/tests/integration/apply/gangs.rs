@@ -1,4 +1,5 @@
-//! A kind with a scale, whose versions have other names for the same fields.
+//! Tests server-side apply with the made-up kind `Gang`. It has the subresource `scale`, and two versions with different names for the
+//! same fields. A field must keep its managers under both names. A request returns its status code and its body.
 
 use aggregated_api::registry::{Collection, Convert, Resource, TxnExtras, Versions};
 use kube::CustomResource;
@@ -66,13 +67,17 @@ impl Convert<Gang> for Crew {
     }
 }
 
+/// Starts a server with gangs. The collection lets a test write as the server itself.
 async fn with_gangs() -> (Server, Collection<Gang>) {
     let mut gangs = None;
-    let server = Server::with(|server, cache, clock| {
-        let collection = Collection::with_versions(cache, clock, Versions::add::<Crew>);
-        server.resource(Resource::crud(gangs.insert(collection.unwrap()).clone()))
-    });
-    (server.await, gangs.unwrap())
+    let server = Server::with(|builder, cache, clock| {
+        let collection =
+            Collection::<Gang>::with_versions(cache, clock, Versions::add::<Crew>).unwrap();
+        gangs = Some(collection.clone());
+        builder.resource(Resource::crud(collection))
+    })
+    .await;
+    (server, gangs.unwrap())
 }
 
 async fn apply_gang(server: &Server, manager: &str, version: &str, spec: Value) -> (u16, Value) {
@@ -120,10 +125,8 @@ async fn the_scale_and_the_server_itself_take_fields_from_appliers() {
     let scaled = server
         .ok("PATCH", &format!("{path}&force=true"), APPLY, &scale)
         .await;
-    assert_eq!(
-        (&scaled["kind"], &scaled["spec"]),
-        (&scale["kind"], &scale["spec"])
-    );
+    assert_eq!(scaled["kind"], scale["kind"]);
+    assert_eq!(scaled["spec"], scale["spec"]);
     scale["spec"]["replicas"] = json!(6);
     server.ok("PUT", path, JSON, &scale).await;
 

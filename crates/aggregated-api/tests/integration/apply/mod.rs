@@ -1,4 +1,5 @@
-//! Server-side apply. [`differential`] compares it with kube-apiserver; the other tests have what random sequences cannot show.
+//! Tests of server-side apply, and their shared server. It serves *widgets*, a made-up kind with every way to merge fields.
+//! [`differential`] compares random writes with kube-apiserver, and the other tests check what random writes cannot show.
 
 mod differential;
 mod gangs;
@@ -39,6 +40,7 @@ impl Server {
         Self::with(|server, _, _| server).await
     }
 
+    /// Starts a server, to which `add` can add further resources.
     async fn with(
         add: impl FnOnce(ApiServiceBuilder, &Arc<StoreCache>, Arc<dyn Clock>) -> ApiServiceBuilder,
     ) -> Self {
@@ -64,12 +66,14 @@ impl Server {
         }
     }
 
+    /// Sends a request that must succeed, and returns the body of the response.
     async fn ok(&self, method: &str, path: &str, media: &str, body: &Value) -> Value {
         let (code, response) = self.send(request(method, path, media, body)).await;
         assert!(code < 300, "{response}");
         response
     }
 
+    /// Sends a request, as `bob` unless it names another user. Returns the status code and the body.
     async fn send(&self, mut request: Request<String>) -> (u16, Value) {
         let user = request.headers_mut().entry("x-test-user");
         user.or_insert("bob".try_into().unwrap());
@@ -94,6 +98,7 @@ fn request(method: &str, path: &str, media: &str, body: &impl ToString) -> Reque
         .unwrap()
 }
 
+/// The path of the widgets in a version.
 fn widgets(version: &str) -> String {
     format!("/apis/apply.example.com/{version}/namespaces/default/widgets")
 }

@@ -1,4 +1,5 @@
-//! Options, errors, permissions and times. Messages are those of `k8s.io/apiserver`.
+//! Tests the options, errors and permissions of server-side apply, and the times in `managedFields`. The objects are widgets, a made-up
+//! kind. The expected messages are those of `k8s.io/apiserver`. A request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -6,6 +7,8 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::{APPLY, JSON, MERGE, Server, request, widgets};
+
+const NO_MANAGERS: [&str; 0] = [];
 
 fn widget(spec: &Value) -> Value {
     json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": spec})
@@ -15,7 +18,7 @@ fn path(query: &str) -> String {
     format!("{}/a?{query}", widgets("v1"))
 }
 
-/// `manager operation subresource` of each entry.
+/// Describes each entry of `managedFields` by its manager, its operation and its subresource, if it has one.
 fn managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array();
     let names = entries.into_iter().flatten().map(|entry| {
@@ -40,8 +43,8 @@ async fn invalid_applies_are_refused_and_create_nothing() {
         json_patch::merge(&mut manifest, &patch);
         manifest.to_string()
     };
-    let twice = "apiVersion: apply.example.com/v1\nkind: Widget\nmetadata: {name: a}\nspec:\n  text: x\n  text: z\n";
-    let m = "fieldManager=m";
+    let repeated_field = "apiVersion: apply.example.com/v1\nkind: Widget\nmetadata: {name: a}\nspec:\n  text: x\n  text: z\n";
+    let usual_query = "fieldManager=m";
     for (query, body, code, message) in [
         (
             "",
@@ -49,99 +52,106 @@ async fn invalid_applies_are_refused_and_create_nothing() {
             422,
             "fieldManager: Required value: is required for apply patch",
         ),
-        (m, "a: [".to_owned(), 400, "error decoding YAML"),
-        (m, "[]".to_owned(), 400, "error decoding YAML"),
+        (usual_query, "a: [".to_owned(), 400, "error decoding YAML"),
+        (usual_query, "[]".to_owned(), 400, "error decoding YAML"),
         (
-            m,
+            usual_query,
             with(json!({"kind": null})),
             400,
             "invalid object type: apply.example.com/v1, Kind=",
         ),
         (
-            m,
+            usual_query,
             with(json!({"apiVersion": "apply.example.com/v2"})),
             400,
             "invalid object type",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": null})),
             400,
             "name must be provided",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": 1})),
             400,
             ".metadata: expected map",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": {"name": "b"}})),
             400,
             "does not match the name on the URL",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": {"namespace": "b"}})),
             400,
             "does not match the namespace",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": {"uid": "u"}})),
             409,
             "uid mismatch",
         ),
         (
-            m,
+            usual_query,
             with(json!({"metadata": {"managedFields": []}})),
             400,
             "managedFields must be nil",
         ),
         (
-            m,
+            usual_query,
             with(json!({"spec": {"foo": 1}})),
             400,
             ".spec.foo: field not declared in schema",
         ),
         (
-            m,
+            usual_query,
             with(json!({"spec": {"text": 1}})),
             400,
             ".spec.text: expected string",
         ),
         (
-            m,
+            usual_query,
             with(json!({"spec": {"tags": ["a", "a"]}})),
             400,
             r#"duplicate entries for key [="a"]"#,
         ),
         (
-            m,
+            usual_query,
             with(json!({"status": {"conditions": [{}]}})),
             400,
             "key fields",
         ),
-        (m, with(json!({"spec": {"count": 10}})), 422, "spec.count"),
+        (
+            usual_query,
+            with(json!({"spec": {"count": 10}})),
+            422,
+            "spec.count",
+        ),
         (
             "fieldManager=m&fieldValidation=Strict",
-            twice.to_owned(),
+            repeated_field.to_owned(),
             400,
             r#"duplicate field "spec.text""#,
         ),
     ] {
-        let (given, error) = server
+        let (found_code, error) = server
             .send(request("PATCH", &path(query), APPLY, &body))
             .await;
-        assert_eq!(given, code, "{body}: {error}");
+        assert_eq!(found_code, code, "{body}: {error}");
         assert!(
             error["message"].as_str().unwrap().contains(message),
             "{error}"
         );
     }
     let dry_run = path("fieldManager=m&dryRun=All");
-    let (code, object) = server.send(request("PATCH", &dry_run, APPLY, &twice)).await;
+    let (code, object) = server
+        .send(request("PATCH", &dry_run, APPLY, &repeated_field))
+        .await;
     assert_eq!((code, &object["spec"]["text"]), (201, &json!("z")));
     assert_eq!(
         server.send(request("GET", &path(""), JSON, &"")).await.0,
@@ -218,7 +228,7 @@ async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object()
         .await;
     assert_eq!(
         managers(&patch(json!({"spec": {"port": 1}})).await),
-        [""; 0]
+        NO_MANAGERS
     );
 
     // A null is not stored.
@@ -250,7 +260,7 @@ async fn tracking_begins_with_the_first_apply_and_times_change_with_the_object()
         assert_eq!(set(malformed).await, object);
     }
     assert_eq!(managers(&set(json!([entry])).await), ["m Apply"]);
-    assert_eq!(managers(&set(json!([])).await), [""; 0]);
+    assert_eq!(managers(&set(json!([])).await), NO_MANAGERS);
 }
 
 #[tokio::test]
@@ -270,6 +280,7 @@ async fn a_manifest_can_empty_an_object_or_a_list() {
 #[tokio::test]
 async fn the_managers_of_deep_values_can_be_read() {
     let server = Server::start().await;
+    // This is nested nearly as deeply as a request may be.
     let deep = (0..122).fold(json!(1), |inner, _| json!({"a": inner}));
     server.apply("m", &json!({"free": deep})).await;
     assert_eq!(

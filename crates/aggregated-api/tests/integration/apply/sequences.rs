@@ -1,4 +1,5 @@
-//! Random writes of a widget. There are few names and values, so that managers often meet.
+//! Generates random sequences of writes to one widget, a made-up kind, for the comparison of server-side apply with kube-apiserver. There
+//! are only a few managers, names and values, so that managers often write the same field.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -11,6 +12,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub(super) struct Write {
     pub(super) manager: String,
     pub(super) version: &'static str,
+    /// Whether it goes to the subresource `status`.
     pub(super) of_status: bool,
     pub(super) dry_run: bool,
     pub(super) action: Action,
@@ -22,7 +24,7 @@ pub(super) enum Action {
         manifest: Value,
         force: bool,
     },
-    /// Followed by a reset, because kube-apiserver tracks an object from its create on.
+    /// A create of this object. The test clears `managedFields` after it, because only kube-apiserver tracks managers from then on.
     Create(Value),
     /// `PUT` of the last response with this merge patch.
     Replace(Value),
@@ -39,7 +41,7 @@ pub(super) fn reset() -> Action {
 pub(super) struct Generator<'a> {
     random: StdRng,
     name: &'a str,
-    /// References to objects that exist.
+    /// The owner references to choose from. Their objects exist.
     owners: &'a [Value],
     /// The fields that this sequence writes.
     focus: Vec<&'static str>,
@@ -82,53 +84,60 @@ impl<'a> Generator<'a> {
         }
     }
 
+    /// Returns six to ten writes, of which the first creates the widget.
     pub(super) fn sequence(mut self) -> Vec<Write> {
         // We give the fields of a client-side apply to its own manager, if the object has no managers. So such a
         // sequence neither resets nor deletes.
         let is_client_side = self.chance(15);
         let length = self.random.random_range(6..=10);
-        let writes = (0..length).map(|index| {
-            let version = self.pick(self.versions);
-            let mut of_status = index > 0 && self.chance(15);
-            let action = match self.random.random_range(0..100) {
-                0..25 if index == 0 && !is_client_side => Action::Create(self.object(version)),
-                number if number < 60 || index == 0 => Action::Apply {
-                    manifest: self.manifest(version, of_status),
-                    force: self.chance(35),
-                },
-                _ if is_client_side && self.chance(60) => {
-                    of_status = false;
-                    self.client_side_apply(version)
-                },
-                60..70 => Action::Replace(self.patch(of_status)),
-                70..83 => Action::MergePatch(self.patch(of_status)),
-                93..96 if !is_client_side => reset(),
-                96.. if !is_client_side => Action::Delete,
-                _ => {
-                    of_status = false;
-                    // kube-apiserver cannot convert a set with duplicates, or compare it with the annotation.
-                    self.json_patch(self.versions.len() == 1 && !is_client_side)
-                },
-            };
-            // With more updaters some would be merged, in an order that depends on the time.
-            let managers: &[_] = match action {
-                Action::Apply { .. } if is_client_side && index > 0 => &["a", "kubectl", "kubectl"],
-                Action::Apply { .. } => &["a", "b", "c"],
-                Action::Create(_)
-                | Action::Replace(_)
-                | Action::MergePatch(_)
-                | Action::JsonPatch(_)
-                | Action::Delete => &["a", "b"],
-            };
-            Write {
-                manager: self.pick(managers).to_owned(),
-                version,
-                of_status: of_status && !matches!(action, Action::Delete),
-                dry_run: index > 0 && self.chance(5),
-                action,
-            }
-        });
-        writes.collect()
+        (0..length)
+            .map(|index| self.write(index, is_client_side))
+            .collect()
+    }
+
+    /// Draws the write at `index` of a sequence. `is_client_side` says whether that sequence has client-side applies.
+    fn write(&mut self, index: i32, is_client_side: bool) -> Write {
+        let is_first = index == 0;
+        let version = self.pick(self.versions);
+        let mut of_status = !is_first && self.chance(15);
+        let action = match self.random.random_range(0..100) {
+            0..25 if is_first && !is_client_side => Action::Create(self.object(version)),
+            percentile if percentile < 60 || is_first => Action::Apply {
+                manifest: self.manifest(version, of_status),
+                force: self.chance(35),
+            },
+            _ if is_client_side && self.chance(60) => {
+                of_status = false;
+                self.client_side_apply(version)
+            },
+            60..70 => Action::Replace(self.patch(of_status)),
+            70..83 => Action::MergePatch(self.patch(of_status)),
+            93..96 if !is_client_side => reset(),
+            96.. if !is_client_side => Action::Delete,
+            _ => {
+                of_status = false;
+                // kube-apiserver cannot convert a set with duplicates, or compare it with the annotation.
+                let may_duplicate = self.versions.len() == 1 && !is_client_side;
+                self.json_patch(may_duplicate)
+            },
+        };
+        // Only two managers write without an apply. Of more, some would be merged, in an order that depends on the time.
+        let managers: &[_] = match action {
+            Action::Apply { .. } if is_client_side && !is_first => &["a", "kubectl", "kubectl"],
+            Action::Apply { .. } => &["a", "b", "c"],
+            Action::Create(_)
+            | Action::Replace(_)
+            | Action::MergePatch(_)
+            | Action::JsonPatch(_)
+            | Action::Delete => &["a", "b"],
+        };
+        Write {
+            manager: self.pick(managers).to_owned(),
+            version,
+            of_status: of_status && !matches!(action, Action::Delete),
+            dry_run: !is_first && self.chance(5),
+            action,
+        }
     }
 
     fn chance(&mut self, percent: u32) -> bool {
@@ -139,8 +148,8 @@ impl<'a> Generator<'a> {
         of[self.random.random_range(0..of.len())].clone()
     }
 
-    /// Some of them, in any order.
-    fn some<T: Clone>(&mut self, of: &[T]) -> Vec<T> {
+    /// Draws a subset, in a random order.
+    fn subset<T: Clone>(&mut self, of: &[T]) -> Vec<T> {
         let mut some = of.to_vec();
         some.shuffle(&mut self.random);
         some.truncate(self.random.random_range(0..=of.len()));
@@ -151,42 +160,45 @@ impl<'a> Generator<'a> {
         self.pick(&["x", "x", "y"]).into()
     }
 
+    /// Draws a map with up to three keys, whose values come from `value`.
     fn map(&mut self, value: impl Fn(&mut Self) -> Value) -> Value {
-        let keys = self.some(&["k", "l", "m"]).into_iter();
+        let keys = self.subset(&["k", "l", "m"]).into_iter();
         Value::Object(keys.map(|key| (key.to_owned(), value(self))).collect())
     }
 
     /// An object with some of these fields.
-    fn some_of(&mut self, fields: &[(&str, Value)]) -> Value {
-        let fields = self.some(fields).into_iter();
+    fn object_with_some(&mut self, fields: &[(&str, Value)]) -> Value {
+        let fields = self.subset(fields).into_iter();
         Value::Object(fields.map(|(k, v)| (k.to_owned(), v)).collect())
     }
 
     fn pair(&mut self) -> Value {
         let fields = [("a", self.word()), ("b", self.pick(&[1, 2]).into())];
-        self.some_of(&fields)
+        self.object_with_some(&fields)
     }
 
+    /// Draws a value for the field with this name.
     fn field(&mut self, name: &str) -> Value {
         match name {
             "text" => self.word(),
+            // The schema allows at most 9, so a few writes are invalid.
             "count" => self.pick(&[1, 1, 1, 3, 3, 3, 3, 10]).into(),
             "port" => self.pick(&[json!(80), json!("http")]),
             "inner" | "pair" => self.pair(),
             "env" | "labels" | "annotations" => self.map(Self::word),
             "groups" => self.map(Self::pair),
-            "args" | "tags" => self.some(&["p", "q", "r", "s"]).into(),
-            "finalizers" => self.some(&["example.com/p", "example.com/q"]).into(),
-            "ownerReferences" => self.some(self.owners).into(),
+            "args" | "tags" => self.subset(&["p", "q", "r", "s"]).into(),
+            "finalizers" => self.subset(&["example.com/p", "example.com/q"]).into(),
+            "ownerReferences" => self.subset(self.owners).into(),
             "ports" => {
                 let keys = [
                     json!({"port": 1}),
                     json!({"port": 1, "protocol": "UDP"}),
                     json!({"port": 2, "protocol": "TCP"}),
                 ];
-                let items = self.some(&keys).into_iter().map(|mut item| {
+                let items = self.subset(&keys).into_iter().map(|mut item| {
                     let fields = [("name", self.word()), ("env", self.map(Self::word))];
-                    json_patch::merge(&mut item, &self.some_of(&fields));
+                    json_patch::merge(&mut item, &self.object_with_some(&fields));
                     item
                 });
                 items.collect()
@@ -204,6 +216,7 @@ impl<'a> Generator<'a> {
         }
     }
 
+    /// The top-level field that a field is in.
     fn parent(field: &str) -> &'static str {
         match field {
             "labels" | "annotations" | "finalizers" | "ownerReferences" => "metadata",
@@ -213,12 +226,12 @@ impl<'a> Generator<'a> {
 
     fn status(&mut self) -> Value {
         let conditions = self
-            .some(&["Ready", "Done"])
+            .subset(&["Ready", "Done"])
             .into_iter()
             .map(|kind| json!({"type": kind, "reason": self.word()}))
             .collect();
         let fields = [("phase", self.word()), ("conditions", conditions)];
-        self.some_of(&fields)
+        self.object_with_some(&fields)
     }
 
     fn object(&mut self, version: &str) -> Value {
@@ -234,12 +247,13 @@ impl<'a> Generator<'a> {
         object
     }
 
+    /// Draws the manifest of an apply. It sometimes also has the part that the subresource, or the main resource, ignores.
     fn manifest(&mut self, version: &str, of_status: bool) -> Value {
         let mut manifest = self.object(version);
         if of_status {
             manifest["status"] = self.status();
         }
-        // In other versions than that of the request, a custom resource has conflicts in the parts that are ignored.
+        // With several versions, kube-apiserver would report conflicts in such an ignored part.
         let is_one_version = self.versions.len() == 1;
         if of_status && !(is_one_version && self.chance(30)) {
             manifest["metadata"] = json!({"name": self.name});
@@ -255,7 +269,7 @@ impl<'a> Generator<'a> {
             return json!({"status": self.status()});
         }
         let mut patch = Value::Object(Map::new());
-        for field in self.some(&self.focus.clone()) {
+        for field in self.subset(&self.focus.clone()) {
             let value = self.chance(80).then(|| self.field(field));
             patch[Self::parent(field)][field] = value.into();
         }
@@ -265,15 +279,19 @@ impl<'a> Generator<'a> {
     fn json_patch(&mut self, may_duplicate: bool) -> Action {
         let field = self.pick(&self.focus.clone());
         let path = format!("/{}/{field}", Self::parent(field));
-        Action::JsonPatch(json!([match (field, self.chance(50)) {
-            ("finalizers", true) if may_duplicate =>
-                json!({"op": "add", "path": path + "/-", "value": "example.com/p"}),
-            ("tags" | "ports" | "args", true) => json!({"op": "remove", "path": path + "/0"}),
-            (_, true) => json!({"op": "remove", "path": path}),
-            (_, false) => json!({"op": "add", "path": path, "value": self.field(field)}),
-        }]))
+        let adds_whole_field = !self.chance(50);
+        let operation = match field {
+            _ if adds_whole_field => json!({"op": "add", "path": path, "value": self.field(field)}),
+            "finalizers" if may_duplicate => {
+                json!({"op": "add", "path": path + "/-", "value": "example.com/p"})
+            },
+            "tags" | "ports" | "args" => json!({"op": "remove", "path": path + "/0"}),
+            _ => json!({"op": "remove", "path": path}),
+        };
+        Action::JsonPatch(json!([operation]))
     }
 
+    /// Draws a merge patch with the annotation that `kubectl apply` writes without `--server-side`.
     fn client_side_apply(&mut self, version: &str) -> Action {
         let mut patch = self.object(version);
         let text = patch.to_string();

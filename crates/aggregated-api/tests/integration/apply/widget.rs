@@ -1,4 +1,5 @@
-//! A kind with every way to merge, in two versions. It keeps its JSON as it is, like a custom resource.
+//! The made-up kind `Widget` for the tests of server-side apply. Its schema has a field for each way to merge: atomic and granular maps,
+//! lists that are atomic, sets or maps, and free JSON. It has two equal versions, and keeps its JSON as it is, like a custom resource.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -38,7 +39,7 @@ fn schema() -> Value {
     json!({"type": "object", "required": ["spec"], "properties": {"spec": spec, "status": status}})
 }
 
-/// Equal objects must be stored as the same bytes.
+/// Serialises a value with sorted keys, because equal objects must be stored as the same bytes.
 fn sorted<S: Serializer>(value: &Value, serializer: S) -> Result<S::Ok, S::Error> {
     let mut value = value.clone();
     value.sort_all_objects();

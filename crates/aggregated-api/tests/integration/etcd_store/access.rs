@@ -1,4 +1,4 @@
-//! An etcd with authentication, whose users are the common names of client certificates.
+//! Tests the etcd store on an etcd with authentication, whose users are the common names of client certificates.
 
 use std::path::Path;
 
@@ -18,6 +18,7 @@ struct UserRequest {
     password_or_role: String,
 }
 
+/// An etcd with authentication, its CA, and a connection as the user root.
 struct Secured {
     etcd: Etcd,
     ca: Authority,
@@ -25,7 +26,7 @@ struct Secured {
 }
 
 impl Secured {
-    /// The users `first` and `second` have the role root. Stores connect as `first`.
+    /// Starts etcd with the users `first` and `second`, which have the role root. Stores connect as `first`.
     async fn start(folder: &Path) -> Self {
         let ca = Authority::new("etcd").unwrap();
         let ca_file = folder.join("ca.crt");
@@ -67,6 +68,7 @@ impl Secured {
         secured
     }
 
+    /// Calls a method of etcd's service `Auth` as root.
     async fn call(&self, method: &str, name: &str, password_or_role: &str) {
         let request = tonic::Request::new(UserRequest {
             name: name.to_owned(),

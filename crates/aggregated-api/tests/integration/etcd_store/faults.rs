@@ -1,4 +1,4 @@
-//! An etcd that dies, hangs, or is full.
+//! Tests the etcd store on an etcd that is killed, hangs, or is full.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use super::{
 
 const WRITERS: usize = 8;
 
-/// Puts a key once it is known not to be there. Returns its revision.
+/// Creates a key, and tries again until the outcome is known. Returns the revision of the key.
 async fn create(store: &EtcdStore, key: &str) -> u64 {
     loop {
         let compare = Compare::Version(Arc::from(key), 0);
         match store.txn(vec![compare], vec![put(key, "x")]).await {
             Ok(Outcome::Committed(revision)) => return revision,
-            // An earlier attempt whose answer was lost.
+            // An earlier attempt has created the key, but its answer was lost.
             Ok(Outcome::Conflict) => {
                 if let Ok(Some(record)) = store.get(key).await {
                     return record.mod_revision;
@@ -54,7 +54,7 @@ async fn what_was_acknowledged_survives_kill_9_of_etcd_and_watches_miss_nothing(
     let mut received = Vec::new();
     let mut reached = base;
     for _ in 0..3 {
-        // Some more events each time, whatever came of the last kill.
+        // Each kill comes after 200 more events, so the writers and the watch have recovered from the last one.
         let wanted = received.len() + 200;
         while received.len() < wanted {
             let batch = tokio::time::timeout(TIMEOUT, live.next())
@@ -80,7 +80,7 @@ async fn what_was_acknowledged_survives_kill_9_of_etcd_and_watches_miss_nothing(
             );
         }
     }
-    let last = *written.last_key_value().unwrap().0;
+    let last = *written.keys().next_back().unwrap();
     while reached < last {
         let batch = live.next().await.unwrap().unwrap();
         reached = batch.revision;
@@ -126,7 +126,8 @@ async fn calls_fail_while_etcd_is_down_and_recover_afterwards() {
         .unwrap()
         .unwrap()
         .unwrap();
-    assert_eq!((batch.revision, batch.events.len()), (after, 1));
+    assert_eq!(batch.revision, after);
+    assert_eq!(batch.events.len(), 1);
     assert_eq!(&store.get("a").await.unwrap().unwrap().value[..], b"one");
 }
 
@@ -167,10 +168,10 @@ async fn a_hanging_etcd_gives_an_unknown_outcome_within_the_timeout() {
     // The write may be committed or not, but watches and reads must agree.
     let last = create(&hasty, "later").await;
     let received = events(&patient, "hasty", base, last).await;
-    let there = patient.get("hasty").await.unwrap();
+    let stored = patient.get("hasty").await.unwrap();
     assert_eq!(
         received.last().and_then(|event| event.current.clone()),
-        there
+        stored
     );
 }
 
@@ -193,15 +194,15 @@ async fn an_etcd_without_space_refuses_only_puts() {
     let small = store.txn(Vec::new(), vec![put("/small", "x")]).await;
     assert!(matches!(small, Err(Error::NoSpace)), "{small:?}");
     let records = store.list("", None, None, None).await.unwrap().records;
-    let there: Vec<_> = records.into_iter().map(|record| record.key).collect();
+    let stored: Vec<_> = records.into_iter().map(|record| record.key).collect();
     let refused_one: Arc<str> = Arc::from(format!("/registry/g/r/{}", kept.len()));
-    assert!(kept.iter().all(|key| there.contains(key)), "{there:?}");
-    // See `Error::NoSpace`.
+    assert!(kept.iter().all(|key| stored.contains(key)), "{stored:?}");
+    // etcd may have stored the put that has exceeded the quota, although it has answered with an error.
     assert!(
-        there
+        stored
             .iter()
             .all(|key| kept.contains(key) || *key == refused_one),
-        "{there:?}"
+        "{stored:?}"
     );
     let before = store.revision();
     let gone = &kept[0];
@@ -213,14 +214,16 @@ async fn an_etcd_without_space_refuses_only_puts() {
         panic!("{deleted:?}")
     };
     let received = events(&store, "", before, revision).await;
-    assert!(received.len() == 1 && received[0].current.is_none() && received[0].previous.is_some());
+    assert_eq!(received.len(), 1);
+    assert!(received[0].current.is_none());
+    assert!(received[0].previous.is_some());
     let both = vec![Op::Delete(Arc::clone(&kept[1])), put("/grants/x", "1")];
     let both = store.txn(Vec::new(), both).await;
     assert!(
         matches!(both, Err(Error::NoSpace)),
         "etcd refuses any put: {both:?}"
     );
-    // What makes room goes through too.
+    // A compaction, which makes room, is accepted too.
     store.compact(revision).await.unwrap();
     let gone = store.list("", Some(before), None, None).await;
     assert!(matches!(gone, Err(Error::Compacted { .. })), "{gone:?}");

@@ -1,4 +1,5 @@
-//! Much data: lists in several requests, answers above the usual limits of gRPC, events in pieces.
+//! Tests the etcd store with much data: lists that need several requests to etcd, and values so large that answers exceed the usual
+//! limits of gRPC.
 
 use super::{Arc, Bytes, Etcd, Op, Outcome, Store, StreamExt, commit, events, put};
 use aggregated_api::store::MAX_TRANSACTION_BYTES;
@@ -24,8 +25,9 @@ async fn a_long_list_is_one_snapshot_while_others_write() {
             }
         })
     };
-    for at in [Some(last), None, None] {
-        let listing = store.list("/k/", at, None, None).await.unwrap();
+    // The first list is of the revision before the writer began, and the others are of the present one.
+    for revision in [Some(last), None, None] {
+        let listing = store.list("/k/", revision, None, None).await.unwrap();
         assert_eq!(listing.records.len(), 2500);
         assert!(!listing.more);
         let old = listing
@@ -45,12 +47,14 @@ async fn a_long_list_is_one_snapshot_while_others_write() {
                 .iter()
                 .all(|record| record.mod_revision <= listing.revision)
         );
-        if at.is_some() {
-            assert_eq!((old, listing.revision), (2500, last));
+        if revision.is_some() {
+            assert_eq!(old, 2500);
+            assert_eq!(listing.revision, last);
         }
     }
     let page = store.list("/k/", None, None, Some(1500)).await.unwrap();
-    assert_eq!((page.records.len(), page.more), (1500, true));
+    assert_eq!(page.records.len(), 1500);
+    assert!(page.more);
     writer.abort();
 }
 
@@ -68,7 +72,8 @@ async fn values_of_the_largest_size_are_listed_and_watched() {
     }
     let listing = store.list("/registry/", None, None, None).await.unwrap();
     let events = events(&store, "/registry/", base, last).await;
-    assert_eq!((listing.records.len(), events.len()), (12, 12));
+    assert_eq!(listing.records.len(), usize::from(COUNT));
+    assert_eq!(events.len(), usize::from(COUNT));
     for (record, event) in listing.records.iter().zip(events) {
         assert_eq!(event.current.as_ref(), Some(record));
         assert_eq!(event.previous, None);

@@ -1,4 +1,5 @@
-//! Tests of the etcd store on a real etcd: the contract, and what is true of etcd only.
+//! Tests of the etcd store on a real etcd, and their helpers. The *contract* is the set of checks that every store must pass. The other
+//! tests are about what is true of etcd only.
 
 mod access;
 mod faults;
@@ -24,6 +25,7 @@ fn put(key: &str, value: &str) -> Op {
     Op::Put(Arc::from(key), Bytes::copy_from_slice(value.as_bytes()))
 }
 
+/// Carries out one operation without conditions, and returns its revision.
 async fn commit(store: &EtcdStore, op: Op) -> Revision {
     match store.txn(Vec::new(), vec![op]).await.unwrap() {
         Outcome::Committed(revision) => revision,
@@ -55,7 +57,7 @@ async fn the_etcd_backend_keeps_the_contract() {
     let number = AtomicUsize::new(0);
     contract::run(async || {
         let number = number.fetch_add(1, Ordering::Relaxed);
-        // Patient, since one check queues thousands of transactions on a few keys.
+        // The timeout is long, because one check queues thousands of transactions on a few keys.
         let options = Options {
             timeout: TIMEOUT,
             ..etcd.options(&format!("/test/{number}"))
@@ -112,7 +114,7 @@ async fn tls_needs_the_authority_and_the_client_certificate() {
         ca_file: folder.path().join("missing.crt"),
         client: None,
     };
-    for (tls, named) in [
+    for (tls, expected) in [
         (anonymous, "etcd at"),
         (stranger, "no connection to etcd"),
         (missing, "missing.crt"),
@@ -122,13 +124,13 @@ async fn tls_needs_the_authority_and_the_client_certificate() {
             ..etcd.options("/test")
         };
         let error = EtcdStore::connect(options).await.unwrap_err();
-        assert!(error.to_string().contains(named), "{error:?}");
+        assert!(error.to_string().contains(expected), "{error:?}");
     }
 }
 
 #[tokio::test]
 async fn invalid_endpoints_are_refused_with_the_reason() {
-    for (endpoint, named) in [
+    for (endpoint, expected) in [
         ("https://127.0.0.1:1", "http://"),
         ("127.0.0.1:1", "http://"),
         ("http://[", "http://["),
@@ -136,7 +138,7 @@ async fn invalid_endpoints_are_refused_with_the_reason() {
         let error = EtcdStore::connect(Options::new(endpoint, "/p"))
             .await
             .unwrap_err();
-        assert!(error.to_string().contains(named), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
     let options = Options {
         timeout: Duration::from_secs(1),

@@ -1,12 +1,15 @@
-//! A network that is slow or parted, and members that lag.
+//! Tests the etcd store on a network that is slow or interrupted, and with members of etcd that lag behind. A TCP proxy between the
+//! store and etcd plays the network.
 
-use super::proxy::{Proxy, Way};
+use aggregated_api::store::Record;
+
+use super::proxy::{Network, Proxy};
 use super::{
     Arc, Compare, Duration, Error, Etcd, EtcdStore, Op, Options, Outcome, Store, StreamExt,
     TIMEOUT, commit, events, put,
 };
 
-/// Through a proxy, with this patience.
+/// Connects a store to etcd through the proxy.
 async fn connect(proxy: &Proxy, timeout: Duration) -> EtcdStore {
     let options = Options {
         timeout,
@@ -18,10 +21,10 @@ async fn connect(proxy: &Proxy, timeout: Duration) -> EtcdStore {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_a_slow_network_everything_happens_once_and_in_order() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
-    let proxy = Proxy::before(etcd.port(0)).await;
+    let proxy = Proxy::in_front_of(etcd.port(0)).await;
     let store = connect(&proxy, TIMEOUT).await;
     let base = store.revision();
-    proxy.set(Way::Slow(Duration::from_millis(50)));
+    proxy.set(Network::Slow(Duration::from_millis(50)));
     let live = store.watch("/k/", base);
     // Twenty puts of each key, queued without waiting, each building on the one before.
     let puts = (0..200u64).map(|n| {
@@ -57,18 +60,18 @@ async fn on_a_slow_network_everything_happens_once_and_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn on_a_network_slower_than_the_timeout_outcomes_are_unknown_until_it_recovers() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
-    let proxy = Proxy::before(etcd.port(0)).await;
+    let proxy = Proxy::in_front_of(etcd.port(0)).await;
     let store = connect(&proxy, Duration::from_secs(1)).await;
     let other = etcd.connect("/test").await;
     let base = store.revision();
-    proxy.set(Way::Slow(Duration::from_secs(2)));
-    let open = store.txn(Vec::new(), vec![put("a", "1")]).await;
-    assert!(matches!(open, Err(Error::Unavailable { .. })), "{open:?}");
+    proxy.set(Network::Slow(Duration::from_secs(2)));
+    let write = store.txn(Vec::new(), vec![put("a", "1")]).await;
+    assert!(matches!(write, Err(Error::Unavailable { .. })), "{write:?}");
     let read = store.get("a").await;
     assert!(matches!(read, Err(Error::Unavailable { .. })), "{read:?}");
-    proxy.set(Way::Open);
+    proxy.set(Network::Open);
     // The write may be committed late, but all replicas see the same changes of others.
-    let seen = settled(&store).await;
+    let was_committed = read_until_answered(&store, "a").await.is_some();
     let last = commit(&other, put("b", "1")).await;
     let summary = |events: Vec<aggregated_api::store::Event>| -> Vec<_> {
         events
@@ -79,17 +82,17 @@ async fn on_a_network_slower_than_the_timeout_outcomes_are_unknown_until_it_reco
     let one = summary(events(&store, "", base, last).await);
     let two = summary(events(&other, "", base, last).await);
     assert_eq!(one, two);
-    if seen {
+    if was_committed {
         assert!(one.iter().any(|(_, key, _)| &**key == "a"));
     }
 }
 
-/// Reads until that works; whether the key `a` is there.
-async fn settled(store: &EtcdStore) -> bool {
+/// Reads a key, and tries again until etcd answers.
+async fn read_until_answered(store: &EtcdStore, key: &str) -> Option<Record> {
     let reading = async {
         loop {
-            if let Ok(found) = store.get("a").await {
-                break found.is_some();
+            if let Ok(found) = store.get(key).await {
+                break found;
             }
         }
     };
@@ -100,20 +103,20 @@ async fn settled(store: &EtcdStore) -> bool {
 #[ignore = "group: slow"]
 async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
     let etcd = Etcd::start(&["--unsafe-no-fsync"]).await;
-    let proxy = Proxy::before(etcd.port(0)).await;
-    let cut = connect(&proxy, Duration::from_secs(4)).await;
+    let proxy = Proxy::in_front_of(etcd.port(0)).await;
+    let disconnected = connect(&proxy, Duration::from_secs(4)).await;
     let other = etcd.connect("/test").await;
-    let before = commit(&cut, put("/k/a", "old")).await;
-    let mut watch = cut.watch("/k/", before);
+    let before = commit(&disconnected, put("/k/a", "old")).await;
+    let mut watch = disconnected.watch("/k/", before);
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     let mut received = Vec::new();
     let mut written = Vec::new();
     for round in 0..3 {
-        proxy.set(Way::Silent);
+        proxy.set(Network::Silent);
         let (get, list, revision) = tokio::join!(
-            cut.get("/k/a"),
-            cut.list("/k/", None, None, None),
-            cut.current_revision(),
+            disconnected.get("/k/a"),
+            disconnected.list("/k/", None, None, None),
+            disconnected.current_revision(),
         );
         let during = [get.err(), list.err(), revision.err()];
         for n in 0..20 {
@@ -127,17 +130,10 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
                 "a read was answered while nothing came through: {error:?}"
             );
         }
-        proxy.set(Way::Open);
-        let reading = async {
-            loop {
-                if let Ok(found) = cut.get("/k/a").await {
-                    break found.unwrap();
-                }
-            }
-        };
-        let read = tokio::time::timeout(TIMEOUT, reading).await.unwrap();
+        proxy.set(Network::Open);
+        let read = read_until_answered(&disconnected, "/k/a").await.unwrap();
         assert_eq!(read.value, round.to_string());
-        assert!(cut.current_revision().await.unwrap() >= *written.last().unwrap());
+        assert!(disconnected.current_revision().await.unwrap() >= *written.last().unwrap());
         while received.last() != written.last() {
             let batch = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
             received.extend(
@@ -157,21 +153,21 @@ async fn a_disconnected_store_never_reads_old_data_and_misses_no_event() {
 #[ignore = "group: slow"]
 async fn a_lagging_or_separated_member_never_returns_old_data() {
     let etcd = Etcd::start_members(3, &["--unsafe-no-fsync"], None).await;
-    let one = |index: usize| Options {
+    let only_member = |index: usize| Options {
         timeout: Duration::from_secs(5),
         ..Options::new(etcd.url(index), "/test")
     };
-    // The first two are a majority; the third one is the only one its store asks.
+    // The writer uses the first two members, which are a majority. The other store asks only the third.
     let majority = Options {
         endpoints: vec![etcd.url(0), etcd.url(1)],
         timeout: TIMEOUT,
-        ..one(0)
+        ..only_member(0)
     };
     let writer = EtcdStore::connect(majority).await.unwrap();
-    let lagging = EtcdStore::connect(one(2)).await.unwrap();
+    let lagging = EtcdStore::connect(only_member(2)).await.unwrap();
     // An attempt that was given up may land later, so what is read is this revision or a later one.
     let write = async |value: &str| loop {
-        // A leader that is stopped is missed for a moment.
+        // If the stopped member was the leader, writes fail until another one is elected.
         match writer.txn(Vec::new(), vec![put("a", value)]).await {
             Ok(Outcome::Committed(revision)) => break revision,
             Ok(Outcome::Conflict) => panic!("there was nothing to conflict with"),
@@ -188,7 +184,7 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
         etcd.signal(2, devcluster::Signal::SIGCONT);
         let reading = async {
             loop {
-                // Either refused or new, from the first answer on.
+                // Each read either fails or has the last write, even the first one after the member continues.
                 match tokio::join!(lagging.get("a"), lagging.current_revision()) {
                     (Ok(read), Ok(current)) => break (read.unwrap(), current),
                     (Ok(read), Err(_)) => assert!(read.unwrap().mod_revision >= last),
@@ -219,13 +215,6 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
         );
     }
     let last = write("end").await;
-    let reading = async {
-        loop {
-            if let Ok(found) = lagging.get("a").await {
-                break found.unwrap();
-            }
-        }
-    };
-    let read = tokio::time::timeout(TIMEOUT, reading).await.unwrap();
+    let read = read_until_answered(&lagging, "a").await.unwrap();
     assert!(read.mod_revision >= last);
 }

@@ -1,4 +1,4 @@
-//! A TCP proxy before etcd that can be slow, or let nothing through.
+//! A TCP proxy in front of etcd, with which a test makes the network slow or lets nothing through.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// What happens to bytes on their way.
+/// What the network does with the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Network {
     Open,
     /// Each piece of data is delayed by this duration.
     Slow(Duration),
@@ -19,21 +19,22 @@ pub(super) enum Way {
 
 pub(super) struct Proxy {
     pub(super) url: String,
-    way: watch::Sender<Way>,
+    network: watch::Sender<Network>,
+    /// Stops accepting connections when the proxy is dropped.
     _ends: DropGuard,
 }
 
 impl Proxy {
-    /// Before what listens on this loopback port.
-    pub(super) async fn before(port: u16) -> Self {
+    /// Starts a proxy for the server on this port of loopback.
+    pub(super) async fn in_front_of(port: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (way, ways) = watch::channel(Way::Open);
+        let (network, changes) = watch::channel(Network::Open);
         let end = CancellationToken::new();
         let serving = async move {
             loop {
                 let (client, _) = listener.accept().await.unwrap();
-                let ways = ways.clone();
+                let changes = changes.clone();
                 drop(tokio::spawn(async move {
                     let Ok(server) = TcpStream::connect(("127.0.0.1", port)).await else {
                         return;
@@ -41,8 +42,8 @@ impl Proxy {
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
                     tokio::select! {
-                        () = forward(from_client, to_server, ways.clone()) => {},
-                        () = forward(from_server, to_client, ways) => {},
+                        () = forward(from_client, to_server, changes.clone()) => {},
+                        () = forward(from_server, to_client, changes) => {},
                     }
                 }));
             }
@@ -56,26 +57,31 @@ impl Proxy {
         }));
         Self {
             url,
-            way,
+            network,
             _ends: end.drop_guard(),
         }
     }
 
-    pub(super) fn set(&self, way: Way) {
-        self.way.send_replace(way);
+    pub(super) fn set(&self, network: Network) {
+        self.network.send_replace(network);
     }
 }
 
+/// Copies bytes in one direction. It holds them back while the network is silent.
 async fn forward(
     mut from: impl AsyncReadExt + Unpin,
     mut to: impl AsyncWriteExt + Unpin,
-    mut ways: watch::Receiver<Way>,
+    mut changes: watch::Receiver<Network>,
 ) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(read @ 1..) = from.read(&mut buffer).await {
-        let way = ways.wait_for(|way| *way != Way::Silent).await;
-        let Ok(way) = way.map(|way| *way) else { return };
-        if let Way::Slow(delay) = way {
+        let network = changes
+            .wait_for(|network| *network != Network::Silent)
+            .await;
+        let Ok(network) = network.map(|network| *network) else {
+            return;
+        };
+        if let Network::Slow(delay) = network {
             tokio::time::sleep(delay).await;
         }
         if to.write_all(&buffer[..read]).await.is_err() {

@@ -1,4 +1,4 @@
-//! Several stores on one prefix, as several processes have them.
+//! Tests several etcd stores that share one prefix, as the replicas of a server do.
 
 use runtime_kit::SteppedClock;
 use runtime_kit::clock::Clock;
@@ -51,7 +51,9 @@ async fn two_stores_see_each_others_writes_in_the_same_order() {
     });
     assert_eq!(received[0], received[1]);
     assert_eq!(received[0].len(), 400, "and nothing of another prefix");
-    assert!(received[0].is_sorted_by(|one, next| one.0 < next.0));
+    assert!(
+        received[0].is_sorted_by(|(revision, ..), (next_revision, ..)| revision < next_revision)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,8 +71,9 @@ async fn one_of_two_concurrent_transactions_on_a_key_conflicts() {
         };
         let (compares, ops) = create();
         let (others_compares, others_ops) = create();
-        let outcomes = tokio::join!(one.txn(compares, ops), two.txn(others_compares, others_ops));
-        let committed = [outcomes.0.unwrap(), outcomes.1.unwrap()]
+        let (outcome, other_outcome) =
+            tokio::join!(one.txn(compares, ops), two.txn(others_compares, others_ops));
+        let committed = [outcome.unwrap(), other_outcome.unwrap()]
             .iter()
             .filter(|outcome| matches!(outcome, Outcome::Committed(_)))
             .count();
@@ -113,15 +116,17 @@ async fn one_store_compacts_for_all_and_late_watches_get_the_oldest_revision() {
     }
     let early = revisions[3];
     let late = revisions[7];
-    let compacted = tokio::join!(one.compact(late), two.compact(early), two.compact(late));
-    compacted.0.unwrap();
-    compacted.1.unwrap();
-    compacted.2.unwrap();
+    let (first, second, repeated) =
+        tokio::join!(one.compact(late), two.compact(early), two.compact(late));
+    first.unwrap();
+    second.unwrap();
+    repeated.unwrap();
     let third = etcd.connect("/test").await;
     for store in [&one, &two, &third] {
         match store.watch("", late - 1).next().await {
             Some(Err(Error::Compacted { asked, oldest })) => {
-                assert_eq!((asked, oldest), (late - 1, late));
+                assert_eq!(asked, late - 1);
+                assert_eq!(oldest, late);
             },
             other => panic!("{other:?}"),
         }
@@ -131,7 +136,7 @@ async fn one_store_compacts_for_all_and_late_watches_get_the_oldest_revision() {
         }
         assert_eq!(events(store, "", late, revisions[9]).await.len(), 2);
     }
-    // Another client of etcd, which ignores the compaction key.
+    // A store with another prefix compacts all of etcd, without leaving a note under ours.
     let stranger = etcd.connect("/stranger").await;
     stranger.compact(revisions[8]).await.unwrap();
     match two.list("", Some(late), None, None).await {
@@ -156,7 +161,8 @@ async fn a_store_continues_with_the_remaining_members() {
                 loop {
                     match store.txn(Vec::new(), vec![put(&key, "x")]).await {
                         Ok(Outcome::Committed(revision)) => {
-                            break acknowledged.push((key, revision));
+                            acknowledged.push((key, revision));
+                            break;
                         },
                         Ok(Outcome::Conflict) => panic!("there was nothing to conflict with"),
                         Err(Error::Unavailable { .. }) => tokio::task::yield_now().await,
@@ -168,7 +174,7 @@ async fn a_store_continues_with_the_remaining_members() {
         tokio::time::timeout(TIMEOUT, writing).await.unwrap();
         etcd.start_again(lost).await;
     }
-    let last = acknowledged.last().unwrap().1;
+    let &(_, last) = acknowledged.last().unwrap();
     let received = events(&store, "/k/", base, last).await;
     for (key, revision) in acknowledged {
         let event = received.iter().find(|event| event.revision == revision);
@@ -179,6 +185,7 @@ async fn a_store_continues_with_the_remaining_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_age_of_the_history_survives_every_process() {
     let mut etcd = Etcd::start(&[]).await;
+    // A store records when it had which revision, so that a later process knows what is old enough to compact.
     let mut times = Vec::new();
     for n in 0..4 {
         // Each is written by a process of its own.
@@ -230,6 +237,7 @@ async fn processes_that_restart_often_still_compact() {
     }
     let store = etcd.connect("/test").await;
     let read = async |revision| store.list("", Some(revision), None, None).await;
+    // The history of the last five minutes is kept.
     let gone = read(reached[1]).await;
     assert!(matches!(gone, Err(Error::Compacted { .. })), "{gone:?}");
     let kept = read(reached[3]).await.unwrap();

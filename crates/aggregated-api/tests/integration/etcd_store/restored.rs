@@ -1,8 +1,12 @@
-//! An etcd that was restored from older data.
+//! Tests the etcd store after etcd was restored from a backup. No revision may then be used a second time, and no watch may continue as
+//! if nothing had been lost.
 
 use std::path::Path;
 
 use super::{Error, Etcd, Store, StreamExt, TIMEOUT, commit, put};
+
+/// An index that no member of etcd has, so that its folder is free for a backup.
+const NO_MEMBER: usize = 9;
 
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
@@ -24,14 +28,14 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     let kept = commit(&store, put("kept", "x")).await;
     etcd.kill(0);
     let data = etcd.data(0);
-    let backup = etcd.data(9);
+    let backup = etcd.data(NO_MEMBER);
     copy(&data, &backup);
     etcd.start_again(0).await;
-    let mut passed = 0;
+    let mut last_before_restore = 0;
     for n in 0..100 {
-        passed = commit(&store, put("lost", &n.to_string())).await;
+        last_before_restore = commit(&store, put("lost", &n.to_string())).await;
     }
-    let mut watch = store.watch("", passed);
+    let mut watch = store.watch("", last_before_restore);
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     etcd.kill(0);
     std::fs::remove_dir_all(&data).unwrap();
@@ -46,15 +50,15 @@ async fn after_a_restore_of_etcd_running_processes_stop_and_no_revision_is_used_
     assert!(matches!(store.get("kept").await, Err(Error::Corrupt(_))));
 
     let new = etcd.connect("/test").await;
-    assert!(new.revision() > passed);
+    assert!(new.revision() > last_before_restore);
     assert_eq!(new.get("kept").await.unwrap().unwrap().mod_revision, kept);
     assert_eq!(new.get("lost").await.unwrap(), None);
-    let resumed = new.watch("", passed).next().await;
+    let resumed = new.watch("", last_before_restore).next().await;
     assert!(
         matches!(resumed, Some(Err(Error::Compacted { .. }))),
         "{resumed:?}"
     );
-    assert!(commit(&new, put("more", "x")).await > passed);
+    assert!(commit(&new, put("more", "x")).await > last_before_restore);
     let again = etcd.connect("/test").await;
     assert!(again.get("more").await.unwrap().is_some());
 }
@@ -66,14 +70,14 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
     let store = etcd.connect("/test").await;
     let kept = commit(&store, put("kept", "x")).await;
     etcd.stop(0).await;
-    let backup = etcd.data(9);
+    let backup = etcd.data(NO_MEMBER);
     copy(&etcd.data(0), &backup);
     etcd.start_again(0).await;
-    let mut passed = 0;
+    let mut last_before_restore = 0;
     for n in 0..100 {
-        passed = commit(&store, put("lost", &n.to_string())).await;
+        last_before_restore = commit(&store, put("lost", &n.to_string())).await;
     }
-    let mut watch = store.watch("", passed);
+    let mut watch = store.watch("", last_before_restore);
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
     etcd.kill(0);
     std::fs::remove_dir_all(etcd.data(0)).unwrap();
@@ -82,7 +86,7 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
         .await;
     etcd.start_again(0).await;
 
-    // A process that ran on through it ends: its caches have what was lost.
+    // The watch of a process that has run during the restore ends, because its caches have data that is now lost.
     let ended = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
     assert!(
         matches!(
@@ -98,7 +102,7 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
     assert_eq!(new.get("lost").await.unwrap(), None);
     assert_eq!(new.get("kept").await.unwrap().unwrap().mod_revision, kept);
     // Clients that resume get 410 at any revision.
-    for after in [kept, passed] {
+    for after in [kept, last_before_restore] {
         let resumed = new.watch("", after).next().await;
         assert!(
             matches!(resumed, Some(Err(Error::Compacted { .. }))),
@@ -108,8 +112,8 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
         assert!(matches!(old, Err(Error::Compacted { .. })), "{old:?}");
     }
     let more = commit(&new, put("more", "x")).await;
-    assert!(more > passed);
-    // The database is used on, also by the next process.
+    assert!(more > last_before_restore);
+    // The next process can use the restored database too.
     let again = etcd.connect("/test").await;
     assert!(again.get("more").await.unwrap().is_some());
     assert_eq!(super::events(&again, "", more - 1, more).await.len(), 1);

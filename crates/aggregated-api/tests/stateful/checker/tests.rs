@@ -1,4 +1,5 @@
-//! The checker accepts correct streams and rejects each kind of wrong stream.
+//! Tests the checker that compares the events of a watch with the *model*, the record of every change in the store. It must accept
+//! correct streams of events. Most tests spoil such a stream in each possible place, and the checker must then reject it.
 
 use serde_json::{Value, json};
 
@@ -41,6 +42,7 @@ fn initial_events_end(revision: u64) -> Value {
     event
 }
 
+/// The events of a watch without a selector, from the beginning.
 fn everything() -> Vec<Value> {
     vec![
         event("ADDED", "a", "red", 10),
@@ -60,7 +62,7 @@ fn red() -> View {
     }
 }
 
-/// An object that turns green leaves the selection: its last red state is sent as deleted.
+/// The events of a watch of red objects. One that turns green leaves the selection, so its last red state is sent as deleted.
 fn only_red() -> Vec<Value> {
     vec![
         event("ADDED", "a", "red", 10),
@@ -70,12 +72,13 @@ fn only_red() -> Vec<Value> {
     ]
 }
 
-const STATE: Start = Start::State {
+/// A watch that begins with the objects at some revision from 12 to 30, followed by a bookmark.
+const FROM_STATE: Start = Start::State {
     not_older_than: 12,
     not_newer_than: 30,
     bookmark: true,
 };
-const STATE_WITHOUT_BOOKMARK: Start = Start::State {
+const FROM_STATE_WITHOUT_BOOKMARK: Start = Start::State {
     not_older_than: 12,
     not_newer_than: 30,
     bookmark: false,
@@ -102,14 +105,19 @@ fn accepts(view: View, start: Start, events: &[Value]) -> bool {
     good && !checker.expects_event(&model)
 }
 
+/// Each correct stream, with the selection and the start of its watch.
 fn streams() -> Vec<(View, Start, Vec<Value>)> {
     let mut without_bookmark = from_state();
     without_bookmark.remove(2);
     vec![
         (View::default(), Start::After(5), everything()),
         (red(), Start::After(5), only_red()),
-        (View::default(), STATE, from_state()),
-        (View::default(), STATE_WITHOUT_BOOKMARK, without_bookmark),
+        (View::default(), FROM_STATE, from_state()),
+        (
+            View::default(),
+            FROM_STATE_WITHOUT_BOOKMARK,
+            without_bookmark,
+        ),
     ]
 }
 
@@ -123,10 +131,10 @@ fn correct_streams_are_accepted() {
 #[test]
 fn a_missing_event_is_noticed() {
     for (view, start, events) in streams() {
-        for at in 0..events.len() {
+        for index in 0..events.len() {
             let mut mutated = events.clone();
             // Bookmarks between changes are optional.
-            if mutated.remove(at)["type"] == "BOOKMARK" && matches!(start, Start::After(_)) {
+            if mutated.remove(index)["type"] == "BOOKMARK" && matches!(start, Start::After(_)) {
                 continue;
             }
             assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
@@ -137,15 +145,15 @@ fn a_missing_event_is_noticed() {
 #[test]
 fn a_repeated_event_is_noticed() {
     for (view, start, events) in streams() {
-        for at in 0..events.len() {
-            if events[at]["type"] == "BOOKMARK" && events[at] != initial_events_end(20) {
+        for index in 0..events.len() {
+            if events[index]["type"] == "BOOKMARK" && events[index] != initial_events_end(20) {
                 continue;
             }
             let mut mutated = events.clone();
-            mutated.insert(at + 1, events[at].clone());
+            mutated.insert(index + 1, events[index].clone());
             assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
-            mutated.remove(at + 1);
-            mutated.push(events[at].clone());
+            mutated.remove(index + 1);
+            mutated.push(events[index].clone());
             assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
         }
     }
@@ -154,14 +162,14 @@ fn a_repeated_event_is_noticed() {
 #[test]
 fn two_events_in_the_wrong_order_are_noticed() {
     for (view, start, events) in streams() {
-        let ordered = match start {
+        let first_ordered = match start {
             Start::After(_) => 0,
             // The initial events have no order.
             Start::State { .. } => 2,
         };
-        for at in ordered..events.len() - 1 {
+        for index in first_ordered..events.len() - 1 {
             let mut mutated = events.clone();
-            mutated.swap(at, at + 1);
+            mutated.swap(index, index + 1);
             assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
         }
     }
@@ -170,13 +178,13 @@ fn two_events_in_the_wrong_order_are_noticed() {
 #[test]
 fn a_wrong_type_is_noticed() {
     for (view, start, events) in streams() {
-        for at in 0..events.len() {
+        for index in 0..events.len() {
             for kind in ["ADDED", "MODIFIED", "DELETED", "OTHER"] {
                 let mut mutated = events.clone();
-                if mutated[at]["type"] == kind || mutated[at]["type"] == "BOOKMARK" {
+                if mutated[index]["type"] == kind || mutated[index]["type"] == "BOOKMARK" {
                     continue;
                 }
-                mutated[at]["type"] = json!(kind);
+                mutated[index]["type"] = json!(kind);
                 assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
             }
         }
@@ -186,8 +194,8 @@ fn a_wrong_type_is_noticed() {
 #[test]
 fn a_wrong_object_is_noticed() {
     for (view, start, events) in streams() {
-        for at in 0..events.len() {
-            if events[at]["type"] == "BOOKMARK" {
+        for index in 0..events.len() {
+            if events[index]["type"] == "BOOKMARK" {
                 continue;
             }
             for (pointer, value) in [
@@ -197,7 +205,7 @@ fn a_wrong_object_is_noticed() {
                 ("/object/metadata/resourceVersion", json!("x")),
             ] {
                 let mut mutated = events.clone();
-                *mutated[at].pointer_mut(pointer).unwrap() = value;
+                *mutated[index].pointer_mut(pointer).unwrap() = value;
                 assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
             }
         }
@@ -207,13 +215,13 @@ fn a_wrong_object_is_noticed() {
 #[test]
 fn an_event_that_did_not_happen_is_noticed() {
     for (view, start, events) in streams() {
-        for at in 0..=events.len() {
+        for index in 0..=events.len() {
             for extra in [
                 event("MODIFIED", "a", "blue", 50),
                 event("ADDED", "a", "red", 11),
             ] {
                 let mut mutated = events.clone();
-                mutated.insert(at, extra);
+                mutated.insert(index, extra);
                 assert!(!accepts(view.clone(), start, &mutated), "{mutated:?}");
             }
         }
@@ -247,14 +255,17 @@ fn the_bookmark_after_the_initial_events_has_their_revision() {
         let mut events = from_state();
         events[2] = initial_events_end(revision);
         assert_eq!(
-            accepts(View::default(), STATE, &events),
+            accepts(View::default(), FROM_STATE, &events),
             right,
             "{revision}"
         );
     }
     let mut plain = from_state();
     plain[2] = bookmark(20);
-    assert!(!accepts(View::default(), STATE, &plain), "not annotated");
+    assert!(
+        !accepts(View::default(), FROM_STATE, &plain),
+        "not annotated"
+    );
 }
 
 #[test]
@@ -280,7 +291,7 @@ fn initial_events_that_are_too_new_are_noticed() {
 #[test]
 fn a_client_resumes_only_from_a_revision_that_it_has_received() {
     let model = model();
-    let mut checker = Checker::new(View::default(), STATE);
+    let mut checker = Checker::new(View::default(), FROM_STATE);
     let mut resumes = vec![checker.resume()];
     for event in from_state() {
         checker.observe(&model, &event).unwrap();

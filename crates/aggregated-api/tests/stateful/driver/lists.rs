@@ -1,4 +1,5 @@
-//! Lists: complete, at an exact revision, and in pages between other steps.
+//! The steps of the model-based test that list objects: completely, at an exact revision, or in pages between which other steps happen.
+//! Each list must equal what the *model*, the test's record of every change, has at the list's revision.
 
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -7,33 +8,38 @@ use super::Driver;
 use crate::model::{Revision, View, version};
 use crate::writes::collection;
 
+/// The most lists that are being read in pages at the same time.
 const MAX_LISTS: usize = 4;
 
 /// A list of which some pages are read.
 pub(super) struct Paging {
     view: View,
     limit: usize,
+    /// The revision of its first page, or 0 before that.
     revision: Revision,
+    /// The token for the next page.
     token: String,
+    /// The items of all pages so far.
     items: Vec<Value>,
 }
 
 impl Driver {
     pub(super) async fn list(&mut self) {
-        let view = self.view();
+        let view = self.random_view();
         let latest = self.model.latest();
-        let some = self.some_revision();
+        let earlier = self.random_revision();
+        // Each form of the query comes with the exact revision that it demands, if any, and the oldest one that it allows.
         let (query, exact, not_older_than) = match self.rng.random_range(0..5) {
             0 => ("resourceVersion=0".to_owned(), None, 0),
             1 => (
-                format!("resourceVersion={some}&resourceVersionMatch=NotOlderThan"),
+                format!("resourceVersion={earlier}&resourceVersionMatch=NotOlderThan"),
                 None,
-                some,
+                earlier,
             ),
             2 | 3 => (
-                format!("resourceVersion={some}&resourceVersionMatch=Exact"),
-                Some(some),
-                some,
+                format!("resourceVersion={earlier}&resourceVersionMatch=Exact"),
+                Some(earlier),
+                earlier,
             ),
             _ => (String::new(), None, latest),
         };
@@ -60,9 +66,9 @@ impl Driver {
         } else {
             false
         };
-        let begins = self.lists.is_empty() || (wants_another && self.next_write > 0);
+        let begins = self.lists.is_empty() || (wants_another && self.last_write > 0);
         let mut paging = if begins {
-            let view = self.view();
+            let view = self.random_view();
             Paging {
                 view,
                 limit: self.rng.random_range(1..4),
@@ -71,8 +77,8 @@ impl Driver {
                 items: Vec::new(),
             }
         } else {
-            let at = self.rng.random_range(0..self.lists.len());
-            self.lists.swap_remove(at)
+            let index = self.rng.random_range(0..self.lists.len());
+            self.lists.swap_remove(index)
         };
         let query = url::form_urlencoded::Serializer::new(String::new())
             .append_pair("limit", &paging.limit.to_string())

@@ -1,4 +1,5 @@
-//! Watches that are opened, read, dropped and resumed between other steps.
+//! The steps of the model-based test that open, read, drop and resume watches. Each watch has a [`Checker`], which compares its events
+//! with the *model*, the test's record of every change in the store.
 
 use std::time::Duration;
 
@@ -20,59 +21,42 @@ pub(super) struct Watcher {
     /// Its query parameters without the selectors, for error messages.
     pub(super) query: String,
     pub(super) stream: Option<Stream>,
+    /// Whether it asks for bookmarks.
     pub(super) bookmarks: bool,
+    /// When its present stream was opened, by the servers' clock.
     pub(super) opened: Duration,
     /// Whether the server may end its stream.
     pub(super) may_end: bool,
 }
 
 impl Driver {
+    /// Opens a watch with a random selection and a random start. If there are too many, one is read to its end and removed first.
     pub(super) async fn open_watch(&mut self) {
         if self.watchers.len() == MAX_WATCHERS {
-            let at = self.rng.random_range(0..MAX_WATCHERS);
-            self.read(at, usize::MAX).await;
-            self.watchers.swap_remove(at);
+            let index = self.rng.random_range(0..MAX_WATCHERS);
+            self.read_events(index, usize::MAX).await;
+            self.watchers.swap_remove(index);
         }
-        let view = self.view();
+        let view = self.random_view();
         let latest = self.model.latest();
         let bookmarks = self.rng.random_bool(0.5);
-        let some = self.some_revision();
-        let whole = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
+        let earlier = self.random_revision();
+        let initial_events = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
+        let state_since = |not_older_than| Start::State {
+            not_older_than,
+            not_newer_than: latest,
+            bookmark: bookmarks,
+        };
         let (query, start) = match self.rng.random_range(0..8) {
-            0 => (
-                "resourceVersion=0".to_owned(),
-                Start::State {
-                    not_older_than: 0,
-                    not_newer_than: latest,
-                    bookmark: bookmarks,
-                },
-            ),
-            1 => (
-                String::new(),
-                Start::State {
-                    not_older_than: latest,
-                    not_newer_than: latest,
-                    bookmark: bookmarks,
-                },
-            ),
-            2 => (
-                whole.to_owned(),
-                Start::State {
-                    not_older_than: latest,
-                    not_newer_than: latest,
-                    bookmark: bookmarks,
-                },
-            ),
+            0 => ("resourceVersion=0".to_owned(), state_since(0)),
+            1 => (String::new(), state_since(latest)),
+            2 => (initial_events.to_owned(), state_since(latest)),
             3 => (
-                format!("{whole}&resourceVersion={some}"),
-                Start::State {
-                    not_older_than: some,
-                    not_newer_than: latest,
-                    bookmark: bookmarks,
-                },
+                format!("{initial_events}&resourceVersion={earlier}"),
+                state_since(earlier),
             ),
             4 => (format!("resourceVersion={latest}"), Start::After(latest)),
-            _ => (format!("resourceVersion={some}"), Start::After(some)),
+            _ => (format!("resourceVersion={earlier}"), Start::After(earlier)),
         };
         self.count(match start {
             Start::After(_) => "watches from a revision",
@@ -102,19 +86,19 @@ impl Driver {
 
     pub(super) async fn read_watch(&mut self) {
         if !self.watchers.is_empty() {
-            let at = self.rng.random_range(0..self.watchers.len());
+            let index = self.rng.random_range(0..self.watchers.len());
             let limit = if self.rng.random_bool(0.4) {
                 self.rng.random_range(1..4)
             } else {
                 usize::MAX
             };
-            self.read(at, limit).await;
+            self.read_events(index, limit).await;
         }
     }
 
-    /// Reads the expected events, at most `limit`.
-    pub(super) async fn read(&mut self, at: usize, limit: usize) {
-        let mut watcher = self.watchers.remove(at);
+    /// Reads the events that the watcher at `index` should get, but at most `limit`.
+    pub(super) async fn read_events(&mut self, index: usize, limit: usize) {
+        let mut watcher = self.watchers.remove(index);
         let mut read = 0;
         while read < limit && watcher.checker.expects_event(&self.model) {
             let Some(stream) = &mut watcher.stream else {
@@ -132,7 +116,7 @@ impl Driver {
                 Ok(Observed::Change) => self.count("events"),
                 Ok(Observed::Bookmark) => self.count("bookmarks"),
                 Ok(Observed::Error(410)) => {
-                    self.expired(&watcher, &event);
+                    self.check_expiry(&watcher, &event);
                     watcher.stream = None;
                     watcher.checker = self.new_checker(&watcher);
                 },
@@ -140,11 +124,11 @@ impl Driver {
                 Err(fault) => panic!("{:?} {}: {fault}", watcher.view, watcher.query),
             }
         }
-        self.watchers.insert(at, watcher);
+        self.watchers.insert(index, watcher);
     }
 
     /// Checks that the server had a reason to report `Expired`.
-    pub(super) fn expired(&mut self, watcher: &Watcher, event: &Value) {
+    pub(super) fn check_expiry(&mut self, watcher: &Watcher, event: &Value) {
         self.count("expired");
         let from = watcher.checker.resume().unwrap_or_default();
         let behind = self.model.changes().len() - self.model.count_at(from);
@@ -156,6 +140,7 @@ impl Driver {
         );
     }
 
+    /// A checker for a watch that starts over with the present objects.
     fn new_checker(&self, watcher: &Watcher) -> Checker {
         let start = Start::State {
             not_older_than: self.model.latest(),
@@ -165,6 +150,7 @@ impl Driver {
         Checker::new(watcher.view.clone(), start)
     }
 
+    /// Opens a new stream for a watcher. It resumes where it can, and starts over otherwise.
     async fn reconnect(&mut self, watcher: &mut Watcher) {
         if let Some(revision) = watcher.checker.resume() {
             watcher.query = format!("resourceVersion={revision}");
@@ -187,8 +173,8 @@ impl Driver {
 
     pub(super) fn drop_watch(&mut self) {
         if !self.watchers.is_empty() {
-            let at = self.rng.random_range(0..self.watchers.len());
-            self.watchers[at].stream = None;
+            let index = self.rng.random_range(0..self.watchers.len());
+            self.watchers[index].stream = None;
         }
     }
 }
