@@ -1,16 +1,17 @@
-//! Assigns loopback addresses in order, so that a free address is not reused soon. Real clouds do
-//! the same.
+//! Assigns loopback addresses to the mock cloud's instances. It goes through them in order, so that a free address is not reused soon.
 
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Other programs on this computer may use the addresses below 127.16.0.0. Those above 127.255.0.0
-/// are exit IPs of proxies with [`Behaviour::WrongExit`](crate::faults::Behaviour::WrongExit).
+/// The start of the range for instances, 127.16.0.0. Other programs on this computer may use the addresses below it.
 const FIRST: u32 = 0x7f10_0000;
+/// The end of that range, 127.254.255.255. The addresses above it are the exit IPs of proxies with
+/// [`Behaviour::WrongExit`](crate::faults::Behaviour::WrongExit).
 const LAST: u32 = 0x7fff_0000 - 1;
 
+/// The position in the range of addresses.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Addresses {
@@ -22,7 +23,7 @@ impl Addresses {
         Self { next: first }
     }
 
-    /// Returns the next address that `acceptable` accepts, or `None` if there is none.
+    /// Returns the next address that `acceptable` accepts, or `None` if there is none. It skips those that end in 0 or 255.
     pub(crate) fn next(&mut self, acceptable: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
         let start = self.next.to_bits().clamp(FIRST, LAST);
         let found = (start..=LAST)
@@ -30,10 +31,12 @@ impl Addresses {
             .filter(|bits| !matches!(bits & 0xff, 0 | 0xff))
             .map(Ipv4Addr::from_bits)
             .find(|ip| acceptable(*ip))?;
-        self.next = Ipv4Addr::from_bits((found.to_bits() + 1).min(LAST));
-        if found.to_bits() >= LAST {
-            self.next = Ipv4Addr::from_bits(FIRST);
-        }
+        let following = if found.to_bits() < LAST {
+            found.to_bits() + 1
+        } else {
+            FIRST
+        };
+        self.next = Ipv4Addr::from_bits(following);
         Some(found)
     }
 }

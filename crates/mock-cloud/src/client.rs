@@ -1,4 +1,4 @@
-//! A client for the API, used by proxy-operator's provider `mock` and by tests.
+//! A client for the mock cloud's API. The operator's provider `mock` uses it, and tests also inject faults with it.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -25,10 +25,10 @@ use crate::{
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most bytes that the body of an answer may have.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
-/// After [`Error::Send`], [`Error::Timeout`] and [`Error::Answer`], the cloud may have carried out
-/// the call.
+/// Why a call has failed. After [`Error::Send`], [`Error::Timeout`] and [`Error::Answer`], the cloud may still have carried it out.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the cloud refused with {status}: {message}")]
@@ -63,7 +63,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns `None` if the cloud has not answered.
+    /// The cloud's code for the error, or `None` if the cloud has not answered.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Refused { code, .. } => Some(*code),
@@ -75,7 +75,7 @@ impl Error {
     }
 }
 
-/// Clones share their connections.
+/// A client of one mock cloud. Its clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     base: String,
@@ -94,7 +94,7 @@ impl Client {
         Self::with_base(format!("http://{address}"))
     }
 
-    /// Takes a URL without a path, such as `http://127.0.0.1:7070`.
+    /// Creates a client from a URL without a path, such as `http://127.0.0.1:7070`.
     pub fn with_base(base: impl Into<String>) -> Self {
         let base: String = base.into();
         let http = legacy::Client::builder(TokioExecutor::new()).build_http();
@@ -130,13 +130,13 @@ impl Client {
         .await
     }
 
-    /// `key` is the ID or the name.
+    /// Reads an instance. `key` is its ID or its name.
     pub async fn get(&self, zone: &str, key: &str) -> Result<Instance, Error> {
         self.read(&format!("/v1/zones/{zone}/instances/{key}"))
             .await
     }
 
-    /// `key` is the ID or the name.
+    /// Reads the text on an instance's console. `key` is its ID or its name.
     pub async fn console(&self, zone: &str, key: &str) -> Result<Console, Error> {
         self.read(&format!("/v1/zones/{zone}/instances/{key}/console"))
             .await
@@ -148,7 +148,7 @@ impl Client {
         self.send(Method::DELETE, &path, None::<&()>).await
     }
 
-    /// The oldest comes first.
+    /// Lists the selected instances, the oldest first.
     pub async fn list(&self, selection: &ListInstances) -> Result<Vec<Instance>, Error> {
         let ListInstances { zone, labels } = selection;
         let query = zone
@@ -161,6 +161,7 @@ impl Client {
         Ok(list.items)
     }
 
+    /// Reads the progress of a create or a delete.
     pub async fn operation(&self, id: &str) -> Result<Operation, Error> {
         self.read(&format!("/v1/operations/{id}")).await
     }
@@ -170,7 +171,7 @@ impl Client {
         self.read("/admin/calls").await
     }
 
-    /// See [`crate::Cloud::call_counts`].
+    /// Returns how many calls of each kind the cloud has received, as [`crate::Cloud::call_counts`] does.
     pub async fn call_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
         self.read("/admin/call-counts").await
     }
@@ -185,7 +186,7 @@ impl Client {
         self.send(Method::POST, "/admin/faults", Some(rule)).await
     }
 
-    /// Injects a fault into the next creates, in any zone.
+    /// Injects a fault into the next `count` creates, in any zone.
     pub async fn add_create_faults(&self, count: u32, fault: Fault) -> Result<(), Error> {
         self.add_fault(&FaultRule {
             op: Op::Create,
@@ -232,6 +233,7 @@ impl Client {
         self.send(Method::GET, path, None::<&()>).await
     }
 
+    /// Makes one call with JSON in both directions. Any status but 200 becomes [`Error::Refused`].
     async fn send<T: DeserializeOwned>(
         &self,
         method: Method,

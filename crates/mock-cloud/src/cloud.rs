@@ -1,7 +1,8 @@
-//! Carries out the calls of the API: changes the state, writes it to disk, and starts and stops
-//! proxies.
+//! Carries out the calls of the mock cloud's API: it changes the state, writes it to disk, and starts and stops the proxies of the
+//! instances. [`crate::server`] calls this module, and the decisions are in [`crate::state`].
 //!
-//! [`crate::server`] calls this. The decisions are in [`crate::state`].
+//! A *binding* is one assignment of a proxy to a lease. An instance with a lease key gets a *list* from the operator, which says
+//! which bindings have ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -36,6 +37,7 @@ const RETRY_BIND: Duration = Duration::from_millis(500);
 /// The default of [`Config::close_tunnels_after`].
 const CLOSE_TUNNELS_AFTER: Duration = Duration::from_mins(15);
 
+/// The settings with which a cloud starts.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// Directory of the state. `None` keeps it in memory.
@@ -54,6 +56,7 @@ pub struct Config {
     pub connect_to: Vec<(String, SocketAddr)>,
     /// Time from the end of a binding until a proxy with a lease key closes its tunnels. `None` means 15 minutes.
     pub close_tunnels_after: Option<Duration>,
+    /// Faults to inject from the start, in addition to the stored ones.
     pub faults: Vec<FaultRule>,
 }
 
@@ -66,8 +69,9 @@ pub(crate) enum CallOutcome<T> {
     Hang,
 }
 
+/// A mock cloud with its instances and their proxies.
 pub struct Cloud {
-    /// For the proxies, which keep their lists of bindings in the state.
+    /// A reference to this cloud for its proxies, which keep their lists of bindings in its state.
     this: Weak<Self>,
     clock: Arc<dyn Clock>,
     /// Without sockets, the instances have addresses but no proxies.
@@ -76,10 +80,11 @@ pub struct Cloud {
     connect_to: Arc<[(String, SocketAddr)]>,
     close_tunnels_after: Duration,
     inner: Mutex<Inner>,
-    /// Locked during a write.
+    /// The state's directory, which is locked during a write. It is `None` if the state is only in memory.
     durable: Option<Arc<AsyncMutex<Durable>>>,
     proxies: AsyncMutex<Proxies>,
     call_counts: Mutex<BTreeMap<String, u64>>,
+    /// Wakes [`Cloud::run`] after a change of the state.
     changed: Notify,
 }
 
@@ -183,11 +188,11 @@ impl Cloud {
         loop {
             let all_listen = self.update_proxies().await;
             let now = self.clock.now();
-            let next = self.inner.lock().state.instances.next_proxy_change();
-            let until =
-                next.map(|at| Duration::try_from(now.duration_until(at)).unwrap_or_default());
-            let retry = (!all_listen).then_some(RETRY_BIND);
-            let sleep = until.into_iter().chain(retry).min();
+            let next_change = self.inner.lock().state.instances.next_proxy_change();
+            let until_next_change = next_change
+                .map(|time| Duration::try_from(now.duration_until(time)).unwrap_or_default());
+            let until_retry = (!all_listen).then_some(RETRY_BIND);
+            let sleep = until_next_change.into_iter().chain(until_retry).min();
             let clock = &self.clock;
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -294,7 +299,7 @@ impl Cloud {
         Ok(value)
     }
 
-    /// Asks the list of bindings that an instance has. Returns false if it has none.
+    /// Answers a question about an instance's list of bindings. The answer is false if the instance has no list.
     pub(crate) fn list_says(&self, instance: u64, question: impl FnOnce(&List) -> bool) -> bool {
         let inner = self.inner.lock();
         inner
@@ -346,7 +351,8 @@ impl Cloud {
         self.inner.lock().state.faults.clone()
     }
 
-    /// Carries out a call of the API. Writes the state to disk before it returns.
+    /// Carries out a call of the API, unless an injected fault prevents it. `decide` makes the change, and the state is on disk before
+    /// this returns. `target` is the instance of a create or a delete; only these calls are recorded.
     async fn call<T>(
         &self,
         op: Op,
@@ -359,9 +365,9 @@ impl Cloud {
         let (result, fault, version) = {
             let mut inner = self.inner.lock();
             let Inner { state, version } = &mut *inner;
-            let mut dirty = state.remove_deleted(now);
+            let has_removed_instances = state.remove_deleted(now);
             let fault = state.take_fault(op, zone);
-            dirty |= fault.is_some() || target.is_some();
+            let has_changed = has_removed_instances || fault.is_some() || target.is_some();
             let result = match &fault {
                 Some(Fault::Fail { with }) => Err(refusal(with.code())),
                 Some(Fault::Hang) => Err(refusal(ErrorCode::BackendError)),
@@ -377,7 +383,9 @@ impl Cloud {
                     fault: fault.clone(),
                 });
             }
-            *version += u64::from(dirty);
+            if has_changed {
+                *version += 1;
+            }
             (result, fault, *version)
         };
         if let Err(error) = self.commit(version).await {
@@ -399,8 +407,8 @@ impl Cloud {
     }
 
     /// Returns when this version of the state is on disk and the proxies match it.
-    async fn commit(&self, seen: u64) -> Result<(), ErrorBody> {
-        if let Err(error) = self.write(seen).await {
+    async fn commit(&self, version: u64) -> Result<(), ErrorBody> {
+        if let Err(error) = self.write(version).await {
             tracing::error!(
                 error = %chain(&error),
                 "state not written"
@@ -415,15 +423,14 @@ impl Cloud {
         Ok(())
     }
 
-    /// Writes the newest state, unless `seen` is on disk already. So callers that wait share one
-    /// write.
-    async fn write(&self, seen: u64) -> Result<(), disk::Error> {
+    /// Writes the newest state, unless `needed_version` is on disk already. So callers that wait at the same time share one write.
+    async fn write(&self, needed_version: u64) -> Result<(), disk::Error> {
         let Some(durable) = self.durable.clone() else {
             self.inner.lock().state.take_changes();
             return Ok(());
         };
         let mut durable = durable.lock_owned().await;
-        if durable.version >= seen {
+        if durable.version >= needed_version {
             return Ok(());
         }
         let (update, version) = {
@@ -462,6 +469,7 @@ impl Cloud {
             };
             outdated.iter().map(|id| (*id, spec(*id))).collect()
         };
+        // All stops come before the starts, because a new proxy may need the port of an old one.
         for (id, spec) in &wanted {
             if running.get(id).map(Proxy::spec) == spec.as_ref() {
                 continue;

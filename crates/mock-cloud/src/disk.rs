@@ -1,4 +1,4 @@
-//! Stores the state in a directory. Writes are atomic and survive a crash or power failure.
+//! Stores the mock cloud's state in a directory. Writes are atomic, and survive a crash or a power failure.
 //!
 //! The first line of the file is a whole state, and each further line has the changes of one write.
 //! When these lines have become longer than the first one, the file is replaced.
@@ -13,9 +13,10 @@ use std::{
 use crate::state::{Change, State};
 
 const STATE: &str = "state.json";
+/// The file into which a whole state is written before it replaces [`STATE`].
 const NEXT: &str = "state.json.next";
 const LOCK: &str = "lock";
-/// The bytes of changes that may follow even a small state.
+/// The bytes of changes that may always be appended before the file is replaced, even if the state is smaller.
 const MIN_ROOM: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +70,7 @@ impl Disk {
         }
     }
 
-    /// Returns `None` in a new directory.
+    /// Reads the stored state. Returns `None` in a new directory.
     pub(crate) fn read(&self) -> Result<Option<State>, Error> {
         let path = self.directory.join(STATE);
         match fs::read(&path) {
@@ -123,6 +124,7 @@ impl Disk {
         file.sync_data().map_err(|e| io_error("sync", &path, e))
     }
 
+    /// Replaces the file with a whole state, atomically.
     fn replace(&self, bytes: &[u8]) -> Result<(), Error> {
         let next = self.directory.join(NEXT);
         let path = self.directory.join(STATE);
@@ -145,8 +147,10 @@ impl Disk {
     }
 }
 
+/// Reads the state in the first line, and applies the changes in the further lines.
 fn parse(bytes: &[u8]) -> serde_json::Result<State> {
     let mut values = serde_json::Deserializer::from_slice(bytes).into_iter();
+    // An empty file has no first value. Parsing it again gives the error for that.
     let mut state: State = values
         .next()
         .unwrap_or_else(|| serde_json::from_slice(bytes))?;

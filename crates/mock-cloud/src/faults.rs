@@ -1,7 +1,6 @@
-//! Faults that tests can inject into API calls and proxies.
+//! The faults that tests can inject into the mock cloud's API and into its proxies.
 //!
-//! A [`FaultRule`] applies to a given number of calls. A [`Behaviour`] changes one instance until
-//! it is reset.
+//! A [`FaultRule`] applies to a given number of calls. A [`Behaviour`] changes the proxy of one instance until it is reset.
 
 use std::net::Ipv4Addr;
 
@@ -9,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::ErrorCode;
 
+/// A kind of call of the API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Op {
@@ -20,6 +20,7 @@ pub enum Op {
     Console,
 }
 
+/// The error of an injected failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FailWith {
@@ -29,7 +30,7 @@ pub enum FailWith {
     Invalid,
     Forbidden,
     Unauthorized,
-    /// With `Retry-After: 1`.
+    /// The caller has sent too many requests. The answer has `Retry-After: 1`.
     RateLimited,
     Transient,
 }
@@ -48,6 +49,7 @@ impl FailWith {
     }
 }
 
+/// What goes wrong with one call of the API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(
     tag = "type",
@@ -77,6 +79,7 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Whether this fault can happen in this kind of call.
     pub(crate) fn fits(&self, op: Op) -> bool {
         match self {
             Self::Fail { .. } | Self::Hang | Self::LostReply => true,
@@ -101,6 +104,7 @@ pub struct FaultRule {
     pub fault: Fault,
 }
 
+/// How the proxy of an instance treats its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "camelCase")]
 pub enum Behaviour {
@@ -118,7 +122,7 @@ pub enum Behaviour {
     RejectAuth,
     /// Has another exit IP than the address it listens on.
     WrongExit {
-        /// `None`: another loopback address.
+        /// That exit IP. By default, it is a loopback address in 127.255.0.0/16.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ip: Option<Ipv4Addr>,
     },

@@ -1,4 +1,4 @@
-//! The instances of the cloud, with indexes, so that a call does not have to look at all of them.
+//! The mock cloud's instances, with indexes, so that a call does not have to look at all of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -13,7 +13,7 @@ use crate::{
     state::{Record, Stop, contains},
 };
 
-/// Only the records are stored. The indexes are built when they are read.
+/// All instances by their IDs. Only the records are stored on disk, and the indexes are built again when those are read.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Record>")]
 pub(crate) struct Instances {
@@ -25,6 +25,7 @@ pub(crate) struct Instances {
     /// The key is the name and the value of a label.
     #[serde(skip)]
     by_label: HashMap<(String, String), BTreeSet<u64>>,
+    /// The address and the port of each instance.
     #[serde(skip)]
     sockets: BTreeSet<(Ipv4Addr, u16)>,
     /// When the instances that are being deleted cease to exist.
@@ -81,6 +82,7 @@ impl Instances {
             self.deletions.remove(&(at, id));
         }
         self.proxy_changes.remove(&(record.running_at, id));
+        // Its proxy has to be looked at immediately.
         self.proxy_changes.insert((Timestamp::MIN, id));
     }
 
@@ -88,7 +90,7 @@ impl Instances {
         self.records.get(&id)
     }
 
-    /// `key` is the ID or the name. A name never is a number.
+    /// Finds an instance in a zone. `key` is its ID or its name, which is never a number.
     pub(crate) fn find(&self, zone: &str, key: &str) -> Option<&Record> {
         let id = match key.parse() {
             Ok(id) => id,
@@ -99,9 +101,10 @@ impl Instances {
 
     /// Returns the instances that have all of these labels, the oldest first.
     pub(crate) fn with_labels(&self, labels: &Labels) -> Vec<&Record> {
-        let none = BTreeSet::new();
-        let with_one = |label| self.by_label.get(&label).unwrap_or(&none);
-        let candidates = labels.clone().into_iter().map(with_one);
+        // Only the instances with the rarest of the labels are looked at.
+        let no_ids = BTreeSet::new();
+        let ids_with_label = |label| self.by_label.get(&label).unwrap_or(&no_ids);
+        let candidates = labels.clone().into_iter().map(ids_with_label);
         let Some(fewest) = candidates.min_by_key(|ids| ids.len()) else {
             return self.records.values().collect();
         };
@@ -136,6 +139,7 @@ impl Instances {
         self.proxy_changes.pop_first().map(|(_, id)| id)
     }
 
+    /// The earliest time at which a proxy may have to start or stop.
     pub(crate) fn next_proxy_change(&self) -> Option<Timestamp> {
         self.proxy_changes.first().map(|(at, _)| *at)
     }

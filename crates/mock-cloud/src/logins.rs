@@ -1,4 +1,7 @@
-//! The rules of a proxy that checks a login for each lease, as `docs/reference/logins.md` describes them. No I/O.
+//! The rules of a proxy that checks a login for each lease, as `docs/reference/logins.md` describes them. This module does no I/O.
+//!
+//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its login is signed with the machine's key.
+//! The operator has logins of its own for its probes, and sends the machine signed *lists* that say which bindings are still live.
 //!
 //! This shares no code with the operator, so that tests notice if the operator departs from that page.
 
@@ -44,19 +47,22 @@ pub(crate) struct Binding {
 pub(crate) struct List {
     #[serde(rename = "proxyUID")]
     proxy_uid: String,
+    /// A newer list has a higher serial.
     pub(crate) serial: u64,
     #[serde(default)]
     allowed_targets: Vec<String>,
     #[serde(default)]
     denied_targets: Vec<String>,
-    /// `None` has the effect of the last token 0.
+    /// Without this, no binding counts as ended, as if the last token were 0.
     bindings: Option<Bindings>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Bindings {
+    /// The highest token that the operator knew of.
     last_token: u64,
+    /// The tokens up to that one whose bindings have not ended.
     live_tokens: BTreeSet<u64>,
 }
 
@@ -73,7 +79,8 @@ impl Key {
         Self(hmac::Key::new(hmac::HMAC_SHA256, key.0.trim().as_bytes()))
     }
 
-    /// Returns `None` unless the login is signed with this key. Only a probe's login depends on the host.
+    /// Returns the owner of a login, or `None` unless it is signed with this key. The user name is `TOKEN.PROXY_UID.DIGITS`, and the
+    /// password continues those digits of the signature. A probe's login has [`PROBE`] for the token, and works only for one host.
     pub(crate) fn identify(&self, login: &ProxyAuth, host: &str) -> Option<Caller> {
         let (token, rest) = login.username.split_once('.')?;
         let (uid, digits) = rest.rsplit_once('.')?;
@@ -96,7 +103,7 @@ impl Key {
         }))
     }
 
-    /// Reads the body of a request that brings a list.
+    /// Reads a list from the body of a request, whose first line is the signature of the rest.
     pub(crate) fn read_list(&self, body: &[u8]) -> Result<List, ListError> {
         let mut parts = body.splitn(2, |byte| *byte == b'\n');
         let signature = parts.next().unwrap_or_default();
@@ -136,7 +143,7 @@ impl List {
         Some(self)
     }
 
-    /// A token above the last one belongs to a binding that is newer than this list.
+    /// Whether a binding has ended. One with a token above the last one is newer than this list, and has not.
     pub(crate) fn has_ended(&self, binding: &Binding) -> bool {
         let is_current = match &self.bindings {
             Some(known) => {
@@ -147,6 +154,7 @@ impl List {
         binding.proxy_uid != self.proxy_uid || !is_current
     }
 
+    /// Whether the lists of targets forbid this host.
     pub(crate) fn forbids(&self, host: &str) -> bool {
         let host = normal_host(host);
         let is_in = |entries: &[String]| entries.iter().any(|entry| includes(entry, &host));
@@ -169,7 +177,7 @@ pub(crate) fn normal_host(host: &str) -> String {
     }
 }
 
-/// An entry of a target list includes its subdomains. An IP address is nobody's subdomain.
+/// Whether an entry of a target list includes a host, which it does for its subdomains too. An IP address is nobody's subdomain.
 fn includes(entry: &str, host: &str) -> bool {
     match host.strip_suffix(&normal_host(entry)) {
         Some("") => true,
@@ -178,6 +186,7 @@ fn includes(entry: &str, host: &str) -> bool {
     }
 }
 
+/// Compares in constant time.
 fn is_equal(given: &[u8], expected: &str) -> bool {
     verify_slices_are_equal(given, expected.as_bytes()).is_ok()
 }

@@ -44,10 +44,10 @@ enum Command {
         #[arg(long, value_name = "DURATION", value_parser = runtime_kit::duration::parse)]
         delete_delay: Option<Duration>,
         /// Address of the first instance. The next ones follow [default: derived from --state].
-        #[arg(long, value_name = "127.X.Y.Z", value_parser = loopback)]
+        #[arg(long, value_name = "127.X.Y.Z", value_parser = parse_loopback_address)]
         first_address: Option<Ipv4Addr>,
         /// Address of all instances, with a port each. For pods, whose loopback addresses other pods cannot reach.
-        #[arg(long, value_name = "IP", value_parser = shared, conflicts_with = "first_address")]
+        #[arg(long, value_name = "IP", value_parser = parse_shared_address, conflicts_with = "first_address")]
         shared_address: Option<Ipv4Addr>,
         /// Makes the proxies connect to this address when a client asks for HOST, on any port. May be repeated.
         #[arg(long, value_name = "HOST=ADDRESS:PORT", value_parser = host_and_address)]
@@ -60,7 +60,7 @@ enum Command {
     },
 }
 
-fn shared(text: &str) -> Result<Ipv4Addr, &'static str> {
+fn parse_shared_address(text: &str) -> Result<Ipv4Addr, &'static str> {
     text.parse()
         .map_err(|_| "instances need an IPv4 address; on an IPv6 cluster, install without the demo")
 }
@@ -72,7 +72,7 @@ fn host_and_address(text: &str) -> Result<(String, SocketAddr), &'static str> {
         .ok_or("write a host name and an address, such as shop.example.com=127.0.0.1:8099")
 }
 
-fn loopback(text: &str) -> Result<Ipv4Addr, String> {
+fn parse_loopback_address(text: &str) -> Result<Ipv4Addr, String> {
     let address: Ipv4Addr = text
         .parse()
         .map_err(|error| format!("{error}; use an address such as 127.20.0.1"))?;
@@ -82,7 +82,7 @@ fn loopback(text: &str) -> Result<Ipv4Addr, String> {
         .ok_or_else(|| "instances have loopback addresses only, such as 127.20.0.1".to_owned())
 }
 
-/// A returned `Err` would be printed in its debug form.
+/// Runs the command. It prints an error itself, because a returned `Err` would be printed in its debug form.
 #[tokio::main]
 async fn main() -> ExitCode {
     let Args { command } = Args::parse();

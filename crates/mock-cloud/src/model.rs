@@ -1,4 +1,4 @@
-//! Types of the HTTP API, for server and client.
+//! The types of the mock cloud's HTTP API, which its server and its client share.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
 
@@ -41,7 +41,7 @@ impl fmt::Debug for LeaseKey {
     }
 }
 
-/// `Debug` shows neither field.
+/// The user name and the password of a proxy. `Debug` shows neither.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProxyAuth {
@@ -56,8 +56,7 @@ impl fmt::Debug for ProxyAuth {
     }
 }
 
-/// After `Stopping`, a deleted instance no longer exists, and a preempted one is `Terminated` until
-/// it is deleted.
+/// The state of an instance. After `Stopping`, a deleted instance no longer exists, and a preempted one is `Terminated` until it is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum InstanceState {
@@ -71,10 +70,11 @@ pub enum InstanceState {
     Terminated,
 }
 
+/// A machine of the mock cloud, as the API shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Instance {
-    /// Never used for another instance.
+    /// Its ID, which is never used for another instance.
     pub id: String,
     pub name: String,
     pub zone: String,
@@ -88,6 +88,7 @@ pub struct Instance {
     pub created_at: Timestamp,
 }
 
+/// The answer to a create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Created {
     pub instance: Instance,
@@ -95,6 +96,7 @@ pub struct Created {
     pub operation: String,
 }
 
+/// The answer to a delete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleting {
     /// ID of the operation that deletes the instance.
@@ -118,7 +120,7 @@ pub struct Operation {
     /// Name of the instance.
     pub target: String,
     pub done: bool,
-    /// If a create has an error, there is no instance.
+    /// Why the operation has failed. After a failed create, there is no instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorBody>,
 }
@@ -138,7 +140,7 @@ pub struct ListInstances {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceList {
-    /// The oldest comes first.
+    /// The instances, the oldest first.
     pub items: Vec<Instance>,
 }
 

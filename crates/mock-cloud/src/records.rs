@@ -1,5 +1,5 @@
-//! Records all creates, deletes and instances, so that tests can check that a crash led to exactly
-//! one instance.
+//! Records the mock cloud's creates, deletes and instances. With these, a test can check that the operator has created exactly one
+//! instance although it crashed.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ pub struct Call {
     pub zone: String,
     /// Name of the instance, or its ID.
     pub target: String,
-    /// `None` if the call was carried out.
+    /// The error with which the call was refused, or `None` if it was carried out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<ErrorCode>,
     /// The fault that was injected.
@@ -40,7 +40,7 @@ pub struct CreatedInstance {
     pub zone: String,
     pub labels: Labels,
     pub created_at: Timestamp,
-    /// `None` while it exists.
+    /// When it ceased to exist, or `None` while it exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_at: Option<Timestamp>,
 }

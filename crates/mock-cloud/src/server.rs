@@ -1,4 +1,4 @@
-//! The HTTP API. Paths below `/v1/` are the cloud's API, those below `/admin/` are for tests.
+//! Serves the mock cloud's HTTP API. The paths below `/v1/` are those of a cloud, and those below `/admin/` are for tests.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -192,6 +192,7 @@ pub(crate) fn router(cloud: Arc<Cloud>) -> Router {
         .with_state(cloud)
 }
 
+/// The name and the value of each parameter of a query.
 type Pairs = Query<Vec<(String, String)>>;
 
 async fn create(
@@ -324,6 +325,7 @@ async fn set_behaviour(
     answer(CallOutcome::Answer(set)).await
 }
 
+/// Reads the zone and the labels from the query of a list.
 fn selection(pairs: Vec<(String, String)>) -> Result<ListInstances, ErrorBody> {
     let mut zone = None;
     let mut labels = Labels::new();
@@ -354,6 +356,7 @@ fn invalid(message: String) -> ErrorBody {
     }
 }
 
+/// Turns the outcome of a call into its response.
 async fn answer<T: serde::Serialize>(outcome: CallOutcome<T>) -> Response {
     match outcome {
         CallOutcome::Answer(Ok(value)) => Json(value).into_response(),

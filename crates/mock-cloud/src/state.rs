@@ -1,4 +1,4 @@
-//! The state of the cloud, and the decisions of all API calls. No I/O.
+//! The state of the mock cloud, and the decisions of all calls of its API. This module does no I/O.
 //!
 //! The state of an instance is computed from stored times, so it is right after a restart, too.
 //! [`crate::cloud`] stores the [`State`] and runs the proxies.
@@ -25,6 +25,7 @@ use crate::{
     validate,
 };
 
+/// The delays of the cloud, which a test can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Settings {
@@ -54,6 +55,7 @@ pub(crate) enum Stop {
     Preempt(Timestamp),
 }
 
+/// Everything that the cloud stores about one instance.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
@@ -68,13 +70,13 @@ pub(crate) struct Record {
     /// Text on its console.
     #[serde(default)]
     console: String,
-    /// The newest list of bindings that its proxy has received.
+    /// The newest list that its proxy has received from the operator. It says which leases' logins have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) list: Option<Box<List>>,
 }
 
 impl Record {
-    /// Returns `None` if the instance no longer exists.
+    /// The state of the instance at this time, or `None` if it no longer exists.
     pub(crate) fn state(&self, now: Timestamp) -> Option<InstanceState> {
         match self.stop {
             Some(Stop::Delete(at)) if now >= at => None,
@@ -106,6 +108,7 @@ impl Record {
         }
     }
 
+    /// The instance as the API shows it.
     fn view(&self, state: InstanceState) -> Instance {
         Instance {
             id: self.id.to_string(),
@@ -199,6 +202,7 @@ impl State {
         changes
     }
 
+    /// Applies a change without noting it for the next write, as when it is read from disk.
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Fields {
@@ -228,6 +232,7 @@ impl State {
         }
     }
 
+    /// Applies a change, and notes it for the next write.
     fn change(&mut self, change: Change) {
         self.changes.push(change.clone());
         self.apply(change);
@@ -261,8 +266,8 @@ impl State {
         Some(fault)
     }
 
-    /// If there is a `shared_address`, all instances have it, and each has another port. `is_free` decides which addresses
-    /// can be used.
+    /// Creates an instance, and returns it with the ID of its operation. If there is a `shared_address`, all instances have it, and each
+    /// has another port. `is_free` decides which addresses can be used.
     pub(crate) fn create(
         &mut self,
         now: Timestamp,
@@ -287,29 +292,12 @@ impl State {
             _ => self.settings.provision_delay_milliseconds,
         };
         let running_at = after(now, delay);
-        let port = request.port;
-        let fits = |ip| !self.instances.uses_address(ip) && is_free(SocketAddrV4::new(ip, port));
-        let found = match (fault, shared_address) {
-            (Some(Fault::GiveAddress { ip }), _) => Some(*ip).filter(|ip| fits(*ip)),
-            (_, Some(shared)) => {
-                let is_unused = |port: &u16| {
-                    !self.instances.uses_port(shared, *port)
-                        && is_free(SocketAddrV4::new(shared, *port))
-                };
-                let unused = (port..=u16::MAX).find(is_unused);
-                request.port = unused.unwrap_or(port);
-                unused.map(|_| shared)
-            },
-            (_, None) => self.addresses.next(fits),
-        };
-        let address = found.ok_or_else(|| ErrorBody {
-            code: ErrorCode::ZoneResourcesExhausted,
-            message: format!("no address with a free port {port} is left"),
-        })?;
+        let socket = self.choose_socket(request.port, fault, shared_address, is_free)?;
+        request.port = socket.port();
         let record = Record {
             id: self.take_id(),
             zone: zone.to_owned(),
-            address,
+            address: *socket.ip(),
             created_at: now,
             running_at,
             stop: None,
@@ -331,7 +319,7 @@ impl State {
             _ => None,
         };
         let failed = error.is_some();
-        let operation = self.operation(OperationKind::Insert, &record, running_at, error);
+        let operation = self.add_operation(OperationKind::Insert, &record, running_at, error);
         if !failed {
             self.change(Change::Created(CreatedInstance {
                 id: instance.id.clone(),
@@ -346,7 +334,33 @@ impl State {
         Ok((instance, operation))
     }
 
-    /// `key` is the ID or the name.
+    /// Chooses the address and the port of a new instance that has asked for `port`. Only on a shared address can it get a
+    /// higher port.
+    fn choose_socket(
+        &mut self,
+        port: u16,
+        fault: Option<&Fault>,
+        shared_address: Option<Ipv4Addr>,
+        is_free: impl Fn(SocketAddrV4) -> bool,
+    ) -> Result<SocketAddrV4, ErrorBody> {
+        let with_port = |ip| SocketAddrV4::new(ip, port);
+        let fits = |ip| !self.instances.uses_address(ip) && is_free(with_port(ip));
+        let found = match (fault, shared_address) {
+            (Some(Fault::GiveAddress { ip }), _) => Some(*ip).filter(|ip| fits(*ip)).map(with_port),
+            (_, Some(shared)) => (port..=u16::MAX)
+                .map(|port| SocketAddrV4::new(shared, port))
+                .find(|socket| {
+                    !self.instances.uses_port(shared, socket.port()) && is_free(*socket)
+                }),
+            (_, None) => self.addresses.next(fits).map(with_port),
+        };
+        found.ok_or_else(|| ErrorBody {
+            code: ErrorCode::ZoneResourcesExhausted,
+            message: format!("no address with a free port {port} is left"),
+        })
+    }
+
+    /// Reads an instance. `key` is its ID or its name.
     pub(crate) fn get(&self, now: Timestamp, zone: &str, key: &str) -> Result<Instance, ErrorBody> {
         let record = self.find(now, zone, key)?;
         match record.state(now) {
@@ -355,7 +369,7 @@ impl State {
         }
     }
 
-    /// `key` is the ID or the name.
+    /// Reads the text on an instance's console. `key` is its ID or its name.
     pub(crate) fn console(
         &self,
         now: Timestamp,
@@ -366,7 +380,7 @@ impl State {
         Ok(Console { contents })
     }
 
-    /// The oldest comes first.
+    /// Lists the selected instances, the oldest first.
     pub(crate) fn list(&self, now: Timestamp, selection: &ListInstances) -> Vec<Instance> {
         let ListInstances { zone, labels } = selection;
         self.instances
@@ -391,7 +405,7 @@ impl State {
             Some(Stop::Preempt(_)) | None => after(now, self.settings.delete_delay_milliseconds),
         };
         record.stop = Some(Stop::Delete(gone_at));
-        let operation = self.operation(OperationKind::Delete, &record, gone_at, None);
+        let operation = self.add_operation(OperationKind::Delete, &record, gone_at, None);
         let instance = record.view(InstanceState::Stopping);
         self.change(Change::Instance(record));
         Ok((instance, operation))
@@ -426,7 +440,7 @@ impl State {
         Ok(())
     }
 
-    /// Gives an instance a list of bindings, unless it has a newer one. Returns the serial that it has now.
+    /// Stores the operator's list for an instance, unless that has a newer one. Returns the serial number of the list that it has now.
     pub(crate) fn receive_list(&mut self, id: u64, list: List) -> Result<u64, ErrorBody> {
         let record = self.instances.get(id).ok_or_else(|| ErrorBody {
             code: ErrorCode::NotFound,
@@ -474,7 +488,8 @@ impl State {
             .ok_or_else(|| not_found(zone, key))
     }
 
-    fn operation(
+    /// Adds an operation on an instance, and returns its ID.
+    fn add_operation(
         &mut self,
         kind: OperationKind,
         record: &Record,

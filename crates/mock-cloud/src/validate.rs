@@ -1,4 +1,4 @@
-//! Validates requests to create an instance.
+//! Validates a request to create an instance in the mock cloud.
 
 use crate::model::{CreateInstance, ErrorBody, ErrorCode};
 
@@ -14,10 +14,10 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
         lease_key,
     } = request;
     if !is_name(zone) {
-        return Err(invalid("zone", zone, NAME));
+        return Err(invalid("zone", zone, NAME_RULE));
     }
     if !is_name(name) {
-        return Err(invalid("name", name, NAME));
+        return Err(invalid("name", name, NAME_RULE));
     }
     if *port == 0 {
         return Err(invalid("port", "0", "1 to 65535"));
@@ -58,12 +58,13 @@ pub(crate) fn create(zone: &str, request: &CreateInstance) -> Result<(), ErrorBo
 /// The number of characters that a lease key must have.
 const SHORTEST_KEY: usize = 32;
 
-const NAME: &str = "lower-case letters, digits and dashes, starting with a letter, at most 63";
+/// What an error says about a valid name.
+const NAME_RULE: &str = "lower-case letters, digits and dashes, starting with a letter, at most 63";
 
 fn is_name(text: &str) -> bool {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let has_valid_ends = text.starts_with(|c: char| c.is_ascii_lowercase()) && !text.ends_with('-');
-    has_valid_ends && text.len() <= 63 && text.bytes().all(inner)
+    has_valid_ends && text.len() <= 63 && text.bytes().all(is_allowed)
 }
 
 fn invalid(field: &str, value: &str, wanted: &str) -> ErrorBody {

@@ -1,4 +1,4 @@
-//! Connects to a target from the instance's exit IP.
+//! Opens the connection from a mock proxy to its target. The connection comes from the instance's exit IP, if the target is on loopback.
 
 use std::{
     io,
@@ -39,15 +39,15 @@ pub(crate) async fn dial(host: &str, port: u16, spec: &Spec) -> Result<TcpStream
         Some((_, address)) => vec![*address],
         None => resolve(host, port).await?,
     };
-    let mut last = Error::Resolve(host.to_owned());
+    let mut last_error = Error::Resolve(host.to_owned());
     for address in addresses {
         match timeout(CONNECT_TIMEOUT, connect(address, spec.exit)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(source)) => last = Error::Connect { address, source },
-            Err(_) => last = Error::Timeout(address.to_string()),
+            Ok(Err(source)) => last_error = Error::Connect { address, source },
+            Err(_) => last_error = Error::Timeout(address.to_string()),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {

@@ -1,4 +1,7 @@
-//! Applies [`crate::logins`] to the requests and tunnels of one proxy.
+//! Checks the requests and tunnels of a proxy that has a login for each lease, by the rules in [`crate::logins`].
+//!
+//! A *binding* is one assignment of the proxy to a lease. The operator sends the proxy a *list*, which says which bindings have ended
+//! and which hosts are forbidden.
 
 use std::{
     future::pending,
@@ -22,6 +25,7 @@ pub(crate) struct Gate {
     pub(crate) cloud: Weak<Cloud>,
     pub(crate) instance: u64,
     pub(crate) clock: Arc<dyn Clock>,
+    /// The time for which a tunnel stays open after the end of its binding.
     pub(crate) close_tunnels_after: Duration,
     pub(crate) list_changed: Notify,
 }
@@ -36,6 +40,7 @@ pub(crate) enum Denial {
 }
 
 impl Gate {
+    /// Decides whether a login may reach a host, and returns its owner.
     pub(crate) fn admit(&self, login: &ProxyAuth, host: &str) -> Result<Caller, Denial> {
         let caller = self.key.identify(login, host).ok_or(Denial::Login)?;
         match &caller {
@@ -71,6 +76,7 @@ impl Gate {
         let Caller::Binding(binding) = caller else {
             return pending().await;
         };
+        // A later list can show that the binding is live after all. The wait then begins anew.
         loop {
             self.wait_until(|| self.has_ended(binding)).await;
             tokio::select! {
@@ -94,7 +100,7 @@ impl Gate {
         self.list_says(|list| list.has_ended(binding))
     }
 
-    /// Returns false if the machine has never had a list.
+    /// Answers a question about the machine's list. The answer is false if the machine has never had one.
     fn list_says(&self, question: impl FnOnce(&List) -> bool) -> bool {
         self.cloud
             .upgrade()

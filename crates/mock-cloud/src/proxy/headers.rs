@@ -1,8 +1,8 @@
-//! Removes headers that must not be forwarded (RFC 9110, 7.6.1).
+//! Removes the headers that a proxy must not forward (RFC 9110, 7.6.1).
 
 use http::{HeaderMap, HeaderName, header};
 
-/// Also removes the headers that `Connection` lists.
+/// Removes the headers that are only about one connection, including those that the header `Connection` names.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)

@@ -40,6 +40,7 @@ const BACKLOG: u32 = 1024;
 /// Delay after a failed `accept`, for example if the process has no free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The settings of a proxy. If they change, the proxy is started again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Spec {
     pub(crate) listen: SocketAddrV4,
@@ -47,7 +48,7 @@ pub(crate) struct Spec {
     pub(crate) auth: Option<ProxyAuth>,
     pub(crate) lease_key: Option<LeaseKey>,
     pub(crate) behaviour: Behaviour,
-    /// See [`crate::Config::connect_to`].
+    /// Host names for which the proxy connects to a fixed address, as in [`crate::Config::connect_to`].
     pub(crate) connect_to: Arc<[(String, SocketAddr)]>,
 }
 
@@ -64,6 +65,7 @@ impl Spec {
     }
 }
 
+/// A running proxy.
 #[derive(Debug)]
 pub(crate) struct Proxy {
     spec: Arc<Spec>,
@@ -72,16 +74,16 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Must be called within a tokio runtime.
+    /// Opens the port, and starts to serve it. `gate` checks the logins of leases. This must be called within a tokio runtime.
     pub(crate) fn start(spec: Spec, gate: Option<Arc<Gate>>) -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
         socket.bind(SocketAddr::V4(spec.listen))?;
-        let swallows = spec.behaviour == Behaviour::BlackHole;
-        let listener = socket.listen(if swallows { 0 } else { BACKLOG })?;
+        let is_black_hole = spec.behaviour == Behaviour::BlackHole;
+        let listener = socket.listen(if is_black_hole { 0 } else { BACKLOG })?;
         let spec = Arc::new(spec);
         let shutdown = CancellationToken::new();
-        let accepting = if swallows {
+        let accepting = if is_black_hole {
             tokio::spawn(black_hole(listener, spec.listen, shutdown.clone()))
         } else {
             tokio::spawn(accept(listener, Arc::clone(&spec), gate, shutdown.clone()))
@@ -128,6 +130,7 @@ fn close(listener: &TcpListener) {
     }
 }
 
+/// Serves the connections of a listener until `shutdown`, and then waits for their end.
 async fn accept(
     listener: TcpListener,
     spec: Arc<Spec>,

@@ -1,4 +1,5 @@
-//! Serves a client's connection: authenticates it, then forwards requests or opens a tunnel.
+//! Serves a client's connection to a mock proxy: it checks the login, and then forwards HTTP requests or opens a tunnel. It also plays the
+//! proxy's injected misbehaviour, such as a captive portal, which answers everything with its own page.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -35,14 +36,15 @@ const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
 type Body = BoxBody<Bytes, hyper::Error>;
 
+/// What the tasks that serve one client's connection share.
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) spec: Arc<Spec>,
-    /// `None` if the proxy has no lease key.
+    /// Checks the login of each lease. It is `None` if the proxy has no lease key.
     pub(crate) gate: Option<Arc<Gate>>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    /// Held until the connection and its tunnel have ended.
+    /// Its place among the proxy's concurrent connections. It is held until the connection and its tunnel have ended.
     pub(crate) permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -61,14 +63,15 @@ impl Connection {
     }
 }
 
+/// Serves a connection as SOCKS5 or as HTTP, which its first byte tells apart.
 pub(crate) async fn serve(stream: TcpStream, connection: Connection) {
     if connection.spec.behaviour == Behaviour::Hang {
         std::future::pending::<()>().await;
     }
-    let mut first = [0];
-    let begun = timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await;
+    let mut first_byte = [0];
+    let begun = timeout(HEAD_TIMEOUT, stream.peek(&mut first_byte)).await;
     let ended = match begun {
-        Ok(Ok(1)) if first == [socks5::VERSION] => socks5::serve(stream, &connection).await,
+        Ok(Ok(1)) if first_byte == [socks5::VERSION] => socks5::serve(stream, &connection).await,
         Ok(Ok(_)) => serve_http(stream, connection)
             .await
             .map_err(std::io::Error::other),
@@ -137,7 +140,7 @@ async fn answer(request: Request<Incoming>, connection: Connection) -> Response<
     answered.unwrap_or_else(|error| error.response())
 }
 
-/// Sends the page through the tunnel, because an answer to CONNECT has no body.
+/// Answers a CONNECT as a captive portal. The page goes through the tunnel, because an answer to CONNECT has no body.
 fn portal_in_a_tunnel(request: Request<Incoming>, connection: Connection) -> Response<Body> {
     let Connection {
         spec: _,
@@ -190,6 +193,7 @@ impl Error {
     }
 }
 
+/// Connects to the target of a CONNECT, and starts the task that copies the bytes.
 async fn tunnel(
     request: Request<Incoming>,
     connection: Connection,
@@ -223,6 +227,7 @@ async fn tunnel(
     Ok(Response::new(empty()))
 }
 
+/// Sends a plain HTTP request on to its target, and returns the target's answer.
 async fn forward(
     mut request: Request<Incoming>,
     connection: &Connection,

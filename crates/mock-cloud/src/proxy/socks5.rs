@@ -1,5 +1,5 @@
-//! SOCKS5 (RFC 1928) with user name and password (RFC 1929). It shares the port with HTTP; the
-//! first byte of a SOCKS5 client is [`VERSION`].
+//! The SOCKS5 side of a mock proxy (RFC 1928), with user name and password (RFC 1929). It shares the port with HTTP, and a SOCKS5 client
+//! is recognised by its first byte, [`VERSION`].
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -36,6 +36,11 @@ mod method {
     pub(super) const NONE_ACCEPTABLE: u8 = 0xff;
 }
 
+mod login_status {
+    pub(super) const ACCEPTED: u8 = 0;
+    pub(super) const REFUSED: u8 = 1;
+}
+
 mod reply {
     pub(super) const SUCCEEDED: u8 = 0;
     pub(super) const NOT_ALLOWED: u8 = 2;
@@ -60,8 +65,8 @@ enum Authentication {
 
 pub(super) async fn serve(mut client: TcpStream, connection: &Connection) -> io::Result<()> {
     let spec = &connection.spec;
-    let asked = timeout(HEAD_TIMEOUT, negotiate(&mut client, connection)).await??;
-    let Some(Admitted { host, port, caller }) = asked else {
+    let admitted = timeout(HEAD_TIMEOUT, negotiate(&mut client, connection)).await??;
+    let Some(Admitted { host, port, caller }) = admitted else {
         return client.shutdown().await;
     };
     if spec.behaviour == Behaviour::CaptivePortal {
@@ -86,7 +91,7 @@ pub(super) async fn serve(mut client: TcpStream, connection: &Connection) -> io:
     }
 }
 
-/// Returns `None` if the client was refused.
+/// Reads the client's greeting, login and request. Returns `None` if the client was refused.
 async fn negotiate(
     client: &mut TcpStream,
     connection: &Connection,
@@ -127,9 +132,9 @@ async fn authenticate(
     offered: &[u8],
 ) -> io::Result<Authentication> {
     let spec = &connection.spec;
-    let needed =
+    let needs_login =
         spec.auth.is_some() || connection.gate.is_some() || spec.behaviour == Behaviour::RejectAuth;
-    let method = if needed {
+    let method = if needs_login {
         method::PASSWORD
     } else {
         method::NONE
@@ -141,7 +146,7 @@ async fn authenticate(
         return Ok(Authentication::Refused);
     }
     client.write_all(&[VERSION, method]).await?;
-    if !needed {
+    if !needs_login {
         return Ok(Authentication::NotNeeded);
     }
     let [_version] = read::<1>(client).await?;
@@ -149,19 +154,22 @@ async fn authenticate(
         username: text(client).await?,
         password: text(client).await?,
     };
-    let right = match &connection.gate {
+    let is_accepted = match &connection.gate {
         _ if spec.behaviour == Behaviour::RejectAuth => false,
         Some(gate) => !gate.refuses_everywhere(&given),
         None => spec.auth.as_ref() == Some(&given),
     };
-    client
-        .write_all(&[PASSWORD_VERSION, u8::from(!right)])
-        .await?;
-    Ok(if right {
-        Authentication::Accepted(given)
+    if is_accepted {
+        client
+            .write_all(&[PASSWORD_VERSION, login_status::ACCEPTED])
+            .await?;
+        Ok(Authentication::Accepted(given))
     } else {
-        Authentication::Refused
-    })
+        client
+            .write_all(&[PASSWORD_VERSION, login_status::REFUSED])
+            .await?;
+        Ok(Authentication::Refused)
+    }
 }
 
 /// Reads a length byte and a text of that length.
@@ -177,9 +185,9 @@ async fn read<const N: usize>(client: &mut TcpStream) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Leaves out the bound address, because clients do not need it for CONNECT.
+/// Sends the reply to a request. Its bound address and port are zero, because clients do not need them for CONNECT.
 async fn answer(client: &mut TcpStream, code: u8) -> io::Result<()> {
     client
-        .write_all(&[VERSION, code, 0, 1, 0, 0, 0, 0, 0, 0])
+        .write_all(&[VERSION, code, 0, address_type::IPV4, 0, 0, 0, 0, 0, 0])
         .await
 }

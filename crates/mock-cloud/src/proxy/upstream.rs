@@ -1,4 +1,5 @@
-//! A connection to a target, which logs who has used it when it ends.
+//! The connection from a mock proxy to a target. It counts its bytes, and when it ends, it logs which *binding* has used it. A binding is
+//! one assignment of the proxy to a lease.
 
 use std::{
     future::pending,
@@ -20,7 +21,7 @@ use crate::logins::{Caller, normal_host};
 
 pub(super) struct Upstream {
     stream: TcpStream,
-    /// `None` if the proxy has no lease key.
+    /// The owner of the client's login. It is `None` if the proxy has no login for each lease.
     caller: Option<Caller>,
     host: String,
     sent_bytes: usize,

@@ -1,4 +1,4 @@
-//! Tests of the API.
+//! Tests the mock cloud's API: creating, listing and deleting instances, and the faults that a test can inject into these calls.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -14,6 +14,7 @@ use mock_cloud::{
 };
 use runtime_kit::SteppedClock;
 
+/// A fault for the next call of this kind.
 fn rule(op: Op, fault: Fault) -> FaultRule {
     FaultRule {
         op,
@@ -35,7 +36,8 @@ async fn names_are_unique_in_a_zone_until_the_instance_is_deleted() {
     let Error::Refused { status, code, .. } = again else {
         panic!("{again:?}")
     };
-    assert_eq!((status, code), (409, ErrorCode::AlreadyExists));
+    assert_eq!(status, 409);
+    assert_eq!(code, ErrorCode::AlreadyExists);
     client
         .create("mock-b", &request("one"))
         .await
@@ -68,10 +70,8 @@ async fn instances_with_a_shared_address_have_a_port_each() {
         assert_eq!(instance.ip, Some(shared));
         ports.push(instance.port);
     }
-    assert!(
-        ports[0] >= request("one").port && ports[1] > ports[0],
-        "{ports:?}"
-    );
+    assert!(ports[0] >= request("one").port, "{ports:?}");
+    assert!(ports[1] > ports[0], "{ports:?}");
     cloud.stop().await;
 }
 
@@ -89,10 +89,14 @@ async fn an_instance_changes_its_state_over_time() {
         .unwrap();
     let client = cloud.client();
     let state = async || {
-        client
-            .get(ZONE, "one")
-            .await
-            .map(|instance| (instance.state, instance.ip.is_some()))
+        client.get(ZONE, "one").await.map(|instance| {
+            // Only a running instance shows its address.
+            assert_eq!(
+                instance.ip.is_some(),
+                instance.state == InstanceState::Running
+            );
+            instance.state
+        })
     };
 
     let insert = client
@@ -100,27 +104,25 @@ async fn an_instance_changes_its_state_over_time() {
         .await
         .unwrap()
         .operation;
-    assert_eq!(state().await.unwrap(), (InstanceState::Provisioning, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Provisioning);
     clock.advance(Duration::from_secs(29));
-    assert_eq!(state().await.unwrap(), (InstanceState::Provisioning, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Provisioning);
     assert!(!client.operation(&insert).await.unwrap().done);
     clock.advance(Duration::from_secs(1));
-    assert_eq!(state().await.unwrap(), (InstanceState::Running, true));
+    assert_eq!(state().await.unwrap(), InstanceState::Running);
     let operation = client.operation(&insert).await.unwrap();
-    assert_eq!(
-        (operation.done, operation.kind),
-        (true, OperationKind::Insert)
-    );
+    assert!(operation.done);
+    assert_eq!(operation.kind, OperationKind::Insert);
 
     client.preempt(ZONE, "one").await.unwrap();
-    assert_eq!(state().await.unwrap(), (InstanceState::Stopping, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Stopping);
     clock.advance(Duration::from_secs(20));
-    assert_eq!(state().await.unwrap(), (InstanceState::Terminated, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Terminated);
     clock.advance(Duration::from_hours(1));
-    assert_eq!(state().await.unwrap(), (InstanceState::Terminated, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Terminated);
 
     client.delete(ZONE, "one").await.unwrap();
-    assert_eq!(state().await.unwrap(), (InstanceState::Stopping, false));
+    assert_eq!(state().await.unwrap(), InstanceState::Stopping);
     clock.advance(Duration::from_secs(20));
     let gone = state().await.unwrap_err();
     assert_eq!(gone.code(), Some(ErrorCode::NotFound));
@@ -207,7 +209,8 @@ async fn injected_errors_have_their_status_and_code_and_change_nothing() {
         else {
             panic!("{refused:?}")
         };
-        assert_eq!((status, code), (wanted_status, wanted_code));
+        assert_eq!(status, wanted_status);
+        assert_eq!(code, wanted_code);
         assert_eq!(retry_after.is_some(), with == FailWith::RateLimited);
     }
     assert!(
@@ -377,8 +380,7 @@ async fn faults_can_fail_the_bootstrap_and_choose_the_address() {
     let client = cloud.client();
     let console = "cloud-init failed\n".to_owned();
     let failing = Fault::FailBootstrap { console };
-    let asked = client.add_create_faults(1, failing).await;
-    asked.unwrap();
+    client.add_create_faults(1, failing).await.unwrap();
     client.create(ZONE, &request("broken")).await.unwrap();
     let broken = client.get(ZONE, "broken").await.unwrap();
     assert_eq!(broken.state, InstanceState::Running);
@@ -389,9 +391,8 @@ async fn faults_can_fail_the_bootstrap_and_choose_the_address() {
     assert_eq!(console.contents, "cloud-init failed\n");
     client.delete(ZONE, "broken").await.unwrap();
 
-    let again = Fault::GiveAddress { ip };
-    let asked = client.add_create_faults(1, again).await;
-    asked.unwrap();
+    let same_address = Fault::GiveAddress { ip };
+    client.add_create_faults(1, same_address).await.unwrap();
     let (next, _) = crate::common::running(&client, &request("next")).await;
     assert_eq!(next.ip, Some(ip));
     let console = client.console(ZONE, "next").await.unwrap();

@@ -1,4 +1,5 @@
-//! Helpers: a cloud without delays, a target that returns the caller's address, and a raw client.
+//! The helpers of the mock cloud's tests: a cloud without delays, servers that play the targets of its proxies, and a client that sends
+//! raw bytes.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -59,7 +60,7 @@ pub(crate) fn with_auth(name: &str) -> CreateInstance {
     }
 }
 
-/// Creates an instance and waits until it runs.
+/// Creates an instance, and waits until it runs. Returns it with the address of its proxy.
 pub(crate) async fn running(client: &Client, request: &CreateInstance) -> (Instance, SocketAddr) {
     client.create(ZONE, request).await.unwrap();
     let instance = wait_for(async || {
@@ -105,7 +106,7 @@ pub(crate) async fn target() -> SocketAddr {
     address
 }
 
-/// Starts a TCP server that returns all data after the client has closed its side.
+/// Starts a TCP server that waits until the client has closed its side. It then sends all data back, followed by ` and good bye`.
 pub(crate) async fn echo_target() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -123,6 +124,7 @@ pub(crate) async fn echo_target() -> SocketAddr {
     address
 }
 
+/// Sends a text on a new connection, and returns everything that comes back until the connection closes.
 pub(crate) async fn exchange(to: SocketAddr, bytes: &str) -> String {
     let mut stream = connect(to).await;
     stream.write_all(bytes.as_bytes()).await.unwrap();

@@ -1,4 +1,7 @@
-//! Tests of proxies that check a login for each lease.
+//! Tests the mock cloud's proxies that check a login for each lease, as `docs/reference/logins.md` describes them.
+//!
+//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its login is signed with the machine's key.
+//! The operator has logins of its own for its probes, and sends the machine signed *lists* that say which bindings are still live.
 
 use std::{fmt::Write, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -23,6 +26,7 @@ use crate::common::{
 };
 
 const KEY: &str = "0123456789abcdef0123456789abcdef";
+/// The uid of the `Proxy` object that the machine belongs to.
 const UID: &str = "uid-1";
 const SHOP: &str = "www.shop.localhost";
 
@@ -32,6 +36,7 @@ struct Login {
 }
 
 impl Login {
+    /// Builds a login from a signature, whose first 12 digits end the user name, and whose next 32 are the password.
     fn new(first: &str, uid: &str, signature: &str) -> Self {
         Self {
             username: format!("{first}.{uid}.{}", &signature[..12]),
@@ -77,16 +82,19 @@ async fn config() -> Config {
     }
 }
 
+/// Starts a cloud with one machine, and returns the address of its proxy. The white space around its key must not matter.
 async fn machine(config: Config) -> (Running, SocketAddr) {
     let cloud = start(config).await;
     let (_, proxy) = running(&cloud.client(), &with_key(&format!(" {KEY}\n"))).await;
     (cloud, proxy)
 }
 
-fn list(serial: u64, last: u64, live: &[u64]) -> Value {
-    json!({"proxyUID": UID, "serial": serial, "bindings": {"lastToken": last, "liveTokens": live}})
+/// A list in which the bindings up to `last_token` have ended, except those in `live`. A newer list has a higher `serial`.
+fn list(serial: u64, last_token: u64, live: &[u64]) -> Value {
+    json!({"proxyUID": UID, "serial": serial, "bindings": {"lastToken": last_token, "liveTokens": live}})
 }
 
+/// The status code in the first line of an HTTP response.
 fn status(answer: &str) -> u16 {
     answer[9..12].parse().unwrap()
 }
@@ -122,13 +130,15 @@ async fn open_tunnel(proxy: SocketAddr, login: &Login, host: &str) -> (u16, TcpS
     (status(&read_head(&mut stream).await), stream)
 }
 
-/// Returns `None` if the proxy refuses the login or the host.
+/// Opens a tunnel with SOCKS5. Returns `None` if the proxy refuses the login or the host.
 async fn open_socks5(proxy: SocketAddr, login: &Login, host: &str) -> Option<TcpStream> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
+    // The three messages of RFC 1928 and 1929 offer a password, send it, and ask for port 443 of the host.
     let greeting = vec![5, 1, 2];
     let password = [vec![1], text(&login.username), text(&login.password)].concat();
     let request = [vec![5, 1, 0, 3], text(host), vec![1, 187]].concat();
     let mut stream = connect(proxy).await;
+    // Each comes with the length of its answer, and the second byte of an answer that agrees.
     for (message, length, success) in [(greeting, 2, 2), (password, 2, 0), (request, 10, 0)] {
         stream.write_all(&message).await.unwrap();
         let mut answer = vec![0; length];
@@ -145,7 +155,8 @@ async fn ask(proxy: SocketAddr, login: &Login, host: &str) -> u16 {
     let header = login.header();
     let get = format!("GET http://{host}/ HTTP/1.1\r\n{header}Connection: close\r\n\r\n");
     let page = status(&exchange(proxy, &get).await);
-    assert_eq!(open_tunnel(proxy, login, host).await.0, page);
+    let (tunnel_status, _) = open_tunnel(proxy, login, host).await;
+    assert_eq!(tunnel_status, page);
     assert_eq!(open_socks5(proxy, login, host).await.is_some(), page == 200);
     page
 }
@@ -284,6 +295,7 @@ async fn a_tunnel_is_closed_15_minutes_after_its_binding_has_ended() {
     };
 
     send(proxy, &list(1, 2, &[2])).await;
+    // The three tunnels of the ended binding each begin to wait.
     wait_for(async || (clock.sleepers() == 3).then_some(())).await;
     clock.advance(Duration::from_secs(15 * 60 - 1));
     finish(finishing).await;

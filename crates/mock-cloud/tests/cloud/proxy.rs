@@ -1,4 +1,4 @@
-//! Tests of the proxies on the instances.
+//! Tests the proxies that run on the mock cloud's instances: plain HTTP, CONNECT and SOCKS5, their exit IPs and logins, and injected faults.
 
 use std::{collections::HashSet, net::SocketAddr, time::Duration};
 
@@ -13,6 +13,7 @@ use tokio::{
     time::timeout,
 };
 
+/// A request for a proxy, with further header lines. Its `Host` differs from the URL, which is the one that counts.
 fn get(target: SocketAddr, headers: &str) -> String {
     format!(
         "GET http://{target}/path?q=1 HTTP/1.1\r\nHost: other\r\n{headers}Connection: close\r\n\r\n"
@@ -108,6 +109,10 @@ fn socks5_request(target: SocketAddr) -> Vec<u8> {
     .concat()
 }
 
+/// A greeting that offers only the method without a login, and the answer that accepts it.
+const SOCKS5_OFFERS_NO_LOGIN: &[u8] = &[5, 1, 0];
+const SOCKS5_NEEDS_NO_LOGIN: &[u8] = &[5, 0];
+/// The answer to a request that has succeeded.
 const SOCKS5_CONNECTED: &[u8] = &[5, 0, 0, 1, 0, 0, 0, 0, 0, 0];
 
 #[tokio::test]
@@ -115,6 +120,7 @@ async fn the_same_port_serves_socks5_with_the_same_exit_ip() {
     let cloud = start(without_delays()).await;
     let (instance, proxy) = running(&cloud.client(), &request("one")).await;
     let target = target().await;
+    // This request has the address type 3, which is a name of the given length.
     let by_name = {
         let mut request = vec![5, 1, 0, 3, 9];
         request.extend_from_slice(b"localhost");
@@ -123,7 +129,7 @@ async fn the_same_port_serves_socks5_with_the_same_exit_ip() {
     };
     for request in [socks5_request(target), by_name] {
         let mut stream = connect(proxy).await;
-        exchange_bytes(&mut stream, &[5, 1, 0], &[5, 0]).await;
+        exchange_bytes(&mut stream, SOCKS5_OFFERS_NO_LOGIN, SOCKS5_NEEDS_NO_LOGIN).await;
         exchange_bytes(&mut stream, &request, SOCKS5_CONNECTED).await;
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
         let mut answer = String::new();
@@ -141,9 +147,15 @@ async fn socks5_requires_credentials_and_returns_error_codes() {
     let (_, proxy) = running(&client, &with_auth("one")).await;
     let target = target().await;
     // RFC 1928, section 3: without the method "password", the client is refused.
-    exchange_bytes(&mut connect(proxy).await, &[5, 1, 0], &[5, 0xff]).await;
+    exchange_bytes(
+        &mut connect(proxy).await,
+        SOCKS5_OFFERS_NO_LOGIN,
+        &[5, 0xff],
+    )
+    .await;
     for (password, refused) in [("wrong", 1), ("s3cret", 0)] {
         let mut stream = connect(proxy).await;
+        // The client offers two methods, and the proxy chooses 2, a password.
         exchange_bytes(&mut stream, &[5, 2, 0, 2], &[5, 2]).await;
         let mut given = vec![1, 7];
         given.extend_from_slice(b"crawler");
@@ -158,13 +170,18 @@ async fn socks5_requires_credentials_and_returns_error_codes() {
     let reservation = tokio::net::TcpSocket::new_v4().unwrap();
     reservation.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let closed = reservation.local_addr().unwrap();
-    let mut bind = socks5_request(target);
-    bind[1] = 2;
-    let mut unknown = socks5_request(target);
-    unknown[3] = 9;
-    for (request, code) in [(socks5_request(closed), 4), (bind, 7), (unknown, 8)] {
+    let mut bind_command = socks5_request(target);
+    bind_command[1] = 2;
+    let mut unknown_address_type = socks5_request(target);
+    unknown_address_type[3] = 9;
+    // The codes mean "host unreachable", "command not supported" and "address type not supported".
+    for (request, code) in [
+        (socks5_request(closed), 4),
+        (bind_command, 7),
+        (unknown_address_type, 8),
+    ] {
         let mut stream = connect(open).await;
-        exchange_bytes(&mut stream, &[5, 1, 0], &[5, 0]).await;
+        exchange_bytes(&mut stream, SOCKS5_OFFERS_NO_LOGIN, SOCKS5_NEEDS_NO_LOGIN).await;
         exchange_bytes(&mut stream, &request, &[5, code]).await;
     }
     cloud.stop().await;
@@ -211,7 +228,7 @@ async fn a_proxy_with_credentials_requires_them_for_requests_and_tunnels() {
     let cloud = start(without_delays()).await;
     let (_, proxy) = running(&cloud.client(), &with_auth("one")).await;
     let target = target().await;
-    // "crawler:wrong" and "crawler:s3cret".
+    // The first login is "crawler:wrong" in Base64, and the good one below is "crawler:s3cret".
     for headers in ["", "Proxy-Authorization: Basic Y3Jhd2xlcjp3cm9uZw==\r\n"] {
         let answer = exchange(proxy, &get(target, headers)).await;
         assert!(answer.starts_with("HTTP/1.1 407 "), "{answer}");
@@ -365,7 +382,8 @@ async fn instances_can_have_different_ports() {
         ..request("one")
     };
     let (instance, proxy) = running(&cloud.client(), &wanted).await;
-    assert_eq!((instance.port, proxy.port()), (18_080, 18_080));
+    assert_eq!(instance.port, 18_080);
+    assert_eq!(proxy.port(), 18_080);
     assert!(
         exchange(proxy, &get(target().await, ""))
             .await

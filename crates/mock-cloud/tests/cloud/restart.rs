@@ -1,4 +1,4 @@
-//! Tests of restarts and crashes.
+//! Tests that the mock cloud keeps its state across restarts and crashes. Most tests run it as a process, and kill that.
 
 use std::{os::unix::fs::MetadataExt, path::Path, process::Stdio, time::Duration};
 
@@ -17,6 +17,7 @@ use tokio::{
     time::timeout,
 };
 
+/// Starts `mock-cloud serve` without delays, with its state in this directory.
 async fn spawn(state: &Path) -> (Child, Client) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_mock-cloud"))
         .args([
@@ -127,6 +128,7 @@ async fn sigterm_closes_all_ports() {
 async fn answered_creates_survive_kill_9_under_load() {
     let state = tempfile::tempdir().unwrap();
     let (mut child, client) = spawn(state.path()).await;
+    // Each worker sends the names of its answered creates, until the cloud is killed.
     let (done, mut answered) = tokio::sync::mpsc::unbounded_channel();
     let mut tasks = tokio::task::JoinSet::new();
     for worker in 0..4 {
@@ -260,6 +262,7 @@ async fn the_bytes_written_grow_only_as_fast_as_the_instances() {
     for name in all() {
         client.create(ZONE, &request(&name)).await.unwrap();
         let file = std::fs::metadata(&path).unwrap();
+        // A new inode means that the whole file was written again.
         if file.ino() != inode {
             replaced += 1;
             length = 0;
