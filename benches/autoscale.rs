@@ -189,8 +189,8 @@ fn writes(scrape: &Scrape) -> f64 {
     })
 }
 
-/// Creates `count` Deployments with an AutoScaler each, and the two profiles of their metrics. The Deployments are paused, so that they
-/// have no pods.
+/// Creates `count` Deployments with an AutoScaler each, and the two profiles of their metrics. The Deployments
+/// are paused, so that they have no pods.
 async fn create_objects(client: &Client, count: usize) -> Result<()> {
     let profiles: Api<MetricProfile> = Api::all(client.clone());
     for source in ["main", "hanging"] {

@@ -1,5 +1,6 @@
-//! One pool of the benchmark `closed-loop`, with its simulated crawlers. In each round, the crawlers come, lease proxies and go.
-//! Meanwhile the pool is observed twice a second, and the figures show how closely its size has followed them.
+//! One pool of the benchmark `closed-loop`, with its simulated crawlers. In each round, the crawlers come, lease
+//! proxies and go. Meanwhile the pool is observed twice a second, and the figures show how closely its size has
+//! followed them.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ pub(crate) const ROWS: [(&str, &str); 5] = [
 
 const SITES: u16 = 10;
 const OBSERVE_INTERVAL: Duration = Duration::from_millis(500);
-/// After each observation, a number below this one is drawn. If a crawler has that number, its site bans its exit. That happens
-/// to each crawler every five minutes on average.
+/// After each observation, a number below this one is drawn. If a crawler has that number, its site bans its exit.
+/// That happens to each crawler every five minutes on average.
 const OBSERVATIONS_PER_BAN: usize = 600;
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// Number of concurrent requests.
@@ -160,8 +161,8 @@ impl<'a> Pool<'a> {
         }
     }
 
-    /// Computes the figures of [`ROWS`] for the last round, whose crawlers went at the time `left`. Returns `None` if the pool did not
-    /// follow them.
+    /// Computes the figures of [`ROWS`] for the last round, whose crawlers went at the time `left`. Returns `None` if
+    /// the pool did not follow them.
     pub(crate) fn compute_figures(&self, crawlers: u16, left: Duration) -> Option<[f64; 5]> {
         let seconds_until = |from: Duration, condition: &dyn Fn(&Observation) -> bool| {
             let mut later = self.observations.iter().filter(|seen| seen.at >= from);

@@ -1,5 +1,6 @@
-//! Creates the autoscalers that the benchmark `closed-loop` compares: our AutoScaler, and Kubernetes' HorizontalPodAutoscaler. All size
-//! their pool by its demand for leases, with the same settings. `window_seconds` is how long they wait before they scale down.
+//! Creates the autoscalers that the benchmark `closed-loop` compares: our AutoScaler, and Kubernetes' HorizontalPodAutoscaler.
+//! All size their pool by its demand for leases, with the same settings. `window_seconds` is how long they wait before they
+//! scale down.
 
 use std::time::Duration;
 

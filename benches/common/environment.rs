@@ -1,5 +1,6 @@
-//! Starts the processes that the benchmarks need on a control plane, as release builds: mock-cloud, lease-apiserver, the operator, and
-//! the *echo target*, which is the server that the operator's probes are sent to.
+//! Starts the processes that the benchmarks need on a control plane, as release builds: mock-cloud,
+//! lease-apiserver, the operator, and the *echo target*, which is the server that the operator's probes are sent
+//! to.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Serves Kubernetes' external metrics API inside a benchmark, so that a HorizontalPodAutoscaler can read the benchmark's values.
+//! Serves Kubernetes' external metrics API inside a benchmark, so that a HorizontalPodAutoscaler can read the
+//! benchmark's values.
 
 use std::convert::Infallible;
 use std::sync::Arc;

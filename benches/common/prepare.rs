@@ -1,4 +1,5 @@
-//! Prepares the new cluster of a benchmark: it creates the CRDs, the roles and the namespaces that the operator needs.
+//! Prepares the new cluster of a benchmark: it creates the CRDs, the roles and the namespaces that
+//! the operator needs.
 
 use std::fmt::Debug;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Creates and deletes the leases and `ProxySite` objects of the benchmark `fleet`. The requests go to lease-apiserver directly, with
-//! the headers that kube-apiserver would send.
+//! Creates and deletes the leases and `ProxySite` objects of the benchmark `fleet`. The requests go to
+//! lease-apiserver directly, with the headers that kube-apiserver would send.
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::{Server, send};

@@ -38,8 +38,8 @@ use crate::peer::PeerResult;
 use crate::phases::{Bench, number};
 use crate::usage::Cost;
 
-/// The flags that raise the request rate of kube-controller-manager, which deletes the members of a pool. Its default of 20 requests
-/// per second would be the bottleneck.
+/// The flags that raise the request rate of kube-controller-manager, which deletes the members of a pool. Its
+/// default of 20 requests per second would be the bottleneck.
 const COLLECTOR_RATE: [&str; 2] = ["--kube-api-qps=500", "--kube-api-burst=1000"];
 
 /// The factor by which a cost may grow faster than the pool: ten times the proxies may cost eleven times as much.
@@ -133,7 +133,8 @@ async fn start_cluster(folder: &Path) -> Result<(Cluster, kube::Client)> {
     Ok((cluster, client))
 }
 
-/// Measures one pool. Returns the rows that it has got, and either the pool's cost or the error that has ended the measurement early.
+/// Measures one pool. Returns the rows that it has got, and either the pool's cost or the error that has ended
+/// the measurement early.
 async fn measure(
     plan: &Plan<'_>,
     peer: Option<PeerResult>,

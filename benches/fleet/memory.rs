@@ -1,5 +1,5 @@
-//! The phases of the benchmark `fleet` that create and delete leases and sites. They measure the memory that the operator and
-//! lease-apiserver need for these objects.
+//! The phases of the benchmark `fleet` that create and delete leases and sites. They measure the memory that the
+//! operator and lease-apiserver need for these objects.
 
 use std::time::Duration;
 
@@ -66,7 +66,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Creates the objects, and adds the rows of this phase. The figures of the processes include a short wait after the last create.
+    /// Creates the objects, and adds the rows of this phase. The figures of the processes include a short wait after
+    /// the last create.
     async fn measure_creates(
         &mut self,
         phase: &str,

@@ -1,5 +1,5 @@
-//! The *peer* that the operator's start of a pool is compared with: a client that only creates the same number of Proxies, and writes
-//! each status once.
+//! The *peer* that the operator's start of a pool is compared with: a client that only creates the
+//! same number of Proxies, and writes each status once.
 //!
 //! It sends and reads plain text, because this code is not optimized and must not be the bottleneck.
 

@@ -1,7 +1,8 @@
-//! The phases in which the benchmark `fleet` measures one pool, in this order: create the proxies, stay idle, lease them, restart
-//! the operator, break most proxies, and delete all.
+//! The phases in which the benchmark `fleet` measures one pool, in this order: create the proxies, stay idle,
+//! lease them, restart the operator, break most proxies, and delete all.
 //!
-//! A [`Span`] has what the processes did between two moments. A *pass* is one reconcile, and the *lag* is how late a probe starts.
+//! A [`Span`] has what the processes did between two moments. A *pass* is one reconcile, and the *lag* is how late
+//! a probe starts.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -241,7 +242,8 @@ impl Bench<'_> {
         Ok(operator)
     }
 
-    /// Starts the operator, and measures how soon it has reconciled every proxy. `how` begins the names of the rows.
+    /// Starts the operator, and measures how soon it has reconciled every proxy. `how` begins the names of the
+    /// rows.
     async fn start_again(&mut self, how: &str) -> Result<Operator> {
         let begin = self.env.clock.elapsed();
         let operator = self.start_operator()?;

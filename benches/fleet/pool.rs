@@ -1,5 +1,5 @@
-//! Creates the pool of the benchmark `fleet`. Its members are either machines that the operator creates at mock-cloud, or external
-//! proxies from a vendor's list.
+//! Creates the pool of the benchmark `fleet`. Its members are either machines that the operator creates at
+//! mock-cloud, or external proxies from a vendor's list.
 
 use std::fmt::Write as _;
 

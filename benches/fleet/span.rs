@@ -1,5 +1,6 @@
-//! Measures what happens during a span of time in the benchmark `fleet`: the growth of the operator's metrics, the writes to
-//! kube-apiserver, the calls of mock-cloud, and the processor time. [`Measurement::begin`] starts a span, and its `end` returns it.
+//! Measures what happens during a span of time in the benchmark `fleet`: the growth of the operator's metrics,
+//! the writes to kube-apiserver, the calls of mock-cloud, and the processor time. [`Measurement::begin`] starts a
+//! span, and its `end` returns it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The first phase of the benchmark `fleet`, from the creation of the pool until all of its proxies are Ready. It is compared with a
-//! *peer*, a client that only creates the objects.
+//! The first phase of the benchmark `fleet`, from the creation of the pool until all of its proxies
+//! are Ready. It is compared with a *peer*, a client that only creates the objects.
 
 use anyhow::Result;
 use bench_support::table::{Goal, Row};
@@ -73,8 +73,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Adds the rows for the operator's calls of the cloud. They use mock-cloud's counts, because the operator's metric does not say
-    /// what a list is for.
+    /// Adds the rows for the operator's calls of the cloud. They use mock-cloud's counts, because
+    /// the operator's metric does not say what a list is for.
     fn cloud_calls(&mut self, span: &Span) {
         let proxies = number(self.plan.proxies());
         let by_proxy = span.cloud_calls(&format!("list by {}", names::TAG_PROXY_UID));

@@ -1,4 +1,5 @@
-//! Reads the processor time and the memory of each process in the benchmark `fleet`, and adds them to its table.
+//! Reads the processor time and the memory of each process in the benchmark `fleet`, and adds them to its
+//! table.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -82,7 +83,8 @@ pub(crate) async fn report_progress(
 }
 
 impl Bench<'_> {
-    /// Adds the rows of each process for a phase, and keeps the figures of our two servers as the pool's cost.
+    /// Adds the rows of each process for a phase, and keeps the figures of our two servers as the pool's
+    /// cost.
     pub(crate) fn usage(&mut self, phase: &str, span: &Span) {
         for usage in span.usage() {
             let process = usage.name.as_str();
@@ -93,7 +95,8 @@ impl Bench<'_> {
             ] {
                 let name = format!("{phase}: {figure}, {process}");
                 self.figure(&name, unit, value);
-                // While leases and sites are created, the operator only probes, so its time says nothing about their cost.
+                // While leases and sites are created, the operator only probes, so its time says nothing
+                // about their cost.
                 let only_probes = unit == "s" && ["leases", "sites"].contains(&phase);
                 if process == LEASE_APISERVER || (process == OPERATOR && !only_probes) {
                     self.cost.push(CostFigure { name, unit, value });

@@ -189,8 +189,8 @@ async fn benchmark(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
-/// Measures one kind of traffic, and returns its rows. Each round measures all candidates, beginning with another one each time, and
-/// then the clients straight at the upstream proxy.
+/// Measures one kind of traffic, and returns its rows. Each round measures all candidates, beginning with
+/// another one each time, and then the clients straight at the upstream proxy.
 async fn measure(
     load: &Load,
     candidates: &[Candidate],
@@ -250,7 +250,8 @@ async fn measure(
     Ok(rows)
 }
 
-/// Returns a row that compares our figure with that of each other candidate. `figures` has the order of `candidates`, and ours is first.
+/// Returns a row that compares our figure with that of each other candidate. `figures` has the order of
+/// `candidates`, and ours is first.
 fn compare(
     (name, unit): (&str, &'static str),
     figures: &[f64],

@@ -1,5 +1,6 @@
-//! The traffic of the benchmark `forwarder`. Here are both ends of its tunnels: the clients, and an upstream proxy that also plays the
-//! sites. They use threads and blocking calls, so nearly all of their time is spent in the kernel.
+//! The traffic of the benchmark `forwarder`. Here are both ends of its tunnels: the clients, and an upstream
+//! proxy that also plays the sites. They use threads and blocking calls, so nearly all of their time is spent in
+//! the kernel.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -56,7 +57,8 @@ impl Upstream {
     }
 }
 
-/// Serves one connection as the upstream proxy and as the site behind it. Returns the stream if it is to stay open.
+/// Serves one connection as the upstream proxy and as the site behind it. Returns the stream if it is to stay
+/// open.
 fn serve(mut stream: TcpStream) -> io::Result<Option<TcpStream>> {
     let head = read_head(&mut stream)?;
     let Some(target) = head.strip_prefix("CONNECT ") else {
@@ -77,7 +79,8 @@ fn serve(mut stream: TcpStream) -> io::Result<Option<TcpStream>> {
     Ok(target.starts_with(IDLE).then_some(stream))
 }
 
-/// Reads the head of a request or a response. Nothing follows a head until it is answered, so this cannot read too much.
+/// Reads the head of a request or a response. Nothing follows a head until it is answered, so this cannot read
+/// too much.
 fn read_head(stream: &mut TcpStream) -> io::Result<String> {
     let mut buffer = [0; 2048];
     let mut length = 0;

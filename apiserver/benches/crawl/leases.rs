@@ -1,7 +1,7 @@
 //! The policy of lease-apiserver in the simulated crawl: each worker leases its exit, and reports refusals.
 //!
-//! It uses the real allocator, which is the part of the server that decides who gets which proxy. There is no store, so each of the
-//! allocator's transactions counts as committed at once.
+//! It uses the real allocator, which is the part of the server that decides who gets which proxy. There is no
+//! store, so each of the allocator's transactions counts as committed at once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -71,7 +71,8 @@ impl Leases {
         }
     }
 
-    /// Moves the clock to `now`, and does what the server's controllers would: it ends cooldowns, and gives waiting leases their proxies.
+    /// Moves the clock to `now`, and does what the server's controllers would: it ends cooldowns, and gives
+    /// waiting leases their proxies.
     fn advance(&mut self, now: Duration) {
         self.clock.advance(now.saturating_sub(self.clock.elapsed()));
         if self

@@ -1,5 +1,5 @@
-//! The policies by which the simulated workers choose the exit of a request. Here are the two that leases are compared with:
-//! a random choice, and the rule of the proxy manager Scrapoxy.
+//! The policies by which the simulated workers choose the exit of a request. Here are the two that leases are compared
+//! with: a random choice, and the rule of the proxy manager Scrapoxy.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -54,7 +54,8 @@ impl StopOnRefusal {
         Self::new(seed, Duration::from_mins(10), None)
     }
 
-    /// The rule for exits that come back with a new address, as in a cloud that never gives one to the same customer twice.
+    /// The rule for exits that come back with a new address, as in a cloud that never gives one to the same customer
+    /// twice.
     pub(crate) fn with_new_address(seed: u64) -> Self {
         Self::new(seed, Duration::from_mins(2), Some(EXITS))
     }

@@ -1,4 +1,5 @@
-//! Prints the results of the simulated crawls. It compares our policy for choosing exits with the others, which are its *peers*.
+//! Prints the results of the simulated crawls. It compares our policy for choosing exits with the others, which are its
+//! *peers*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +54,8 @@ impl Report {
         self.0.entry(policy).or_default().push(counts);
     }
 
-    /// Returns a figure of a policy for each seed, in ascending order. It is that of one site, or of all together if `site` is `None`.
+    /// Returns a figure of a policy for each seed, in ascending order. It is that of one site, or of all together if
+    /// `site` is `None`.
     fn results(
         &self,
         policy: &str,

@@ -1,4 +1,5 @@
-//! Lets workers crawl the sites in simulated time, and counts the answers. A [`Policy`] chooses the exit of each request.
+//! Lets workers crawl the sites in simulated time, and counts the answers. A [`Policy`] chooses the
+//! exit of each request.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -34,7 +35,8 @@ pub(crate) struct Counts {
     pub(crate) bans: u32,
 }
 
-/// The time at which a worker sends its next request, that worker, and the exit and the answer of its last request.
+/// The time at which a worker sends its next request, that worker, and the exit and the answer of
+/// its last request.
 type Event = (Duration, Worker, Option<(Exit, SiteAnswer)>);
 
 /// Simulates a crawl of this length, and returns the counts of each site.

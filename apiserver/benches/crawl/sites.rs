@@ -1,4 +1,5 @@
-//! Simulated sites that ban an exit if it sends too many requests. Each site has a token bucket for each exit.
+//! Simulated sites that ban an exit if it sends too many requests. Each site has a token bucket for
+//! each exit.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub(crate) struct Rules {
     pub(crate) refusal: BanKind,
 }
 
-/// The sites of the crawl. For comparison, the workers want to send each site 12.5 requests a minute through each exit.
+/// The sites of the crawl. For comparison, the workers want to send each site 12.5 requests a
+/// minute through each exit.
 pub(crate) const SITES: [Rules; 4] = [
     Rules {
         name: "tolerant",

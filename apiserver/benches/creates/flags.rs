@@ -1,7 +1,7 @@
 //! The flags and environment variables of the benchmark that measures creates of leases.
 //!
-//! A *peer* is another server that lease-apiserver is compared with, and a *subject* is one server with one route to it.
-//! The *instant peer* stores nothing and answers at once.
+//! A *peer* is another server that lease-apiserver is compared with, and a *subject* is one server
+//! with one route to it. The *instant peer* stores nothing and answers at once.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -181,8 +181,8 @@ impl Peer {
     }
 }
 
-/// Turns events into the chunks of a watch's response. Events that are already waiting share a chunk. The stream ends with an error
-/// if the watcher has to list again.
+/// Turns events into the chunks of a watch's response. Events that are already waiting share a chunk. The stream ends
+/// with an error if the watcher has to list again.
 fn chunks_of(events: broadcast::Receiver<Event>) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(Some(events), async |events| {
         let mut events = events?;

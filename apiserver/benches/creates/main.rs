@@ -82,7 +82,8 @@ async fn benchmark(plan: &Plan) -> Result<ExitCode> {
     })
 }
 
-/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, and the figures of memory.
+/// Starts the servers on the control plane, and measures them. Returns the results of the rounds, and the figures of
+/// memory.
 async fn on_cluster(
     plan: &Plan,
     cluster: &Cluster,
@@ -145,7 +146,8 @@ async fn on_cluster(
     Ok((measured, memory))
 }
 
-/// Returns a real response of lease-apiserver to a create. The instant peer sends it too, so that both responses have the same size.
+/// Returns a real response of lease-apiserver to a create. The instant peer sends it too, so that both responses have
+/// the same size.
 async fn real_answer(subjects: &[Subject], clock: &Arc<dyn Clock>) -> Result<String> {
     let direct = subject(subjects, ServerKind::Leases, Route::Direct)?;
     let name = "the-real-answer";

@@ -1,4 +1,5 @@
-//! Measures the resident memory of lease-apiserver and proxy-operator: when idle, with the proxies, and with a thousand leases.
+//! Measures the resident memory of lease-apiserver and proxy-operator: when idle, with the proxies,
+//! and with a thousand leases.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -39,7 +40,8 @@ pub(crate) async fn resident(
     })
 }
 
-/// Starts proxy-operator, reads its memory, and stops it. Returns `None` if there is no release build of it.
+/// Starts proxy-operator, reads its memory, and stops it. Returns `None` if there is no release
+/// build of it.
 pub(crate) async fn resident_operator(
     cluster: &Cluster,
     folder: &Path,

@@ -1,5 +1,6 @@
-//! Turns the measurements of creates into the rows of a table, which compare lease-apiserver with other servers, its *peers*, and
-//! with the goals. The *instant peer* stores nothing and answers at once. A [`Cell`] is one server, route and number of clients.
+//! Turns the measurements of creates into the rows of a table, which compare lease-apiserver with
+//! other servers, its *peers*, and with the goals. The *instant peer* stores nothing and answers at
+//! once. A [`Cell`] is one server, route and number of clients.
 
 use bench_support::table::{Goal, Row, number};
 
@@ -7,7 +8,8 @@ use crate::memory::Resident;
 use crate::rounds::{Cell, Measured};
 use crate::subjects::{CLIENTS, Route, ServerKind};
 
-/// The milliseconds by which a create may be slower than at the instant peer, in addition to one sync to disk.
+/// The milliseconds by which a create may be slower than at the instant peer, in addition to one
+/// sync to disk.
 const ALLOWANCE: f64 = 0.15;
 
 pub(crate) fn rows(measured: &Measured, memory: &[Resident]) -> Vec<Row> {

@@ -1,5 +1,5 @@
-//! Measures all subjects one after the other. A *subject* is one server with one route to it. There are several rounds, so that other
-//! load on the machine affects all subjects alike.
+//! Measures all subjects one after the other. A *subject* is one server with one route to it. There are several rounds,
+//! so that other load on the machine affects all subjects alike.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -69,8 +69,8 @@ pub(crate) async fn run(
     Ok(measured)
 }
 
-/// Measures one subject with one number of clients, adds the result to `measured`, and deletes the objects. It skips a cell that
-/// has failed before.
+/// Measures one subject with one number of clients, adds the result to `measured`, and deletes the objects. It skips a
+/// cell that has failed before.
 async fn measure(
     plan: &Plan,
     subject: &Subject,

@@ -1,5 +1,5 @@
-//! Starts lease-apiserver, proxy-operator and the *instant peer*, a server for comparison that stores nothing and answers at once.
-//! All are release builds, and end with the cluster.
+//! Starts lease-apiserver, proxy-operator and the *instant peer*, a server for comparison that stores nothing and
+//! answers at once. All are release builds, and end with the cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

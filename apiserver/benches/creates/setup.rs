@@ -36,7 +36,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// Proxies written at once.
 const WRITERS: usize = 16;
 
-/// Creates the namespace and the ServiceAccount of the clients, and lets them create, get and delete objects in these API groups.
+/// Creates the namespace and the ServiceAccount of the clients, and lets them create, get and delete objects in these
+/// API groups.
 pub(crate) async fn create_caller(client: &Client, groups: &[&str]) -> Result<()> {
     let namespaces = Api::<Namespace>::all(client.clone());
     apply(

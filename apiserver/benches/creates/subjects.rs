@@ -1,4 +1,5 @@
-//! Lists the *subjects* of the benchmark. Each is a server, a route of requests to it, and a way to delete the created objects.
+//! Lists the *subjects* of the benchmark. Each is a server, a route of requests to it, and a way to delete the
+//! created objects.
 
 use anyhow::{Context as _, Result};
 use bench_support::connect::Server;
@@ -11,7 +12,8 @@ use serde_json::json;
 use crate::instant;
 use crate::setup::{CRAWLERS, CRD_GROUP, NAMESPACE, POOL};
 
-/// The number of connections of a direct route. kube-apiserver also uses only one for each backend, as observed with 1 to 64 clients.
+/// The number of connections of a direct route. kube-apiserver also uses only one for each backend, as
+/// observed with 1 to 64 clients.
 const AGGREGATOR_CONNECTIONS: usize = 1;
 /// Numbers of clients that every subject is measured with.
 pub(crate) const CLIENTS: [usize; 3] = [1, 16, 64];
@@ -59,7 +61,8 @@ pub(crate) struct Subject {
     pub(crate) clients: &'static [usize],
     pub(crate) target: Target,
     pub(crate) cleanup: Cleanup,
-    /// The number of users that send a request before a measurement, so that the server has them in its caches.
+    /// The number of users that send a request before a measurement, so that the server has them in its
+    /// caches.
     pub(crate) known_users: Option<usize>,
     /// Maximal number of creates in one measurement.
     pub(crate) limit: usize,

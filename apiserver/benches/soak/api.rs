@@ -1,5 +1,5 @@
-//! The client of the soak test. It sends its requests to the replicas in turn, with the certificate and headers that kube-apiserver
-//! would send, and repeats each request until it gets a clear answer.
+//! The client of the soak test. It sends its requests to the replicas in turn, with the certificate and headers that
+//! kube-apiserver would send, and repeats each request until it gets a clear answer.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! The clients of the soak test. They keep all slots of the pool in use, and report pages for their leases. They write every answer
-//! into the [`Ledger`], which finds leases that the server has lost or granted twice.
+//! The clients of the soak test. They keep all slots of the pool in use, and report pages for their leases. They write every
+//! answer into the [`Ledger`], which finds leases that the server has lost or granted twice.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -208,8 +208,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Compares a list of all leases with the ledger. It deletes the leases of creates that the server has carried out after their
-    /// client had moved on.
+    /// Compares a list of all leases with the ledger. It deletes the leases of creates that the server has carried out after
+    /// their client had moved on.
     pub(crate) async fn audit(&self) -> Result<()> {
         let begun = self.ledger.lock().next_step();
         let listed = self.api.list().await?;

@@ -1,8 +1,8 @@
 //! The ledger of the soak test. It records what the clients were told, and checks whether all of that can be true.
 //!
-//! A lease is *lost* if it has vanished or changed while its client held it. It is *doubled* if it should not exist: its proxy was
-//! full, it had ended, or its *token*, which must rise with each grant of a proxy, is not new. The ledger knows only the order of
-//! requests and responses, so delays cannot cause a fault.
+//! A lease is *lost* if it has vanished or changed while its client held it. It is *doubled* if it should not exist:
+//! its proxy was full, it had ended, or its *token*, which must rise with each grant of a proxy, is not new. The ledger
+//! knows only the order of requests and responses, so delays cannot cause a fault.
 
 use std::collections::{HashMap, HashSet};
 
@@ -126,8 +126,8 @@ impl Ledger {
         self.lease(name).ended = Some(self.next_step());
     }
 
-    /// Checks a list of all leases that was requested at `begun`, in which `None` stands for a lease that is not bound. Returns the
-    /// names of the leases that nobody holds, because the server has carried out an unanswered create late.
+    /// Checks a list of all leases that was requested at `begun`, in which `None` stands for a lease that is not bound.
+    /// Returns the names of the leases that nobody holds, because the server has carried out an unanswered create late.
     pub(crate) fn compare(
         &mut self,
         begun: Step,

@@ -190,8 +190,8 @@ impl Soak<'_> {
         ])
     }
 
-    /// Kills replicas at random times, and compares a list of the leases with the ledger after each kill. In the second half of the run
-    /// it only compares, because a process that keeps starting again would show no leak.
+    /// Kills replicas at random times, and compares a list of the leases with the ledger after each kill. In the second
+    /// half of the run it only compares, because a process that keeps starting again would show no leak.
     async fn disturb(&self, random: &mut StdRng, begin: Instant) -> Result<()> {
         let mut after = Duration::ZERO;
         loop {

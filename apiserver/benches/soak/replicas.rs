@@ -1,4 +1,5 @@
-//! Starts, kills and measures the processes of lease-apiserver in the soak test: one with the embedded store, or three with etcd.
+//! Starts, kills and measures the processes of lease-apiserver in the soak test: one with the embedded store, or three
+//! with etcd.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The reports of the soak test. Each has the running totals of its lease's pages, so it is safe to repeat. In the end, the usage that
-//! the server has counted must be exactly the sum of all totals.
+//! The reports of the soak test. Each has the running totals of its lease's pages, so it is safe to
+//! repeat. In the end, the usage that the server has counted must be exactly the sum of all totals.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -18,7 +18,8 @@ const PAGE_BYTES: u64 = 50_000;
 pub(crate) struct Totals {
     pub(crate) lease: String,
     grant: Grant,
-    /// The pages so far. Each new report has one more page, so this is also the sequence number of the last report.
+    /// The pages so far. Each new report has one more page, so this is also the sequence number of
+    /// the last report.
     pub(crate) pages: u64,
 }
 
@@ -31,7 +32,8 @@ impl Totals {
         }
     }
 
-    /// Returns the item of a batch that reports these totals. `is_last` says that the lease is deleted next.
+    /// Returns the item of a batch that reports these totals. `is_last` says that the lease is
+    /// deleted next.
     pub(crate) fn report(&self, is_last: bool) -> Value {
         let totals = json!({"ok": self.pages, "bytes": self.pages * PAGE_BYTES});
         let spec = json!({

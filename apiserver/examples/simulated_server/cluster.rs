@@ -1,5 +1,5 @@
-//! Takes the place of Kubernetes for the simulated lease server. It has one namespace, in which one pod sends all requests.
-//! The functions here tell the server what its watches would.
+//! Takes the place of Kubernetes for the simulated lease server. It has one namespace, in which one
+//! pod sends all requests. The functions here tell the server what its watches would.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,7 +59,8 @@ pub(crate) fn observe_proxy(context: &ControllerContext, proxy: &Proxy) -> anyho
     Ok(())
 }
 
-/// Says that every request comes from the one pod, and answers the server's questions about other objects.
+/// Says that every request comes from the one pod, and answers the server's questions about other
+/// objects.
 pub(crate) struct Cluster;
 
 #[async_trait]

@@ -1,5 +1,6 @@
-//! A store in memory that keeps no history, for the simulated lease server. That server cannot use the embedded store, which works in
-//! a thread of its own: tokio's paused time would jump ahead without waiting for that thread.
+//! A store in memory that keeps no history, for the simulated lease server. That server cannot use the
+//! embedded store, which works in a thread of its own: tokio's paused time would jump ahead without waiting
+//! for that thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

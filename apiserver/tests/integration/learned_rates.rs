@@ -1,8 +1,8 @@
-//! Tests the rule that learns the rate of a site, on the simulated sites of the benchmark `crawl`. The bounds are wider than the
-//! goals of the benchmark, so that they hold for any seed.
+//! Tests the rule that learns the rate of a site, on the simulated sites of the benchmark `crawl`. The bounds are wider
+//! than the goals of the benchmark, so that they hold for any seed.
 //!
-//! `crawl` takes a site, the number of exits, the seconds, a seed, and what an earlier crawl has learned. In its result, `pages` is
-//! a share of the pages that the site allows, and `refused` is a share of all requests.
+//! `crawl` takes a site, the number of exits, the seconds, a seed, and what an earlier crawl has learned. In its result,
+//! `pages` is a share of the pages that the site allows, and `refused` is a share of all requests.
 
 #[path = "../../benches/crawl/rate_limits/mod.rs"]
 mod rate_limits;

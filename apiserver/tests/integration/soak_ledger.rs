@@ -1,6 +1,7 @@
-//! Tests the ledger of `make soak`, which records what the clients were told and compares that with lists of the leases. It must find
-//! each lease that is lost or *doubled*, which means granted against the rules, and must not mistake a delay for such a fault.
-//! A grant's *token* is a number that has to rise with each grant of the same proxy.
+//! Tests the ledger of `make soak`, which records what the clients were told and compares that with
+//! lists of the leases. It must find each lease that is lost or *doubled*, which means granted
+//! against the rules, and must not mistake a delay for such a fault. A grant's *token* is a number
+//! that has to rise with each grant of the same proxy.
 
 #[path = "../../benches/soak/ledger.rs"]
 mod ledger;
@@ -29,7 +30,8 @@ fn create(ledger: &mut Ledger, name: &str, token: i64) {
     ledger.granted(name, grant(token));
 }
 
-/// Lets the ledger check a list with these names and tokens. Returns the leases that late creates have made.
+/// Lets the ledger check a list with these names and tokens. Returns the leases that late creates
+/// have made.
 fn list(ledger: &mut Ledger, leases: &[(&str, i64)]) -> Vec<String> {
     let listed = leases
         .iter()

@@ -1,11 +1,13 @@
-//! Assigns loopback addresses to the mock cloud's instances. It goes through them in order, so that a free address is not reused soon.
+//! Assigns loopback addresses to the mock cloud's instances. It goes through them in order, so that
+//! a free address is not reused soon.
 
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The start of the range for instances, 127.16.0.0. Other programs on this computer may use the addresses below it.
+/// The start of the range for instances, 127.16.0.0. Other programs on this computer may use the
+/// addresses below it.
 const FIRST: u32 = 0x7f10_0000;
 /// The end of that range, 127.254.255.255. The addresses above it are the exit IPs of proxies with
 /// [`Behaviour::WrongExit`](crate::faults::Behaviour::WrongExit).
@@ -23,7 +25,8 @@ impl Addresses {
         Self { next: first }
     }
 
-    /// Returns the next address that `acceptable` accepts, or `None` if there is none. It skips those that end in 0 or 255.
+    /// Returns the next address that `acceptable` accepts, or `None` if there is none. It skips
+    /// those that end in 0 or 255.
     pub(crate) fn next(&mut self, acceptable: impl Fn(Ipv4Addr) -> bool) -> Option<Ipv4Addr> {
         let start = self.next.to_bits().clamp(FIRST, LAST);
         let found = (start..=LAST)

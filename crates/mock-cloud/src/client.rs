@@ -1,4 +1,5 @@
-//! A client for the mock cloud's API. The operator's provider `mock` uses it, and tests also inject faults with it.
+//! A client for the mock cloud's API. The operator's provider `mock` uses it, and tests also inject
+//! faults with it.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,7 +29,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes that the body of an answer may have.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
-/// Why a call has failed. After [`Error::Send`], [`Error::Timeout`] and [`Error::Answer`], the cloud may still have carried it out.
+/// Why a call has failed. After [`Error::Send`], [`Error::Timeout`] and [`Error::Answer`], the
+/// cloud may still have carried it out.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the cloud refused with {status}: {message}")]
@@ -171,7 +173,8 @@ impl Client {
         self.read("/admin/calls").await
     }
 
-    /// Returns how many calls of each kind the cloud has received, as [`crate::Cloud::call_counts`] does.
+    /// Returns how many calls of each kind the cloud has received, as [`crate::Cloud::call_counts`]
+    /// does.
     pub async fn call_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
         self.read("/admin/call-counts").await
     }

@@ -1,8 +1,8 @@
-//! Carries out the calls of the mock cloud's API: it changes the state, writes it to disk, and starts and stops the proxies of the
-//! instances. [`crate::server`] calls this module, and the decisions are in [`crate::state`].
+//! Carries out the calls of the mock cloud's API: it changes the state, writes it to disk, and starts and stops the
+//! proxies of the instances. [`crate::server`] calls this module, and the decisions are in [`crate::state`].
 //!
-//! A *binding* is one assignment of a proxy to a lease. An instance with a lease key gets a *list* from the operator, which says
-//! which bindings have ended.
+//! A *binding* is one assignment of a proxy to a lease. An instance with a lease key gets a *list* from the operator,
+//! which says which bindings have ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -351,8 +351,8 @@ impl Cloud {
         self.inner.lock().state.faults.clone()
     }
 
-    /// Carries out a call of the API, unless an injected fault prevents it. `decide` makes the change, and the state is on disk before
-    /// this returns. `target` is the instance of a create or a delete; only these calls are recorded.
+    /// Carries out a call of the API, unless an injected fault prevents it. `decide` makes the change, and the state is
+    /// on disk before this returns. `target` is the instance of a create or a delete; only these calls are recorded.
     async fn call<T>(
         &self,
         op: Op,
@@ -423,7 +423,8 @@ impl Cloud {
         Ok(())
     }
 
-    /// Writes the newest state, unless `needed_version` is on disk already. So callers that wait at the same time share one write.
+    /// Writes the newest state, unless `needed_version` is on disk already. So callers that wait at the same time share
+    /// one write.
     async fn write(&self, needed_version: u64) -> Result<(), disk::Error> {
         let Some(durable) = self.durable.clone() else {
             self.inner.lock().state.take_changes();

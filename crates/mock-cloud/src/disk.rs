@@ -1,4 +1,5 @@
-//! Stores the mock cloud's state in a directory. Writes are atomic, and survive a crash or a power failure.
+//! Stores the mock cloud's state in a directory. Writes are atomic, and survive a crash or a power
+//! failure.
 //!
 //! The first line of the file is a whole state, and each further line has the changes of one write.
 //! When these lines have become longer than the first one, the file is replaced.
@@ -16,7 +17,8 @@ const STATE: &str = "state.json";
 /// The file into which a whole state is written before it replaces [`STATE`].
 const NEXT: &str = "state.json.next";
 const LOCK: &str = "lock";
-/// The bytes of changes that may always be appended before the file is replaced, even if the state is smaller.
+/// The bytes of changes that may always be appended before the file is replaced, even if the state
+/// is smaller.
 const MIN_ROOM: usize = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]

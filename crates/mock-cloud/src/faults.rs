@@ -1,6 +1,7 @@
 //! The faults that tests can inject into the mock cloud's API and into its proxies.
 //!
-//! A [`FaultRule`] applies to a given number of calls. A [`Behaviour`] changes the proxy of one instance until it is reset.
+//! A [`FaultRule`] applies to a given number of calls. A [`Behaviour`] changes the proxy of one
+//! instance until it is reset.
 
 use std::net::Ipv4Addr;
 

@@ -13,7 +13,8 @@ use crate::{
     state::{Record, Stop, contains},
 };
 
-/// All instances by their IDs. Only the records are stored on disk, and the indexes are built again when those are read.
+/// All instances by their IDs. Only the records are stored on disk, and the indexes are built again
+/// when those are read.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(from = "BTreeMap<u64, Record>")]
 pub(crate) struct Instances {

@@ -1,7 +1,9 @@
-//! The rules of a proxy that checks a login for each lease, as `docs/reference/logins.md` describes them. This module does no I/O.
+//! The rules of a proxy that checks a login for each lease, as `docs/reference/logins.md` describes them. This
+//! module does no I/O.
 //!
-//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its login is signed with the machine's key.
-//! The operator has logins of its own for its probes, and sends the machine signed *lists* that say which bindings are still live.
+//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its login is signed
+//! with the machine's key. The operator has logins of its own for its probes, and sends the machine signed
+//! *lists* that say which bindings are still live.
 //!
 //! This shares no code with the operator, so that tests notice if the operator departs from that page.
 
@@ -79,8 +81,9 @@ impl Key {
         Self(hmac::Key::new(hmac::HMAC_SHA256, key.0.trim().as_bytes()))
     }
 
-    /// Returns the owner of a login, or `None` unless it is signed with this key. The user name is `TOKEN.PROXY_UID.DIGITS`, and the
-    /// password continues those digits of the signature. A probe's login has [`PROBE`] for the token, and works only for one host.
+    /// Returns the owner of a login, or `None` unless it is signed with this key. The user name is
+    /// `TOKEN.PROXY_UID.DIGITS`, and the password continues those digits of the signature. A probe's login has
+    /// [`PROBE`] for the token, and works only for one host.
     pub(crate) fn identify(&self, login: &ProxyAuth, host: &str) -> Option<Caller> {
         let (token, rest) = login.username.split_once('.')?;
         let (uid, digits) = rest.rsplit_once('.')?;
@@ -177,7 +180,8 @@ pub(crate) fn normal_host(host: &str) -> String {
     }
 }
 
-/// Whether an entry of a target list includes a host, which it does for its subdomains too. An IP address is nobody's subdomain.
+/// Whether an entry of a target list includes a host, which it does for its subdomains too. An IP address is
+/// nobody's subdomain.
 fn includes(entry: &str, host: &str) -> bool {
     match host.strip_suffix(&normal_host(entry)) {
         Some("") => true,

@@ -56,7 +56,8 @@ impl fmt::Debug for ProxyAuth {
     }
 }
 
-/// The state of an instance. After `Stopping`, a deleted instance no longer exists, and a preempted one is `Terminated` until it is deleted.
+/// The state of an instance. After `Stopping`, a deleted instance no longer exists, and a preempted one
+/// is `Terminated` until it is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum InstanceState {

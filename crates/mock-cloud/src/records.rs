@@ -1,5 +1,5 @@
-//! Records the mock cloud's creates, deletes and instances. With these, a test can check that the operator has created exactly one
-//! instance although it crashed.
+//! Records the mock cloud's creates, deletes and instances. With these, a test can check that the
+//! operator has created exactly one instance although it crashed.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Serves the mock cloud's HTTP API. The paths below `/v1/` are those of a cloud, and those below `/admin/` are for tests.
+//! Serves the mock cloud's HTTP API. The paths below `/v1/` are those of a cloud, and those below `/admin/` are for
+//! tests.
 
 use std::{io, net::SocketAddr, sync::Arc};
 

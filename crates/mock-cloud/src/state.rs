@@ -266,8 +266,8 @@ impl State {
         Some(fault)
     }
 
-    /// Creates an instance, and returns it with the ID of its operation. If there is a `shared_address`, all instances have it, and each
-    /// has another port. `is_free` decides which addresses can be used.
+    /// Creates an instance, and returns it with the ID of its operation. If there is a `shared_address`, all instances
+    /// have it, and each has another port. `is_free` decides which addresses can be used.
     pub(crate) fn create(
         &mut self,
         now: Timestamp,
@@ -440,7 +440,8 @@ impl State {
         Ok(())
     }
 
-    /// Stores the operator's list for an instance, unless that has a newer one. Returns the serial number of the list that it has now.
+    /// Stores the operator's list for an instance, unless that has a newer one. Returns the serial number of the list that
+    /// it has now.
     pub(crate) fn receive_list(&mut self, id: u64, list: List) -> Result<u64, ErrorBody> {
         let record = self.instances.get(id).ok_or_else(|| ErrorBody {
             code: ErrorCode::NotFound,

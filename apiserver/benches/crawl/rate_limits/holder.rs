@@ -1,5 +1,6 @@
-//! The simulated holder of one lease. Like the Python client, it sends requests at the pace that the server gives it, pauses after
-//! a refusal, and reports to the server. Times are seconds since the start of the crawl.
+//! The simulated holder of one lease. Like the Python client, it sends requests at the pace that
+//! the server gives it, pauses after a refusal, and reports to the server. Times are seconds since
+//! the start of the crawl.
 
 use std::time::Duration;
 
@@ -44,7 +45,8 @@ pub(super) struct Holder {
     refusal: Option<Refusal>,
     /// The successes for the next report.
     successes: u32,
-    /// The successes of requests from before the last pause. They count once a newer request succeeds.
+    /// The successes of requests from before the last pause. They count once a newer request
+    /// succeeds.
     late_successes: u32,
     /// Whether a request had to wait since the last report.
     held_back: bool,
@@ -126,7 +128,8 @@ impl Holder {
                 let is_unexplained = refusal.evidence.is_some_and(|it| it.unexplained);
                 let had_worked = std::mem::take(&mut self.has_worked);
                 if had_worked && is_unexplained {
-                    // The page itself may be forbidden, so the holder waits for the result of a retry.
+                    // The page itself may be forbidden, so the holder waits for the result of a
+                    // retry.
                     let retry_takes = PAGE_SECONDS + self.rate().map_or(0.0, f64::recip) / 2.0;
                     self.unjudged.get_or_insert((refusal, now + retry_takes));
                 } else {
@@ -137,8 +140,8 @@ impl Holder {
         }
     }
 
-    /// Makes a report of the refusal due, and begins a pause. There is no pause if `has_passed`, which means that the exit has got a
-    /// page again since the refusal.
+    /// Makes a report of the refusal due, and begins a pause. There is no pause if `has_passed`,
+    /// which means that the exit has got a page again since the refusal.
     fn refuse(&mut self, mut refusal: Refusal, has_passed: bool, now: f64) {
         let evidence: &mut Evidence = refusal.evidence.get_or_insert_default();
         // The other exits of a site with a rate limit work from time to time.
@@ -154,7 +157,8 @@ impl Holder {
         self.report_at = Some(now);
     }
 
-    /// Takes over the pace from an answer of the server, with its pause and the time of the next report.
+    /// Takes over the pace from an answer of the server, with its pause and the time of the next
+    /// report.
     pub(super) fn adopt(&mut self, pace: Option<Pace>, now: f64) {
         let after = |milliseconds: u32| now + f64::from(milliseconds) / 1000.0;
         if let Some(pace) = &pace {
@@ -165,7 +169,8 @@ impl Holder {
         self.pace = pace;
     }
 
-    /// Makes a report due if this holder has no pace yet. It is called when another holder has got an answer from the server.
+    /// Makes a report due if this holder has no pace yet. It is called when another holder has got
+    /// an answer from the server.
     pub(super) fn ask_for_pace(&mut self, now: f64) {
         if self.pace.is_none() && now > self.last_report + 1.0 {
             self.report_at = Some(now);

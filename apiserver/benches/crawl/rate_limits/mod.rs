@@ -1,7 +1,8 @@
 //! Simulates a crawl of a site with a rate limit, to see how well the server learns that limit.
 //!
-//! Each exit has one lease, whose holder sends overlapping requests and reports to the server. The server's rule is the real one, and
-//! does not know the limit. The simulation jumps from one event to the next, and times are seconds since the start of the crawl.
+//! Each exit has one lease, whose holder sends overlapping requests and reports to the server. The server's rule is the
+//! real one, and does not know the limit. The simulation jumps from one event to the next, and times are seconds since the
+//! start of the crawl.
 
 mod holder;
 mod server;

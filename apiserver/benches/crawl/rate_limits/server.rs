@@ -1,5 +1,6 @@
-//! The server of the simulated crawl. It is the real allocator, which grants leases and learns the rate of the site. There is no
-//! store, so each of its transactions counts as committed at once. Times are seconds since the start of the crawl.
+//! The server of the simulated crawl. It is the real allocator, which grants leases and learns the
+//! rate of the site. There is no store, so each of its transactions counts as committed at once.
+//! Times are seconds since the start of the crawl.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Creates a server with `exits` proxies of one slot each. `known` is what an earlier crawl has learned about the site.
+    /// Creates a server with `exits` proxies of one slot each. `known` is what an earlier crawl has
+    /// learned about the site.
     pub(super) fn new(exits: u32, known: Option<Learned>) -> Self {
         let clock = SteppedClock::default();
         let limits = LeaseLimits {

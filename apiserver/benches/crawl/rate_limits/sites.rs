@@ -187,8 +187,8 @@ pub(crate) struct Visitor {
 }
 
 impl Visitor {
-    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`. `is_later` says whether a changing rate
-    /// has changed. The error is a refusal, with the seconds after which a request would be accepted.
+    /// Answers a request that arrives at `now`, and whose page would be complete at `ends`. `is_later` says whether a
+    /// changing rate has changed. The error is a refusal, with the seconds after which a request would be accepted.
     pub(crate) fn answer(
         &mut self,
         rules: &Rules,

@@ -1,4 +1,5 @@
-//! Tests server-side apply of cooldowns and leases with kubectl, client-go and Helm. `pxc` is short for `proxycooldowns`.
+//! Tests server-side apply of cooldowns and leases with kubectl, client-go and Helm. `pxc` is short for
+//! `proxycooldowns`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,11 +9,12 @@ use serde_json::{Value, json};
 
 use super::TestCluster;
 
-/// The exit that the cooldowns name. No other test in the shared cluster uses it, because the limit on the leases of one
-/// exit for a site holds across namespaces.
+/// The exit that the cooldowns name. No other test in the shared cluster uses it, because the limit on the leases
+/// of one exit for a site holds across namespaces.
 const EXIT: &str = "203.0.113.70";
 
-/// The manifest of a cooldown that ends when `year` begins. The server stores its target and its time in another spelling.
+/// The manifest of a cooldown that ends when `year` begins. The server stores its target and its time in another
+/// spelling.
 fn cooldown(year: &str) -> Value {
     json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",

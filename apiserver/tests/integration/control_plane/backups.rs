@@ -1,5 +1,6 @@
-//! Tests the commands `backup` and `restore` of lease-apiserver: backups of a running server, restores, and a move to etcd and
-//! back. A lease's token is a number that rises with each grant of its proxy, and a restore must never lower it.
+//! Tests the commands `backup` and `restore` of lease-apiserver: backups of a running server,
+//! restores, and a move to etcd and back. A lease's token is a number that rises with each grant of
+//! its proxy, and a restore must never lower it.
 
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -76,7 +77,8 @@ impl Seen {
         created
     }
 
-    /// Checks that a watch from before a restore gets 410, and that a new watch sees the creation of the lease `name`.
+    /// Checks that a watch from before a restore gets 410, and that a new watch sees the creation
+    /// of the lease `name`.
     fn check_watches(&mut self, cluster: &TestCluster, name: &str) {
         let first_event = |after: u64| {
             let path = format!("{LEASES}?watch=1&timeoutSeconds=2&resourceVersion={after}");
@@ -158,7 +160,8 @@ async fn an_encrypted_store_is_backed_up_in_use_restored_twice_and_moved_to_etcd
         seen.check_watches(&cluster, "later");
     }
 
-    // The server stores these 700 bytes of usage when it stops, unless its periodic write happens to come first.
+    // The server stores these 700 bytes of usage when it stops, unless its periodic write happens
+    // to come first.
     let file =
         cluster.file(&json!({"kind": "LeaseRenewal", "metadata": {}, "spec": {"bytes": 700}}));
     cluster.kubectl(&[

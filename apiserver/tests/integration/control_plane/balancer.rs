@@ -1,5 +1,5 @@
-//! A TCP balancer that stands in for the Service in front of the replicas of lease-apiserver. It connects each client to
-//! the next replica that is ready. A test can make it lose the replicas' responses.
+//! A TCP balancer that stands in for the Service in front of the replicas of lease-apiserver. It connects each
+//! client to the next replica that is ready. A test can make it lose the replicas' responses.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -65,7 +65,8 @@ impl Drop for Balancer {
     }
 }
 
-/// Connects a client to a replica that is ready. The search begins at the replica with the index `first`, and wraps around.
+/// Connects a client to a replica that is ready. The search begins at the replica with the index `first`, and
+/// wraps around.
 async fn serve(
     client: TcpStream,
     backends: &[Backend],
@@ -97,7 +98,8 @@ async fn is_ready(admin_port: u16) -> io::Result<bool> {
     Ok(response.starts_with("HTTP/1.1 200"))
 }
 
-/// Copies bytes in both directions, until one side closes or [`Balancer::break_connections`] ends a loss of responses.
+/// Copies bytes in both directions, until one side closes or [`Balancer::break_connections`] ends a loss of
+/// responses.
 async fn forward(
     client: TcpStream,
     server: TcpStream,

@@ -1,5 +1,5 @@
-//! Tests batches, in which one request carries several reports and renewals of leases. Each item needs the same permission as
-//! a single request would, and has to pass the same admission policies.
+//! Tests batches, in which one request carries several reports and renewals of leases. Each item needs the
+//! same permission as a single request would, and has to pass the same admission policies.
 
 use serde_json::{Value, json};
 

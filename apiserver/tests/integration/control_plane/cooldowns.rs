@@ -1,5 +1,5 @@
-//! Tests cooldowns on a real control plane: a ban that a holder reports starts one, and the owner of the proxies can delete
-//! and create them. `pxc` is short for `proxycooldowns`.
+//! Tests cooldowns on a real control plane: a ban that a holder reports starts one, and the owner
+//! of the proxies can delete and create them. `pxc` is short for `proxycooldowns`.
 
 use crawl_api::cooldown::{CooldownReason, ProxyCooldown};
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
@@ -25,7 +25,8 @@ pub async fn crawler(cluster: &TestCluster) -> Client {
     Client::try_from(config).unwrap()
 }
 
-/// Tries to lease a proxy for `target`. Returns the message of the denial, or `None` if the lease was granted.
+/// Tries to lease a proxy for `target`. Returns the message of the denial, or `None` if the lease
+/// was granted.
 async fn denial_for(leases: &Api<ProxyLease>, target: &str) -> Option<String> {
     let spec = ProxyLeaseSpec {
         target: Some(target.to_owned()),
@@ -83,7 +84,8 @@ async fn a_banned_exit_rests_for_the_site_until_it_is_forgiven() {
     assert!(reasons.contains("1 InCooldown"), "{reasons}");
     assert_eq!(denial_for(&leases, "other.example").await, None);
 
-    // The cooldown outlives the server's process and the proxy. It also applies to a new proxy with the same exit.
+    // The cooldown outlives the server's process and the proxy. It also applies to a new proxy with
+    // the same exit.
     cluster.kubectl(&["-n", "crawlers", "delete", "proxy", "a"]);
     cluster.proxy("b", 9, EXIT, &json!({}));
     cluster.kill();

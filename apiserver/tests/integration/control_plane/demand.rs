@@ -1,5 +1,6 @@
-//! Tests kubectl and Kubernetes' controllers with the resources that the server computes for each request, such as
-//! `leasedemands`. These cannot be watched. It also tests the field selectors of `proxyendpoints`, for which `pxe` is short.
+//! Tests kubectl and Kubernetes' controllers with the resources that the server computes for each
+//! request, such as `leasedemands`. These cannot be watched. It also tests the field selectors of
+//! `proxyendpoints`, for which `pxe` is short.
 
 use serde_json::json;
 

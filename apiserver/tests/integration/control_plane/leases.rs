@@ -1,7 +1,8 @@
 //! Tests the life of leases that kubectl and pods create on a real control plane.
 //!
-//! `pxl` is short for `proxyleases`, and `pxe` for `proxyendpoints`. A `ProxyEndpoint` is the server's view of one proxy.
-//! A lease's `lastToken` is a number that rises with each grant of its proxy.
+//! `pxl` is short for `proxyleases`, and `pxe` for `proxyendpoints`. A `ProxyEndpoint` is the
+//! server's view of one proxy. A lease's `lastToken` is a number that rises with each grant of its
+//! proxy.
 
 use super::TestCluster;
 use crate::lease;

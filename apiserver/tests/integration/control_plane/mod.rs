@@ -1,5 +1,6 @@
-//! Tests on a real control plane, and their shared [`TestCluster`]. lease-apiserver runs there as a process, with its own
-//! ServiceAccount and the roles of `config/`. No operator runs, so the tests write the status of their proxies themselves.
+//! Tests on a real control plane, and their shared [`TestCluster`]. lease-apiserver runs there as a process,
+//! with its own ServiceAccount and the roles of `config/`. No operator runs, so the tests write the status of
+//! their proxies themselves.
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
@@ -218,7 +219,8 @@ impl TestCluster {
         self.control_plane.spawn(name, command).unwrap()
     }
 
-    /// Returns whether the server's `/readyz` succeeds, and its text. Returns `None` if the server does not answer.
+    /// Returns whether the server's `/readyz` succeeds, and its text. Returns `None` if the server does not
+    /// answer.
     pub fn ready(&self) -> Option<(bool, String)> {
         ready_at(self.admin_address())
     }

@@ -1,4 +1,5 @@
-//! Tests that a `ResourceQuota` limits the number of leases, and that kube-controller-manager counts them in its status.
+//! Tests that a `ResourceQuota` limits the number of leases, and that kube-controller-manager counts
+//! them in its status.
 
 use crawl_api::lease::{ProxyLease, ProxyLeaseSpec};
 use futures::future::join_all;
@@ -37,7 +38,8 @@ async fn concurrent_creates_never_exceed_a_resource_quota() {
     let quota = ["-n", &cluster.namespace, "create", "quota", "leases"];
     let hard = format!("--hard={COUNT}=5");
     cluster.kubectl(&[&quota[..], &[&hard]].concat());
-    // The server learns of quotas in the order of their creation. So it knows the first one once this second one refuses a lease.
+    // The server learns of quotas in the order of their creation. So it knows the first one once
+    // this second one refuses a lease.
     let none = format!("--hard={COUNT}=0");
     cluster.kubectl(&["-n", &cluster.namespace, "create", "quota", "none", &none]);
     let refused = devcluster::wait_for("the quotas", super::DEADLINE, async || {

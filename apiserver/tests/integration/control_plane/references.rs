@@ -1,5 +1,5 @@
-//! Tests the names of other objects, the selectors and the times that users type into a request. An invalid one gets
-//! status 422 with the name of its field.
+//! Tests the names of other objects, the selectors and the times that users type into a request. An
+//! invalid one gets status 422 with the name of its field.
 
 use http::Request;
 use kube::Client;
@@ -11,7 +11,8 @@ use super::TestCluster;
 /// Texts that no object can be named. In a URL, some of them would stand for the pool `eu`.
 const INVALID_NAMES: [&str; 7] = ["a\nb", "a b", "eu?x", "eu#x", "eu/status", "..", "e%75"];
 
-/// Posts `body` to a path in the namespace, and returns the error with which the server must answer.
+/// Posts `body` to a path in the namespace, and returns the error with which the server must
+/// answer.
 async fn post_invalid(client: &Client, namespace: &str, path: &str, body: &Value) -> Status {
     let url = format!("/apis/leases.crawl.example.com/v1alpha1/namespaces/{namespace}/{path}");
     let request = Request::post(url)
@@ -95,7 +96,8 @@ async fn an_invalid_reference_or_time_is_refused_with_the_name_of_its_field() {
     let status = post_invalid(&client, "a%20b", "proxyleases", &with_spec(json!({}))).await;
     assert_eq!(status.code, 404, "{status:?}");
 
-    // This cooldown has a proxy's name in place of its uid. That is only a warning, because such a proxy may still appear.
+    // This cooldown has a proxy's name in place of its uid. That is only a warning, because such a
+    // proxy may still appear.
     let by_name = cluster.file(&json!({
         "apiVersion": "leases.crawl.example.com/v1alpha1", "kind": "ProxyCooldown",
         "metadata": {"name": "by-name", "namespace": cluster.namespace},

@@ -1,7 +1,8 @@
-//! Tests several replicas of lease-apiserver that share an etcd. A balancer forwards the requests of kube-apiserver to them.
+//! Tests several replicas of lease-apiserver that share an etcd. A balancer forwards the requests of kube-apiserver to
+//! them.
 //!
-//! One replica is the leader, which grants the leases. The others pass their writes on to it. A lease's `lastToken` rises by one
-//! with each grant of its proxy, so it shows whether a grant was lost or repeated.
+//! One replica is the leader, which grants the leases. The others pass their writes on to it. A lease's `lastToken`
+//! rises by one with each grant of its proxy, so it shows whether a grant was lost or repeated.
 
 mod kills;
 

@@ -1,5 +1,5 @@
-//! Tests flat selectors. A lease may write its `spec.selector` as `{geo: us}`, which means `{matchLabels: {geo: us}}`.
-//! That has to work with every command with which kubectl can send it.
+//! Tests flat selectors. A lease may write its `spec.selector` as `{geo: us}`, which means
+//! `{matchLabels: {geo: us}}`. That has to work with every command with which kubectl can send it.
 
 use serde_json::{Value, json};
 

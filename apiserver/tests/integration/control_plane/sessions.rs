@@ -1,5 +1,5 @@
-//! Tests that a sticky session keeps its exit while its leases come and go and the server is killed, and that its next lease
-//! says so if the exit is gone.
+//! Tests that a sticky session keeps its exit while its leases come and go and the server is
+//! killed, and that its next lease says so if the exit is gone.
 
 use serde_json::{Value, json};
 

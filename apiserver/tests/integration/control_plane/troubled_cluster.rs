@@ -1,5 +1,5 @@
-//! Tests lease-apiserver in a cluster with trouble: kube-apiserver does not answer for a while, the server's role comes from
-//! an earlier release, or a pool has a value that the server cannot read.
+//! Tests lease-apiserver in a cluster with trouble: kube-apiserver does not answer for a while, the server's role comes
+//! from an earlier release, or a pool has a value that the server cannot read.
 
 use std::time::Duration;
 

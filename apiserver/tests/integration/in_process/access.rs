@@ -1,8 +1,10 @@
-//! Tests what happens to a lease whose holder loses a permission that the lease needs. The lease is *suspended* first: it keeps
-//! its proxy, but gets no renewal, no password and no other proxy. After thirty seconds it is revoked.
+//! Tests what happens to a lease whose holder loses a permission that the lease needs. The lease is
+//! *suspended* first: it keeps its proxy, but gets no renewal, no password and no other proxy. After thirty
+//! seconds it is revoked.
 //!
-//! Most leases here come from a pool of another namespace, for which the holder needs the verb `lease`. An *offer* is a report
-//! with `rotation`, with which a crawler offers its exit in exchange for another. A request returns its status code and its body.
+//! Most leases here come from a pool of another namespace, for which the holder needs the verb `lease`. An
+//! *offer* is a report with `rotation`, with which a crawler offers its exit in exchange for another. A
+//! request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -87,7 +89,8 @@ impl Server {
         self.permit(move |_, request| Some(request.verb != verb));
     }
 
-    /// Lets time pass. Every five seconds, the server checks the holders' permissions, as its controller would.
+    /// Lets time pass. Every five seconds, the server checks the holders' permissions, as its controller
+    /// would.
     async fn pass_seconds(&self, seconds: u64) {
         for _ in 0..seconds / 5 {
             self.clock.advance(Duration::from_secs(5));

@@ -1,5 +1,6 @@
-//! Tests server-side apply of leases and cooldowns, and changes of a cooldown's end. The allocator, which decides in memory who
-//! gets which proxy, has to follow each such change. A request returns its status code and its body.
+//! Tests server-side apply of leases and cooldowns, and changes of a cooldown's end. The allocator,
+//! which decides in memory who gets which proxy, has to follow each such change. A request returns
+//! its status code and its body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,8 @@ impl Server {
         })
     }
 
-    /// The minutes for which the cooldown still keeps leases away, as a dry run shows them. It is 0 if a lease would be granted.
+    /// The minutes for which the cooldown still keeps leases away, as a dry run shows them. It is 0
+    /// if a lease would be granted.
     async fn minutes_left(&self) -> u64 {
         let probe = lease("probe", &json!({"target": "shop.example"}));
         let (code, response) = self.create_at(&CRAWLER, &probe, "?dryRun=All").await;
@@ -241,7 +243,8 @@ async fn an_applied_cooldown_ends_but_its_object_stays() {
     let server = with_proxy().await;
     let manifest = server.cooldown_for(10);
     let (_, applied) = server.apply(&CRAWLER, &manifest).await;
-    // This second cooldown is not applied, so it is deleted at its end. That shows that the controller has seen both end.
+    // This second cooldown is not applied, so it is deleted at its end. That shows that the
+    // controller has seen both end.
     let other = server.cooldown_for(11);
     assert_eq!(
         server.create_cooldown(&CRAWLER, &other["spec"]).await.0,

@@ -1,8 +1,10 @@
-//! Tests batches, in which one request carries several reports and renewals, and reports that are safe to repeat.
+//! Tests batches, in which one request carries several reports and renewals, and reports that are
+//! safe to repeat.
 //!
-//! A *binding* is one grant of a proxy to a lease. A report is safe to repeat if it names its binding and its *sender*: the
-//! process, a sequence number, and the running *totals* of all its requests through that binding. The server counts only the
-//! growth of the totals. An *offer* is a report with which a crawler offers its exit in exchange for another.
+//! A *binding* is one grant of a proxy to a lease. A report is safe to repeat if it names its
+//! binding and its *sender*: the process, a sequence number, and the running *totals* of all its
+//! requests through that binding. The server counts only the growth of the totals. An *offer* is a
+//! report with which a crawler offers its exit in exchange for another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,8 @@ impl Held {
         Self { name, binding }
     }
 
-    /// A report for a batch, whose totals are `pages` pages of 1,000 bytes each. The fields of `more` are added to its spec.
+    /// A report for a batch, whose totals are `pages` pages of 1,000 bytes each. The fields of
+    /// `more` are added to its spec.
     fn item(&self, sequence: u32, pages: u32, more: &Value) -> Value {
         let totals = json!({"ok": pages, "bytes": pages * 1000});
         let sender = json!({"id": "me", "sequence": sequence, "totals": totals});
@@ -84,7 +87,8 @@ impl Server {
         answer["body"]["status"].clone()
     }
 
-    /// The pages that the daily usage has counted. It also checks that each of them came with 1,000 bytes.
+    /// The pages that the daily usage has counted. It also checks that each of them came with 1,000
+    /// bytes.
     async fn pages(&self) -> u64 {
         let days = self.read(&format!("{BASE}/proxyusages")).await.unwrap();
         let totals = days["items"]
@@ -101,7 +105,8 @@ impl Server {
             .sum()
     }
 
-    /// Replaces this server with a new one on the same store, as after a kill: the old one has had no time to save its usage.
+    /// Replaces this server with a new one on the same store, as after a kill: the old one has had
+    /// no time to save its usage.
     async fn killed(self, exits: usize) -> Self {
         let next = self.restarted(Duration::from_secs(5)).await;
         next.exits(exits);
@@ -321,7 +326,8 @@ async fn kills_neither_lose_nor_double_the_totals_of_open_and_ended_bindings() {
         .await;
     server.send(released.last_counts(2, 40_000)).await;
 
-    // Each binding has reported another digit of 43,210, so the sum shows which one was lost or doubled.
+    // Each binding has reported another digit of 43,210, so the sum shows which one was lost or
+    // doubled.
     let mut server = server;
     for _ in 0..3 {
         server = server.killed(5).await;

@@ -1,5 +1,6 @@
-//! Tests the log of bindings. A *binding* is one grant of a proxy to a lease. When it ends, the server writes exactly one line
-//! that says who has used which exit, and why that has ended. A request returns its status code and its body.
+//! Tests the log of bindings. A *binding* is one grant of a proxy to a lease. When it ends, the
+//! server writes exactly one line that says who has used which exit, and why that has ended. A
+//! request returns its status code and its body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +38,8 @@ impl Log {
         lines.iter().map(parse).collect()
     }
 
-    /// Waits until the log has a line for each entry of `expected`, and compares them. The entries are sorted, and each has the
-    /// name of a lease and the cause of its end.
+    /// Waits until the log has a line for each entry of `expected`, and compares them. The entries
+    /// are sorted, and each has the name of a lease and the cause of its end.
     pub async fn expect(&self, server: &Server, expected: &[&str]) {
         let enough = async || Some(self.lines()).filter(|lines| lines.len() >= expected.len());
         let lines = server.until(&expected.join(", "), enough).await;

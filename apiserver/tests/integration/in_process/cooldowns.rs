@@ -1,7 +1,8 @@
 //! Tests how reports of bans start cooldowns, and what users can do with `ProxyCooldown` objects.
 //!
-//! The names of the tests and the field `restUntil` call a cooldown a *rest*. Its *level* counts the bans in a row, each of which
-//! makes it longer. A *binding* is one grant of a proxy to a lease. A request returns its status code and its body.
+//! The names of the tests and the field `restUntil` call a cooldown a *rest*. Its *level* counts the bans in a
+//! row, each of which makes it longer. A *binding* is one grant of a proxy to a lease. A request returns its
+//! status code and its body.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ const CRAWLER: Caller = Caller::named("system:serviceaccount:crawlers:crawler");
 const OWNER: Caller = Caller::named("owner");
 const EXIT: &str = "203.0.113.7";
 
-/// Starts a server with one proxy, whose exit is [`EXIT`]. Returns it with the lease `x`, which has that proxy for a site.
+/// Starts a server with one proxy, whose exit is [`EXIT`]. Returns it with the lease `x`, which has that proxy
+/// for a site.
 async fn server_with_lease() -> (Server, Value) {
     let server = Server::start().await;
     server.proxy_with_exit("a", 9, EXIT);
@@ -26,8 +28,8 @@ async fn server_with_lease() -> (Server, Value) {
     (server, made)
 }
 
-/// Tries to lease a proxy for `target`. Returns the reasons of the denial and the seconds after which to try again, or `None` if
-/// the lease was granted.
+/// Tries to lease a proxy for `target`. Returns the reasons of the denial and the seconds after which to try
+/// again, or `None` if the lease was granted.
 async fn denial_for(server: &Server, target: &str) -> Option<(Vec<String>, u64)> {
     let spec = json!({"target": target});
     let (code, answer) = server.create(&CRAWLER, &lease("probe", &spec)).await;
@@ -79,7 +81,8 @@ async fn sixteen_reports_of_a_ban_count_once_and_rest_the_exit_for_the_site() {
     assert!((600..=1200).contains(&retry), "{retry}");
     assert_eq!(denial_for(&server, "other.example").await, None);
 
-    // The cooldown outlasts a restart, and applies to a new proxy with the same exit. About a minute of it has passed.
+    // The cooldown outlasts a restart, and applies to a new proxy with the same exit. About a minute of it has
+    // passed.
     let server = server.restarted(Duration::from_mins(1)).await;
     server.proxy_with_exit("b", 9, EXIT);
     let (_, left) = denial_for(&server, "example.com").await.unwrap();

@@ -1,9 +1,9 @@
 //! Tests the resources that the server computes for each request, and the metrics for autoscalers.
 //!
-//! A `LeaseDemand` counts the leases that a pool has, has denied, or keeps waiting. Its `forScaling` counts only those that more
-//! proxies would help, and `largestTargetWanted` is the number of exits that the most wanted site needs. A `LeaseReview` says
-//! which proxies a lease could get, and `ProxyMetrics` add up what holders have reported about one proxy.
-//! A request returns its status code and its body.
+//! A `LeaseDemand` counts the leases that a pool has, has denied, or keeps waiting. Its `forScaling` counts only
+//! those that more proxies would help, and `largestTargetWanted` is the number of exits that the most wanted site
+//! needs. A `LeaseReview` says which proxies a lease could get, and `ProxyMetrics` add up what holders have reported
+//! about one proxy. A request returns its status code and its body.
 
 mod activity;
 mod blocks;
@@ -162,7 +162,8 @@ async fn demands_are_unavailable_until_the_proxies_are_listed() {
     assert!(message.contains("has not listed the proxies"), "{message}");
 }
 
-/// Returns the metric and the labels of a query such as `sum(name{a="x", b=~"y|z"})`. Of several values, it takes the first.
+/// Returns the metric and the labels of a query such as `sum(name{a="x", b=~"y|z"})`. Of several values, it takes
+/// the first.
 fn parse_query(query: &str) -> (&str, Vec<(&str, &str)>) {
     let (name, rest) = query
         .trim()
@@ -327,8 +328,8 @@ async fn proxy_metrics_sum_up_what_holders_report_by_site() {
     );
 }
 
-/// Returns the demand after ten crawlers have created a lease with `spec`, and may wait. The pool has `proxies` members with
-/// `slots` slots each, of which the first `in_cooldown` have a cooldown for the target.
+/// Returns the demand after ten crawlers have created a lease with `spec`, and may wait. The pool has `proxies`
+/// members with `slots` slots each, of which the first `in_cooldown` have a cooldown for the target.
 async fn demand_of_ten(proxies: usize, slots: usize, in_cooldown: usize, mut spec: Value) -> Value {
     let server = Server::start().await;
     server.pool("eu");

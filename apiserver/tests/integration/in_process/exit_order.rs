@@ -1,9 +1,10 @@
-//! Tests the order in which leases get exits. An exit is *bad* for a site if its latest result there was a ban, a failure or
-//! slowness, and a bad exit comes last.
+//! Tests the order in which leases get exits. An exit is *bad* for a site if its latest result
+//! there was a ban, a failure or slowness, and a bad exit comes last.
 //!
-//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its exit in exchange for another.
-//! If the offer says `canRetry`, the lease may get a bad exit *on trial*, to find out whether that works again.
-//! The exits are numbered, and without other reasons a lease gets the lowest number.
+//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its
+//! exit in exchange for another. If the offer says `canRetry`, the lease may get a bad exit *on
+//! trial*, to find out whether that works again. The exits are numbered, and without other reasons
+//! a lease gets the lowest number.
 
 use std::time::Duration;
 
@@ -91,7 +92,8 @@ impl Server {
         exits
     }
 
-    /// Gets the first `banned` exits banned, uses the next one with success, and lets 25 hours pass, so that the cooldowns end.
+    /// Gets the first `banned` exits banned, uses the next one with success, and lets 25 hours
+    /// pass, so that the cooldowns end.
     async fn crawl_yesterday(&self, banned: u32) {
         for exit in 0..=banned {
             assert_eq!(self.take_exit("a", &of_crawl()).await, exit);

@@ -1,9 +1,11 @@
-//! Tests fallback pools. A pool that a site keeps refusing is *closed* for that site and one namespace, whose leases then move to
-//! the next pool. After ten minutes the closed pool is *on trial*: a success opens it, and a refusal closes it again.
-//! The rule is in `allocator/limits/closed_pools.rs`.
+//! Tests fallback pools. A pool that a site keeps refusing is *closed* for that site and one
+//! namespace, whose leases then move to the next pool. After ten minutes the closed pool is *on
+//! trial*: a success opens it, and a refusal closes it again. The rule is in
+//! `allocator/limits/closed_pools.rs`.
 //!
-//! Here, leases ask for the pool `cheap`, and fall back to `dear`. A *crawl* is a group of leases that one crawler uses for one
-//! site. A *tunnel* is a connection whose responses the client cannot see, and a *plain* client has only tunnels and reports only bans.
+//! Here, leases ask for the pool `cheap`, and fall back to `dear`. A *crawl* is a group of leases
+//! that one crawler uses for one site. A *tunnel* is a connection whose responses the client cannot
+//! see, and a *plain* client has only tunnels and reports only bans.
 
 use std::time::Duration;
 
@@ -21,8 +23,8 @@ const TIME_UNTIL_TRIAL: Duration = Duration::from_mins(10);
 /// The number of refusals in a row that closes a pool.
 const REFUSALS_TO_CLOSE: usize = 16;
 
-/// Adds or changes a pool in the namespace `owner`, with `exits` further proxies. Two names are special: the proxies of `dear` are
-/// gateways, and those of `unfit` must not be used for [`SITE`].
+/// Adds or changes a pool in the namespace `owner`, with `exits` further proxies. Two names are
+/// special: the proxies of `dear` are gateways, and those of `unfit` must not be used for [`SITE`].
 pub(super) fn add_pool(server: &Server, name: &str, exits: usize, mut spec: Value) {
     spec["template"] = json!({"spec": {"mode": "External"}});
     let pool = json!({"metadata": {"name": name, "namespace": "owner"}, "spec": spec});
@@ -93,7 +95,8 @@ async fn next_pool(server: &Server, caller: &Caller, spec: Value) -> Value {
     made["status"]["pool"].clone()
 }
 
-/// Reports `pages` times that a page which `cheap` did not get has come through the fallback pool. Returns the lease's pool afterwards.
+/// Reports `pages` times that a page which `cheap` did not get has come through the fallback pool.
+/// Returns the lease's pool afterwards.
 async fn fall_back(server: &Server, name: &str, pages: usize) -> String {
     for _ in 0..pages {
         assert_eq!(pool_of(server, name).await, "cheap");

@@ -1,5 +1,6 @@
-//! Tests *foreign* bans, which a crawler reports about a pool of another namespace. Their cooldowns also keep the pool's other
-//! users away, so one namespace may cause only a few such shared cooldowns in an hour: two, in a pool of ten exits.
+//! Tests *foreign* bans, which a crawler reports about a pool of another namespace. Their cooldowns
+//! also keep the pool's other users away, so one namespace may cause only a few such shared
+//! cooldowns in an hour: two, in a pool of ten exits.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ impl Server {
         }
     }
 
-    /// Leases `exits` exits of that pool, and reports a ban for each. Returns the number of shared cooldowns afterwards.
+    /// Leases `exits` exits of that pool, and reports a ban for each. Returns the number of shared
+    /// cooldowns afterwards.
     async fn ban_foreign_exits(&self, exits: usize) -> usize {
         let spec =
             json!({"poolRef": {"namespace": "fleet", "name": "eu"}, "target": "shop.example"});

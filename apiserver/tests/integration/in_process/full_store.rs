@@ -1,5 +1,5 @@
-//! Tests the server on an etcd that has reached its quota. Creates and renewals then get status 507, but leases can still be
-//! deleted and expire.
+//! Tests the server on an etcd that has reached its quota. Creates and renewals then get status
+//! 507, but leases can still be deleted and expire.
 
 use std::process::Command;
 use std::sync::Arc;

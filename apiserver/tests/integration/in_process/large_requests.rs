@@ -1,5 +1,6 @@
-//! Tests that a large invalid request gets a small error response, which this file calls a *refusal*. The requests are built from
-//! the OpenAPI document that the server publishes, so they include each new kind and field. Set `REFUSALS_SEED` to try other ones.
+//! Tests that a large invalid request gets a small error response, which this file calls a *refusal*. The requests are built
+//! from the OpenAPI document that the server publishes, so they include each new kind and field. Set `REFUSALS_SEED` to try
+//! other ones.
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -127,7 +128,8 @@ impl Server {
     }
 }
 
-/// Asserts that `status` is a well-formed error of the client, and is small. `request` describes the request for a failure message.
+/// Asserts that `status` is a well-formed error of the client, and is small. `request` describes the request for a failure
+/// message.
 fn assert_small(request: &str, code: u16, status: &Value) {
     let bytes = status.to_string().len();
     assert!(bytes <= MAX_REFUSAL_BYTES, "{request}: {bytes} bytes");

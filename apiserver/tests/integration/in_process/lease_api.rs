@@ -1,8 +1,8 @@
-//! Tests the basic requests to the lease API: creates and their repeats, renewals, reports, expiry, waiting, owners and deletion.
-//! The store is in memory, and the clock moves only when a test advances it.
+//! Tests the basic requests to the lease API: creates and their repeats, renewals, reports, expiry, waiting, owners and
+//! deletion. The store is in memory, and the clock moves only when a test advances it.
 //!
-//! A request returns its status code and its body. The *endpoint* of a proxy is its `ProxyEndpoint`, in which the server shows
-//! what it knows of that proxy. A lease's `lastToken` is a number that rises with each grant of its proxy.
+//! A request returns its status code and its body. The *endpoint* of a proxy is its `ProxyEndpoint`, in which the server
+//! shows what it knows of that proxy. A lease's `lastToken` is a number that rises with each grant of its proxy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Tests leases on proxies that need a password. The password is never stored in the lease. Its holder gets it in the response
-//! to the create, and from the subresource `credentials`. A request returns its status code and its body.
+//! Tests leases on proxies that need a password. The password is never stored in the lease. Its
+//! holder gets it in the response to the create, and from the subresource `credentials`. A request
+//! returns its status code and its body.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -65,7 +66,8 @@ async fn bound_condition(server: &Server, proxy: &str) -> Value {
     server.until("the lease to have the proxy", read).await
 }
 
-/// Whether a condition tells the user how to get the password. It also asserts that the condition does not reveal it.
+/// Whether a condition tells the user how to get the password. It also asserts that the condition
+/// does not reveal it.
 fn says_where_the_password_is(condition: &Value) -> bool {
     let message = condition["message"].as_str().unwrap();
     assert!(!message.contains("p@ss") && !message.contains("p%40ss"));

@@ -1,8 +1,8 @@
 //! Tests proxies with `auth.perLease`, on which each lease has a login of its own.
 //!
-//! A *binding* is one grant of a proxy to a lease, and its *token* is a number that rises with each grant. The login is computed
-//! from the token and the proxy's key. The proxy's `ProxyEndpoint` lists the tokens that are live, so that its machine can refuse
-//! the logins of all others.
+//! A *binding* is one grant of a proxy to a lease, and its *token* is a number that rises with each grant. The
+//! login is computed from the token and the proxy's key. The proxy's `ProxyEndpoint` lists the tokens that are
+//! live, so that its machine can refuse the logins of all others.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tests of the lease API without a network and without a cluster, and their shared [`Server`].
 //!
-//! That server has the real API, controllers and allocator, which decides who gets which proxy. Its clock moves only when a test
-//! advances it, and the tests tell it about proxies, pools and pods in place of its watches.
+//! That server has the real API, controllers and allocator, which decides who gets which proxy. Its clock moves
+//! only when a test advances it, and the tests tell it about proxies, pools and pods in place of its watches.
 
 #![allow(unreachable_pub, reason = "helpers of tests")]
 
@@ -140,7 +140,8 @@ impl Authenticator for HeaderAuthenticator {
     }
 }
 
-/// Answers the server's questions about the cluster. Only one Secret and one owner, with the uid `uid-eu`, exist there.
+/// Answers the server's questions about the cluster. Only one Secret and one owner, with the uid `uid-eu`, exist
+/// there.
 #[derive(Default)]
 struct FakeLookup {
     /// The Secret that every name stands for. While it is `None`, the server is forbidden to read Secrets.
@@ -192,8 +193,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server on an empty store. All users have all rights, except that only `manager` has the verb `manage`, and that
-    /// `guest` lacks the verb `lease`.
+    /// Starts a server on an empty store. All users have all rights, except that only `manager` has the verb
+    /// `manage`, and that `guest` lacks the verb `lease`.
     pub async fn start() -> Self {
         let store = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
         Self::start_on(store, SteppedClock::default()).await
@@ -317,7 +318,8 @@ impl Server {
         self.gateway(name, resource_version, None).await;
     }
 
-    /// Adds a proxy that needs a password. With `session`, it is a gateway that chooses its exit by a text in the login.
+    /// Adds a proxy that needs a password. With `session`, it is a gateway that chooses its exit by a text in the
+    /// login.
     pub async fn gateway(&self, name: &str, resource_version: u64, session: Option<ExitSession>) {
         let mode = if session.is_some() {
             ExitMode::Session
@@ -520,7 +522,8 @@ impl Server {
         self.context.allocator.totals().active_leases
     }
 
-    /// The revision at which each lease was created, with its key. It includes the leases that have been deleted since.
+    /// The revision at which each lease was created, with its key. It includes the leases that have been deleted
+    /// since.
     pub async fn created(&self) -> Vec<(u64, String)> {
         let events = self.events("/registry/leases.crawl.example.com/proxyleases/");
         events

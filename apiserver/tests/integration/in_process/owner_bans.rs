@@ -1,8 +1,9 @@
 //! Tests two things that a pool's owner can set: `replaceBanned` and `ipv6PrefixLength`.
 //!
-//! With `replaceBanned`, the pool's `LeaseDemand` lists the banned members, so that the operator can replace them. It lists only
-//! bans that the owner's namespace or a trusted one has reported. A *tenant* is another namespace that may use the pool.
-//! With `ipv6PrefixLength`, all addresses of one IPv6 network count as one exit.
+//! With `replaceBanned`, the pool's `LeaseDemand` lists the banned members, so that the operator can replace
+//! them. It lists only bans that the owner's namespace or a trusted one has reported. A *tenant* is another
+//! namespace that may use the pool. With `ipv6PrefixLength`, all addresses of one IPv6 network count as one
+//! exit.
 
 use std::time::Duration;
 
@@ -156,7 +157,8 @@ impl Pool {
         ban
     }
 
-    /// Asserts that exactly one ban is listed, and that it lasts as long as the first ban of an exit does: 10 to 20 minutes.
+    /// Asserts that exactly one ban is listed, and that it lasts as long as the first ban of an exit does: 10
+    /// to 20 minutes.
     async fn assert_first_ban(&self) {
         let left = self.only_ban().await["secondsLeft"].as_u64().unwrap();
         assert!((590..=1201).contains(&left), "{left}");

@@ -1,5 +1,6 @@
-//! Tests the limits on the number of leases: a `ResourceQuota`, the server's limits for a namespace and a pod, and a namespace's
-//! fair share of a pool. A request returns its status code and its body.
+//! Tests the limits on the number of leases: a `ResourceQuota`, the server's limits for a namespace
+//! and a pod, and a namespace's fair share of a pool. A request returns its status code and its
+//! body.
 
 use std::sync::Arc;
 

@@ -131,8 +131,8 @@ fn report_named(name: &str) -> Value {
     }
 }
 
-/// Adds the pool of a case. The names of its proxies end in numbers. Proxy 0 has the lowest latency, so a lease gets it unless
-/// something speaks against it.
+/// Adds the pool of a case. The names of its proxies end in numbers. Proxy 0 has the lowest latency, so a lease gets it
+/// unless something speaks against it.
 fn add_proxies(server: &Server, case: Case<'_>) {
     let mut pool = json!({});
     if case.proxy == "gateway+fallback" {
@@ -234,8 +234,8 @@ fn describe_lease(status: &Value) -> String {
     }
 }
 
-/// The words for what has happened to proxy 0 right after the report. It is `avoided` if the lease keeps away from it for a few
-/// seconds, and `failing` if the site's activity does not count it as working.
+/// The words for what has happened to proxy 0 right after the report. It is `avoided` if the lease keeps away from it for a
+/// few seconds, and `failing` if the site's activity does not count it as working.
 async fn marks_of_exit(server: &Server, site: &str, lease_uid: &str) -> Vec<&'static str> {
     let mut marks = Vec::new();
     let avoidance = CooldownKey {
@@ -267,7 +267,8 @@ async fn next_grant(server: &Server, spec: &Value) -> Value {
     made["status"].clone()
 }
 
-/// The word for what the next lease of the session gets: the same exit, another address at the same gateway, or another proxy.
+/// The word for what the next lease of the session gets: the same exit, another address at the same gateway, or another
+/// proxy.
 async fn describe_session(server: &Server, case: Case<'_>, granted: &Value) -> String {
     if case.lease != "session" {
         return "-".to_owned();

@@ -1,5 +1,6 @@
-//! Tests that proxies are still leased after the cluster's etcd was restored from a snapshot, although they then have lower
-//! resource versions than before. A lease's token is a number that rises with each grant of its proxy, and it must keep rising.
+//! Tests that proxies are still leased after the cluster's etcd was restored from a snapshot, although they
+//! then have lower resource versions than before. A lease's token is a number that rises with each grant of
+//! its proxy, and it must keep rising.
 
 use std::time::Duration;
 

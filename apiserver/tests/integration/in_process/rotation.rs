@@ -1,8 +1,10 @@
 //! Tests how leases exchange their exits, and what happens to a dead crawler's share of a ceiling.
 //!
-//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its exit in a report. The outcome is
-//! `Exchanged` for another exit, `Kept`, or `GaveWay` to a lease that waits. A *binding* is one grant of a proxy to a lease, and a
-//! *late* report is about a binding that has ended. A ceiling is divided among the leases for its site, and each has a *share*.
+//! A *crawl* is a group of leases that one crawler uses for one site. Such a lease can *offer* its
+//! exit in a report. The outcome is `Exchanged` for another exit, `Kept`, or `GaveWay` to a lease
+//! that waits. A *binding* is one grant of a proxy to a lease, and a *late* report is about a
+//! binding that has ended. A ceiling is divided among the leases for its site, and each has a
+//! *share*.
 
 use std::time::Duration;
 
@@ -49,8 +51,8 @@ async fn a_late_refusal_pauses_the_exit_that_the_lease_has_left() {
     assert_eq!(pause_after_late_refusal(3600).await, 120_000);
 }
 
-/// Reports a refusal with `Retry-After` for an exit that the lease has left. Returns the pause, in milliseconds, that the next
-/// lease of that exit gets.
+/// Reports a refusal with `Retry-After` for an exit that the lease has left. Returns the pause, in
+/// milliseconds, that the next lease of that exit gets.
 async fn pause_after_late_refusal(retry_after_seconds: u32) -> Value {
     let server = Server::start().await;
     server.exits(2);

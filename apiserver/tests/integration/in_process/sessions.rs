@@ -1,5 +1,6 @@
-//! Tests sticky sessions. All leases with the same `spec.session` get the same exit, and a lease that cannot have it says why in
-//! its condition `SessionMoved`. A request returns its status code and its body.
+//! Tests sticky sessions. All leases with the same `spec.session` get the same exit, and a lease
+//! that cannot have it says why in its condition `SessionMoved`. A request returns its status code
+//! and its body.
 
 use std::time::Duration;
 

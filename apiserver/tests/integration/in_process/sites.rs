@@ -1,8 +1,9 @@
 //! Tests the pace of leases, and `ProxySite` objects.
 //!
-//! A `ProxySite` holds what a user has set for a site, such as a ceiling or a block, and the rate that the server has learned from
-//! refusals. A lease with `keepsPace` gets a rate from the server, and reports what it has done at that rate. A refusal *pauses* its
-//! exit for some seconds, and only lasting refusals start a cooldown. A request returns its status code and its body.
+//! A `ProxySite` holds what a user has set for a site, such as a ceiling or a block, and the rate that the server has
+//! learned from refusals. A lease with `keepsPace` gets a rate from the server, and reports what it has done at that rate.
+//! A refusal *pauses* its exit for some seconds, and only lasting refusals start a cooldown. A request returns its status
+//! code and its body.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,8 +92,8 @@ impl Server {
         report["status"].clone()
     }
 
-    /// Teaches the server that the site accepts five requests a second, and returns the new pace. The leases `a` and `b` each get ten
-    /// pages in one second, and are then asked to wait for another second.
+    /// Teaches the server that the site accepts five requests a second, and returns the new pace. The leases `a` and `b`
+    /// each get ten pages in one second, and are then asked to wait for another second.
     async fn learn_five_a_second(&self) -> Value {
         for name in ["a", "b"] {
             let mut refusal = paced("RateLimited", &Value::Null, 10);

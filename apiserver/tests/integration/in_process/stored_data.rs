@@ -1,8 +1,9 @@
 //! Tests that the server starts on stores that earlier releases wrote, and what it does with damaged ones.
 //!
-//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each folder is named after the commit that wrote it, and has one store
-//! whose server was `closed` properly and one whose server was `killed`. A store has 20 leases on 25 slots, and one or two that wait.
-//! Its *journal* is a file with the latest writes. A lease's *token* rises with each grant of its proxy, and must never repeat.
+//! hack/store-fixtures.sh makes the stores in `tests/stores`. Each folder is named after the commit that wrote it, and
+//! has one store whose server was `closed` properly and one whose server was `killed`. A store has 20 leases on 25
+//! slots, and one or two that wait. Its *journal* is a file with the latest writes. A lease's *token* rises with each
+//! grant of its proxy, and must never repeat.
 
 mod backups;
 mod tenants_and_selectors;
@@ -100,8 +101,8 @@ impl Fixture {
         self.start_on(Arc::new(self.open().unwrap())).await
     }
 
-    /// Starts a server on `store`, with the proxies that the stored leases have. Its clock shows the time at which the store was
-    /// written, so that no daily usage has aged out.
+    /// Starts a server on `store`, with the proxies that the stored leases have. Its clock shows the time at which the
+    /// store was written, so that no daily usage has aged out.
     async fn start_on(&self, store: Arc<dyn Store>) -> Server {
         data_format::check_and_record(&*store).await.unwrap();
         let leases = self.served("ProxyLease");
@@ -354,7 +355,8 @@ async fn years_later_only_the_cooldowns_that_have_not_ended_apply() {
     assert_eq!(server.create(&CRAWLER, &news("second")).await.0, 409);
 }
 
-/// Asserts that the four stored sessions return to their exits, and that a lease for `news.example` gets the only exit without a cooldown.
+/// Asserts that the four stored sessions return to their exits, and that a lease for `news.example` gets the only exit
+/// without a cooldown.
 async fn assert_sessions_and_cooldowns_apply(server: &Server) {
     let manager = Caller::named("manager");
     for name in ["lease-20", "lease-15", "lease-10", "lease-5"] {

@@ -1,5 +1,5 @@
-//! Tests how the server reads the target of a lease as people type it, and how it applies a proxy's lists `allowedTargets` and
-//! `deniedTargets`. A request returns its status code and its body.
+//! Tests how the server reads the target of a lease as people type it, and how it applies a proxy's
+//! lists `allowedTargets` and `deniedTargets`. A request returns its status code and its body.
 
 use crawl_api::proxy::{Proxy, ProxySpec};
 use http::Request;
@@ -15,7 +15,8 @@ use crate::lease;
 const CRAWLER: Caller = Caller::named("crawler");
 
 impl Server {
-    /// Adds a proxy with these lists. They pass through a `Proxy` object, so that the server normalises them as usual.
+    /// Adds a proxy with these lists. They pass through a `Proxy` object, so that the server
+    /// normalises them as usual.
     fn proxy_with_lists(&self, name: &str, allowed: &[&str], denied: &[&str]) {
         let mut proxy = Proxy::new(name, ProxySpec::managed("p"));
         let metadata =

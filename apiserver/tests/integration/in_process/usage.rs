@@ -1,7 +1,9 @@
-//! Tests the daily sums of requests, bytes and costs, and the daily budget of a pool, which each namespace has for itself.
+//! Tests the daily sums of requests, bytes and costs, and the daily budget of a pool, which each
+//! namespace has for itself.
 //!
-//! A `ProxyUsage` shows one day to the namespace of the leases, and a `PoolUsage` shows it to the pool's owner. The namespaces `a`
-//! and `b` lease here. The clock of a new server starts at midnight UTC on 1970-01-02.
+//! A `ProxyUsage` shows one day to the namespace of the leases, and a `PoolUsage` shows it to the
+//! pool's owner. The namespaces `a` and `b` lease here. The clock of a new server starts at
+//! midnight UTC on 1970-01-02.
 
 use std::sync::Arc;
 use std::time::Duration;

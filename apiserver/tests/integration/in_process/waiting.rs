@@ -22,7 +22,8 @@ async fn a_lease_that_gets_a_proxy_at_the_end_of_its_wait_keeps_it() {
     };
     server.delete(&CRAWLER, "x").await;
     server.until("the lease to be bound", is_bound).await;
-    // The controller acts on its older view, in which the lease still waited. That must not end the lease.
+    // The controller acts on its older view, in which the lease still waited. That must not end the
+    // lease.
     server.context.expire(&before).await.unwrap();
     assert_eq!(is_bound().await, Some(()));
 }

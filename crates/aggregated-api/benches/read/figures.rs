@@ -1,5 +1,5 @@
-//! Collects the figures that the benchmark `read` measures for each server in each round, and turns them into the rows of its table.
-//! Our servers are compared with a *peer*, the Go sample-apiserver.
+//! Collects the figures that the benchmark `read` measures for each server in each round, and turns
+//! them into the rows of its table. Our servers are compared with a *peer*, the Go sample-apiserver.
 
 use std::collections::BTreeMap;
 
@@ -58,8 +58,9 @@ impl Figures {
         self.metrics.iter().all(|metric| metric.failures.is_empty())
     }
 
-    /// Returns the rows of the table. Each metric has one that compares our server on redb with the peer, and another for our server on
-    /// etcd if that was measured. `bounds` has upper limits by the name of their metric, and each adds a row.
+    /// Returns the rows of the table. Each metric has one that compares our server on redb with the
+    /// peer, and another for our server on etcd if that was measured. `bounds` has upper limits by the
+    /// name of their metric, and each adds a row.
     pub(crate) fn rows(&self, bounds: &[(String, f64)]) -> Vec<Row> {
         let mut rows = Vec::new();
         for metric in &self.metrics {

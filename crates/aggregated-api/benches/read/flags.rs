@@ -1,5 +1,5 @@
-//! The flags and environment variables of the benchmark `read`. The same program also runs as the server that is measured, and
-//! has a hidden subcommand for that.
+//! The flags and environment variables of the benchmark `read`. The same program also runs as the server
+//! that is measured, and has a hidden subcommand for that.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Measures reads, watches and starts of this library's sample server, and compares them with the Go sample-apiserver on the same
-//! control plane. `make bench` runs it, and `benches/README.md` explains the rows and why the comparison is fair.
+//! Measures reads, watches and starts of this library's sample server, and compares them with the Go
+//! sample-apiserver on the same control plane. `make bench` runs it, and `benches/README.md` explains the
+//! rows and why the comparison is fair.
 //!
 //! ```text
 //! subjects, serve    start each server as a process of its own
@@ -41,7 +42,8 @@ use crate::flags::{Flags, Plan, Role};
 use crate::subjects::{Data, Launcher, ServerKind};
 
 const ALL_SERVERS: [ServerKind; 3] = [ServerKind::Redb, ServerKind::Sample, ServerKind::Etcd];
-/// The servers for the measurements in which our store makes no difference, or in which etcd would take long to fill.
+/// The servers for the measurements in which our store makes no difference, or in which etcd would take
+/// long to fill.
 const WITHOUT_ETCD: [ServerKind; 2] = [ServerKind::Redb, ServerKind::Sample];
 /// The goal for the time from the start of a server with 100,000 objects until it is ready.
 const READY_SECONDS: f64 = 1.0;

@@ -1,5 +1,6 @@
-//! The objects that the benchmark `read` reads. They are flunders, the kind of Kubernetes' sample-apiserver. They are written
-//! straight into the stores, without a server, so that all servers have the same bytes.
+//! The objects that the benchmark `read` reads. They are flunders, the kind of Kubernetes'
+//! sample-apiserver. They are written straight into the stores, without a server, so that all servers have
+//! the same bytes.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash as _, Hasher as _};
@@ -23,8 +24,8 @@ use crate::subjects::ServerKind;
 pub(crate) const GROUP: &str = devcluster::SAMPLE_GROUP;
 /// Namespace of everything that is read.
 pub(crate) const NAMESPACE: &str = "bench";
-/// The annotation that has the number and the time of a write, as `<number> <nanoseconds>`. Its name sorts before the others, so that
-/// a watcher finds it early in an event.
+/// The annotation that has the number and the time of a write, as `<number> <nanoseconds>`. Its name sorts
+/// before the others, so that a watcher finds it early in an event.
 pub(crate) const WRITTEN: &str = "a.bench.example.com/written";
 
 /// The number of pieces of 27 bytes that make an object as large as a lease, which has 1.7 kB.
@@ -39,7 +40,8 @@ pub(crate) fn name(number: u32) -> String {
     format!("object-{number:06}")
 }
 
-/// An object as a client writes it. Its fields are the same in every version. `written` is the value of [`WRITTEN`].
+/// An object as a client writes it. Its fields are the same in every version. `written` is the value of
+/// [`WRITTEN`].
 pub(crate) fn object(name: &str, version: &str, written: &str) -> Value {
     // The filling is partly repeated and partly random, so that it compresses like a real object.
     let filling: Vec<String> = (0..FILLINGS)

@@ -1,5 +1,6 @@
-//! Measures gets and lists for the benchmark `read`. Each client sends its next request as soon as it has an answer. All clients share
-//! one HTTP/2 connection, as the requests that kube-apiserver forwards do.
+//! Measures gets and lists for the benchmark `read`. Each client sends its next request as soon as it
+//! has an answer. All clients share one HTTP/2 connection, as the requests that kube-apiserver
+//! forwards do.
 
 use std::time::Duration;
 
@@ -272,7 +273,8 @@ impl Client<'_> {
 }
 
 impl BodySummary {
-    /// The token for the next page. It is in the head of the body, because a list has its metadata before its items.
+    /// The token for the next page. It is in the head of the body, because a list has its metadata
+    /// before its items.
     fn continue_token(&self) -> Option<String> {
         let head = String::from_utf8_lossy(&self.head);
         let metadata = head.split("\"items\"").next()?;

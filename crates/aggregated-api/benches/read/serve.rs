@@ -1,5 +1,5 @@
-//! Runs the server that the benchmark `read` measures. It is this library's version of Kubernetes' sample-apiserver, and keeps its
-//! objects in a file of redb or in etcd.
+//! Runs the server that the benchmark `read` measures. It is this library's version of Kubernetes'
+//! sample-apiserver, and keeps its objects in a file of redb or in etcd.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Measures how long a server with many objects needs to start after a kill, and how much memory each object takes.
+//! Measures how long a server with many objects needs to start after a kill, and how much memory
+//! each object takes.
 
 use std::time::Duration;
 
@@ -91,7 +92,8 @@ async fn check(running: &Running, objects: u32) -> Result<()> {
     Ok(())
 }
 
-/// Lists all objects. It only counts the bytes, because parsing them would take processor time from the server.
+/// Lists all objects. It only counts the bytes, because parsing them would take processor time from
+/// the server.
 async fn list(running: &Running, objects: u32) -> Result<()> {
     let mut sender = running.server.connect().await?;
     let request = running.request(&running.collection())?;

@@ -1,5 +1,6 @@
-//! Starts the servers that the benchmark `read` compares, and sends requests to them. They are this library's sample server, on redb or
-//! on etcd, and the Go sample-apiserver, which is the *peer*. All serve flunders, the sample's kind.
+//! Starts the servers that the benchmark `read` compares, and sends requests to them. They are this
+//! library's sample server, on redb or on etcd, and the Go sample-apiserver, which is the *peer*. All
+//! serve flunders, the sample's kind.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -51,7 +52,8 @@ pub(crate) enum ServerKind {
 pub(crate) enum Data {
     /// A store without objects.
     Empty,
-    /// The store for the watches. It is empty at first, and keeps the objects that are written for them.
+    /// The store for the watches. It is empty at first, and keeps the objects that are written for
+    /// them.
     Watched,
     /// The store for gets and lists, with 10,000 objects.
     ForReads,
@@ -283,7 +285,8 @@ impl<'a> Launcher<'a> {
 }
 
 impl Running {
-    /// The path of the objects. It has the version that the server stores, so that nothing is converted.
+    /// The path of the objects. It has the version that the server stores, so that nothing is
+    /// converted.
     pub(crate) fn collection(&self) -> String {
         let version = self.kind.version();
         format!("/apis/{GROUP}/{version}/namespaces/{NAMESPACE}/flunders")

@@ -1,5 +1,6 @@
-//! Measures how a server delivers the changes of one writer to many watchers, which share a few connections. A *delivery* is one event
-//! at one watcher. The writes come at a steady rate first, and then in a burst. Every watcher must see every write once, in order.
+//! Measures how a server delivers the changes of one writer to many watchers, which share a few
+//! connections. A *delivery* is one event at one watcher. The writes come at a steady rate first, and then
+//! in a burst. Every watcher must see every write once, in order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -57,8 +58,8 @@ struct Watcher {
     stop: CancellationToken,
 }
 
-/// Measures one server with this number of watchers, and adds the results to `figures`. It starts a new process on a small store,
-/// because memory that earlier work has freed would hide what the watchers need.
+/// Measures one server with this number of watchers, and adds the results to `figures`. It starts a new
+/// process on a small store, because memory that earlier work has freed would hide what the watchers need.
 pub(crate) async fn round(
     launcher: &Launcher<'_>,
     kind: ServerKind,
@@ -303,7 +304,8 @@ impl Watcher {
             }
             begun.extend_from_slice(rest);
         }
-        // The stream stays open until the end, because closing it would cost the server time during the measurement.
+        // The stream stays open until the end, because closing it would cost the server time during the
+        // measurement.
         self.stop.cancelled().await;
         seen
     }

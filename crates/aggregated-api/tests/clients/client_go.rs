@@ -1,8 +1,8 @@
-//! Tests that the informers of client-go keep up with our sample server while it restarts and compacts its history. The objects are
-//! flunders, the kind of Kubernetes' sample-apiserver.
+//! Tests that the informers of client-go keep up with our sample server while it restarts and compacts its history. The
+//! objects are flunders, the kind of Kubernetes' sample-apiserver.
 //!
-//! The program in `go/` runs the informers. One copy starts with a list, and one with a *watch-list*, in which a watch sends the
-//! initial objects. client-go checks that a watch-list has the same objects as a list, and panics otherwise.
+//! The program in `go/` runs the informers. One copy starts with a list, and one with a *watch-list*, in which a watch
+//! sends the initial objects. client-go checks that a watch-list has the same objects as a list, and panics otherwise.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -58,8 +58,8 @@ impl Informers {
         log
     }
 
-    /// Waits until all informers have the server's objects. The program then prints the count of each of its four informers, of which
-    /// every second one has a label selector.
+    /// Waits until all informers have the server's objects. The program then prints the count of each of its four
+    /// informers, of which every second one has a label selector.
     async fn agree(&mut self, cluster: &TestCluster) {
         let stdin = self.process.stdin.as_mut().unwrap();
         stdin.write_all(b"check\n").await.unwrap();

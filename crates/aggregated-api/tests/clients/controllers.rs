@@ -1,8 +1,8 @@
-//! Tests that the garbage collector, the quota controller and the namespace controller of kube-controller-manager work with our sample
-//! server. Its objects are flunders, the kind of Kubernetes' sample-apiserver.
+//! Tests that the garbage collector, the quota controller and the namespace controller of kube-controller-manager work
+//! with our sample server. Its objects are flunders, the kind of Kubernetes' sample-apiserver.
 //!
-//! Their informers start with a *watch-list*, in which a watch sends the initial objects. client-go checks that this has the same
-//! objects as a list, and ends the process otherwise.
+//! Their informers start with a *watch-list*, in which a watch sends the initial objects. client-go checks that this has
+//! the same objects as a list, and ends the process otherwise.
 
 use std::time::Duration;
 

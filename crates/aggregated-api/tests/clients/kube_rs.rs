@@ -1,5 +1,6 @@
-//! Tests the watchers of kube-rs in all their modes against our sample server, while objects change and the server restarts. The objects
-//! are flunders, the kind of Kubernetes' sample-apiserver. Each watcher fills a *reflector*, kube's cache, which must equal the server's list.
+//! Tests the watchers of kube-rs in all their modes against our sample server, while objects change and
+//! the server restarts. The objects are flunders, the kind of Kubernetes' sample-apiserver. Each watcher
+//! fills a *reflector*, kube's cache, which must equal the server's list.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -211,7 +212,8 @@ where
     }
 }
 
-/// Starts two watchers for each mode, one of whole objects and one of metadata. `enabled` pauses and resumes them all.
+/// Starts two watchers for each mode, one of whole objects and one of metadata. `enabled` pauses and
+/// resumes them all.
 fn start_watchers(cluster: &TestCluster, enabled: &watch::Receiver<bool>) -> Vec<Box<dyn Watcher>> {
     let modes = [
         ("lists", Config::default()),

@@ -1,5 +1,5 @@
-//! Runs the usual commands of kubectl against our sample server, with the kubectl of the control plane and with an older one. The
-//! objects are flunders, the kind of Kubernetes' sample-apiserver.
+//! Runs the usual commands of kubectl against our sample server, with the kubectl of the control
+//! plane and with an older one. The objects are flunders, the kind of Kubernetes' sample-apiserver.
 
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -1,6 +1,6 @@
-//! Tests that real clients work with a server that is built on this library, on a real control plane: kube-rs, client-go, the Python
-//! client, two versions of kubectl, and kube-controller-manager. The server is the example `wardle`, our version of Kubernetes'
-//! sample-apiserver, whose objects are called flunders.
+//! Tests that real clients work with a server that is built on this library, on a real control plane: kube-rs,
+//! client-go, the Python client, two versions of kubectl, and kube-controller-manager. The server is the example
+//! `wardle`, our version of Kubernetes' sample-apiserver, whose objects are called flunders.
 
 #![expect(
     clippy::unwrap_used,

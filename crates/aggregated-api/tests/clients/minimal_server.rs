@@ -1,4 +1,5 @@
-//! Builds the minimal server that this crate's README shows, and tests it with kubectl on a real control plane.
+//! Builds the minimal server that this crate's README shows, and tests it with kubectl on a real
+//! control plane.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Runs `python/client.py`, which tests Kubernetes' Python client against our sample server. That script prints one line for each
-//! scenario that has passed.
+//! Runs `python/client.py`, which tests Kubernetes' Python client against our sample server. That
+//! script prints one line for each scenario that has passed.
 
 use std::path::Path;
 

@@ -1,5 +1,6 @@
-//! The [`TestCluster`] of the tests with real clients. It is a control plane with our version of Kubernetes' sample-apiserver, whose
-//! objects are called flunders. That server runs in this process, and a test can restart it and compact its history.
+//! The [`TestCluster`] of the tests with real clients. It is a control plane with our version of
+//! Kubernetes' sample-apiserver, whose objects are called flunders. That server runs in this process,
+//! and a test can restart it and compact its history.
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -27,7 +28,8 @@ use crate::wardle::server::sample_server;
 /// The time limit of a wait. Only a broken server or controller reaches it.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(8);
 
-/// The runtime of all tests. They share one, because the server and the clients of the shared cluster live in it.
+/// The runtime of all tests. They share one, because the server and the clients of the shared cluster
+/// live in it.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     install_default_provider();
     tokio::runtime::Builder::new_multi_thread()
@@ -42,7 +44,8 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
     RUNTIME.block_on(test);
 }
 
-/// The cluster for the tests that do not restart the server. It is never dropped, and ends with this process.
+/// The cluster for the tests that do not restart the server. It is never dropped, and ends with this
+/// process.
 pub(crate) async fn shared() -> &'static TestCluster {
     static CLUSTER: OnceCell<TestCluster> = OnceCell::const_new();
     CLUSTER
@@ -110,7 +113,8 @@ impl TestCluster {
         }
     }
 
-    /// Stops the server and starts another one on the same store, as an upgrade would. It awaits `between` while no server runs.
+    /// Stops the server and starts another one on the same store, as an upgrade would. It awaits
+    /// `between` while no server runs.
     pub(crate) async fn restart(&self, between: impl Future<Output = ()>) {
         let mut running = self.running.lock().await;
         let Running { stop, task } = &mut *running;

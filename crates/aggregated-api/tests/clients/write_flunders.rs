@@ -11,8 +11,8 @@ use crate::test_cluster::{TIMEOUT, flunder};
 /// The pause before a failed request is repeated, while the server restarts.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Sends `steps` writes to the flunders `<prefix>-0` to `<prefix>-10`, and retries them while the server restarts. Returns the
-/// resource versions of the writes that succeeded at the first attempt. Each watch must have them.
+/// Sends `steps` writes to the flunders `<prefix>-0` to `<prefix>-10`, and retries them while the server restarts.
+/// Returns the resource versions of the writes that succeeded at the first attempt. Each watch must have them.
 pub(crate) async fn write_flunders(
     flunders: &Api<DynamicObject>,
     prefix: &str,

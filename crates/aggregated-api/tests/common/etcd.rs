@@ -1,5 +1,5 @@
-//! Runs a real etcd for one test, with one member or several. The test can stop, kill, pause and restore each member, which it names by
-//! its index.
+//! Runs a real etcd for one test, with one member or several. The test can stop, kill, pause and
+//! restore each member, which it names by its index.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,7 +34,8 @@ impl Etcd {
         Self::start_members(1, arguments, None).await
     }
 
-    /// Starts a cluster of `count` members. `tls` is what clients use, so `arguments` must then set up TLS in etcd.
+    /// Starts a cluster of `count` members. `tls` is what clients use, so `arguments` must then set up
+    /// TLS in etcd.
     pub(crate) async fn start_members(count: usize, arguments: &[&str], tls: Option<Tls>) -> Self {
         let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcd]))
             .await
@@ -112,7 +113,8 @@ impl Etcd {
         members.collect::<Vec<_>>().join(",")
     }
 
-    /// Restores the first member from a copy of its database, with `etcdutl snapshot restore`. The member's folder must be empty.
+    /// Restores the first member from a copy of its database, with `etcdutl snapshot restore`. The
+    /// member's folder must be empty.
     pub(crate) async fn restore(&self, database: &Path, flags: &[&str]) {
         let binaries = tokio::task::spawn_blocking(|| Binaries::ensure(&[Binary::Etcdutl]))
             .await
@@ -184,7 +186,8 @@ impl Etcd {
         self.members[index].process.take().unwrap().kill9().unwrap();
     }
 
-    /// Sends a signal to a member. After `SIGSTOP`, it waits until all threads of the member have stopped.
+    /// Sends a signal to a member. After `SIGSTOP`, it waits until all threads of the member have
+    /// stopped.
     pub(crate) fn signal(&self, index: usize, signal: Signal) {
         let process = self.members[index].process.as_ref().unwrap();
         process.signal(signal).unwrap();

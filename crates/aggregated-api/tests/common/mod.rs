@@ -1,7 +1,9 @@
-//! The [`Server`] that most tests of this library use. It runs in the test's process, without a network or a cluster.
+//! The [`Server`] that most tests of this library use. It runs in the test's process, without a
+//! network or a cluster.
 //!
-//! It serves *flunders*, a made-up kind that is named after that of Kubernetes' sample-apiserver, with the subresource `poke`. Every
-//! request comes from the user `bob`, who may do everything. The namespaces `ns` and `other` exist, and `going` is being deleted.
+//! It serves *flunders*, a made-up kind that is named after that of Kubernetes' sample-apiserver,
+//! with the subresource `poke`. Every request comes from the user `bob`, who may do everything. The
+//! namespaces `ns` and `other` exist, and `going` is being deleted.
 
 #![expect(
     clippy::expect_used,
@@ -112,8 +114,9 @@ pub(crate) enum Volume {
     High,
 }
 
-/// The server's own rules for flunders. Three values of `spec.reference` are special in a create: `bad` is invalid, `warn` causes a
-/// warning, and `secret` gets a response with a status that is not stored. A poke writes its word into the flunder's status.
+/// The server's own rules for flunders. Three values of `spec.reference` are special in a create:
+/// `bad` is invalid, `warn` causes a warning, and `secret` gets a response with a status that is
+/// not stored. A poke writes its word into the flunder's status.
 pub(crate) struct FlunderStrategy;
 
 #[async_trait]
@@ -241,7 +244,8 @@ impl Server {
         self.api.clone().oneshot(request).await.expect("infallible")
     }
 
-    /// Sends JSON, and returns the status code and the body of the response. A PATCH is a merge patch.
+    /// Sends JSON, and returns the status code and the body of the response. A PATCH is a merge
+    /// patch.
     pub(crate) async fn call(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
         let mut request = Request::builder()
             .method(method)
@@ -283,7 +287,8 @@ impl Server {
         serde_json::from_slice(&body.to_bytes()).expect("JSON")
     }
 
-    /// Creates a flunder in `ns`, with the fields of `extra` merged into it. Returns the stored object.
+    /// Creates a flunder in `ns`, with the fields of `extra` merged into it. Returns the stored
+    /// object.
     pub(crate) async fn create(&self, name: &str, extra: Value) -> Value {
         let mut object =
             serde_json::json!({"metadata": {"name": name}, "spec": {"reference": "r"}});

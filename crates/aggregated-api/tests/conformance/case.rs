@@ -1,7 +1,8 @@
 //! Reads and checks the conformance cases in `tests/conformance/cases/<section>/*.yaml`.
 //!
-//! A case is a series of requests with the expected answers. It is sent to our server and to the *oracle*, the Go sample-apiserver,
-//! whose answers ours are compared with. Each case covers some *rows*, the numbered requirements in `cases/rows.yaml`.
+//! A case is a series of requests with the expected answers. It is sent to our server and to the
+//! *oracle*, the Go sample-apiserver, whose answers ours are compared with. Each case covers some
+//! *rows*, the numbered requirements in `cases/rows.yaml`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -29,7 +30,8 @@ pub(crate) struct Case {
     /// What the answers are compared with, unless a step says otherwise.
     #[serde(default)]
     pub(crate) compare: Compare,
-    /// Set if the oracle itself breaks the requirement. It names the source file at fault. Only the expectation counts then.
+    /// Set if the oracle itself breaks the requirement. It names the source file at fault. Only the
+    /// expectation counts then.
     #[serde(default)]
     pub(crate) oracle_disagrees: Option<String>,
     /// Why our answers intentionally differ from the oracle's: only the expectation counts.
@@ -55,7 +57,8 @@ fn both_routes() -> Vec<Route> {
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Route {
-    /// Straight to the server, with the front proxy's certificate and the `X-Remote-*` headers that kube-apiserver would send.
+    /// Straight to the server, with the front proxy's certificate and the `X-Remote-*` headers that
+    /// kube-apiserver would send.
     Direct,
     /// Through kube-apiserver.
     Aggregated,
@@ -83,7 +86,8 @@ pub(crate) enum Compare {
     Ours,
 }
 
-/// One step of a case. Exactly one of the fields from `request` to `compact` is set, and says what the step does.
+/// One step of a case. Exactly one of the fields from `request` to `compact` is set, and says what
+/// the step does.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Step {
@@ -286,7 +290,8 @@ fn check(case: &Case) -> anyhow::Result<()> {
 }
 
 impl Case {
-    /// What the answer to a step is compared with. If the oracle is known to answer differently, that is only the expectation.
+    /// What the answer to a step is compared with. If the oracle is known to answer differently,
+    /// that is only the expectation.
     pub(crate) fn compare_of(&self, step: &Step) -> Compare {
         if self.oracle_disagrees.is_some() || self.deviation.is_some() {
             return match self.compare {

@@ -1,5 +1,5 @@
-//! The HTTP client of the conformance tests. It speaks HTTP/1.1 over TLS, and neither adds headers nor decodes bodies, so that a case
-//! sees exactly what the server has sent.
+//! The HTTP client of the conformance tests. It speaks HTTP/1.1 over TLS, and neither adds headers
+//! nor decodes bodies, so that a case sees exactly what the server has sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Prepares connections to a port on loopback. The server's certificate must be for `name`, and signed by the CA in the PEM text
-    /// `authority`. `identity` is the client's certificate.
+    /// Prepares connections to a port on loopback. The server's certificate must be for `name`, and
+    /// signed by the CA in the PEM text `authority`. `identity` is the client's certificate.
     pub(crate) fn new(
         port: u16,
         name: &str,
@@ -81,7 +81,8 @@ impl Connections {
         Ok(sender)
     }
 
-    /// Sends a request on an idle connection, or else on a new one. Returns that connection and the head of the response.
+    /// Sends a request on an idle connection, or else on a new one. Returns that connection and the
+    /// head of the response.
     async fn exchange(
         &self,
         request: &Request<Bytes>,
@@ -91,7 +92,8 @@ impl Connections {
         if let Some(mut sender) = pooled
             && sender.ready().await.is_ok()
         {
-            // If the server has closed this connection meanwhile, the request is sent again on a new one.
+            // If the server has closed this connection meanwhile, the request is sent again on a
+            // new one.
             if let Ok(response) = sender.send_request(copy_of_request()).await {
                 return Ok((sender, response));
             }

@@ -1,7 +1,9 @@
-//! The deliberate faults with which the conformance cases are themselves tested. Each spoils our server's requests or responses in one
-//! way, and at least one of the cases that it names must then fail.
+//! The deliberate faults with which the conformance cases are themselves tested. Each spoils our
+//! server's requests or responses in one way, and at least one of the cases that it names must then
+//! fail.
 //!
-//! An entry has the fault's name, its description, the ids of those cases, and the function that does the damage.
+//! An entry has the fault's name, its description, the ids of those cases, and the function that
+//! does the damage.
 
 use http::header::{ACCEPT, ACCEPT_ENCODING, IF_NONE_MATCH, LOCATION};
 use http::{HeaderValue, StatusCode};

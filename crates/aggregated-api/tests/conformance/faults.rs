@@ -1,5 +1,6 @@
-//! A layer around our server that spoils requests or responses on purpose, if a request names a fault in a header. The runner uses it to
-//! check that the conformance cases notice such faults. `fault_list.rs` lists them.
+//! A layer around our server that spoils requests or responses on purpose, if a request names a
+//! fault in a header. The runner uses it to check that the conformance cases notice such faults.
+//! `fault_list.rs` lists them.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -19,7 +20,8 @@ use crate::fault_list::FAULTS;
 /// The header that asks for a fault.
 pub(crate) const FAULT_HEADER: &str = "x-conformance-fault";
 
-/// The name of a special fault, which makes the handler panic. It is not in the list, because a case asks for it itself.
+/// The name of a special fault, which makes the handler panic. It is not in the list, because a case
+/// asks for it itself.
 const PANIC: &str = "panic";
 
 /// Unwinds as a panic does, but says nothing to the hook that reports panics.
@@ -47,8 +49,8 @@ pub(crate) enum Damage {
     Head(fn(&mut response::Parts)),
     /// The JSON body of the response.
     Body(fn(&mut Value)),
-    /// The events of a watch. The function gets a list in which it can keep events between calls, and the next event. It returns
-    /// the events to send in its place.
+    /// The events of a watch. The function gets a list in which it can keep events between calls,
+    /// and the next event. It returns the events to send in its place.
     Events(fn(&mut Vec<Value>, Value) -> Vec<Value>),
 }
 

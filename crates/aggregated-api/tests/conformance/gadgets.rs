@@ -1,7 +1,8 @@
 //! The kind `Gadget`, with which the conformance cases test validation, defaults and printer columns.
 //!
-//! The cases usually compare our server with the Go sample-apiserver, but that has no schemas. So our server serves gadgets itself, and
-//! they are compared with a CustomResourceDefinition that has the same schema.
+//! The cases usually compare our server with the Go sample-apiserver, but that has no schemas. So our
+//! server serves gadgets itself, and they are compared with a CustomResourceDefinition that has the same
+//! schema.
 
 use std::collections::BTreeMap;
 

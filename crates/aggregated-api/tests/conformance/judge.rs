@@ -1,8 +1,9 @@
 //! Decides whether a conformance case has passed.
 //!
-//! A case runs on each of its routes against our server and the *oracle*, the Go sample-apiserver. Our answers must meet the case's
-//! expectations and equal the oracle's. A case can be *marked* as a known failure or as differing from the oracle, and it also fails
-//! if such a mark is no longer true. A *row* is a requirement that the case covers.
+//! A case runs on each of its routes against our server and the *oracle*, the Go sample-apiserver.
+//! Our answers must meet the case's expectations and equal the oracle's. A case can be *marked* as a
+//! known failure or as differing from the oracle, and it also fails if such a mark is no longer
+//! true. A *row* is a requirement that the case covers.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +80,8 @@ pub(crate) fn judge(case: &Case, played: &Played) -> Verdict {
     }
 }
 
-/// Joins the problems of all routes, each with the name of its route. If both routes have the same number of problems, these are
-/// taken to be the same, and are listed once.
+/// Joins the problems of all routes, each with the name of its route. If both routes have the same
+/// number of problems, these are taken to be the same, and are listed once.
 fn merged(by_route: Vec<(Route, Vec<String>)>) -> Vec<String> {
     if let [(_, first), (_, second)] = by_route.as_slice()
         && !first.is_empty()

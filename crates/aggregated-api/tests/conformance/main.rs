@@ -1,10 +1,11 @@
-//! The conformance runner. It sends the requests of the cases in `tests/conformance/cases/` to our server and to the *oracle*, the Go
-//! sample-apiserver, and compares their answers. Each case covers some *rows*, the numbered requirements in `cases/rows.yaml`. Those
-//! with the priority P0 are the ones without which clients or the cluster break.
+//! The conformance runner. It sends the requests of the cases in `tests/conformance/cases/` to our server and to the
+//! *oracle*, the Go sample-apiserver, and compares their answers. Each case covers some *rows*, the numbered
+//! requirements in `cases/rows.yaml`. Those with the priority P0 are the ones without which clients or the cluster
+//! break.
 //!
-//! It is a test target without the test harness. Arguments select cases by a part of their id. A run of all cases also checks that the
-//! cases notice deliberate faults, and that `conformance.md` is up to date (`UPDATE_GOLDEN=1` rewrites it). Every run checks that no row
-//! is missing, and that the tests which rows cite exist.
+//! It is a test target without the test harness. Arguments select cases by a part of their id. A run of all cases also
+//! checks that the cases notice deliberate faults, and that `conformance.md` is up to date (`UPDATE_GOLDEN=1` rewrites
+//! it). Every run checks that no row is missing, and that the tests which rows cite exist.
 
 #![expect(clippy::print_stdout, reason = "the report of a run is what it prints")]
 
@@ -130,7 +131,8 @@ async fn play_everywhere(case: &Case, ours: &Subject, oracle: &Subject) -> Playe
     played
 }
 
-/// Prints how a case has ended, unless it has simply passed. The details of a known failure are printed only with `in_full`.
+/// Prints how a case has ended, unless it has simply passed. The details of a known failure are printed only with
+/// `in_full`.
 fn print_verdict(case: &Case, verdict: &Verdict, in_full: bool) {
     match verdict {
         Verdict::Passed => {},
@@ -178,7 +180,8 @@ fn unknown_rows(sections: &[rows::Section], results: &Results) -> Vec<String> {
         .collect()
 }
 
-/// Runs the cases of each deliberate fault with that fault. Returns a problem for each fault that none of them notices.
+/// Runs the cases of each deliberate fault with that fault. Returns a problem for each fault that none of them
+/// notices.
 async fn unnoticed_faults(
     results: &Results,
     ours: &Subject,

@@ -1,5 +1,6 @@
-//! Removes from the answers of a conformance case what two correct servers may answer differently, such as uids and times. After that,
-//! the answers of our server must equal those of the *oracle*, the Go sample-apiserver.
+//! Removes from the answers of a conformance case what two correct servers may answer differently,
+//! such as uids and times. After that, the answers of our server must equal those of the *oracle*,
+//! the Go sample-apiserver.
 //!
 //! [`transcript`] applies the rules, and [`RULES`] describes them for the page `conformance.md`.
 
@@ -155,7 +156,8 @@ fn is_deprecation(warning: &str) -> bool {
     warning.contains("is deprecated in v1.3+")
 }
 
-/// The resource versions of all objects in the answers of a case. A version's position among them is the same on both servers.
+/// The resource versions of all objects in the answers of a case. A version's position among them
+/// is the same on both servers.
 #[derive(Default)]
 struct Ranks(BTreeSet<u64>);
 
@@ -186,7 +188,8 @@ fn version(metadata: &Value) -> Option<u64> {
     metadata.get("resourceVersion")?.as_str()?.parse().ok()
 }
 
-/// Normalises a value and everything in it. `uids` has the number of each uid that has appeared so far.
+/// Normalises a value and everything in it. `uids` has the number of each uid that has appeared so
+/// far.
 fn rewrite(value: &mut Value, ranks: &Ranks, uids: &mut BTreeMap<String, usize>) {
     match value {
         Value::Object(members) => {
@@ -244,7 +247,8 @@ fn rewrite_object(
     cut_table(members);
 }
 
-/// Removes `kind` and `apiVersion` from the items of a list, where they only repeat those of the list.
+/// Removes `kind` and `apiVersion` from the items of a list, where they only repeat those of the
+/// list.
 fn remove_kind_of_items(members: &mut Map<String, Value>) {
     let list_kind = members
         .get("kind")
@@ -302,7 +306,8 @@ fn rewrite_metadata(
     }
 }
 
-/// Replaces a uid with a number in the order of appearance. A uid that was already replaced stays as it is.
+/// Replaces a uid with a number in the order of appearance. A uid that was already replaced stays
+/// as it is.
 fn numbered(uid: &str, uids: &mut BTreeMap<String, usize>) -> String {
     if uid.starts_with("<uid ") {
         return uid.to_owned();
@@ -329,7 +334,8 @@ fn cut_table(members: &mut Map<String, Value>) {
     }
 }
 
-/// Returns a line for each place where two normalised values differ. `path` is the place of the values themselves.
+/// Returns a line for each place where two normalised values differ. `path` is the place of the
+/// values themselves.
 pub(crate) fn differences(ours: &Value, oracle: &Value, path: &str) -> Vec<String> {
     match (ours, oracle) {
         (Value::Object(mine), Value::Object(theirs)) => {

@@ -1,5 +1,6 @@
-//! Writes the results of a conformance run: the summary for the terminal, and the page `conformance.md`. Both are about *rows*, the
-//! numbered requirements on an aggregated API server. The status of a row follows from its cases, and from the other tests that it names.
+//! Writes the results of a conformance run: the summary for the terminal, and the page
+//! `conformance.md`. Both are about *rows*, the numbered requirements on an aggregated API server.
+//! The status of a row follows from its cases, and from the other tests that it names.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,10 @@
-//! Fills in the variables of a conformance case, and matches answers with the patterns that the case expects.
+//! Fills in the variables of a conformance case, and matches answers with the patterns that the case
+//! expects.
 //!
-//! A pattern is a JSON value. An object matches if each of its members does, whatever else the answer has. An array matches item by
-//! item, and anything else must be equal. An object with a single member whose name begins with `$` is an operator, such as
-//! `{"$regex": "^a"}`. The function `operate` has them all.
+//! A pattern is a JSON value. An object matches if each of its members does, whatever else the answer
+//! has. An array matches item by item, and anything else must be equal. An object with a single member
+//! whose name begins with `$` is an operator, such as `{"$regex": "^a"}`. The function `operate` has
+//! them all.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +15,8 @@ use serde_json::Value;
 /// Variables of a case, by name.
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// Replaces the variables in a text. `${name}` stands for the value, `${name+N}` for that number plus N, `${name*N}` for the value
-/// repeated N times, and `${name|base64url}` for the encoded value.
+/// Replaces the variables in a text. `${name}` stands for the value, `${name+N}` for that number plus
+/// N, `${name*N}` for the value repeated N times, and `${name|base64url}` for the encoded value.
 ///
 /// # Errors
 /// Fails if a variable is not set, or is not a number where one is needed.
@@ -80,8 +82,8 @@ pub(crate) fn fill_value(value: &Value, variables: &Variables) -> Result<Value, 
     })
 }
 
-/// Returns a line for each part of `found` that does not match the pattern. `path` is the place of `found` in the answer, with which
-/// each line begins.
+/// Returns a line for each part of `found` that does not match the pattern. `path` is the place of
+/// `found` in the answer, with which each line begins.
 pub(crate) fn mismatches(pattern: &Value, found: Option<&Value>, path: &str) -> Vec<String> {
     if let Some((operator, argument)) = operator(pattern) {
         return operate(operator, argument, found, path);
@@ -190,7 +192,8 @@ fn as_text(value: &Value) -> String {
         .map_or_else(|| value.to_string(), ToOwned::to_owned)
 }
 
-/// The number of characters that a report shows on each side of the start of a text that should not be there.
+/// The number of characters that a report shows on each side of the start of a text that should not be
+/// there.
 const CONTEXT: usize = 80;
 
 /// Writes a value as JSON, and cuts it to a length that fits into a report.

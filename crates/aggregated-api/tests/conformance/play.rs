@@ -1,5 +1,6 @@
-//! Plays a conformance case: it carries out the case's steps against one server on one route, and records the answers. It checks the
-//! case's own expectations at once. The comparison with the other server follows later, from the recorded [`Transcript`].
+//! Plays a conformance case: it carries out the case's steps against one server on one route, and records the answers. It
+//! checks the case's own expectations at once. The comparison with the other server follows later, from the recorded
+//! [`Transcript`].
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -415,8 +416,8 @@ impl Player<'_> {
     }
 }
 
-/// Whether an event is an ordinary bookmark that the case does not expect here. A server may send those at any time. Only the bookmark
-/// that ends the initial events has a fixed place, and that one has an annotation.
+/// Whether an event is an ordinary bookmark that the case does not expect here. A server may send those at any time. Only the
+/// bookmark that ends the initial events has a fixed place, and that one has an annotation.
 fn is_unasked_bookmark(event: &Value, expected: &Value) -> bool {
     // In a watch of a table, the annotation is in the first row.
     let has_annotations = [

@@ -1,5 +1,6 @@
-//! Reads and checks `tests/conformance/cases/rows.yaml`. That file is the specification for the conformance cases: it lists the
-//! requirements on an aggregated API server, which are called *rows*.
+//! Reads and checks `tests/conformance/cases/rows.yaml`. That file is the specification for the
+//! conformance cases: it lists the requirements on an aggregated API server, which are called
+//! *rows*.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,7 +32,8 @@ pub(crate) struct Row {
     /// Its number.
     #[serde(rename = "row")]
     pub(crate) number: u16,
-    /// `P0` if clients or the cluster break without it, `P1` if tools can see the difference, and `P2` if it is optional.
+    /// `P0` if clients or the cluster break without it, `P1` if tools can see the difference, and
+    /// `P2` if it is optional.
     pub(crate) priority: String,
     pub(crate) title: String,
     /// Tests that show what no case can: their names, by the path of their file in the repository.

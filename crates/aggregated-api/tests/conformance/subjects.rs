@@ -1,9 +1,11 @@
-//! Starts the two servers that the conformance cases compare: ours, and the Go sample-apiserver, which is the *oracle*. A [`Subject`] is
-//! one of them with its control plane.
+//! Starts the two servers that the conformance cases compare: ours, and the Go sample-apiserver,
+//! which is the *oracle*. A [`Subject`] is one of them with its control plane.
 //!
-//! Each needs a control plane of its own, because both serve `wardle.example.com`, and kube-apiserver forwards a version of a group to
-//! only one server. With another group name, ours would differ in nearly every answer, and rules that hid that would also hide faults.
-//! Both sides also serve *gadgets*, a kind with a schema, which on the oracle's side is a CustomResourceDefinition.
+//! Each needs a control plane of its own, because both serve `wardle.example.com`, and
+//! kube-apiserver forwards a version of a group to only one server. With another group name, ours
+//! would differ in nearly every answer, and rules that hid that would also hide faults. Both sides
+//! also serve *gadgets*, a kind with a schema, which on the oracle's side is a
+//! CustomResourceDefinition.
 
 use std::collections::HashMap;
 use std::process::Stdio;

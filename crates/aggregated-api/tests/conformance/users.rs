@@ -1,7 +1,8 @@
 //! The users as whom a conformance case can send a request, with their headers and certificates.
 //!
-//! Through kube-apiserver, an ordinary user has a client certificate. On the direct route, the request has the certificate of the
-//! *front proxy*, which is kube-apiserver, and names the user in headers. Further names stand for wrong or unusual credentials.
+//! Through kube-apiserver, an ordinary user has a client certificate. On the direct route, the
+//! request has the certificate of the *front proxy*, which is kube-apiserver, and names the user in
+//! headers. Further names stand for wrong or unusual credentials.
 
 use anyhow::bail;
 use devcluster::{Authority, CertPair, Cluster, FRONT_PROXY_NAME};

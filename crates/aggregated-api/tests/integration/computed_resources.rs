@@ -1,5 +1,6 @@
-//! Tests kinds whose objects are computed for each request and never stored. One that can be read must respond like those of
-//! metrics-server, and a *review*, which is a question in a create, like `SelfSubjectAccessReview`.
+//! Tests kinds whose objects are computed for each request and never stored. One that can be read must
+//! respond like those of metrics-server, and a *review*, which is a question in a create, like
+//! `SelfSubjectAccessReview`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Tests authentication and authorization on a real control plane, for clients that connect through kube-apiserver and directly. The
-//! server under test has one resource, `whoami`, which returns the user that it has found. The test also checks how the server sees
-//! namespaces that are active, terminating or missing.
+//! Tests authentication and authorization on a real control plane, for clients that connect through kube-apiserver and
+//! directly. The server under test has one resource, `whoami`, which returns the user that it has found. The test also
+//! checks how the server sees namespaces that are active, terminating or missing.
 
 use std::{sync::Arc, time::Duration};
 

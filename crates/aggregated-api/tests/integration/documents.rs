@@ -1,5 +1,5 @@
-//! Tests a server's readiness and metrics, and its documents for discovery and OpenAPI. The expected responses are those of
-//! `k8s.io/apiserver`. The server has one made-up kind, the flunders.
+//! Tests a server's readiness and metrics, and its documents for discovery and OpenAPI. The expected
+//! responses are those of `k8s.io/apiserver`. The server has one made-up kind, the flunders.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! Tests two replicas of a server that share one etcd. Both must serve the same objects, resource versions and events. A call returns
-//! its status code and its body.
+//! Tests two replicas of a server that share one etcd. Both must serve the same objects, resource
+//! versions and events. A call returns its status code and its body.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tests field selectors on a field that a kind declares as selectable, as `selectableFields` does in a CustomResourceDefinition.
+//! Tests field selectors on a field that a kind declares as selectable, as `selectableFields` does in
+//! a CustomResourceDefinition.
 
 use std::sync::Arc;
 

@@ -1,8 +1,10 @@
-//! Tests the usual requests to a server that is built on this library: creates, updates, deletes, lists, watches, subresources and
-//! discovery. The expected responses are those of `k8s.io/apiserver` and of CustomResourceDefinitions.
+//! Tests the usual requests to a server that is built on this library: creates, updates, deletes,
+//! lists, watches, subresources and discovery. The expected responses are those of
+//! `k8s.io/apiserver` and of CustomResourceDefinitions.
 //!
-//! The server runs in this process, and serves *flunders*, a made-up kind. In a create, it refuses the reference `bad`, warns of `warn`,
-//! and answers `secret` with a status that it does not store. `Server::call` returns the status code and the body.
+//! The server runs in this process, and serves *flunders*, a made-up kind. In a create, it refuses
+//! the reference `bad`, warns of `warn`, and answers `secret` with a status that it does not store.
+//! `Server::call` returns the status code and the body.
 
 use std::io::Read;
 use std::sync::Arc;

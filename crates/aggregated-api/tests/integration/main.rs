@@ -1,4 +1,5 @@
-//! The integration tests of this library for aggregated API servers. They are one program, so that it is linked only once.
+//! The integration tests of this library for aggregated API servers. They are one program, so that
+//! it is linked only once.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,5 +1,6 @@
-//! Tests that an outage of an aggregated server delays the deletion of a namespace, and nothing else. When the server is back, the
-//! namespace is deleted together with its objects. These are flunders, the kind of our sample server.
+//! Tests that an outage of an aggregated server delays the deletion of a namespace, and nothing else.
+//! When the server is back, the namespace is deleted together with its objects. These are flunders, the
+//! kind of our sample server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +20,8 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// The longest wait for a condition. It is long, because kube-apiserver reads discovery only every 60 seconds, and the namespace
-/// controller retries with a growing delay.
+/// The longest wait for a condition. It is long, because kube-apiserver reads discovery only every 60
+/// seconds, and the namespace controller retries with a growing delay.
 const TIMEOUT: Duration = Duration::from_mins(5);
 
 async fn make_namespace(client: &Client, name: &str) {

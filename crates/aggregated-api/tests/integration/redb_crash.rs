@@ -1,5 +1,6 @@
-//! Tests that the redb store keeps every acknowledged write after `kill -9`. The test starts its own program again as a child, which writes
-//! and prints each write that has succeeded. It kills that child at a random point, and opens the store.
+//! Tests that the redb store keeps every acknowledged write after `kill -9`. The test starts its own
+//! program again as a child, which writes and prints each write that has succeeded. It kills that child at
+//! a random point, and opens the store.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};

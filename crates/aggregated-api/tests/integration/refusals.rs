@@ -1,5 +1,6 @@
-//! Tests requests that a server has to refuse: too many from one user, bodies that never end, objects that take too much space, and
-//! requests while the store is down. The objects are flunders, a made-up kind. `Server::call` returns the status code and the body.
+//! Tests requests that a server has to refuse: too many from one user, bodies that never end, objects that take too
+//! much space, and requests while the store is down. The objects are flunders, a made-up kind. `Server::call`
+//! returns the status code and the body.
 
 use std::sync::Arc;
 use std::task::Poll;

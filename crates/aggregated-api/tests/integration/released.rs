@@ -1,5 +1,5 @@
-//! Runs the programs in `tests/released` that were written for earlier releases of this crate. They show that code which used such a
-//! release still compiles and works.
+//! Runs the programs in `tests/released` that were written for earlier releases of this crate. They
+//! show that code which used such a release still compiles and works.
 
 #[rustfmt::skip]
 #[allow(clippy::all, clippy::pedantic, clippy::nursery, clippy::restriction, reason = "it is never edited")]

@@ -1,4 +1,5 @@
-//! Tests that the subresource `/scale` responds like that of a CustomResourceDefinition. The objects are gangs, a made-up kind.
+//! Tests that the subresource `/scale` responds like that of a CustomResourceDefinition. The
+//! objects are gangs, a made-up kind.
 
 use std::sync::Arc;
 
@@ -84,7 +85,8 @@ impl Server {
         server
     }
 
-    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the status code and the body.
+    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the
+    /// status code and the body.
     async fn send(&self, method: &str, path: &str, media: &str, body: Value) -> (u16, Value) {
         let request = Request::builder()
             .method(method)

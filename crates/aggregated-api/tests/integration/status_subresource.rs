@@ -1,5 +1,5 @@
-//! Tests that the subresource `/status` responds like that of a CustomResourceDefinition. The objects are flunders, a made-up kind whose
-//! status has one field, `word`.
+//! Tests that the subresource `/status` responds like that of a CustomResourceDefinition. The
+//! objects are flunders, a made-up kind whose status has one field, `word`.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ impl Server {
         (server, created)
     }
 
-    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the status code and the body.
+    /// Sends a request with the content type `media`, which may be empty for JSON. Returns the
+    /// status code and the body.
     async fn send(
         &self,
         method: &str,

@@ -1,5 +1,6 @@
-//! Tests a kind with two versions, the flunder of the example `wardle`. Conversions must lose nothing, and a server with both versions
-//! must read objects that were stored in the older one. The *hub* is the version that is stored and that all others convert to, here `v1beta1`.
+//! Tests a kind with two versions, the flunder of the example `wardle`. Conversions must lose nothing, and
+//! a server with both versions must read objects that were stored in the older one. The *hub* is the
+//! version that is stored and that all others convert to, here `v1beta1`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Tests watches that start at a revision which the server no longer has in memory, so that it must read the history from its store. The
-//! test runs with redb and with etcd.
+//! Tests watches that start at a revision which the server no longer has in memory, so that it must read the history
+//! from its store. The test runs with redb and with etcd.
 
 use std::sync::Arc;
 
@@ -53,7 +53,8 @@ async fn a_watch_begins_before_the_history_in_memory(store: Arc<dyn Store>) {
         assert_eq!(status, 200, "{body}");
         version(&body)
     };
-    // Each of these is the resource version of a change. The object `a` leaves the selector `app=x`, and enters it again.
+    // Each of these is the resource version of a change. The object `a` leaves the selector `app=x`, and enters it
+    // again.
     let before = version(&server.create("before", json!({})).await);
     let added = version(&server.create("a", label("x")).await);
     let left = patch("a", label("y")).await;

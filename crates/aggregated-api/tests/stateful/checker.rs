@@ -1,5 +1,6 @@
-//! Checks the events of one watch against the *model*, which is the test's own record of every change in the store. Each change must
-//! occur once, in order, with the right type and object. Bookmarks must neither go back nor skip a change.
+//! Checks the events of one watch against the *model*, which is the test's own record of every change in
+//! the store. Each change must occur once, in order, with the right type and object. Bookmarks must neither
+//! go back nor skip a change.
 //!
 //! The initial events of a watch do not show their revision; only the bookmark after them does. The checker
 //! therefore keeps a hypothesis for each possible revision and removes those that an event contradicts. If
@@ -162,7 +163,8 @@ impl Checker {
         })
     }
 
-    /// Returns the view and the present hypotheses. On the first call, it makes one for each revision at which the watch may have begun.
+    /// Returns the view and the present hypotheses. On the first call, it makes one for each revision at
+    /// which the watch may have begun.
     fn hypotheses(&mut self, model: &Model) -> (&View, &mut Vec<Hypothesis>) {
         let view = &self.view;
         let start = self.start;

@@ -1,5 +1,6 @@
-//! Runs a server in a process of its own, so that a test can kill it. For that, the test program starts itself again with the variable
-//! [`STORE`] set, and runs only the test in this file. Without the variable, that test does nothing.
+//! Runs a server in a process of its own, so that a test can kill it. For that, the test program
+//! starts itself again with the variable [`STORE`] set, and runs only the test in this file.
+//! Without the variable, that test does nothing.
 
 use std::io::{Read, Write};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The client of the model-based tests. It sends requests and opens watches, to a server in this process or in another one.
+//! The client of the model-based tests. It sends requests and opens watches, to a server in this
+//! process or in another one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,7 +53,8 @@ impl Client {
         }
     }
 
-    /// Sends JSON, and returns the status code and the body of the response. A PATCH is a merge patch.
+    /// Sends JSON, and returns the status code and the body of the response. A PATCH is a merge
+    /// patch.
     pub(crate) async fn call(
         &self,
         method: &str,

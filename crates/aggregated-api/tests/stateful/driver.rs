@@ -1,8 +1,9 @@
-//! Drives a model-based test. It carries out random steps one after the other, and compares every response with the *model*, the test's
-//! own record of every change in the store.
+//! Drives a model-based test. It carries out random steps one after the other, and compares every
+//! response with the *model*, the test's own record of every change in the store.
 //!
-//! The model is built from the *journal*, a watch of all objects, and each of its events must be explained by a write of the test.
-//! After its writes, a step changes one more object, the *sentinel*. When the journal shows that change, the model is complete.
+//! The model is built from the *journal*, a watch of all objects, and each of its events must be
+//! explained by a write of the test. After its writes, a step changes one more object, the
+//! *sentinel*. When the journal shows that change, the model is complete.
 
 mod lists;
 mod watches;
@@ -281,7 +282,8 @@ impl Driver {
         self.write_sentinel(effects).await;
     }
 
-    /// Changes the sentinel, and brings the model up to that change. `effects` are the changes that the step's writes must have caused.
+    /// Changes the sentinel, and brings the model up to that change. `effects` are the changes that
+    /// the step's writes must have caused.
     async fn write_sentinel(&mut self, effects: Effects) {
         self.last_write += 1;
         let path = format!("{}/sentinel", collection(Some("ns")));
@@ -294,8 +296,8 @@ impl Driver {
         self.update_model(effects, revision, &object).await;
     }
 
-    /// Reads the journal into the model, up to `last`, the revision of `sentinel`. Every other event must be one of `effects`, and none
-    /// of those may be missing.
+    /// Reads the journal into the model, up to `last`, the revision of `sentinel`. Every other
+    /// event must be one of `effects`, and none of those may be missing.
     async fn update_model(&mut self, mut effects: Effects, last: Revision, sentinel: &Value) {
         while self.model.latest() < last {
             if self.journal.stream.is_none() {
@@ -369,7 +371,8 @@ impl Driver {
         self.count("kills during a write");
     }
 
-    /// Advances the servers' clock, if it is a stepped one. Each watch that has timed out is read to its end.
+    /// Advances the servers' clock, if it is a stepped one. Each watch that has timed out is read
+    /// to its end.
     async fn advance_clock(&mut self, by: Duration) {
         if !self.replicas.advance(by) {
             return;

@@ -1,5 +1,5 @@
-//! The *model* of the model-based tests. It is their own record of the store: every change with its revision, and the objects after each
-//! change. It says what any list or watch must return.
+//! The *model* of the model-based tests. It is their own record of the store: every change with its
+//! revision, and the objects after each change. It says what any list or watch must return.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The servers of a model-based test, which share one store. They run either in this process, with a clock that the test advances, or as
-//! child processes, which it can kill.
+//! The servers of a model-based test, which share one store. They run either in this process, with
+//! a clock that the test advances, or as child processes, which it can kill.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -172,7 +172,8 @@ async fn spawn(store_url: &str) -> Running {
             let (_, address) = line.split_once("listens on ")?;
             Some(address.parse().unwrap())
         });
-        // The pipe must stay open. The child's test harness prints a note when a test takes long, and would end if it could not.
+        // The pipe must stay open. The child's test harness prints a note when a test takes long,
+        // and would end if it could not.
         child.stdout = Some(output.into_inner());
         (child, address.expect("the child's address"))
     });

@@ -1,5 +1,6 @@
-//! The runs of the model-based test, in which a driver takes random steps and compares every response with its own record of the store.
-//! They cover both stores, with servers in this process and in processes that are killed.
+//! The runs of the model-based test, in which a driver takes random steps and compares every
+//! response with its own record of the store. They cover both stores, with servers in this process
+//! and in processes that are killed.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ fn setting(name: &str, default: u64) -> u64 {
     })
 }
 
-/// Takes `steps` random steps. The driver counts what happens by name, and the run fails if one of the names in `required` is missing.
+/// Takes `steps` random steps. The driver counts what happens by name, and the run fails if one of
+/// the names in `required` is missing.
 async fn run(replicas: Replicas, seed: u64, steps: u64, required: &[&str]) {
     let seed = setting("STATEFUL_SEED", seed);
     let steps = setting("STATEFUL_STEPS", steps);

@@ -1,5 +1,5 @@
-//! Tests a server with ten thousand watchers, half of which do not read. The others must receive all events, the memory must stay
-//! limited, and the slow watchers must get the error `Expired` in the end.
+//! Tests a server with ten thousand watchers, half of which do not read. The others must receive all events, the
+//! memory must stay limited, and the slow watchers must get the error `Expired` in the end.
 
 use std::fs;
 use std::sync::Arc;

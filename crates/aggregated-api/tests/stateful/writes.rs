@@ -1,7 +1,8 @@
 //! The random writes of the model-based test, with the responses and the changes that they must cause.
 //!
-//! The *model* is the test's own record of every change in the store. It is built from the *journal*, a watch of all objects, and
-//! [`Effects`] checks that each event of the journal comes from a write. The objects are flunders, a made-up kind.
+//! The *model* is the test's own record of every change in the store. It is built from the *journal*, a watch
+//! of all objects, and [`Effects`] checks that each event of the journal comes from a write. The objects are
+//! flunders, a made-up kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -260,7 +261,8 @@ impl Effects {
             let before = before.as_deref().ok_or("it does not exist")?;
             check_start_of_deletion(before, object)?;
         } else {
-            // Only a write whose response was lost can explain this event. A delete is the one that leaves the annotations alone.
+            // Only a write whose response was lost can explain this event. A delete is the one that leaves
+            // the annotations alone.
             let number = object["metadata"]["annotations"][WRITE]
                 .as_str()
                 .and_then(|number| number.parse().ok());

@@ -1,4 +1,5 @@
-//! Opens the connection from a mock proxy to its target. The connection comes from the instance's exit IP, if the target is on loopback.
+//! Opens the connection from a mock proxy to its target. The connection comes from the instance's
+//! exit IP, if the target is on loopback.
 
 use std::{
     io,

@@ -1,7 +1,7 @@
 //! Checks the requests and tunnels of a proxy that has a login for each lease, by the rules in [`crate::logins`].
 //!
-//! A *binding* is one assignment of the proxy to a lease. The operator sends the proxy a *list*, which says which bindings have ended
-//! and which hosts are forbidden.
+//! A *binding* is one assignment of the proxy to a lease. The operator sends the proxy a *list*, which says which
+//! bindings have ended and which hosts are forbidden.
 
 use std::{
     future::pending,

@@ -2,7 +2,8 @@
 
 use http::{HeaderMap, HeaderName, header};
 
-/// Removes the headers that are only about one connection, including those that the header `Connection` names.
+/// Removes the headers that are only about one connection, including those that the header
+/// `Connection` names.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)

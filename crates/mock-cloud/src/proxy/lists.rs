@@ -1,5 +1,6 @@
-//! Receives the signed list with which the operator tells a proxy whose logins have ended and which hosts are forbidden. The operator
-//! sends it through the proxy, with the login of a probe, as `PUT http://logins.invalid/list`.
+//! Receives the signed list with which the operator tells a proxy whose logins have ended and which
+//! hosts are forbidden. The operator sends it through the proxy, with the login of a probe, as
+//! `PUT http://logins.invalid/list`.
 
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -43,7 +44,8 @@ impl Error {
     }
 }
 
-/// Checks the list in a request, and stores it. Returns the body of the answer, which is a signed receipt.
+/// Checks the list in a request, and stores it. Returns the body of the answer, which is a signed
+/// receipt.
 pub(super) async fn receive(
     request: Request<Incoming>,
     gate: &Gate,

@@ -74,7 +74,8 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Opens the port, and starts to serve it. `gate` checks the logins of leases. This must be called within a tokio runtime.
+    /// Opens the port, and starts to serve it. `gate` checks the logins of leases. This must be called within a tokio
+    /// runtime.
     pub(crate) fn start(spec: Spec, gate: Option<Arc<Gate>>) -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;

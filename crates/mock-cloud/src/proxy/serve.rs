@@ -1,5 +1,6 @@
-//! Serves a client's connection to a mock proxy: it checks the login, and then forwards HTTP requests or opens a tunnel. It also plays the
-//! proxy's injected misbehaviour, such as a captive portal, which answers everything with its own page.
+//! Serves a client's connection to a mock proxy: it checks the login, and then forwards HTTP requests
+//! or opens a tunnel. It also plays the proxy's injected misbehaviour, such as a captive portal, which
+//! answers everything with its own page.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -44,7 +45,8 @@ pub(crate) struct Connection {
     pub(crate) gate: Option<Arc<Gate>>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    /// Its place among the proxy's concurrent connections. It is held until the connection and its tunnel have ended.
+    /// Its place among the proxy's concurrent connections. It is held until the connection and its
+    /// tunnel have ended.
     pub(crate) permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -140,7 +142,8 @@ async fn answer(request: Request<Incoming>, connection: Connection) -> Response<
     answered.unwrap_or_else(|error| error.response())
 }
 
-/// Answers a CONNECT as a captive portal. The page goes through the tunnel, because an answer to CONNECT has no body.
+/// Answers a CONNECT as a captive portal. The page goes through the tunnel, because an answer to
+/// CONNECT has no body.
 fn portal_in_a_tunnel(request: Request<Incoming>, connection: Connection) -> Response<Body> {
     let Connection {
         spec: _,

@@ -1,5 +1,5 @@
-//! The SOCKS5 side of a mock proxy (RFC 1928), with user name and password (RFC 1929). It shares the port with HTTP, and a SOCKS5 client
-//! is recognised by its first byte, [`VERSION`].
+//! The SOCKS5 side of a mock proxy (RFC 1928), with user name and password (RFC 1929). It shares
+//! the port with HTTP, and a SOCKS5 client is recognised by its first byte, [`VERSION`].
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -185,7 +185,8 @@ async fn read<const N: usize>(client: &mut TcpStream) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Sends the reply to a request. Its bound address and port are zero, because clients do not need them for CONNECT.
+/// Sends the reply to a request. Its bound address and port are zero, because clients do not need
+/// them for CONNECT.
 async fn answer(client: &mut TcpStream, code: u8) -> io::Result<()> {
     client
         .write_all(&[VERSION, code, 0, address_type::IPV4, 0, 0, 0, 0, 0, 0])

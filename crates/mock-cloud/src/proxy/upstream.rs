@@ -1,5 +1,5 @@
-//! The connection from a mock proxy to a target. It counts its bytes, and when it ends, it logs which *binding* has used it. A binding is
-//! one assignment of the proxy to a lease.
+//! The connection from a mock proxy to a target. It counts its bytes, and when it ends, it logs
+//! which *binding* has used it. A binding is one assignment of the proxy to a lease.
 
 use std::{
     future::pending,

@@ -1,4 +1,5 @@
-//! Tests the mock cloud's API: creating, listing and deleting instances, and the faults that a test can inject into these calls.
+//! Tests the mock cloud's API: creating, listing and deleting instances, and the faults that a test
+//! can inject into these calls.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},

@@ -1,5 +1,5 @@
-//! The helpers of the mock cloud's tests: a cloud without delays, servers that play the targets of its proxies, and a client that sends
-//! raw bytes.
+//! The helpers of the mock cloud's tests: a cloud without delays, servers that play the targets of
+//! its proxies, and a client that sends raw bytes.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -106,7 +106,8 @@ pub(crate) async fn target() -> SocketAddr {
     address
 }
 
-/// Starts a TCP server that waits until the client has closed its side. It then sends all data back, followed by ` and good bye`.
+/// Starts a TCP server that waits until the client has closed its side. It then sends all data
+/// back, followed by ` and good bye`.
 pub(crate) async fn echo_target() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -124,7 +125,8 @@ pub(crate) async fn echo_target() -> SocketAddr {
     address
 }
 
-/// Sends a text on a new connection, and returns everything that comes back until the connection closes.
+/// Sends a text on a new connection, and returns everything that comes back until the connection
+/// closes.
 pub(crate) async fn exchange(to: SocketAddr, bytes: &str) -> String {
     let mut stream = connect(to).await;
     stream.write_all(bytes.as_bytes()).await.unwrap();

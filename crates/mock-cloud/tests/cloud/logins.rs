@@ -1,7 +1,9 @@
-//! Tests the mock cloud's proxies that check a login for each lease, as `docs/reference/logins.md` describes them.
+//! Tests the mock cloud's proxies that check a login for each lease, as `docs/reference/logins.md`
+//! describes them.
 //!
-//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its login is signed with the machine's key.
-//! The operator has logins of its own for its probes, and sends the machine signed *lists* that say which bindings are still live.
+//! A *binding* is one assignment of a proxy to a lease, and has a rising number, its *token*. Its
+//! login is signed with the machine's key. The operator has logins of its own for its probes, and
+//! sends the machine signed *lists* that say which bindings are still live.
 
 use std::{fmt::Write, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -36,7 +38,8 @@ struct Login {
 }
 
 impl Login {
-    /// Builds a login from a signature, whose first 12 digits end the user name, and whose next 32 are the password.
+    /// Builds a login from a signature, whose first 12 digits end the user name, and whose next 32
+    /// are the password.
     fn new(first: &str, uid: &str, signature: &str) -> Self {
         Self {
             username: format!("{first}.{uid}.{}", &signature[..12]),
@@ -82,14 +85,16 @@ async fn config() -> Config {
     }
 }
 
-/// Starts a cloud with one machine, and returns the address of its proxy. The white space around its key must not matter.
+/// Starts a cloud with one machine, and returns the address of its proxy. The white space around
+/// its key must not matter.
 async fn machine(config: Config) -> (Running, SocketAddr) {
     let cloud = start(config).await;
     let (_, proxy) = running(&cloud.client(), &with_key(&format!(" {KEY}\n"))).await;
     (cloud, proxy)
 }
 
-/// A list in which the bindings up to `last_token` have ended, except those in `live`. A newer list has a higher `serial`.
+/// A list in which the bindings up to `last_token` have ended, except those in `live`. A newer list
+/// has a higher `serial`.
 fn list(serial: u64, last_token: u64, live: &[u64]) -> Value {
     json!({"proxyUID": UID, "serial": serial, "bindings": {"lastToken": last_token, "liveTokens": live}})
 }
@@ -133,7 +138,8 @@ async fn open_tunnel(proxy: SocketAddr, login: &Login, host: &str) -> (u16, TcpS
 /// Opens a tunnel with SOCKS5. Returns `None` if the proxy refuses the login or the host.
 async fn open_socks5(proxy: SocketAddr, login: &Login, host: &str) -> Option<TcpStream> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-    // The three messages of RFC 1928 and 1929 offer a password, send it, and ask for port 443 of the host.
+    // The three messages of RFC 1928 and 1929 offer a password, send it, and ask for port 443 of
+    // the host.
     let greeting = vec![5, 1, 2];
     let password = [vec![1], text(&login.username), text(&login.password)].concat();
     let request = [vec![5, 1, 0, 3], text(host), vec![1, 187]].concat();

@@ -1,4 +1,5 @@
-//! Tests the proxies that run on the mock cloud's instances: plain HTTP, CONNECT and SOCKS5, their exit IPs and logins, and injected faults.
+//! Tests the proxies that run on the mock cloud's instances: plain HTTP, CONNECT and SOCKS5, their
+//! exit IPs and logins, and injected faults.
 
 use std::{collections::HashSet, net::SocketAddr, time::Duration};
 
@@ -13,7 +14,8 @@ use tokio::{
     time::timeout,
 };
 
-/// A request for a proxy, with further header lines. Its `Host` differs from the URL, which is the one that counts.
+/// A request for a proxy, with further header lines. Its `Host` differs from the URL, which is the
+/// one that counts.
 fn get(target: SocketAddr, headers: &str) -> String {
     format!(
         "GET http://{target}/path?q=1 HTTP/1.1\r\nHost: other\r\n{headers}Connection: close\r\n\r\n"

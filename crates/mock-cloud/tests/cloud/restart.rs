@@ -1,4 +1,5 @@
-//! Tests that the mock cloud keeps its state across restarts and crashes. Most tests run it as a process, and kill that.
+//! Tests that the mock cloud keeps its state across restarts and crashes. Most tests run it as a
+//! process, and kill that.
 
 use std::{os::unix::fs::MetadataExt, path::Path, process::Stdio, time::Duration};
 

@@ -1,6 +1,8 @@
-//! Kills replicas of lease-apiserver while 64 clients lease proxies, and checks that no lease is lost or granted twice.
+//! Kills replicas of lease-apiserver while 64 clients lease proxies, and checks that no lease is lost or
+//! granted twice.
 //!
-//! A *grant* is the assignment of a proxy to a lease. Each grant of a proxy has another token, which is a rising number.
+//! A *grant* is the assignment of a proxy to a lease. Each grant of a proxy has another token, which is a
+//! rising number.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -27,7 +29,8 @@ const MAX_LEASES: usize = 8;
 const KILLS: usize = 4;
 /// Leases that are granted between two kills.
 const GRANTS_PER_KILL: usize = 64;
-/// The pause before a request is repeated. It is four times as long after a denial, because such requests slow the others down.
+/// The pause before a request is repeated. It is four times as long after a denial, because such requests
+/// slow the others down.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the clients know from responses.
@@ -102,7 +105,8 @@ impl Crawler {
         None
     }
 
-    /// Notes a grant, and checks that its token is new and that its proxy has room. Returns the uids of the proxy and of the lease.
+    /// Notes a grant, and checks that its token is new and that its proxy has room. Returns the uids of
+    /// the proxy and of the lease.
     fn record(&self, lease: &ProxyLease) -> (String, String) {
         let status = lease.status.as_ref().unwrap();
         let proxy = status.proxy.as_ref().unwrap().uid.clone();

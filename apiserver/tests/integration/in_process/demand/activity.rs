@@ -1,5 +1,6 @@
-//! Tests `status.activity` of today's `ProxyUsage`, which shows for each site what its crawlers are doing now: their speed, the
-//! refusals, and why leases wait. A *crawl* is a group of leases that one crawler uses for one site.
+//! Tests `status.activity` of today's `ProxyUsage`, which shows for each site what its crawlers are
+//! doing now: their speed, the refusals, and why leases wait. A *crawl* is a group of leases that
+//! one crawler uses for one site.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ async fn activity(server: &Server) -> Value {
 
 #[tokio::test]
 async fn a_steady_crawl_has_a_steady_speed_however_seldom_it_is_counted() {
-    // The leases `a` and `b` each get four pages and one refusal a second, and report them every `interval` seconds.
+    // The leases `a` and `b` each get four pages and one refusal a second, and report them every
+    // `interval` seconds.
     for interval in [1_u64, 5, 20, 100] {
         let server = crawled_pool().await;
         for second in 1..=(2 * interval).max(70) {
@@ -56,7 +58,8 @@ async fn what_a_crawl_catches_up_on_after_a_restart_does_not_raise_its_speed() {
         .await
         .restarted(Duration::from_secs(30))
         .await;
-    // At four pages a second, the first renewal carries the pages of 31 seconds, and the next those of one.
+    // At four pages a second, the first renewal carries the pages of 31 seconds, and the next those
+    // of one.
     for pages in [4 * 31, 4] {
         server.clock.advance(Duration::from_secs(1));
         let counts = json!({"spec": {"ok": pages}});

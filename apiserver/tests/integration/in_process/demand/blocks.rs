@@ -1,5 +1,6 @@
-//! Tests reports that name a block page, such as `aws-waf`. The server shows that name in the metrics of the proxy and in a
-//! `LeaseReview`, which says what a new lease could expect. It bans an exit only if the same page came through another one.
+//! Tests reports that name a block page, such as `aws-waf`. The server shows that name in the
+//! metrics of the proxy and in a `LeaseReview`, which says what a new lease could expect. It bans
+//! an exit only if the same page came through another one.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use super::super::sites::{CRAWLER, SITE, paced};
 use super::failures::{crawled_pool, create, leases_for_scaling, of_crawl, pool_of, review};
 use super::{BASE, Server};
 
-/// The report of a challenge with status 429. `other_exit_worked` says whether the same page then came through another exit.
+/// The report of a challenge with status 429. `other_exit_worked` says whether the same page then
+/// came through another exit.
 fn challenge(other_exit_worked: bool) -> Value {
     let mut report = paced("RateLimited", &Value::Null, 0);
     report["httpStatus"] = json!(429);

@@ -1,7 +1,9 @@
-//! Tests reports of a *failure*: requests keep failing, and the proxy or the host is at fault and not the exit. A failure starts no
-//! cooldown, and a failing host makes no pool grow. The last test is about `probeTarget`, with which a client finds out who is at fault.
+//! Tests reports of a *failure*: requests keep failing, and the proxy or the host is at fault and
+//! not the exit. A failure starts no cooldown, and a failing host makes no pool grow. The last test
+//! is about `probeTarget`, with which a client finds out who is at fault.
 //!
-//! A *crawl* is a group of leases that one crawler uses for one site. A `LeaseReview` says what a new lease could expect.
+//! A *crawl* is a group of leases that one crawler uses for one site. A `LeaseReview` says what a
+//! new lease could expect.
 
 use std::time::Duration;
 
@@ -15,7 +17,8 @@ use crate::lease;
 
 const HOST: &str = "www.shop.example";
 
-/// The report of a failure. `owner` is who is at fault, `Proxy` or `Host`, and `answer` is what that has answered.
+/// The report of a failure. `owner` is who is at fault, `Proxy` or `Host`, and `answer` is what
+/// that has answered.
 fn failure(owner: &str, answer: &str) -> Value {
     let failure = json!({"owner": owner, "host": HOST, "answer": answer});
     json!({"result": "OK", "inTraffic": true, "failure": failure})
@@ -43,7 +46,8 @@ pub(super) async fn create(server: &Server, lease: &Value) -> Value {
     made["status"].clone()
 }
 
-/// Starts a server with a pool of two exits. The leases `a` and `b` of a crawl have them, and `c` waits.
+/// Starts a server with a pool of two exits. The leases `a` and `b` of a crawl have them, and `c`
+/// waits.
 pub(super) async fn crawled_pool() -> Server {
     let server = pool_of(2).await;
     for name in ["a", "b", "c"] {
@@ -57,7 +61,8 @@ pub(super) async fn leases_for_scaling(server: &Server) -> Value {
     server.demand().await["forScaling"]["largestTargetWanted"].clone()
 }
 
-/// Reports that the proxy of a lease fails, and returns the lease's status once it has a proxy again.
+/// Reports that the proxy of a lease fails, and returns the lease's status once it has a proxy
+/// again.
 async fn replace_after_failure(server: &Server, name: &str) -> Value {
     let mut report = failure("Proxy", "502 Bad Gateway");
     report["then"] = json!("Replace");
@@ -115,7 +120,8 @@ async fn a_host_that_refuses_every_exit_makes_no_pool_grow() {
 #[tokio::test]
 async fn tunnels_count_for_scaling_but_do_not_show_that_the_host_has_worked() {
     let server = crawled_pool().await;
-    // A forwarder cannot see the responses inside a tunnel, so it does not know whether they were pages.
+    // A forwarder cannot see the responses inside a tunnel, so it does not know whether they were
+    // pages.
     let tunnels = json!({"spec": {"ok": 2}, "tunnels": 2});
     assert_eq!(server.renew_with(&CRAWLER, "a", &tunnels).await.0, 201);
     assert_eq!(leases_for_scaling(&server).await, 3);

@@ -1,5 +1,6 @@
-//! Checks that the PromQL queries of earlier releases still give their results. `tests/released/*/queries.yaml` has each query
-//! with its result in several named states. The test brings a server into each state, and lets promtool query its metrics.
+//! Checks that the PromQL queries of earlier releases still give their results.
+//! `tests/released/*/queries.yaml` has each query with its result in several named states. The test
+//! brings a server into each state, and lets promtool query its metrics.
 
 use std::process::Command;
 
@@ -25,7 +26,8 @@ async fn start_in(state: &str) -> Server {
         lease["spec"]["waitSeconds"] = json!(wait_seconds);
         server.create(&CRAWLER, &lease).await.0
     };
-    // The only proxy is either in a cooldown or full. So three further leases wait, and one is denied.
+    // The only proxy is either in a cooldown or full. So three further leases wait, and one is
+    // denied.
     if state == "banned" {
         assert_eq!(create("first", "shop.example", 0).await, 201);
         let ban = json!({"result": "Banned", "then": "Release"});

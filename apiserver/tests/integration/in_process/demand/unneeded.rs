@@ -1,8 +1,8 @@
 //! Tests that leases which nobody needs make no pool grow.
 //!
-//! A *crawl* is a group of leases that one crawler uses for one site. Its active leases beyond `neededLeases` are *extra*. Its
-//! waiting leases are *spare* if it has other exits, so that they would only make it faster. `forScaling` is the part of a pool's
-//! demand that an autoscaler uses.
+//! A *crawl* is a group of leases that one crawler uses for one site. Its active leases beyond
+//! `neededLeases` are *extra*. Its waiting leases are *spare* if it has other exits, so that they
+//! would only make it faster. `forScaling` is the part of a pool's demand that an autoscaler uses.
 
 use serde_json::{Value, json};
 
@@ -10,8 +10,8 @@ use super::{CRAWLER, Server, generated};
 
 const SITE: &str = "shop.example";
 
-/// Starts a server with a pool of three proxies, each with `slots` slots. A crawl has all three and waits for a fourth, and says
-/// that it needs `needed` leases.
+/// Starts a server with a pool of three proxies, each with `slots` slots. A crawl has all three and
+/// waits for a fourth, and says that it needs `needed` leases.
 async fn crawled_pool(slots: usize, needed: usize) -> Server {
     let server = Server::start().await;
     server.pool("eu");
@@ -59,7 +59,8 @@ async fn leases_beyond_the_need_of_a_crawl_do_not_count_for_scaling() {
 
 #[tokio::test]
 async fn waiting_leases_count_for_scaling_only_if_no_extra_lease_makes_room_for_them() {
-    // `counted` has the waiting leases that count for scaling after each of four further leases for the site.
+    // `counted` has the waiting leases that count for scaling after each of four further leases for
+    // the site.
     for (slots, site, counted) in [
         (5, SITE, [0, 0, 1, 2]),
         (1, "other.example", [0, 0, 1, 2]),

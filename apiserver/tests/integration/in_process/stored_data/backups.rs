@@ -1,5 +1,6 @@
-//! Tests the commands `backup`, `check-backup` and `restore` of lease-apiserver with the stores that earlier releases wrote.
-//! A [`Fixture`] is a copy of such a store. Its name has the commit that wrote it, and says whether its server was closed or killed.
+//! Tests the commands `backup`, `check-backup` and `restore` of lease-apiserver with the stores
+//! that earlier releases wrote. A [`Fixture`] is a copy of such a store. Its name has the commit
+//! that wrote it, and says whether its server was closed or killed.
 
 use std::path::PathBuf;
 use std::sync::Arc;

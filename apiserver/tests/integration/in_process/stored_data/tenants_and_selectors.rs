@@ -1,5 +1,6 @@
-//! Tests that the server still understands what release 0.6.0 first stored: a ban that a *tenant* has reported, which is another
-//! namespace than the pool's, the name of a proxy in a cooldown, and a selector that was written without `matchLabels`.
+//! Tests that the server still understands what release 0.6.0 first stored: a ban that a *tenant* has reported,
+//! which is another namespace than the pool's, the name of a proxy in a cooldown, and a selector that was written
+//! without `matchLabels`.
 
 use lease_apiserver::allocator::testing;
 use serde_json::json;

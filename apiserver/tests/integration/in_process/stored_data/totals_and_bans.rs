@@ -1,5 +1,6 @@
-//! Tests that the server still understands what release 0.5.0 first stored: the running totals of requests that each client has
-//! reported, and the exits that were banned, which leases get last even after their cooldowns.
+//! Tests that the server still understands what release 0.5.0 first stored: the running totals of
+//! requests that each client has reported, and the exits that were banned, which leases get last
+//! even after their cooldowns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

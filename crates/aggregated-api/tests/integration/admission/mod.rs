@@ -1,5 +1,6 @@
-//! Tests that our validating admission decides as kube-apiserver does. The made-up kind `Gadget` is served twice: as a custom resource,
-//! and by our server in this process. Both get the policies and webhooks of one cluster, and the same requests, and must answer alike.
+//! Tests that our validating admission decides as kube-apiserver does. The made-up kind `Gadget` is served twice: as a
+//! custom resource, and by our server in this process. Both get the policies and webhooks of one cluster, and the same
+//! requests, and must answer alike.
 
 mod servers;
 mod webhook;
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 use self::servers::{GROUP, Servers, Side, Step};
 use self::webhook::TestWebhook;
 
-/// A policy or some webhooks, as `policies.yaml` and `webhooks.yaml` describe them. Each case has a namespace with its name.
+/// A policy or some webhooks, as `policies.yaml` and `webhooks.yaml` describe them. Each case has a namespace with its
+/// name.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Case {
@@ -168,8 +170,8 @@ impl Case {
     }
 }
 
-/// Turns the CEL expressions in `expressions.txt` into cases, in which each is a validation that only warns. If a line begins with `~`,
-/// the text of its error may differ between the servers.
+/// Turns the CEL expressions in `expressions.txt` into cases, in which each is a validation that only warns. If a line
+/// begins with `~`, the text of its error may differ between the servers.
 fn expression_cases() -> Vec<Case> {
     let lines = include_str!("expressions.txt")
         .lines()
@@ -244,8 +246,8 @@ async fn policies_and_webhooks_give_the_verdicts_of_kube_apiserver() {
     what_we_cannot_evaluate_follows_the_failure_policy(&servers, &webhook).await;
 }
 
-/// Checks the policies and webhooks that kube-apiserver can evaluate but our server cannot. kube-apiserver admits these requests, and
-/// ours follows the `failurePolicy` and reports the problem.
+/// Checks the policies and webhooks that kube-apiserver can evaluate but our server cannot. kube-apiserver admits these
+/// requests, and ours follows the `failurePolicy` and reports the problem.
 async fn what_we_cannot_evaluate_follows_the_failure_policy(
     servers: &Servers,
     webhook: &TestWebhook,

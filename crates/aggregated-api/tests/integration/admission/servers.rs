@@ -1,5 +1,5 @@
-//! The two servers whose admission is compared, and the requests that they get. Both serve the made-up kind `Gadget` in two versions:
-//! kube-apiserver as a custom resource, and our server in this process.
+//! The two servers whose admission is compared, and the requests that they get. Both serve the made-up
+//! kind `Gadget` in two versions: kube-apiserver as a custom resource, and our server in this process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +93,8 @@ impl Step {
         let relabel = json!({"metadata": {"labels": {"tier": "high"}}});
         let options =
             json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0, "dryRun": ["All"]});
-        // Each entry has the name, the method, the version, what follows the path of the collection, and the body.
+        // Each entry has the name, the method, the version, what follows the path of the collection,
+        // and the body.
         let steps = [
             ("dry run", "POST", "v1", "?dryRun=All", gadget("v1")),
             (
@@ -185,8 +186,9 @@ pub(super) enum Side {
     Ours,
 }
 
-/// Wraps a client, so that a read of a ConfigMap named `together-…` waits until a second one has begun. Two policies have these
-/// as their parameters, so their case ends only if our server reads both at once.
+/// Wraps a client, so that a read of a ConfigMap named `together-…` waits until a second one has begun.
+/// Two policies have these as their parameters, so their case ends only if our server reads both at
+/// once.
 fn holding_back_params(client: Client) -> Client {
     let both = Arc::new(Barrier::new(2));
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -293,7 +295,8 @@ impl Servers {
         self.admin.request_text(request).await.unwrap();
     }
 
-    /// Sends a request to one server. Returns the status code, the warnings, and the `Status` of an error.
+    /// Sends a request to one server. Returns the status code, the warnings, and the `Status` of an
+    /// error.
     pub(super) async fn send(&self, side: Side, step: &Step) -> Value {
         let request = step.request();
         let (head, body) = match side {

@@ -1,5 +1,6 @@
-//! An admission webhook on loopback for the tests. The path of a request selects the response, which may be a wrong one. Some paths are
-//! served on ports of their own, with unusual certificates. The webhook records the `AdmissionReview` of each request.
+//! An admission webhook on loopback for the tests. The path of a request selects the response, which may be a
+//! wrong one. Some paths are served on ports of their own, with unusual certificates. The webhook records the
+//! `AdmissionReview` of each request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -160,7 +161,8 @@ fn comparable(mut review: Value) -> Value {
     review
 }
 
-/// The fields of the response for the paths that answer with odd JSON, which `serde_json` would not write. `None` for other paths.
+/// The fields of the response for the paths that answer with odd JSON, which `serde_json` would not write.
+/// `None` for other paths.
 fn untidy_fields(path: &str) -> Option<Vec<u8>> {
     let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
     Some(match path {

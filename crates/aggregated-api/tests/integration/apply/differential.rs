@@ -1,5 +1,6 @@
 //! Compares our server-side apply with that of kube-apiserver. Random sequences of writes go to our server, and to a
-//! CustomResourceDefinition with the same schema. Both must respond with the same status codes, objects, field managers and conflicts.
+//! CustomResourceDefinition with the same schema. Both must respond with the same status codes, objects, field managers
+//! and conflicts.
 //!
 //! `APPLY_SEED` sets the seed of the first sequence, and `APPLY_SEQUENCES` their number.
 
@@ -89,7 +90,8 @@ async fn random_writes_have_the_same_results_as_on_a_custom_resource() {
     }
 }
 
-/// A sequence with more managers than an object keeps apart. Their names are in the order of their writes, so the times do not matter.
+/// A sequence with more managers than an object keeps apart. Their names are in the order of their writes, so the times
+/// do not matter.
 fn many_updaters() -> Vec<Write> {
     let manifest = json!({"apiVersion": "apply.example.com/v1", "kind": "Widget", "metadata": {"name": "many"}, "spec": {}});
     let force = false;
@@ -136,9 +138,11 @@ impl Servers {
         (code, serde_json::from_slice(&body).unwrap_or_default())
     }
 
-    /// Sends the writes to both servers. Returns their status codes, or else the requests that have led to the first difference.
+    /// Sends the writes to both servers. Returns their status codes, or else the requests that have led to the first
+    /// difference.
     async fn compare(&self, name: &str, writes: Vec<Write>) -> Result<Vec<u16>, String> {
-        // kube-apiserver tracks managers from the create on, and we only from the first apply. So each create is followed by a reset.
+        // kube-apiserver tracks managers from the create on, and we only from the first apply. So each create is followed
+        // by a reset.
         let writes = writes.into_iter().flat_map(|write| {
             let is_create = matches!(write.action, Action::Create(_));
             let then = is_create.then(|| Write {
@@ -243,8 +247,8 @@ fn has_refused_its_own_null((code, body): &Response) -> bool {
     *code == 422 && message.contains(r#"Invalid value: "null""#)
 }
 
-/// Whether the responses to a write differ in one of the ways that this crate's README lists. `old` is what kube-apiserver had
-/// stored before.
+/// Whether the responses to a write differ in one of the ways that this crate's README lists. `old` is what
+/// kube-apiserver had stored before.
 fn is_documented_deviation(write: &Write, old: &Value, ours: &Response, theirs: &Response) -> bool {
     if !matches!(write.action, Action::Apply { .. }) {
         return false;

@@ -1,5 +1,6 @@
-//! Tests server-side apply with the made-up kind `Gang`. It has the subresource `scale`, and two versions with different names for the
-//! same fields. A field must keep its managers under both names. A request returns its status code and its body.
+//! Tests server-side apply with the made-up kind `Gang`. It has the subresource `scale`, and two
+//! versions with different names for the same fields. A field must keep its managers under both
+//! names. A request returns its status code and its body.
 
 use aggregated_api::registry::{Collection, Convert, Resource, TxnExtras, Versions};
 use kube::CustomResource;

@@ -1,5 +1,6 @@
-//! Tests the options, errors and permissions of server-side apply, and the times in `managedFields`. The objects are widgets, a made-up
-//! kind. The expected messages are those of `k8s.io/apiserver`. A request returns its status code and its body.
+//! Tests the options, errors and permissions of server-side apply, and the times in
+//! `managedFields`. The objects are widgets, a made-up kind. The expected messages are those of
+//! `k8s.io/apiserver`. A request returns its status code and its body.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ fn path(query: &str) -> String {
     format!("{}/a?{query}", widgets("v1"))
 }
 
-/// Describes each entry of `managedFields` by its manager, its operation and its subresource, if it has one.
+/// Describes each entry of `managedFields` by its manager, its operation and its subresource, if it
+/// has one.
 fn managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array();
     let names = entries.into_iter().flatten().map(|entry| {

@@ -1,5 +1,5 @@
-//! Generates random sequences of writes to one widget, a made-up kind, for the comparison of server-side apply with kube-apiserver. There
-//! are only a few managers, names and values, so that managers often write the same field.
+//! Generates random sequences of writes to one widget, a made-up kind, for the comparison of server-side apply with
+//! kube-apiserver. There are only a few managers, names and values, so that managers often write the same field.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -24,7 +24,8 @@ pub(super) enum Action {
         manifest: Value,
         force: bool,
     },
-    /// A create of this object. The test clears `managedFields` after it, because only kube-apiserver tracks managers from then on.
+    /// A create of this object. The test clears `managedFields` after it, because only kube-apiserver tracks
+    /// managers from then on.
     Create(Value),
     /// `PUT` of the last response with this merge patch.
     Replace(Value),
@@ -95,7 +96,8 @@ impl<'a> Generator<'a> {
             .collect()
     }
 
-    /// Draws the write at `index` of a sequence. `is_client_side` says whether that sequence has client-side applies.
+    /// Draws the write at `index` of a sequence. `is_client_side` says whether that sequence has client-side
+    /// applies.
     fn write(&mut self, index: i32, is_client_side: bool) -> Write {
         let is_first = index == 0;
         let version = self.pick(self.versions);
@@ -121,7 +123,8 @@ impl<'a> Generator<'a> {
                 self.json_patch(may_duplicate)
             },
         };
-        // Only two managers write without an apply. Of more, some would be merged, in an order that depends on the time.
+        // Only two managers write without an apply. Of more, some would be merged, in an order that depends on the
+        // time.
         let managers: &[_] = match action {
             Action::Apply { .. } if is_client_side && !is_first => &["a", "kubectl", "kubectl"],
             Action::Apply { .. } => &["a", "b", "c"],
@@ -247,7 +250,8 @@ impl<'a> Generator<'a> {
         object
     }
 
-    /// Draws the manifest of an apply. It sometimes also has the part that the subresource, or the main resource, ignores.
+    /// Draws the manifest of an apply. It sometimes also has the part that the subresource, or the main resource,
+    /// ignores.
     fn manifest(&mut self, version: &str, of_status: bool) -> Value {
         let mut manifest = self.object(version);
         if of_status {

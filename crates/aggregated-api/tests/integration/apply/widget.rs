@@ -1,5 +1,6 @@
-//! The made-up kind `Widget` for the tests of server-side apply. Its schema has a field for each way to merge: atomic and granular maps,
-//! lists that are atomic, sets or maps, and free JSON. It has two equal versions, and keeps its JSON as it is, like a custom resource.
+//! The made-up kind `Widget` for the tests of server-side apply. Its schema has a field for each way to
+//! merge: atomic and granular maps, lists that are atomic, sets or maps, and free JSON. It has two
+//! equal versions, and keeps its JSON as it is, like a custom resource.
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;

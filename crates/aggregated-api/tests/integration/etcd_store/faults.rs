@@ -54,7 +54,8 @@ async fn what_was_acknowledged_survives_kill_9_of_etcd_and_watches_miss_nothing(
     let mut received = Vec::new();
     let mut reached = base;
     for _ in 0..3 {
-        // Each kill comes after 200 more events, so the writers and the watch have recovered from the last one.
+        // Each kill comes after 200 more events, so the writers and the watch have recovered from
+        // the last one.
         let wanted = received.len() + 200;
         while received.len() < wanted {
             let batch = tokio::time::timeout(TIMEOUT, live.next())
@@ -197,7 +198,8 @@ async fn an_etcd_without_space_refuses_only_puts() {
     let stored: Vec<_> = records.into_iter().map(|record| record.key).collect();
     let refused_one: Arc<str> = Arc::from(format!("/registry/g/r/{}", kept.len()));
     assert!(kept.iter().all(|key| stored.contains(key)), "{stored:?}");
-    // etcd may have stored the put that has exceeded the quota, although it has answered with an error.
+    // etcd may have stored the put that has exceeded the quota, although it has answered with an
+    // error.
     assert!(
         stored
             .iter()

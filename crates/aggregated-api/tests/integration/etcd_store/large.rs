@@ -1,5 +1,5 @@
-//! Tests the etcd store with much data: lists that need several requests to etcd, and values so large that answers exceed the usual
-//! limits of gRPC.
+//! Tests the etcd store with much data: lists that need several requests to etcd, and values so
+//! large that answers exceed the usual limits of gRPC.
 
 use super::{Arc, Bytes, Etcd, Op, Outcome, Store, StreamExt, commit, events, put};
 use aggregated_api::store::MAX_TRANSACTION_BYTES;
@@ -25,7 +25,8 @@ async fn a_long_list_is_one_snapshot_while_others_write() {
             }
         })
     };
-    // The first list is of the revision before the writer began, and the others are of the present one.
+    // The first list is of the revision before the writer began, and the others are of the present
+    // one.
     for revision in [Some(last), None, None] {
         let listing = store.list("/k/", revision, None, None).await.unwrap();
         assert_eq!(listing.records.len(), 2500);

@@ -1,5 +1,5 @@
-//! Tests of the etcd store on a real etcd, and their helpers. The *contract* is the set of checks that every store must pass. The other
-//! tests are about what is true of etcd only.
+//! Tests of the etcd store on a real etcd, and their helpers. The *contract* is the set of checks
+//! that every store must pass. The other tests are about what is true of etcd only.
 
 mod access;
 mod faults;

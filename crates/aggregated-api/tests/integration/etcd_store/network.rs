@@ -1,5 +1,5 @@
-//! Tests the etcd store on a network that is slow or interrupted, and with members of etcd that lag behind. A TCP proxy between the
-//! store and etcd plays the network.
+//! Tests the etcd store on a network that is slow or interrupted, and with members of etcd that lag
+//! behind. A TCP proxy between the store and etcd plays the network.
 
 use aggregated_api::store::Record;
 
@@ -157,7 +157,8 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
         timeout: Duration::from_secs(5),
         ..Options::new(etcd.url(index), "/test")
     };
-    // The writer uses the first two members, which are a majority. The other store asks only the third.
+    // The writer uses the first two members, which are a majority. The other store asks only the
+    // third.
     let majority = Options {
         endpoints: vec![etcd.url(0), etcd.url(1)],
         timeout: TIMEOUT,
@@ -184,7 +185,8 @@ async fn a_lagging_or_separated_member_never_returns_old_data() {
         etcd.signal(2, devcluster::Signal::SIGCONT);
         let reading = async {
             loop {
-                // Each read either fails or has the last write, even the first one after the member continues.
+                // Each read either fails or has the last write, even the first one after the member
+                // continues.
                 match tokio::join!(lagging.get("a"), lagging.current_revision()) {
                     (Ok(read), Ok(current)) => break (read.unwrap(), current),
                     (Ok(read), Err(_)) => assert!(read.unwrap().mod_revision >= last),

@@ -185,7 +185,8 @@ async fn a_store_continues_with_the_remaining_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_age_of_the_history_survives_every_process() {
     let mut etcd = Etcd::start(&[]).await;
-    // A store records when it had which revision, so that a later process knows what is old enough to compact.
+    // A store records when it had which revision, so that a later process knows what is old enough
+    // to compact.
     let mut times = Vec::new();
     for n in 0..4 {
         // Each is written by a process of its own.

@@ -1,5 +1,5 @@
-//! Tests the etcd store after etcd was restored from a backup. No revision may then be used a second time, and no watch may continue as
-//! if nothing had been lost.
+//! Tests the etcd store after etcd was restored from a backup. No revision may then be used a
+//! second time, and no watch may continue as if nothing had been lost.
 
 use std::path::Path;
 
@@ -86,7 +86,8 @@ async fn after_a_restore_with_bumped_revisions_every_watch_must_start_again() {
         .await;
     etcd.start_again(0).await;
 
-    // The watch of a process that has run during the restore ends, because its caches have data that is now lost.
+    // The watch of a process that has run during the restore ends, because its caches have data
+    // that is now lost.
     let ended = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
     assert!(
         matches!(

@@ -1,5 +1,6 @@
-//! Tests the checker that compares the events of a watch with the *model*, the record of every change in the store. It must accept
-//! correct streams of events. Most tests spoil such a stream in each possible place, and the checker must then reject it.
+//! Tests the checker that compares the events of a watch with the *model*, the record of every
+//! change in the store. It must accept correct streams of events. Most tests spoil such a stream in
+//! each possible place, and the checker must then reject it.
 
 use serde_json::{Value, json};
 
@@ -62,7 +63,8 @@ fn red() -> View {
     }
 }
 
-/// The events of a watch of red objects. One that turns green leaves the selection, so its last red state is sent as deleted.
+/// The events of a watch of red objects. One that turns green leaves the selection, so its last red
+/// state is sent as deleted.
 fn only_red() -> Vec<Value> {
     vec![
         event("ADDED", "a", "red", 10),

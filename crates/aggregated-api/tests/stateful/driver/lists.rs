@@ -1,5 +1,6 @@
-//! The steps of the model-based test that list objects: completely, at an exact revision, or in pages between which other steps happen.
-//! Each list must equal what the *model*, the test's record of every change, has at the list's revision.
+//! The steps of the model-based test that list objects: completely, at an exact revision, or in
+//! pages between which other steps happen. Each list must equal what the *model*, the test's record
+//! of every change, has at the list's revision.
 
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -28,7 +29,8 @@ impl Driver {
         let view = self.random_view();
         let latest = self.model.latest();
         let earlier = self.random_revision();
-        // Each form of the query comes with the exact revision that it demands, if any, and the oldest one that it allows.
+        // Each form of the query comes with the exact revision that it demands, if any, and the
+        // oldest one that it allows.
         let (query, exact, not_older_than) = match self.rng.random_range(0..5) {
             0 => ("resourceVersion=0".to_owned(), None, 0),
             1 => (

@@ -1,5 +1,6 @@
-//! The steps of the model-based test that open, read, drop and resume watches. Each watch has a [`Checker`], which compares its events
-//! with the *model*, the test's record of every change in the store.
+//! The steps of the model-based test that open, read, drop and resume watches. Each watch has a
+//! [`Checker`], which compares its events with the *model*, the test's record of every change in
+//! the store.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(super) struct Watcher {
 }
 
 impl Driver {
-    /// Opens a watch with a random selection and a random start. If there are too many, one is read to its end and removed first.
+    /// Opens a watch with a random selection and a random start. If there are too many, one is read
+    /// to its end and removed first.
     pub(super) async fn open_watch(&mut self) {
         if self.watchers.len() == MAX_WATCHERS {
             let index = self.rng.random_range(0..MAX_WATCHERS);
