@@ -120,7 +120,7 @@ async fn bind(client: &Client, name: &str, role: &str, subject: &Value) {
     create(Api::<ClusterRoleBinding>::all(client.clone()), binding).await;
 }
 
-async fn until<F: AsyncFn() -> bool>(what: &str, condition: F) {
+async fn wait_until<F: AsyncFn() -> bool>(what: &str, condition: F) {
     let met = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(50)).await;
