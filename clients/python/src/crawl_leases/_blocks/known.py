@@ -44,6 +44,8 @@ class Block(NamedTuple):
 
 
 class _Sign(NamedTuple):
+    """One way to recognise a block. A response must match all fields that are not empty."""
+
     block: Block
     header: str
     value: str
@@ -79,11 +81,16 @@ def needs_body(status: int, headers: Mapping[str, str]) -> bool:
 
 
 def find_block(status: int, headers: Mapping[str, str], body: bytes | None = None) -> Block | None:
-    """`body` is whole and decompressed. Without it, only the status and the headers can match."""
+    """Returns the known block that a response shows.
+
+    `body` is whole and decompressed. Without it, only the status and the headers can match.
+    """
     html = body if body and len(body) <= MAX_BODY_BYTES and _may_be_block_page(status, headers) else b""
     for block, header, value, tag, attribute, unless, texts in _signs(status):
-        if header and ((found := headers.get(header)) is None or value not in found.lower()):
-            continue
+        if header:
+            found = headers.get(header)
+            if found is None or value not in found.lower():
+                continue
         if all(map(html.__contains__, texts)) and (not attribute or _has_tag(html, tag, attribute, unless)):
             return block
     return None
@@ -94,7 +101,7 @@ def _may_be_block_page(status: int, headers: Mapping[str, str]) -> bool:
 
 
 def _has_tag(html: bytes, tag: bytes, attribute: bytes, unless: list[bytes]) -> bool:
-    """An article that quotes the tag does not match, because it has to write `<` as `&lt;`."""
+    """Whether such a tag has the attribute and none of `unless`. An article that quotes it writes `<` as `&lt;`."""
     tags = (piece.partition(b">")[0] for piece in html.split(b"<")[1:] if piece.startswith(tag))
     return any(attribute in found and not any(text in found for text in unless) for found in tags)
 
@@ -112,7 +119,7 @@ def decompress(body: bytes, content_encoding: str | None) -> bytes | None:
 
 
 def _decompress_start(body: bytes, encoding: str, size: int) -> bytes:
-    """Stops at about this size, so that a small body cannot fill the memory."""
+    """Decompresses about `size` bytes at most, so that a small body cannot fill the memory."""
     if encoding in ("gzip", "x-gzip", "deflate"):
         with suppress(zlib.error):
             return zlib.decompressobj(GZIP_OR_ZLIB).decompress(body, size)

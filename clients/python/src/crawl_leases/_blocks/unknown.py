@@ -60,11 +60,12 @@ class Look(NamedTuple):
 
     @property
     def key(self) -> tuple[int, str, int]:
+        """Responses with equal keys count as the same answer."""
         return self.status, self.location, self.fingerprint
 
     @property
     def topic(self) -> int | str:
-        """The user gets one warning for each topic."""
+        """The status, "redirect" or "body". The user gets one warning for each topic."""
         if self.is_only_status:
             return self.status
         return "redirect" if self.location else "body"
@@ -101,6 +102,8 @@ def look_of(url: str, status: int, headers: Mapping[str, str], body: bytes | Non
 
 
 class Suspicion(NamedTuple):
+    """An answer that seems to be a block."""
+
     look: Look
     #: A text that this body has, and the pages of other exits do not.
     marker: bytes = b""
@@ -123,6 +126,7 @@ class Suspicion(NamedTuple):
         return f"{start} If that answer is a ban, {how} this function:\n{self._rule(dialect)}"
 
     def _rule(self, dialect: str) -> str:
+        """Returns the source of a function that recognises this answer, for the user to paste."""
         look = self.look
         status, body = DIALECTS[dialect]
         if look.location and dialect == "scrapy":
@@ -134,7 +138,8 @@ class Suspicion(NamedTuple):
             test = f"len(body := {body}) <= {MAX_BODY_BYTES} and {self.marker!r} in body"
         else:
             test = f"not {body}"
-        head = f"{'async ' if 'await ' in body and not look.location else ''}def is_ban(response):"
+        is_async = "await " in body and not look.location
+        head = "async def is_ban(response):" if is_async else "def is_ban(response):"
         return f'{head} return "Banned" if {status} == {look.status} and {test} else None'
 
 
@@ -172,21 +177,23 @@ class UnknownBlocks:
         self._samples: dict[object, bytes] = {}
         self._pages = 0
         #: The key of the answer about which we have warned, for each topic.
-        self._told: dict[int | str, object] = {}
+        self._warned: dict[int | str, object] = {}
 
     def is_suspect(self, look: Look | None) -> bool:
-        return look is not None and look is not UNREAD and look.key in self._told.values()
+        return look is not None and look is not UNREAD and look.key in self._warned.values()
 
     def add(self, exit: str, url: str, look: Look | None) -> Suspicion | None:
         """Returns a suspicion once for each status, once for a redirect and once for a body."""
         if look and look.target:
             _remember(self._targets, look.target, self._targets.get(look.target, 0) + 1, MAX_TARGETS)
         elif look and 300 <= look.status < 400:
-            self._pages += look.status == 304
+            if look.status == 304:
+                self._pages += 1
             return None
         elif self._targets and (redirects := self._targets.get(host_and_path(url) or "")):
             # This request follows a redirect. If many lead here, it may have got the block page.
-            self._pages += redirects == 1
+            if redirects == 1:
+                self._pages += 1
             return None
         streak = self._continue_streak(exit, url, look)
         if look is None or look is UNREAD:
@@ -196,7 +203,7 @@ class UnknownBlocks:
             _remember(self._samples, look.key, look.body, MAX_SAMPLES)
         is_long = streak.length >= ANSWER_STREAK * (1 + streak.kind.ended)
         other_pages_since = self._pages - streak.kind.pages - streak.other_pages
-        if look.topic in self._told or not is_long or other_pages_since < ANSWER_STREAK:
+        if look.topic in self._warned or not is_long or other_pages_since < ANSWER_STREAK:
             return None
         if look.body is not None and self._is_usual(streak.kind):
             return None
@@ -205,10 +212,11 @@ class UnknownBlocks:
             # No rule could tell this body from the others, so a much longer streak must come before we search again.
             streak.kind.ended += 1
             return None
-        self._told[look.topic] = look.key
+        self._warned[look.topic] = look.key
         return Suspicion(look, marker)
 
     def _continue_streak(self, exit: str, url: str, look: Look | None) -> _AnswerStreak:
+        """Counts the response, and returns the exit's streak. Another kind of answer begins a new one."""
         key = look and look.key
         streak = self._streaks.get(exit)
         if streak is None or streak.kind.key != key:
@@ -227,7 +235,7 @@ class UnknownBlocks:
         return streak
 
     def _is_usual(self, kind: _Kind) -> bool:
-        """If the other exits keep getting one body too, the body that fewer exits get is taken for the block."""
+        """Whether this body is the site's ordinary one. Of two bodies that keep coming, the rarer is the block."""
         same = sum(streak.kind is kind for streak in self._streaks.values())
         keys = {UNREAD.key, *self._samples}
         rivals = [
@@ -237,7 +245,10 @@ class UnknownBlocks:
         return steady > 0 and len(self._streaks) <= 2 * same
 
     def _find_marker(self, body: bytes, key: object, earlier: bytes | None) -> bytes | None:
-        """Prefers the title, then other text, and then markup. Words with digits are left out, as they may be IDs."""
+        """Returns a text that this body and the `earlier` one of its kind have, and that other bodies lack.
+
+        It prefers the title, then other text, and then markup. Words with digits are left out, as they may be IDs.
+        """
         others = [sample for other, sample in self._samples.items() if other != key]
         start = body[: 2 * COMPARED_BYTES]
         texts = re.findall(rb"<(?:title|h1|h2|p)\b[^<>]*>([^<]+)", start, re.IGNORECASE)
@@ -253,7 +264,7 @@ class UnknownBlocks:
 
 
 def host_and_path(url: str, location: str = "") -> str | None:
-    """Names a ban page. Its query often has the page that was asked for."""
+    """Returns where a redirect leads. It leaves out the query, which often has the page that was asked for."""
     try:
         parts = urlsplit(urljoin(url, location))
     except ValueError:
@@ -262,7 +273,7 @@ def host_and_path(url: str, location: str = "") -> str | None:
 
 
 def _remember(recent: dict[T, V], key: T, value: V, limit: int) -> None:
-    """Forgets the entry that has been unused for longest."""
+    """Stores the value. Above the limit, it forgets the entry that has been unused for longest."""
     recent.pop(key, None)
     recent[key] = value
     if len(recent) > limit:

@@ -36,8 +36,10 @@ MAX_BATCH_ITEMS = 256
 NO_BATCHES = frozenset({400, 403, 404, 405, 422})
 #: The seconds after such a refusal before a batch is tried again.
 NO_BATCHES_SECONDS = 300
-#: The seconds for which a request is repeated. All requests of this module may be repeated.
+#: The seconds for which a failing request is repeated. All requests of this module are safe to repeat.
 PATIENCE = 30
+#: The patience of a request that gets only one attempt.
+NO_PATIENCE = 0
 #: The seconds between two attempts double within these bounds.
 FIRST_DELAY = 0.1
 MAX_DELAY = 3.0
@@ -60,9 +62,9 @@ class Lease:
     resource_version: str
     phase: str
     status: Mapping[str, Any] = field(repr=False)
-    #: False if the client has not announced it, or if the server is too old to set a pace.
+    #: Whether the server sets a pace for it. That needs a client that has asked for one, and a server that knows paces.
     keeps_pace: bool = False
-    #: The same for rotation.
+    #: Whether the server may exchange its exit while it is in use. That too needs both the client and the server.
     rotates: bool = False
 
     @classmethod
@@ -76,8 +78,8 @@ class Lease:
             metadata.get("resourceVersion", ""),
             phase,
             status,
-            bool(spec.get("keepsPace")),
-            "crawl" in spec,
+            keeps_pace=bool(spec.get("keepsPace")),
+            rotates="crawl" in spec,
         )
 
     def condition(self, kind: str) -> Mapping[str, Any]:
@@ -97,7 +99,7 @@ _shared: "WeakValueDictionary[object, Api]" = WeakValueDictionary()
 
 
 class Api:
-    """Use it in one event loop only."""
+    """A client for the leases of one namespace. Use it in one event loop only."""
 
     def __init__(self, cluster: Cluster, namespace: str | None = None) -> None:
         self.namespace = namespace or cluster.namespace
@@ -113,7 +115,7 @@ class Api:
 
     @classmethod
     def shared(cls, cluster: Cluster, namespace: str | None = None) -> "Api":
-        """The clients of a process with the same credentials and namespace get the same one, and share its batches."""
+        """Returns one instance for each process, identity and namespace, so that its users share their batches."""
         key = os.getpid(), cluster.server, cluster.identity, namespace or cluster.namespace
         return _shared.setdefault(key, cls(cluster, namespace))
 
@@ -126,12 +128,12 @@ class Api:
     async def create(
         self, metadata: Mapping[str, Any], spec: Mapping[str, Any], *, dry_run: bool = False, patience: float = PATIENCE
     ) -> Lease:
-        """A name or a requestID is needed: without them, a repeated create would take two proxies."""
+        """Creates a lease. It needs a name or a requestID, or else a repeated create would take two proxies."""
         body = {"kind": "ProxyLease", "metadata": {**metadata, "labels": {CLIENT_LABEL: self._name}}, "spec": spec}
         return Lease.parse(await self._call("POST", "?dryRun=All" if dry_run else "", body, patience))
 
     async def denial(self, spec: Mapping[str, Any]) -> NoProxyAvailable | None:
-        """A lease that waits does not say why. The response to a create without a wait does."""
+        """Asks in a dry run why this spec gets no proxy, because a lease that waits does not say why."""
         try:
             await self.create({"generateName": "crawler-"}, {**spec, "waitSeconds": 0}, dry_run=True)
         except NoProxyAvailable as denial:
@@ -148,13 +150,13 @@ class Api:
         refusals = body["spec"].pop("refusals", 0)
         if refusals:
             body["refusals"] = refusals
-        answer = await self._call("POST", f"/{name}/renew", body, 0)
+        answer = await self._call("POST", f"/{name}/renew", body, NO_PATIENCE)
         return dict(answer["status"])
 
     async def report(self, name: str, spec: Mapping[str, Any], *, dry_run: bool = False) -> Mapping[str, Any]:
         """Makes one attempt, and returns the status of the report."""
         path = f"/{name}/report{'?dryRun=All' if dry_run else ''}"
-        answer = await self._call("POST", path, {"kind": "LeaseReport", "spec": spec}, 0)
+        answer = await self._call("POST", path, {"kind": "LeaseReport", "spec": spec}, NO_PATIENCE)
         return answer.get("status") or {}
 
     async def batch(self, items: list[Item]) -> list[Mapping[str, Any] | LeaseError] | None:
@@ -162,7 +164,8 @@ class Api:
         if monotonic() < self._no_batches_until:
             return None
         try:
-            answer = await self._call("POST", "/_batch/report", {"items": [*map(_encode, items)]}, 0, BATCH_TIMEOUT)
+            body = {"items": [_encode(item) for item in items]}
+            answer = await self._call("POST", "/_batch/report", body, NO_PATIENCE, BATCH_TIMEOUT)
         except ApiError as error:
             if error.status not in NO_BATCHES:
                 raise
@@ -217,16 +220,25 @@ class Api:
             await asyncio.sleep(pause)
 
     def _note_refusal(self, response: Response) -> ApiError:
-        """The Retry-After of a 429 holds for all requests. Other answers may concern one lease only."""
+        """Returns the error for this response. The Retry-After of a 429 also delays all other requests."""
         error = refusal(response)
         if error.status == 429:
             self.not_before = max(self.not_before, monotonic() + error.retry_after)
         return error
 
     async def _call(
-        self, method: str, path: str, body: Mapping[str, Any] | None = None, patience: float = PATIENCE, limit: int = 0
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        patience: float = PATIENCE,
+        seconds: int = 0,
     ) -> Any:
-        """`limit` takes the place of REQUEST_TIMEOUT."""
+        """Sends a request, and returns the JSON of the response. Temporary failures are repeated for `patience`
+        seconds.
+
+        `seconds` limits each attempt. If it is 0, REQUEST_TIMEOUT applies.
+        """
         # A status code of another integer type, such as NumPy's, must not make a whole batch fail.
         content = (
             json.dumps({"apiVersion": GROUP_VERSION, **body}, default=operator.index).encode()
@@ -241,7 +253,7 @@ class Api:
             await self._wait_while_overloaded()
             try:
                 response = await self._http.request(
-                    method, self._path + path, content, seconds=limit or REQUEST_TIMEOUT
+                    method, self._path + path, content, seconds=seconds or REQUEST_TIMEOUT
                 )
             except ssl.SSLCertVerificationError as error:
                 raise ConfigurationError(f"the certificate of {self._cluster.server} is not trusted: {error}") from None
@@ -317,6 +329,7 @@ def exceeds_quota(error: BaseException | None) -> bool:
 
 
 def _may_be_starting(error: LeaseError) -> bool:
+    """Whether a kube-apiserver that does not know its roles or aggregated APIs yet could cause this error."""
     is_refusal = isinstance(error, ApiError) and error.status in (401, 403, 404) and error.reason != "NotFound"
     return is_refusal and not exceeds_quota(error)
 
@@ -337,12 +350,12 @@ def refusal(response: Response) -> ApiError:
     causes = {cause.get("reason", ""): cause.get("message", "") for cause in listed}
     if reason != "NoProxyAvailable":
         fields = [cause["field"] for cause in listed if cause.get("field")]
-        retry_after = seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
+        retry_after = _parse_seconds(response.headers.get("Retry-After", details.get("retryAfterSeconds")), 0)
         return ApiError(response.status, reason, message, causes=causes, fields=fields, retry_after=retry_after)
-    return NoProxyAvailable(message, causes, seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
+    return NoProxyAvailable(message, causes, _parse_seconds(details.get("retryAfterSeconds"), DEFAULT_RETRY_AFTER))
 
 
-def seconds(value: Any, default: float) -> float:
+def _parse_seconds(value: Any, default: float) -> float:
     try:
         return float(value) if math.isfinite(float(value)) else default
     except (TypeError, ValueError):

@@ -28,16 +28,16 @@ class Cluster:
     credentials: Credentials
     tls: ssl.SSLContext | None = None
     tls_server_name: str | None = None
-    #: For each request.
+    #: The headers that each request gets.
     headers: list[tuple[str, str]] = field(default_factory=list, repr=False)
     #: Makes a context without a client certificate.
     new_tls: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False)
-    #: It is equal for two clusters that were read from the same settings.
+    #: A key that is equal for two clusters that were read from the same settings.
     identity: object = field(default=None, repr=False)
     _certificate: bytes = field(default=b"", repr=False, init=False)
 
     def current_tls(self) -> ssl.SSLContext | None:
-        """Returns another context whenever the client certificate has changed."""
+        """Returns the TLS context for a new connection. It is built anew if the client certificate has changed."""
         try:
             certificate = self.credentials.certificate()
             if self.new_tls is not None and certificate != self._certificate:
@@ -54,7 +54,7 @@ class Cluster:
 
 
 def find(kubeconfig: str | os.PathLike[str] | None = None, context: str | None = None) -> Cluster:
-    """Uses the same places as kubectl: $KUBECONFIG or ~/.kube/config, and then the pod."""
+    """Finds the cluster in the same places as kubectl: $KUBECONFIG or ~/.kube/config, and then the pod."""
     if kubeconfig is not None:
         return from_kubeconfig([_with_home(kubeconfig)], context)
     listed = [Path(path) for path in os.environ.get("KUBECONFIG", "").split(os.pathsep) if path]
@@ -74,7 +74,7 @@ def find(kubeconfig: str | os.PathLike[str] | None = None, context: str | None =
 
 
 def _with_home(path: str | os.PathLike[str]) -> Path:
-    """Unlike `Path.expanduser`, it raises no error for a user without a home directory."""
+    """Expands `~`. Unlike `Path.expanduser`, it raises no error for a user without a home directory."""
     return Path(os.path.expanduser(path))  # noqa: PTH111
 
 
@@ -114,11 +114,11 @@ def from_kubeconfig(paths: list[Path], context_name: str | None) -> Cluster:
     if cluster.get("proxy-url", str):
         raise cluster.error("proxy-url", "is not supported: run `kubectl proxy`, and use its address as the server")
     server = _server(cluster)
-    is_private = server.scheme == "https" or server.hostname in LOOPBACK
+    may_send_credentials = server.scheme == "https" or server.hostname in LOOPBACK
     found = Cluster(
         server=server.geturl().rstrip("/"),
         namespace=context.get("namespace", str) or (_pod_namespace(ACCOUNT_FOLDER) if _is_in_pod() else "default"),
-        credentials=Credentials.of(user, cluster) if is_private else Credentials(),
+        credentials=Credentials.of(user, cluster) if may_send_credentials else Credentials(),
         tls_server_name=cluster.get("tls-server-name", str) or None,
         headers=impersonation(user),
     )
@@ -172,7 +172,7 @@ def _cluster_tls(cluster: Section) -> ssl.SSLContext:
 
 
 def _load_client_certificate(tls: ssl.SSLContext, pem: bytes) -> None:
-    """The ssl module reads certificates only from files. Only we can read the folder."""
+    """Loads the PEM through a file in a private folder, because the ssl module reads only files."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "client.pem")
         file.write_bytes(pem)

@@ -11,13 +11,13 @@ from ..errors import ConfigurationError
 from .exec_plugin import ExecPlugin
 from .kubeconfig import Section
 
-#: They would end a header, or make it invalid.
+#: The characters that would end a header, or make it invalid.
 CONTROL_CHARACTERS = re.compile(r"[\x00-\x1f\x7f]")
 
 
 @dataclass
 class Credentials:
-    """Files and plugins are asked again, because tokens and certificates expire."""
+    """The credentials of one user. Files and plugins are asked repeatedly, because what they give expires."""
 
     #: The token. With `file`, the last one that could be read.
     text: str | None = field(default=None, repr=False)
@@ -44,7 +44,8 @@ class Credentials:
                 raise user.error("client-key", "or client-key-data is required with a client certificate")
             found.certificate_of = user
         # kubectl runs the plugin only if there are no other credentials.
-        if user.values.get("exec") is not None and found == cls():
+        has_credentials = found != cls()
+        if user.values.get("exec") is not None and not has_credentials:
             found.plugin = ExecPlugin.of(user.section("exec"), cluster)
         return found
 
@@ -62,7 +63,7 @@ class Credentials:
         return self.text
 
     async def authorization(self) -> str | None:
-        """The value of the header."""
+        """Returns the value of the header Authorization, if there is one."""
         if self.basic:
             return f"Basic {base64.b64encode(self.basic.encode()).decode()}"
         token = await self.token()
@@ -77,7 +78,7 @@ class Credentials:
         return self.plugin.certificate if self.plugin else b""
 
     def renew(self, authorized_at: float = math.inf) -> None:
-        """The credentials that a request got at this time were refused."""
+        """Makes the plugin run again, because the credentials that a request got at `authorized_at` were refused."""
         if self.plugin is not None:
             self.plugin.forget(authorized_at)
 

@@ -23,11 +23,11 @@ API_VERSIONS = ("client.authentication.k8s.io/v1", "client.authentication.k8s.io
 EXTENSION = "client.authentication.k8s.io/exec"
 #: The seconds before its credentials expire at which the plugin runs again, but not in the first half of their time.
 EXPIRY_MARGIN = 60
-#: Seconds for the plugin, and so for a login.
+#: The seconds that the plugin may run, including the user's login.
 TIMEOUT = 60
 #: A plugin that runs for more seconds than this is named as the reason why requests wait.
 USUAL_SECONDS = 3
-#: Seconds for the rest of the message of a plugin that has failed. A browser that it has started may keep the pipe.
+#: The seconds that we wait for the standard error of a failed plugin. A browser that it has started may keep that open.
 MESSAGE_SECONDS = 1
 STDIN = 0
 STDERR = 2
@@ -70,21 +70,25 @@ class ExecPlugin:
         self._token = ""
         #: The client certificate and its key in PEM, from the last call of `token`.
         self.certificate = b""
-        #: Unix time.
+        #: The Unix time at which the plugin has to run again.
         self._use_until = 0.0
 
     @classmethod
     def of(cls, config: Section, cluster: Section) -> "ExecPlugin":
+        """Returns the plugin that this process already has for these settings, or else a new one."""
         new = cls(config, cluster)
         key = json.dumps([new._command, new._args, {**os.environ, **new._env}, cluster.get("server", str)])
         return _plugins.setdefault(key, new)
 
     async def token(self) -> str | None:
-        """If this is cancelled, the plugin continues, because the user may be logging in."""
+        """Returns the token, and first runs the plugin if needed.
+
+        If this is cancelled, the plugin continues, because the user may be logging in.
+        """
         if time.time() >= self._use_until:
             if self._run is None or self._run.done():
                 self._started_at = time.monotonic()
-                self._run = _background.submit(self._ask())
+                self._run = _background.submit(self._run_plugin())
             await asyncio.shield(asyncio.wrap_future(self._run))
         return self._token or None
 
@@ -101,10 +105,10 @@ class ExecPlugin:
         return self._error("has not answered yet: complete its login, or log in with kubectl first")
 
     def _error(self, problem: str) -> ConfigurationError:
-        """Neither arguments nor standard output belong into it: both may have secrets."""
+        """Builds an error without the arguments and the standard output, because both may have secrets."""
         return ConfigurationError(f"the credential plugin {self._command} {problem}")
 
-    async def _ask(self) -> None:
+    async def _run_plugin(self) -> None:
         process = await _background.in_thread(self._start)
         message = bytearray()
         assert process.stdout is not None and process.stderr is not None
@@ -122,7 +126,7 @@ class ExecPlugin:
             await asyncio.wait([showing], timeout=MESSAGE_SECONDS)
             if process.returncode != 0 or message:
                 raise self._error(f"failed: {message.decode(errors='replace').strip()}")
-        self._use(output)
+        self._store_credentials(output)
 
     def _start(self) -> "subprocess.Popen[bytes]":
         module = _gevent.original_subprocess() if _gevent.is_active() else subprocess
@@ -142,11 +146,14 @@ class ExecPlugin:
         _processes.add(process)
         return process
 
-    def _use(self, output: bytes) -> None:
+    def _store_credentials(self, output: bytes) -> None:
         try:
             document = json.loads(output)
-            names = ("token", "clientCertificateData", "clientKeyData", "expirationTimestamp")
-            token, certificate, key, expiry = ((document["status"].get(name) or "").strip() for name in names)
+            status = document["status"]
+            token = (status.get("token") or "").strip()
+            certificate = (status.get("clientCertificateData") or "").strip()
+            key = (status.get("clientKeyData") or "").strip()
+            expiry = (status.get("expirationTimestamp") or "").strip()
         except (ValueError, KeyError, TypeError, AttributeError):
             raise self._error("gave no credentials: it must print an ExecCredential with a status as JSON") from None
         if self._version and document.get("apiVersion", self._version) != self._version:

@@ -36,7 +36,7 @@ class WatchRefused(ConnectionError):
 
 
 def _number(pattern: bytes, text: bytes, base: int) -> int:
-    """Unlike `int`, it does not quote the response in its error."""
+    """Parses the first group of the pattern. Unlike `int`, it does not quote the response in its error."""
     if found := re.match(pattern, text):
         return int(found[1], base)
     raise ConnectionError("the response is incomplete or not HTTP")
@@ -73,7 +73,8 @@ class Connection:
         """Yields the parts of the body as they arrive."""
         if headers.get("Transfer-Encoding", "").lower() == "chunked":
             while size := _number(rb"([0-9a-fA-F]+)[;\s]", await self._reader.readline(), 16):
-                yield (await self._reader.readexactly(size + 2))[:-2]
+                chunk_with_line_end = await self._reader.readexactly(size + 2)
+                yield chunk_with_line_end[:-2]
             while (await self._reader.readline()).strip():
                 pass  # Trailers.
         elif (length := headers.get("Content-Length")) is not None:
@@ -100,7 +101,10 @@ class Http:
         self._idle: list[Connection] = []
 
     async def request(self, method: str, path: str, body: bytes = b"", *, seconds: float | None = None) -> Response:
-        """`seconds` limits the time of the server, and not that of a credential plugin, which may wait for a login."""
+        """Sends a request, and reads the whole response.
+
+        `seconds` limits the time of the server, and not that of a credential plugin, which may wait for a login.
+        """
         request = await self._encode(method, path, body)
         authorized_at = monotonic()
         async with asyncio.timeout(seconds):
@@ -135,7 +139,7 @@ class Http:
             connection.close()
 
     async def _connect(self) -> Connection:
-        """Call it after `_encode`, which runs the plugin that may give the client certificate."""
+        """Returns an idle or a new connection. Call `_encode` first, whose plugin may give the client certificate."""
         tls = self._cluster.current_tls()
         while self._idle:
             connection = self._idle.pop()

@@ -21,7 +21,7 @@ class Section:
     """A mapping in a kubeconfig. As in kubectl, a missing field is the same as an empty one."""
 
     file: Path
-    #: Such as `users[admin].exec.`.
+    #: The path to this mapping for error messages, such as `users[admin].exec.`.
     prefix: str
     values: dict[str, Any] = field(repr=False)
 
@@ -49,7 +49,7 @@ class Section:
         return [Section(self.file, f"{self.prefix}{key}[].", item) for item in self.items(key, dict)]
 
     def path(self, key: str) -> Path | None:
-        """Paths are relative to the kubeconfig."""
+        """Reads a field that names a file. Paths are relative to the kubeconfig."""
         text = self.get(key, str)
         return self.file.parent / text if text else None
 
@@ -68,7 +68,7 @@ class Section:
 
 
 class Kubeconfig:
-    """Of several files, the first one that defines a name counts."""
+    """Several files that are read as one. The first file that defines a name counts."""
 
     def __init__(self, paths: list[Path]) -> None:
         self._files = [_read(path.absolute()) for path in paths if exists(path)]
@@ -112,7 +112,7 @@ def _read(path: Path) -> Section:
 
 
 def _read_yaml(path: Path, content: bytes) -> Any:
-    """With PyYAML, or with kubectl."""
+    """Parses YAML with PyYAML, or with kubectl if that is not installed."""
     try:
         import yaml
     except ImportError:

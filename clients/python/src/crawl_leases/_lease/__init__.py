@@ -1,1 +1,1 @@
-"""One lease: how it is held and renewed, what it reports, and when its requests get their turns."""
+"""One lease: how it is held and renewed, what it reports, and when its requests may start."""

@@ -26,12 +26,13 @@ class Create:
             self._spec["requestID"] = request_ids.take(api.namespace, wanted)
         request = api.create(self._metadata, self._spec, patience=patience)
         self._task: asyncio.Task[Lease] = _background.keep_running(request)
-        #: Whether the lease is looked for if the request gets no answer. A lease with a name may be that of another
-        #: process. And a create that begins in an outage hardly reaches the server, while the searches would add up.
-        self._may_leave_lease = not wanted.name and api.outage is None
+        #: Whether `find_lease` searches for the lease if the request gets no answer. It does not search for a lease
+        #: with a name, which may belong to another process. Nor does it if the create has begun during an outage: such
+        #: a request hardly reaches the server, and the searches would pile up.
+        self._searches_for_lease = not wanted.name and api.outage is None
 
     async def result(self) -> Lease:
-        """If this is cancelled, the request continues, so that its lease can be deleted."""
+        """Waits for the lease. If this is cancelled, the request continues, so that its lease can be deleted."""
         await asyncio.wait([self._task])
         error = self._task.exception()
         is_denied = isinstance(error, NoProxyAvailable) or exceeds_quota(error)
@@ -49,7 +50,7 @@ class Create:
                 return self._task.result()
             if not is_outage(error):
                 return None
-        if self._may_leave_lease:
+        if self._searches_for_lease:
             # A dry run returns the lease that has the request ID. If there is none, the name in the answer is unused.
             with suppress(ApiError):
                 return await self._api.create(self._metadata, self._spec, dry_run=True, patience=math.inf)

@@ -25,8 +25,9 @@ class Exit:
     #: The address that sites see, if it is known.
     exit_ip: str | None
     proxy_uid: str
+    #: The serial number under which the server has given this proxy to the lease.
     token: int
-    #: A late report must go to the lease that had this exit.
+    #: The lease that has this exit. A late report must go there, even if another lease has replaced it.
     lease_name: str = field(default="", repr=False, compare=False)
     #: The patterns of the proxy for the hosts that it may and may not be used for, as of the grant.
     allowed_targets: tuple[str, ...] = field(default=(), repr=False, compare=False)
@@ -36,11 +37,12 @@ class Exit:
     #: The pool of the proxy, and the fallback pools of the lease. Servers before 0.4.0 name neither.
     pool: str | None = field(default=None, repr=False, compare=False)
     fallback_pools: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    #: Host and port for a control CONNECT, and whether the server knows that the lease's target has served pages.
+    #: The "host:port" to which we open a tunnel in order to test whether the proxy works at all.
     probe_target: str | None = field(default=None, repr=False, compare=False)
+    #: Whether the server knows that the lease's target has served pages.
     host_has_worked: bool = field(default=False, repr=False, compare=False)
     proxy_name: str = field(default="", compare=False)
-    #: Whether a rotation has brought this exit although it has recently failed at the site.
+    #: Whether this exit has recently failed at the site, and the server hands it out to see whether it works again.
     is_on_trial: bool = field(default=False, repr=False, compare=False)
 
     @classmethod
@@ -129,8 +131,11 @@ class Exit:
 
     @property
     def name(self) -> str:
-        """Tells exits apart. At a gateway, each grant is another exit."""
-        return self.exit_ip or f"{self.server} ({self.proxy_uid[:8]}{'' if self.is_fixed else f'/{self.token}'})"
+        """A key that tells exits apart. A gateway gets another one each time that a lease receives it."""
+        if self.exit_ip:
+            return self.exit_ip
+        serial = "" if self.is_fixed else f"/{self.token}"
+        return f"{self.server} ({self.proxy_uid[:8]}{serial})"
 
     @property
     def label(self) -> str:

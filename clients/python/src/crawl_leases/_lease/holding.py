@@ -4,7 +4,11 @@
                  ^ v
                  Lost
 
-A state has at most one task, which ends when the state does. Reports and deletes outlast it, and an outage.
+A state has at most one task, which ends when the state does. Reports and deletes outlast their state, and are
+repeated during an outage.
+
+A turn is the time at which the pace lets a request start. An offer is a report that lets the server exchange the
+lease's exit, or give it to a crawler that waits; that exchange is called rotation.
 """
 
 import asyncio
@@ -33,16 +37,17 @@ log = logging.getLogger("crawl_leases")
 
 #: A lease is renewed after this part of its time.
 RENEW_AFTER = 1 / 3
-#: A batch takes a renewal along during this last part of its wait.
+#: A renewal may leave early with another batch, by at most this fraction of the time between two renewals.
 EARLY_RENEWAL = 0.2
-#: A renewal waits for its batch during this part of the time that the lease has left, up to LATE_RENEWAL_SECONDS.
+#: A renewal is sent on its own once it is late by this fraction of the time that the lease has left, or by
+#: LATE_RENEWAL_SECONDS if that is less.
 LATE_RENEWAL = 0.25
 LATE_RENEWAL_SECONDS = 12.0
 #: Seconds between attempts after a failure that says nothing about the time.
 RETRY_SECONDS = 5.0
 #: The longest time between two attempts. An owner may raise a budget, or end a cooldown, before the announced time.
 MAX_RETRY_SECONDS = 60.0
-#: A replacement takes a moment, even if the caller does not want to wait for a free proxy.
+#: The seconds that a lease may wait for another exit, even if the caller does not want to wait for a free proxy.
 MIN_REPLACE_SECONDS = 5
 #: The errors in a row after which the lease gets another exit.
 MAX_ERRORS = 3
@@ -54,7 +59,7 @@ SLOW_RELEASE_PATIENCE = 15.0
 REPORT_SECONDS = 600
 #: The seconds after which a lease uses its exit again, if its offer has not left yet.
 UNSENT_OFFER_SECONDS = 5.0
-#: The same if its offer has left, but has no answer.
+#: The seconds after which a lease uses its exit again, if its offer has left but has no answer.
 OFFER_SECONDS = 20.0
 #: The field of the counts for each result that is no refusal.
 COUNTED_AS = {"OK": "ok", "Error": "errors"}
@@ -71,12 +76,14 @@ class OfferAnswer:
 
 @dataclass
 class Unheld:
+    """The lease has not been acquired yet, or was released."""
+
     failure: LeaseError
 
 
 @dataclass
 class Changing:
-    """Its task gets an exit."""
+    """The lease is getting its first exit, or another one. The task of this state does that."""
 
     #: The exit that is being replaced.
     previous: Exit | None
@@ -86,7 +93,7 @@ class Changing:
 
 @dataclass
 class Bound:
-    """Its task renews the lease."""
+    """The lease has an exit. The task of this state renews it."""
 
     exit: Exit
     sender: Sender
@@ -103,7 +110,7 @@ class Bound:
 
 @dataclass
 class Lost:
-    """Its task waits, and then tries to get another lease."""
+    """The lease has got no exit. The task of this state waits, and then tries to get another lease."""
 
     failure: LeaseError
 
@@ -146,7 +153,7 @@ class Holding:
         self._senders: WeakKeyDictionary[Exit, Sender] = WeakKeyDictionary()
 
     async def acquire(self) -> None:
-        """If it fails or is cancelled, no lease is left."""
+        """Creates the lease, and waits for its exit. If this fails or is cancelled, no lease is left."""
         self._change(self._create_lease)
         try:
             await self.next_exit()
@@ -173,6 +180,7 @@ class Holding:
         return len(self._listeners)
 
     def join(self, on_change: Callable[[], None], target: str | None) -> None:
+        """Lets another site of this process use the lease too."""
         self._listeners.append(on_change)
         self.was_lent |= not self.is_for(target)
 
@@ -180,7 +188,7 @@ class Holding:
         return target == self._wanted.target
 
     def leave(self, on_change: Callable[[], None]) -> asyncio.Task[Any] | None:
-        """The last user releases the lease."""
+        """Removes a user that has joined. If it is the last one, this returns the task of the release."""
         if self.users == 1:
             return self.start_release()
         self._listeners.remove(on_change)
@@ -201,7 +209,8 @@ class Holding:
 
     @property
     def pacer(self) -> Pacer | None:
-        return state.pacer if isinstance(state := self.state, Bound) else None
+        state = self.state
+        return state.pacer if isinstance(state, Bound) else None
 
     def has_exit(self, used: Exit) -> bool:
         return self._bound_to(used) is not None
@@ -288,7 +297,8 @@ class Holding:
             idle = min(monotonic() - pacer.keeper.last_start, REPORT_SECONDS) if pacer else 0
             return {"result": "OK", "rotation": {**request, "idleMilliseconds": int(1000 * idle)}}
 
-        if not (bound := self._bound_to(used)) or (self._api.outage and not dry_run):
+        bound = self._bound_to(used)
+        if not bound or (self._api.outage and not dry_run):
             return None
         pacer = bound.pacer
         if pacer and not dry_run:
@@ -317,21 +327,24 @@ class Holding:
         if dry_run or self.state is not bound:
             return answer
         if answer.outcome == "Exchanged":
-            lease = Lease(self._name, "", "Bound", fields["lease"], self._keeps_pace, rotates=True)
-            following = self._adopt(lease, lease.status["proxyURL"])
-            following.has_rotated = True
-            if following.pacer and bound.pacer:
-                following.pacer.keeper.take_over(bound.pacer.keeper)
-                # The first success needs no report of its own if this process has had the exit before.
-                following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
-            self._enter(following, self._keep(following))
+            self._take_exchanged_exit(bound, fields["lease"])
         elif answer.outcome == "GaveWay":
             log.debug("lease %s has left %s to another crawler", self._name, used.label)
             self._enter(Unheld(LeaseError("the lease has given way")))
         return answer
 
+    def _take_exchanged_exit(self, previous: Bound, status: Mapping[str, Any]) -> None:
+        lease = Lease(self._name, "", "Bound", status, self._keeps_pace, rotates=True)
+        following = self._adopt(lease, lease.status["proxyURL"])
+        following.has_rotated = True
+        if following.pacer and previous.pacer:
+            following.pacer.keeper.take_over(previous.pacer.keeper)
+            # The first success needs no report of its own if this process has had the exit before.
+            following.last_result = "OK" if following.pacer.keeper.last_start > -math.inf else ""
+        self._enter(following, self._keep(following))
+
     def add_counts(self, used: Exit, counts: Mapping[str, int]) -> Message | None:
-        """If the lease has left the exit, it returns the report that carries the counts."""
+        """Adds to the counts of `used`. If the lease has left that exit, returns the report that carries them."""
         sender = self._sender_of(used)
         sender.add(counts)
         if self.has_exit(used):
@@ -369,7 +382,8 @@ class Holding:
             bound.pacer.succeed(host, started, ended)
         # If the exit pauses because of its errors, the server decides when the lease gets another one.
         is_paused = bound.pacer is not None and bound.pacer.is_pausing(host)
-        bound.errors = bound.errors + 1 if result == "Error" and not (is_paused or has_backoff) else 0
+        counts_against_exit = result == "Error" and not (is_paused or has_backoff)
+        bound.errors = bound.errors + 1 if counts_against_exit else 0
         is_news = result != bound.last_result
         is_first = not bound.last_result
         bound.last_result = result
@@ -388,11 +402,14 @@ class Holding:
             return None
         # Without `then`, the server would take a success for a report that only has counts.
         spec = {"result": result} | ({"inTraffic": True, "then": "Keep"} if used.has_full_counts else {})
-        due = monotonic() + COUNTS_SECONDS if result == "OK" and is_first and bound.has_rotated else 0
-        message = bound.sender.send(Message(spec, ROUTINE if result == "OK" else SOON, due=due, patience=PATIENCE))
+        can_wait = result == "OK" and is_first and bound.has_rotated
+        due = monotonic() + COUNTS_SECONDS if can_wait else 0
+        gap = ROUTINE if result == "OK" else SOON
+        message = bound.sender.send(Message(spec, gap, due=due, patience=PATIENCE))
         return _background.keep_running(self._follow_result(bound, message))
 
     async def _follow_result(self, bound: Bound, message: Message) -> None:
+        """Waits for the answer to the report on a result, and reacts if the exit or its password has changed."""
         try:
             if bound.sender.has_left(await message.status()):
                 self.check_lease(bound.exit)
@@ -425,6 +442,7 @@ class Holding:
         return state if isinstance(state, Bound) and (state.exit is used or state.exit == used) else None
 
     def _enter(self, state: LeaseState, work: Coroutine[Any, Any, None] | None = None) -> None:
+        """Ends the present state, and begins this one with `work` as its task."""
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
         if pacer := self.pacer:
@@ -443,11 +461,12 @@ class Holding:
         self._on_change()
 
     def check_lease(self, used: Exit) -> None:
-        """The lease may have ended, or may have another exit. A renewal finds out."""
+        """Renews soon, to find out whether the lease has ended or has another exit."""
         if bound := self._bound_to(used):
             bound.sender.renew_soon()
 
     def lose(self, used: Exit) -> None:
+        """The server has taken this exit away, so the lease waits for its next one."""
         if self._bound_to(used):
             log.debug("the server has taken %s from lease %s", used.label, self._name)
             self._change(lambda: self._follow_lease(used))
@@ -525,6 +544,7 @@ class Holding:
         return await self._api.denial(self._wanted.spec()) or NoProxyAvailable(message, {}, retry_after=1)
 
     def _adopt(self, lease: Lease, url: str) -> Bound:
+        """Takes over what the server has granted, and returns the state for it."""
         self._name = lease.name
         self.rotates = lease.rotates
         if moved := lease.condition("SessionMoved"):
@@ -540,6 +560,7 @@ class Holding:
     # --- Bound ---------------------------------------------------------------------------------
 
     async def _keep(self, bound: Bound) -> None:
+        """Renews the lease for as long as it is in this state."""
         # A lease with a name may have been created earlier.
         pause = 0 if self._wanted.name else self._wanted.ttl * RENEW_AFTER
         while self.state is bound:
@@ -555,12 +576,15 @@ class Holding:
                     self._change(self._create_lease)
 
     async def _renew(self, bound: Bound, pause: float) -> None:
+        """Renews once after `pause` seconds, and follows the changes that the answer shows."""
         used = bound.exit
         due = monotonic() + pause
         message = Message(None, SOON, due=due, early=EARLY_RENEWAL * pause, patience=PATIENCE)
         late = min(max(LATE_RENEWAL * (bound.expires - due), SOON), LATE_RENEWAL_SECONDS)
-        alone = _background.keep_running(single_requests.renew_if_late(self._api, self._name, message, due, late))
-        message.add_done_callback(lambda _: alone.cancel())
+        backup_renewal = _background.keep_running(
+            single_requests.renew_if_late(self._api, self._name, message, due, late)
+        )
+        message.add_done_callback(lambda _: backup_renewal.cancel())
         try:
             async with asyncio.timeout_at(max(due + 1, bound.expires)):
                 renewal = await bound.sender.send(message).status()
@@ -607,7 +631,7 @@ class Holding:
         return message
 
     def _send_late_counts(self, sender: Sender, *, is_last: bool = False) -> Message | None:
-        """A report that has not left yet, or is being repeated, will carry the totals anyway."""
+        """Reports the counts that the server lacks, unless a report that is waiting will carry them anyway."""
         is_planned = any(it in self._unsent and (sender.failures or not it.attempts) for it in sender.waiting)
         if is_planned or sender.totals == sender.confirmed:
             return None
@@ -643,7 +667,7 @@ class Holding:
         deleting.add_done_callback(self._unsent.pop)
 
     def _hurry(self) -> list[asyncio.Future[Any]]:
-        """Returns the reports and deletes that the server has not confirmed, because somebody waits for them."""
+        """Makes the waiting reports leave at once. Returns all reports and deletes that are not confirmed yet."""
         for message, sender in self._unsent.items():
             if sender and isinstance(message, Message):
                 sender.hurry(message)

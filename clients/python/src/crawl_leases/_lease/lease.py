@@ -1,4 +1,8 @@
-"""`lease` and `alease`: what crawlers use."""
+"""`lease` and `alease`, the `with` blocks in which a program holds one proxy and reports on its responses.
+
+If the site has a rate limit, each request waits for its turn, which is the time at which the pace lets it start. We do
+not see the program's requests, so reading a property such as `url` counts as the start of one.
+"""
 
 import asyncio
 import atexit
@@ -31,6 +35,8 @@ log = logging.getLogger("crawl_leases")
 SAME_REQUEST_SECONDS = 0.005
 #: The longest time that a request is assumed to have taken, if its thread has not read the proxy for it.
 UNSEEN_REQUEST_SECONDS = 5.0
+#: The number of earlier reads of properties that are remembered for each thread or task.
+EARLIER_READS = 8
 
 
 class Client:
@@ -56,7 +62,7 @@ class Client:
         vars(self).update(state, _lock=_background.lock())
 
     def api(self) -> Api:
-        """Its connections belong to one process."""
+        """Returns the client for the lease API. A forked process gets a new one, with its own connections."""
         with self._lock:
             if self._api is None or self._process != os.getpid():
                 kubeconfig, context, namespace = self._arguments
@@ -74,7 +80,7 @@ if hasattr(os, "register_at_fork"):
 
 @atexit.register
 def _release_all() -> None:
-    """A greenlet or a daemon thread does not leave its `with` block when the program ends."""
+    """Releases the remaining leases, because a greenlet or a daemon thread never leaves its `with` block at exit."""
 
     async def release() -> None:
         await asyncio.gather(*(holding.release() for holding in list(_unreleased)))
@@ -96,7 +102,12 @@ class _Caller:
     #: When its last report returned.
     reported: float = -math.inf
 
+    @property
+    def uses_browser(self) -> bool:
+        return self.reads[-1:] == ["playwright"]
+
     def is_same_request(self, name: str, now: float) -> bool:
+        """Whether this read of the property `name` belongs to the request that has just taken its turn."""
         # A dictionary of proxies has the URL once for http and once for https.
         is_repeated = self.reads.count(name) >= (2 if name == "url" else 1)
         return self.turn is not None and now < self.turn + SAME_REQUEST_SECONDS and not is_repeated
@@ -232,15 +243,18 @@ class _Lease:
         return self._callers.setdefault(_task_or_thread(), _Caller())
 
     def _read(self, name: str | None) -> Exit:
-        """`name` is that of the property, if it gives the proxy for a request."""
+        """Returns the exit, and remembers that this caller uses it.
+
+        `name` is the property that was read for a request. It is None for a read that takes no turn.
+        """
         caller = self._caller()
-        if name is None and caller.reads[-1:] == ["playwright"]:
+        if name is None and caller.uses_browser:
             return self._current()  # A browser keeps its proxy, so reports are still about the exit that it got.
         if name is None:
             caller.exit = self._current()
         else:
             caller.exit = self._take_turn(caller, name)
-            caller.reads = [*caller.reads[-8:], name]
+            caller.reads = [*caller.reads[-EARLIER_READS:], name]
         return caller.exit
 
     def _take_turn(self, caller: _Caller, name: str) -> Exit:
@@ -258,8 +272,12 @@ class _Lease:
 
     def _count(self, result: str, size: int) -> None:
         now = monotonic()
-        _background.call(self._held().count, result, self._used(), self._caller().end_request(now), now, size)
-        self._after_report(had_turn=self._open_turns.acquire(blocking=False))
+        holding = self._held()
+        used = self._used()
+        started = self._caller().end_request(now)
+        _background.call(holding.count, result, used, started, now, size)
+        had_turn = self._open_turns.acquire(blocking=False)
+        self._after_report(had_turn)
 
     def _count_refusal(self, size: int) -> None:
         _background.call(self._held().add_counts, self._used(), {"refusals": 1, "bytes": _checked_size(size)})
@@ -271,6 +289,7 @@ class _Lease:
         return _background.submit(holding.slow_down(used, started, status, retry_after_seconds(retry_after)))
 
     def _used(self) -> Exit:
+        """Returns the exit that a report of this caller is about."""
         if used := self._caller().exit:
             return used
         try:
@@ -281,7 +300,7 @@ class _Lease:
 
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
         caller = self._caller()
-        if caller.reads[-1:] == ["playwright"] and caller.exit and not self._held().has_exit(caller.exit):
+        if caller.uses_browser and caller.exit and not self._held().has_exit(caller.exit):
             log.warning(
                 "the browser still uses %s, which its lease has left. Open a new context with proxy.playwright, or use "
                 "lease_context of crawl_leases.playwright",
@@ -319,7 +338,7 @@ class Proxy(_Lease):
         self._release().result()
 
     def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
-        """The site has banned the exit. Lets it rest for this site, and continues on another one."""
+        """The site has banned the exit. Starts its cooldown for this site, and continues on another one."""
         self._count_refusal(bytes)
         _background.wait(self._replace("Banned", httpStatus=status))
 
@@ -392,7 +411,7 @@ class AsyncProxy(_Lease):
         await asyncio.shield(asyncio.wrap_future(self._release()))
 
     async def banned(self, *, status: int | None = None, bytes: int = 0) -> None:
-        """The site has banned the exit. Lets it rest for this site, and continues on another one."""
+        """The site has banned the exit. Starts its cooldown for this site, and continues on another one."""
         self._count_refusal(bytes)
         await asyncio.wrap_future(self._replace("Banned", httpStatus=status))
 

@@ -1,4 +1,8 @@
-"""Sends the reports and renewals of all leases of an `Api` in batches, one at a time. Runs in the background loop."""
+"""Sends the reports and renewals of all leases of an `Api` in batches, one at a time. Runs in the background loop.
+
+Each `Sender` has the messages about one exit of one lease, and says when it needs a batch. The outbox sets a timer for
+the earliest of those times, and the batch then takes along whatever the other senders have ready.
+"""
 
 import asyncio
 import math
@@ -18,7 +22,7 @@ _outboxes: "WeakValueDictionary[Api, Outbox]" = WeakValueDictionary()
 class Outbox:
     def __init__(self, api: Api) -> None:
         self._api = api
-        #: Those that have something to send.
+        #: The senders that have something to send.
         self._senders: set[Sender] = set()
         #: When the last batch has left, and the earliest time for the next one.
         self._left_at = -math.inf
@@ -33,6 +37,7 @@ class Outbox:
         return _outboxes.get(api) or _outboxes.setdefault(api, cls(api))
 
     def plan(self, sender: Sender) -> None:
+        """Sets the timer so that this sender gets a batch in time. Call it whenever the sender has changed."""
         self._senders.add(sender)
         if self._is_sending:
             return
@@ -64,11 +69,12 @@ class Outbox:
                 self.plan(sender)
 
     def _take(self, senders: list[Sender], now: float) -> list[tuple[Sender, Message]]:
+        """Collects the messages for one batch."""
         batch: list[tuple[Sender, Message]] = []
         for sender in senders:
             batch += [(sender, message) for message in sender.take(now)]
             if len(batch) >= MAX_BATCH_ITEMS:
-                # The rest need not wait for another gap.
+                # `_left_at` stays as it is, so that the remaining messages can follow at once.
                 return batch[:MAX_BATCH_ITEMS]
         self._left_at = now
         return batch
@@ -78,9 +84,9 @@ class Outbox:
             return
         for _, message in batch:
             message.count_attempt()
-        items = [Item(by.lease_name, None if it.is_renewal else by.report_of(it), it.dry_run) for by, it in batch]
+        items = [_item_of(sender, message) for sender, message in batch]
         # Random, so that many clients do not come back at the same moment.
-        part = random.uniform(0.5, 1)
+        jitter = random.uniform(0.5, 1)
         answers: list[MessageAnswer] | None
         try:
             answers = await self._api.batch(items)
@@ -88,10 +94,14 @@ class Outbox:
         except Exception as error:
             answers = [as_lease_error(error)] * len(batch)
             self._failures += 1
-            self._not_before = _next_attempt(self._failures, part, answers[0])
+            self._not_before = _next_attempt(self._failures, jitter, answers[0])
         if answers is None:
             answers = await single_requests.send(self._api, batch)
         await single_requests.send_denied_counts(self._api, batch, answers)
+        self._settle(batch, answers, jitter)
+
+    def _settle(self, batch: list[tuple[Sender, Message]], answers: list[MessageAnswer], jitter: float) -> None:
+        """Gives each message its answer. A sender with a temporary failure backs off."""
         failed: dict[Sender, MessageAnswer] = {}
         for (sender, message), answer in zip(batch, answers, strict=True):
             # Soon after an outage a denial counts as temporary, but a role without `report` gets it every time.
@@ -100,16 +110,22 @@ class Outbox:
             if is_temporary:
                 failed[sender] = answer
             if message.is_offer and message.attempts == 1 and was_not_served(answer):
-                # Nothing has to be recovered, so the lease can use its exit again.
+                # The lease has offered to give up its exit. The server has not heard that, so the lease can go on.
                 message.expire_unsent()
             sender.settle(message, answer, is_temporary=is_temporary)
         for sender in {sender for sender, _ in batch}:
             if sender in failed:
-                sender.back_off(_next_attempt(sender.failures + 1, part, failed[sender]))
+                sender.back_off(_next_attempt(sender.failures + 1, jitter, failed[sender]))
             else:
                 sender.end_backoff()
 
 
-def _next_attempt(failures: int, part: float, failure: MessageAnswer) -> float:
-    delay = part * min(FIRST_DELAY * 2.0 ** min(failures - 1, 10), MAX_DELAY)
+def _item_of(sender: Sender, message: Message) -> Item:
+    spec = None if message.is_renewal else sender.report_of(message)
+    return Item(sender.lease_name, spec, message.dry_run)
+
+
+def _next_attempt(failures: int, jitter: float, failure: MessageAnswer) -> float:
+    """Returns the time of the next attempt: after an exponential backoff, or later if the server asks for that."""
+    delay = jitter * min(FIRST_DELAY * 2.0 ** min(failures - 1, 10), MAX_DELAY)
     return monotonic() + max(delay, getattr(failure, "retry_after", 0.0))

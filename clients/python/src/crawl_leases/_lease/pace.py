@@ -1,7 +1,10 @@
-"""Keeps the time of one lease, and counts for its reports. No I/O and no clock: the time is an argument.
+"""Says when the requests of one lease may start, and counts them for its reports. No I/O: the time is an argument.
 
-The server sets the rate. docs/reference/protocol.md says what a client does, and testing/pace-cases.json has the cases
-that this client and the one in Rust must pass.
+The server sets the rate. A turn is the time at which that rate lets a request start. After a refusal, the exit pauses,
+which means that it sends nothing for some seconds, and the server hears of that in a report.
+
+docs/reference/protocol.md says what a client does, and testing/pace-cases.json has the cases that this client and the
+one in Rust must pass.
 """
 
 import math
@@ -51,7 +54,11 @@ class Refusal:
 
     @property
     def asked(self) -> int:
-        """The server decides about a long time that was only observed, because one page may ask everybody for it."""
+        """The seconds of pause that the site has asked for.
+
+        A time above MAX_PAUSE counts only if the program itself has reported the rate limit. Otherwise the server
+        decides, because a single page may ask everybody for that time.
+        """
         seconds = self.retry_after or 0
         return seconds if seconds <= MAX_PAUSE or self.is_unexplained is None else 0
 
@@ -68,9 +75,9 @@ class Pace:
     pause: float = 0.0
     report_after: float = 1.0
     hosts: Mapping[str, "Pace"] = field(default_factory=dict)
-    #: The rest of the interval of the exit's last holder.
+    #: The wait before the first request, so that it does not follow too soon on the last one of the previous holder.
     wait: float = 0.0
-    #: At the rate 0, the lease that has the largest share of the ceiling.
+    #: The lease that has the largest share of the ceiling. It is set only if `rate` is 0.
     held_by: str | None = None
 
     @classmethod
@@ -81,15 +88,15 @@ class Pace:
     @classmethod
     def _read(cls, fields: Mapping[str, Any], of_lease: Mapping[str, Any]) -> "Pace":
         return cls(
-            of_lease["serial"],
-            fields.get("requestsPerSecond"),
-            fields.get("limitedBy"),
-            fields.get("underCeiling", False),
-            fields.get("pauseMilliseconds", 0) / 1000,
-            of_lease["reportAfterMilliseconds"] / 1000,
-            {host["name"]: cls._read(host, of_lease) for host in fields.get("hosts", ())},
-            fields.get("waitMilliseconds", 0) / 1000,
-            fields.get("heldBy"),
+            serial=of_lease["serial"],
+            rate=fields.get("requestsPerSecond"),
+            limited_by=fields.get("limitedBy"),
+            under_ceiling=fields.get("underCeiling", False),
+            pause=fields.get("pauseMilliseconds", 0) / 1000,
+            report_after=of_lease["reportAfterMilliseconds"] / 1000,
+            hosts={host["name"]: cls._read(host, of_lease) for host in fields.get("hosts", ())},
+            wait=fields.get("waitMilliseconds", 0) / 1000,
+            held_by=fields.get("heldBy"),
         )
 
     @property
@@ -216,7 +223,7 @@ class Timekeeper:
             self.pace = replace(self.pace, rate=0)
 
     def hold_back(self, now: float) -> None:
-        """A request waits for its turn."""
+        """Notes that a request waits for its turn. If the last report has said that none does, another one follows."""
         self._held_back = True
         if self._reported_held_back is False and self.pace is not None:
             self.report_soon(now)
@@ -230,7 +237,8 @@ class Timekeeper:
         self.pace = pace
         self.adopted_at = now
         self._failed_reports = 0
-        self._gate.set_rate(self, (pace.rate or 0) if pace and pace.under_ceiling else 0)
+        share_of_ceiling = pace.rate if pace and pace.under_ceiling else None
+        self._gate.set_rate(self, share_of_ceiling or 0)
         if pace and pace.wait:
             self._first_turn = now + pace.wait
         if pace and pace.pause:
@@ -267,7 +275,8 @@ class Timekeeper:
             self.report_soon(now)
             return False
         self._refused_since = min(self._refused_since, refusal.at)
-        asks_for_cooldown = refusal.asked > MAX_PAUSE > self._refused_until - now
+        remaining_pause = self._refused_until - now
+        asks_for_cooldown = refusal.asked > MAX_PAUSE and remaining_pause < MAX_PAUSE
         if self._belongs_to_last_refusal(refusal.started, now) and not asks_for_cooldown:
             self.paused_until = max(self.paused_until, refusal.at + refusal.asked)
             return False
@@ -278,9 +287,11 @@ class Timekeeper:
         return True
 
     def _has_passed(self, refusal: Refusal) -> bool:
+        """Whether a later request has worked. That does not count for a rate limit that the program has reported."""
         return refusal.is_unexplained is not None and refusal.at <= self._worked_from
 
     def _belongs_to_last_refusal(self, started: float, now: float) -> bool:
+        """Whether a request has begun before the last pause, or has ended during it."""
         return started <= self._refused_from or now < self._refused_until
 
     def _pause_for_site(self, seconds: float, now: float) -> None:
@@ -327,6 +338,7 @@ class Timekeeper:
         return self._describe(self.reported, counts) if self.reported else {"result": "OK", "pace": counts}
 
     def _describe(self, refusal: Refusal, counts: dict[str, Any]) -> dict[str, Any]:
+        """Returns the spec of a report on this refusal."""
         if refusal.is_unexplained is not None:
             counts["evidence"] = {
                 "unexplained": refusal.is_unexplained,

@@ -1,4 +1,8 @@
-"""Lets the requests of one lease wait for their turn, and makes its paced reports. Runs in the background loop."""
+"""Lets the requests of one lease wait for their turn, which is the time at which the pace lets them start.
+
+The timekeepers in pace.py compute those times. This module does the waiting, sends their reports, and passes on the
+pace in each answer. It runs in the background loop.
+"""
 
 import asyncio
 import logging
@@ -39,9 +43,10 @@ class _Site:
     had_share_at: float = field(default_factory=monotonic)
 
 
-#: By process ID and site, because a forked process has none of the leases of its parent.
+#: The key is the process ID and the site, because a forked process has none of the leases of its parent.
 _sites: "WeakValueDictionary[tuple[int, str], _Site]" = WeakValueDictionary()
-#: By site and exit. Without it, a program that takes a new lease for each request would never wait.
+#: When the last request through a released exit started, by site and exit. Without it, a program that takes a new lease
+#: for each request would never wait.
 _last_starts: OrderedDict[tuple[str, str], float] = OrderedDict()
 
 
@@ -55,7 +60,9 @@ class Holder(Protocol):
 
 
 class Pacer:
-    """It serves one exit of a lease. While the site has no limit, it sends nothing."""
+    """Throttles one lease for as long as it has the same exit. While the site has no limit, it sends no routine
+    reports.
+    """
 
     def __init__(self, sender: Sender, holder: Holder, exit: Exit, site: str, pace: Pace | None) -> None:
         self._sender = sender
@@ -64,7 +71,8 @@ class Pacer:
         self._site_name = site
         self._site = _sites.setdefault((os.getpid(), site), _Site())
         self._site.pacers.add(self)
-        self.keeper = Timekeeper(self._site.gate, monotonic(), _last_starts.pop((site, exit.name), -math.inf))
+        last_start = _last_starts.pop((site, exit.name), -math.inf)
+        self.keeper = Timekeeper(self._site.gate, monotonic(), last_start)
         self.turns = Turns(self.keeper)
         #: How many requests are in `wait_turn`.
         self.waiting = 0
@@ -83,11 +91,14 @@ class Pacer:
 
     @property
     def can_pause(self) -> bool:
-        """A gateway has no exit that could pause."""
+        """Whether the exit stops for some seconds after a refusal. A gateway does not, because its address changes."""
         return self._exit.is_fixed
 
     async def wait_turn(self, host: str | None = None, *, is_control: bool = False) -> bool:
-        """Takes the next turn. Returns False if the lease loses its exit first, or a control request meets a pause."""
+        """Takes the next turn. Returns False if the lease loses its exit first.
+
+        `is_control` marks a request that only tests the exit. It also returns False if the exit is pausing.
+        """
         self.waiting += 1
         try:
             async with self._queue:
@@ -126,7 +137,9 @@ class Pacer:
     def refuse(self, host: str | None, refusal: Refusal) -> None:
         keeper = self.turns.of(host)
         now = monotonic()
-        begins_pause = keeper.refuse(refusal if refusal.status in HTTP_STATUS else replace(refusal, status=None), now)
+        if refusal.status not in HTTP_STATUS:
+            refusal = replace(refusal, status=None)
+        begins_pause = keeper.refuse(refusal, now)
         if begins_pause:
             site = host or self._site_name
             seconds = keeper.paused_until - now
@@ -154,7 +167,7 @@ class Pacer:
             await asyncio.wait([self._reporting])
 
     def send_with(self, offer: Callable[[], Spec], patience: float) -> Message:
-        """Sends the offer of the exit in the next report. Call `wait_for_report` first."""
+        """Adds `offer`, which lets the server exchange the exit, to the next report. Call `wait_for_report` first."""
         report = self._next_report()
         message = self._send(Message(lambda: {**report, **offer()}, SOON, patience=patience))
         self._reporting = message
@@ -162,7 +175,7 @@ class Pacer:
         return message
 
     def doubt_share(self) -> None:
-        """Without an answer to its offer, others may have the lease's share of a ceiling. The next report tells."""
+        """Stops under a ceiling until the next pace comes. After an unanswered offer, others may have the share."""
         self.keeper.suspend_share()
 
     def stop(self) -> None:
@@ -181,7 +194,7 @@ class Pacer:
         return any(keeper.has_last_report for keeper in self.turns.all)
 
     def last_report(self) -> Spec:
-        """Call it just before `stop`."""
+        """Returns the report that goes before the release. Call it just before `stop`."""
         return self._next_report() if self.has_last_report else ONLY_COUNTS
 
     async def _wait_for_change(self, until: float) -> None:
@@ -218,7 +231,10 @@ class Pacer:
             )
 
     def _plan_report(self) -> None:
-        """At most one report is on its way. A refusal gets its counts now, and others when their batch leaves."""
+        """Schedules the next report. At most one is on its way.
+
+        The report of a refusal is built now, and any other one when its batch leaves.
+        """
         due = math.inf if self._has_stopped or self._reporting else min(keeper.report_due for keeper in self.turns.all)
         pace = self.keeper.pace
         now = monotonic()
@@ -258,14 +274,15 @@ class Pacer:
         if isinstance(status, LeaseError):
             self._handle_failure(status)
             return
-        if status.get("restUntil") and (refusal := self._reported):
+        is_in_cooldown = bool(status.get("restUntil"))
+        if is_in_cooldown and (refusal := self._reported):
             log.debug("%s goes on refusing %s, so this exit is in cooldown", self._site_name, self._exit.label)
             refusal.on_cooldown()
         if self._has_stopped or status.get("rotation", {}).get("outcome", "Kept") != "Kept":
             return
         if self._sender.has_left(status):
             self._holder.lose(self._exit)
-        elif status.get("restUntil"):
+        elif is_in_cooldown:
             self._holder.start_replace(self._exit, {key: it for key, it in message.spec.items() if key != "pace"})
         else:
             self._adopt(Pace.of(status))

@@ -30,13 +30,14 @@ def take(namespace: str, wanted: Wanted) -> str:
 
 
 def put_back(request_id: str, namespace: str, wanted: Wanted) -> None:
-    """The server has denied the create with this ID."""
+    """Keeps the ID of a create that the server has denied, for the next create of the same kind."""
     _denied[request_id] = _kind(namespace, wanted)
     if len(_denied) > MAX_DENIED:
         del _denied[next(iter(_denied))]
 
 
 def _kind(namespace: str, wanted: Wanted) -> tuple[object, ...]:
+    """Returns a key that is equal for the creates that may use each other's IDs."""
     host = wanted.target
     with suppress(ValueError):
         host = urlsplit(str(host)).hostname or host

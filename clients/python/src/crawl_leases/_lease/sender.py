@@ -1,6 +1,7 @@
-"""What this process has to tell the server about one binding: its counts, its reports and its renewals. No I/O.
+"""What this process has to tell the server about one exit of one lease: its counts, reports and renewals. No I/O.
 
-The counts are running totals, and each report has a sequence number. So whatever gets no answer can be repeated.
+The outbox collects these messages, and sends them in batches. The counts are running totals, and each report has a
+sequence number. So whatever gets no answer can be repeated.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ from typing import Any
 from ..errors import LeaseError
 from .exit import Exit
 
-#: How many seconds after the previous batch a message may cause the next one.
+#: The values for a message's `gap`: the seconds after the previous batch before it may cause the next one.
 AT_ONCE = 0.0
 SOON = 0.25
 ROUTINE = 1.0
@@ -61,6 +62,7 @@ class Message(asyncio.Future[MessageAnswer]):
 
     @property
     def is_offer(self) -> bool:
+        """Whether it lets the server exchange the exit, or give it to another crawler."""
         return "rotation" in self.spec and not self.dry_run
 
     @property
@@ -72,7 +74,7 @@ class Message(asyncio.Future[MessageAnswer]):
         self.attempts += 1
 
     def expire_unsent(self) -> None:
-        """It has certainly not reached the server, and is not repeated."""
+        """Prevents a repetition. Call it only if the message has certainly not reached the server."""
         self.attempts = 0
         self.expires = -math.inf
 
@@ -89,7 +91,7 @@ class Sender:
         self.binding = exit.binding
         self.has_full_counts = exit.has_full_counts
         self.totals: Counter[str] = Counter()
-        #: This goes with the totals, but is no sum: the status of the last error page.
+        #: The status of the last error page. It is sent with the totals, although it is no sum.
         self._latest: dict[str, int] = {}
         #: The totals that the server has confirmed.
         self.confirmed: Counter[str] = Counter()
@@ -106,6 +108,7 @@ class Sender:
         self._sequence = 0
         self._answered = 0
         self._messages: list[Message] = []
+        #: When the totals first changed after the last batch. It is infinite if they have not.
         self._changed_at = math.inf
 
     def add(self, counts: Mapping[str, int]) -> None:
@@ -140,7 +143,7 @@ class Sender:
                 self.hurry(message, SOON)
 
     def leave(self) -> None:
-        """The lease leaves the exit, so it is too late for an offer. The other reports are still worth sending."""
+        """The lease leaves the exit. Withdraws its offers, and the reports that have not been built yet."""
         for message in self.waiting:
             if message.build is not None or "rotation" in message.spec:
                 message.cancel()
@@ -153,8 +156,9 @@ class Sender:
 
     def next_batch(self, previous: float) -> float:
         """When it needs a batch, if the last one has left at `previous`."""
-        counts = max(self._changed_at + COUNTS_SECONDS, previous + ROUTINE)
-        return max(self.not_before, min([counts, *(max(it.due, previous + it.gap) for it in self.waiting)]))
+        counts_due = max(self._changed_at + COUNTS_SECONDS, previous + ROUTINE)
+        messages_due = [max(message.due, previous + message.gap) for message in self.waiting]
+        return max(self.not_before, min([counts_due, *messages_due]))
 
     def take(self, now: float) -> list[Message]:
         """Returns its messages for a batch that leaves now. Repeats come first, and a renewal follows the totals."""
@@ -167,10 +171,11 @@ class Sender:
         # The answer to an offer decides what the lease has, so a renewal waits for it.
         renewals = [] if any(it.is_offer for it in reports) else [it for it in ready if it.is_renewal]
         is_due = now >= max(self._changed_at + ROUTINE, self.not_before) or renewals
-        if is_due and self.totals != self.confirmed and all(message.dry_run for message in reports):
+        carries_totals = any(not message.dry_run for message in reports)
+        if is_due and self.totals != self.confirmed and not carries_totals:
             self.routine_counts = Message(ONLY_COUNTS, ROUTINE)
             reports.append(self.routine_counts)
-        if is_due or not all(message.dry_run for message in reports):
+        if is_due or carries_totals:
             self._changed_at = math.inf
         # The server would ignore a report that has failed while a later one has succeeded.
         for message in reports:
@@ -183,8 +188,12 @@ class Sender:
         """Returns the spec for the next attempt, with the newest totals."""
         message.totals = self.totals.copy()
         sender = {"id": self._id, "sequence": message.sequence, "totals": dict(message.totals) | self._latest}
-        sender |= {"last": True} if message.is_last else {}
-        return {**message.spec, "binding": self.binding} | ({} if message.dry_run else {"sender": sender})
+        if message.is_last:
+            sender["last"] = True
+        spec = {**message.spec, "binding": self.binding}
+        if not message.dry_run:
+            spec["sender"] = sender
+        return spec
 
     def back_off(self, until: float) -> None:
         self.failures += 1
@@ -195,7 +204,7 @@ class Sender:
         self.not_before = -math.inf
 
     def subtract(self, counts: Counter[str]) -> None:
-        """The server has got these counts as increments."""
+        """Takes counts out of the totals, because the server has got them as increments."""
         self.totals -= counts
 
     def note_understood(self) -> None:
@@ -207,7 +216,7 @@ class Sender:
         return is_about_counts and self.totals == self.confirmed
 
     def settle(self, message: Message, answer: MessageAnswer, *, is_temporary: bool) -> None:
-        """Takes the answer to an attempt."""
+        """Takes the answer to an attempt. The message ends, unless the failure is temporary and it has time left."""
         if is_temporary and self.totals != self.confirmed:
             self._changed_at = min(self._changed_at, monotonic())
         if message.sequence and not isinstance(answer, LeaseError) and answer:
@@ -217,5 +226,6 @@ class Sender:
                 self.confirmed = message.totals
             if message is self.routine_counts and self.has_left(answer):
                 self.renew_soon()
-        if not message.done() and not (is_temporary and monotonic() < message.expires):
+        is_repeated = is_temporary and monotonic() < message.expires
+        if not message.done() and not is_repeated:
             message.set_result(answer)

@@ -1,8 +1,9 @@
-"""Sends the messages of a batch one by one: for servers before 0.5.0, and for roles that may not send a batch.
-It also sends the renewals that make up for a slow batch or a denied report.
+"""Sends the messages of a batch one by one, for servers before 0.5.0 and for roles that may not send a batch. It also
+sends the renewals that make up for a slow batch or a denied report.
 
-An old server ignores the totals, so the requests that it does not know yet go with the messages as increments. Those
-that it has counted are taken out of the totals, or it would count them again after its upgrade.
+A sender counts its lease's requests as running totals, which an old server ignores. So the counts that such a server
+lacks go with the messages as increments. They are then taken out of the totals, or the server would count them again
+after its upgrade.
 """
 
 import asyncio
@@ -20,15 +21,22 @@ MAX_REQUESTS = 8
 
 
 async def send(api: Api, batch: list[tuple[Sender, Message]], *, with_counts: bool = False) -> list[MessageAnswer]:
-    """The messages of one sender keep their order, and none follows one that has to be repeated."""
+    """Returns the answer to each message. Those of one sender keep their order, and stop at an outage.
+
+    With `with_counts`, renewals carry increments even if the server reads totals.
+    """
 
     async def send_in_order(sender: Sender, messages: list[Message]) -> None:
         failure: LeaseError | None = None
         async with places:
             for message in messages:
                 try:
-                    known_failure = failure or next(iter(unreachable), None)
-                    answers[message] = known_failure or await send_one(sender, message)
+                    if failure:
+                        answers[message] = failure
+                    elif unreachable:
+                        answers[message] = unreachable[0]
+                    else:
+                        answers[message] = await send_one(sender, message)
                 except Exception as error:
                     answer = as_lease_error(error)
                     answers[message] = answer
@@ -38,9 +46,12 @@ async def send(api: Api, batch: list[tuple[Sender, Message]], *, with_counts: bo
 
     async def send_one(sender: Sender, message: Message) -> Mapping[str, Any]:
         if message.is_renewal:
-            is_plain = sender.is_understood and not with_counts
-            return await (api.renew(sender.lease_name, {}) if is_plain else _renew(api, sender))
-        if message is sender.routine_counts and not (sender.is_understood and of_sender[sender][-1].is_renewal):
+            if sender.is_understood and not with_counts:
+                return await api.renew(sender.lease_name, {})
+            return await _renew_with_counts(api, sender)
+        # Routine counts are worth a request only before a renewal that does not carry them itself.
+        precedes_renewal = of_sender[sender][-1].is_renewal
+        if message is sender.routine_counts and not (sender.is_understood and precedes_renewal):
             return {}
         return await _report(api, sender, message)
 
@@ -57,9 +68,11 @@ async def send(api: Api, batch: list[tuple[Sender, Message]], *, with_counts: bo
 async def send_denied_counts(api: Api, batch: list[tuple[Sender, Message]], answers: list[MessageAnswer]) -> None:
     """If all reports of a sender were denied, another renewal carries its counts. That may change `answers`.
 
-    It follows only a renewal or the end of a binding. No report may be on its way, or the counts could arrive twice.
+    That renewal follows only an ordinary one, or the last report on an exit. No report may be on its way, or the counts
+    could arrive twice.
     """
     is_denied: dict[Sender, bool] = {}
+    # For each sender, this has the position of the message that the extra renewal follows.
     occasions: dict[Sender, int] = {}
     for index, ((sender, message), answer) in enumerate(zip(batch, answers, strict=True)):
         if not message.is_renewal and not message.dry_run:
@@ -69,9 +82,11 @@ async def send_denied_counts(api: Api, batch: list[tuple[Sender, Message]], answ
     renewals = [(it, Message(None, AT_ONCE)) for it in occasions if is_denied.get(it) and it.totals != it.confirmed]
     if not renewals:
         return
-    for (sender, _), answer in zip(renewals, await send(api, renewals, with_counts=True), strict=True):
+    renewal_answers = await send(api, renewals, with_counts=True)
+    for (sender, _), answer in zip(renewals, renewal_answers, strict=True):
         index = occasions[sender]
-        if batch[index][1].is_renewal or (isinstance(answer, LeaseError) and is_outage(answer)):
+        _, occasion = batch[index]
+        if occasion.is_renewal or (isinstance(answer, LeaseError) and is_outage(answer)):
             answers[index] = answer
 
 
@@ -90,7 +105,7 @@ async def renew_if_late(api: Api, lease_name: str, renewal: Message, due: float,
             renewal.set_result(answer)
 
 
-async def _renew(api: Api, sender: Sender) -> Mapping[str, Any]:
+async def _renew_with_counts(api: Api, sender: Sender) -> Mapping[str, Any]:
     counts = sender.totals - sender.confirmed
     status = await api.renew(sender.lease_name, counts)
     sender.subtract(counts)
@@ -98,6 +113,7 @@ async def _renew(api: Api, sender: Sender) -> Mapping[str, Any]:
 
 
 async def _report(api: Api, sender: Sender, message: Message) -> Mapping[str, Any]:
+    """Sends one report, with the counts in the form that this server's version reads."""
     spec = sender.report_of(message)
     counts = sender.totals - sender.confirmed
     if message.dry_run:
@@ -111,7 +127,7 @@ async def _report(api: Api, sender: Sender, message: Message) -> Mapping[str, An
         is_paced_refusal = "pace" in spec and is_failure
         if counts and (is_end or is_paced_refusal):
             with suppress(LeaseError):
-                await _renew(api, sender)
+                await _renew_with_counts(api, sender)
         return {} if has_only_counts else await api.report(sender.lease_name, spec)
     if has_only_counts and not counts and sender.is_understood is False:
         return {}
@@ -129,5 +145,8 @@ async def _report(api: Api, sender: Sender, message: Message) -> Mapping[str, An
 
 
 def _has_counted_offer(message: Message, status: Mapping[str, Any]) -> bool:
-    """Its counts count only if the lease leaves the exit. If it has left already, an earlier attempt has done that."""
+    """Whether the server has taken the counts in an offer to exchange the exit.
+
+    It does so only if the lease leaves the exit. If the lease has left already, an earlier attempt has delivered them.
+    """
     return status["rotation"]["outcome"] != "Kept" if "rotation" in status else message.attempts > 1

@@ -1,4 +1,8 @@
-"""The timekeepers of one lease: its own, and one for each host if the lease serves several. No I/O and no clock."""
+"""The timekeepers of one lease: its own, and one for each host if the lease serves several. No I/O and no clock.
+
+A timekeeper computes turns, which are the times at which a pace lets requests start. A request needs a turn in each
+timekeeper that applies to it.
+"""
 
 import math
 import re
@@ -9,17 +13,17 @@ from .pace import IDLE_GAP, Gate, Limit, Pace, Refusal, Timekeeper
 #: The most hosts that have a timekeeper of their own. Further ones share that of UNNAMED_HOSTS.
 MAX_HOSTS = 16
 UNNAMED_HOSTS = "*.*"
-#: In a pace, it stands for all hosts that the server does not list.
+#: The name under which a pace has the common limit of all hosts that it does not list.
 OTHER_HOSTS = "*"
 _HOST_NAME = re.compile(r"[a-z0-9._:-]{1,253}")
 
 
 class Turns:
-    """A request without a host keeps only the pace of the lease, which is then that of the host in its target."""
+    """In all methods, the host None stands for the target of the lease, which has only the lease's own timekeeper."""
 
     def __init__(self, own: Timekeeper) -> None:
         self.own = own
-        #: It is replaced and never changed, because the threads of the crawler read it.
+        #: The timekeeper of each host. The dictionary is replaced and never changed, because other threads read it.
         self._hosts: dict[str, Timekeeper] = {}
 
     @property
@@ -41,19 +45,20 @@ class Turns:
         return keeper
 
     def can_name(self, host: str) -> bool:
+        """Whether this host has a timekeeper of its own, or can still get one."""
         return host in self._hosts or len(self._hosts) < MAX_HOSTS
 
-    def binding(self, host: str | None) -> set[Timekeeper]:
+    def _keepers_for(self, host: str | None) -> set[Timekeeper]:
         """Returns the timekeepers in which a request to this host needs a turn."""
         listed = self.own.pace.hosts if self.own.pace else {}
         is_other = OTHER_HOSTS in listed and host is not None and self.of(host).pace is None
         return {self.own, self.of(host), self.of(OTHER_HOSTS if is_other else None)}
 
     def turn(self, host: str | None) -> float:
-        return max(keeper.turn for keeper in self.binding(host))
+        return max(keeper.turn for keeper in self._keepers_for(host))
 
     def start(self, host: str | None, now: float, *, counts_pages: bool = True) -> None:
-        for keeper in self.binding(host):
+        for keeper in self._keepers_for(host):
             keeper.start(now, counts_pages=counts_pages)
 
     def note_sent(self, host: str | None, now: float) -> None:
@@ -70,7 +75,7 @@ class Turns:
 
     def limit(self, host: str | None) -> Limit | None:
         """Returns the lowest limit for requests to this host."""
-        paces = [keeper.pace for keeper in self.binding(host)] if self.own.pace else ()
+        paces = [keeper.pace for keeper in self._keepers_for(host)] if self.own.pace else ()
         limits = [(pace.rate, pace.limited_by) for pace in paces if pace and pace.rate and pace.limited_by]
         if not limits:
             return None
@@ -89,15 +94,15 @@ class Turns:
             keeper.adopt(pace and pace.hosts.get(name), now)
 
     def report(self, now: float) -> dict[str, Any]:
-        """Returns the spec of the next report. It has room for one refusal."""
+        """Returns the spec of the next report, with the counts of all hosts. It has room for only one refusal."""
         spec = self.own.report(now)
         for name, keeper in self._hosts.items():
-            part = keeper.report(now, with_refusal=spec["result"] == "OK")
-            counts = {key: part["pace"].pop(key) for key in ("successes", "milliseconds", "heldBack")}
+            host_spec = keeper.report(now, with_refusal=spec["result"] == "OK")
+            counts = {key: host_spec["pace"].pop(key) for key in ("successes", "milliseconds", "heldBack")}
             spec["pace"].setdefault("hosts", []).append(counts | {"name": name, "refused": bool(keeper.reported)})
             if keeper.reported:
-                evidence = {key: value for key, value in part["pace"].items() if key in ("evidence", "mayMove")}
-                spec = part | {"pace": spec["pace"] | evidence}
+                evidence = {key: value for key, value in host_spec["pace"].items() if key in ("evidence", "mayMove")}
+                spec = host_spec | {"pace": spec["pace"] | evidence}
         return spec
 
     @property

@@ -20,7 +20,7 @@ Source = str | Labels | None
 
 @dataclass(frozen=True)
 class Wanted:
-    """What the caller asked for."""
+    """The settings of a lease. It is hashable, so that requests with equal settings can share their leases."""
 
     pool: str | None
     target: str | None
@@ -30,10 +30,11 @@ class Wanted:
     wait: int
     name: str | None
     session: str | None = None
-    #: Whether requests wait for their turn, so that the server may set their rate.
+    #: Whether the server may set the rate of the requests.
     pace: bool = False
-    #: For a lease that rotates: the ID of its crawl, and the number beyond which the leases of that are extra ones.
+    #: An ID that all leases of one crawler for one site share. The server exchanges the exits of leases that have one.
     crawl: str | None = None
+    #: How many leases with that ID the crawler needs. Further ones only make it faster.
     needed_leases: int | None = None
     #: Whether the leases only test other exits for a challenge. This keeps them apart from those of the crawl.
     is_for_test: bool = False
@@ -57,6 +58,7 @@ class Wanted:
         return replace(self, pool=namespace + slash + name)
 
     def may_share_proxies(self, other: "Wanted") -> bool:
+        """Whether the two leases could get the same proxies, as far as their pools and labels show."""
         if self.pool and other.pool:
             return self.pool_name == other.pool_name
         labels = dict(self.selector or ())
@@ -85,7 +87,7 @@ class Wanted:
 
 
 def source_of(pool: str | None, selector: object, names: tuple[str, str] = ("pool", "selector")) -> Source:
-    """`names` are those under which the user has passed the two arguments."""
+    """Checks the pool and the selector, and returns the one that is set. Errors call them by `names`."""
     if pool and not isinstance(pool, str):
         raise ConfigurationError(f"{names[0]} must be the name of a pool, not {pool!r}. For labels, use {names[1]}")
     if selector is None:
@@ -102,7 +104,7 @@ def split_source(source: Source) -> tuple[str | None, Labels | None]:
 
 
 def session_name(session: object) -> str | None:
-    """Accounts often have numbers. Other objects have no text that is certain to be the same in the next run."""
+    """Turns the user's session into a string. Only strings, integers and UUIDs have the same text in the next run."""
     if session is None or isinstance(session, str):
         return session or None
     if isinstance(session, bool) or not isinstance(session, int | UUID):
@@ -111,14 +113,14 @@ def session_name(session: object) -> str | None:
 
 
 def switch(name: str, value: object) -> bool:
-    """A text such as "false" would count as true, and a number may be meant as a rate."""
+    """Checks that a setting is a boolean. The text "false" would count as true, and a number may be meant as a rate."""
     if not isinstance(value, bool):
         raise ConfigurationError(f"{name} must be True or False, not {value!r}")
     return value
 
 
 def whole_seconds(name: str, seconds: float) -> int:
-    """The API has no fractions of a second."""
+    """Checks a time, and rounds it up, because the API has no fractions of a second."""
     if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
         raise ConfigurationError(f"{name} must be a finite number of seconds, 0 or more, not {seconds!r}")
     return math.ceil(seconds)
@@ -130,7 +132,8 @@ def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: b
         message = "spec.target needs the host of the URL, which has none: begin it like https://example.com/"
         raise ApiError(422, "Invalid", message, fields={"spec.target"})
     pool, labels = split_source(source)
-    return Wanted(pool, f"[{site}]" if ":" in site else site, labels, ("http", "https"), ttl, 60, None, session, pace)
+    target = f"[{site}]" if ":" in site else site
+    return Wanted(pool, target, labels, ("http", "https"), ttl, wait=60, name=None, session=session, pace=pace)
 
 
 def at_least(minimum: int, name: str, value: int) -> int:

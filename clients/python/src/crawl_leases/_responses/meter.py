@@ -6,9 +6,9 @@ from weakref import WeakSet
 
 Chunk = TypeVar("Chunk", bound=Sized)
 
-#: No library shows the size of a CONNECT with its TLS handshake. It is between 2 and 7 kB, mostly for certificates.
+#: An estimate for a CONNECT with its TLS handshake, which no library shows. Real ones take between 2 and 7 kB.
 HANDSHAKE_BYTES = 3500
-#: For the first lines of a request and its response, and for the headers that libraries add at the last moment.
+#: An estimate for the first lines of a request and its response, and for the headers that libraries add late.
 FRAMING_BYTES = 100
 #: The bytes of a body that arrive even if nobody reads them.
 BUFFERED_BYTES = 128_000
@@ -19,7 +19,7 @@ _known_connections: WeakSet[object] = WeakSet()
 
 
 class Meter:
-    """It passes bytes on as they come, because a program may read a body long after its request has ended."""
+    """Passes the bytes of one request to `add` as they come, because a program may read a body much later."""
 
     def __init__(self, add: Callable[[int], None]) -> None:
         self.add = add
@@ -27,17 +27,21 @@ class Meter:
         self._advance = 0
 
     def connection(self, url: object, connection: object | None) -> None:
-        """`connection` is any object that lives as long as the connection, or None if that is not used again."""
+        """Counts the TLS handshake, unless this connection has been counted before.
+
+        `connection` is any object that lives as long as the connection, or None if that is not used again.
+        """
         if str(url).startswith("https:") and connection not in _known_connections:
             self.add(HANDSHAKE_BYTES)
             if connection is not None:
                 _known_connections.add(connection)
 
     def request(self, url: object, headers: Mapping[str, str]) -> None:
-        """Includes the body if the headers have its length."""
+        """Counts the head of a request, and its body if the headers have the length."""
         self.add(FRAMING_BYTES + len(str(url)) + header_bytes(headers.items()) + content_length(headers))
 
     def response(self, method: str | None, status: int, headers: Mapping[str, str]) -> None:
+        """Counts the head of a response, and the start of its body, which arrives even if nobody reads it."""
         self._advance = 0 if method == "HEAD" or status == 304 else min(content_length(headers), BUFFERED_BYTES)
         self.add(header_bytes(headers.items()) + self._advance)
 

@@ -1,4 +1,9 @@
-"""What one response looks like. No I/O and no state."""
+"""Reads one response or network error into an `Outcome`: a success, a ban, a rate limit or an error. No I/O and no
+state.
+
+A rule is the user's own function for that, and a ruling is what it has returned. It comes before the status codes and
+before the known block pages.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
@@ -122,7 +127,7 @@ class Outcome:
 
     @property
     def is_served(self) -> bool:
-        """An error page of the site does not show that it serves this exit, even if it counts as OK."""
+        """Whether the site serves this exit. A 5xx does not show that, even if it counts as OK."""
         return self.result == Result.OK and (self.status or 0) < 500
 
     @property
@@ -136,10 +141,11 @@ class StatusCodes:
 
     banned: Collection[int]
     rate_limited: Collection[int]
-    #: Whether a 5xx over HTTPS may be a refusal. Only pauses can show that.
+    #: Whether the crawl is throttled. Only then may a 5xx over HTTPS count as a failure, because pauses can test that.
     paces: bool = False
-    #: Whether to recognise known blocks, and the status codes whose meaning the user has set, so that none is one.
+    #: Whether to recognise known blocks.
     known_blocks: bool = False
+    #: The status codes whose meaning the user has set. A response with one of them never counts as a known block.
     explicit: Collection[int] = ()
 
     @classmethod
@@ -151,7 +157,7 @@ class StatusCodes:
         paces: bool,
         known_blocks: bool | None,
     ) -> "StatusCodes":
-        """None stands for a setting that the user has left out."""
+        """Fills in the defaults. None stands for a setting that the user has left out."""
         if known_blocks and not paces:
             raise ConfigurationError(
                 "known blocks are recognised only with pacing: leave out either known_blocks=True or pace=False (in "
@@ -161,12 +167,12 @@ class StatusCodes:
         explicit = {code for usual, codes in lists.items() if codes is not None for code in (usual, *codes)}
         banned = {BANNED_STATUS} if banned is None else banned
         rate_limited = {RATE_LIMITED_STATUS} if rate_limited is None else rate_limited
-        return cls(banned, rate_limited, paces, paces and known_blocks is not False, explicit)
+        return cls(banned, rate_limited, paces, known_blocks=paces and known_blocks is not False, explicit=explicit)
 
     def read(
         self, url: str, status: int, retry_after: str | None, ruling: object = None, location: str | None = None
     ) -> Outcome:
-        """`ruling` is what the user's rule has returned."""
+        """Reads a response by its status and the `ruling` alone."""
         if ruling and ruling not in list(Result):
             raise ConfigurationError(
                 f'a rule must return "Banned", "RateLimited", "Error", "OK" or None, but it returned {ruling!r}'
@@ -219,6 +225,7 @@ class StatusCodes:
         outcome = self.read(url, status, headers.get("retry-after"), ruling, headers.get("location"))
         if self._may_be_block(url, status, headers, ruling):
             block = find_block(status, headers, body)
+            # Some blocks are known by the URL to which they redirect, and this response may come from such a URL.
             target = final_url or (url if status >= 400 else None)
             redirect = find_block(HTTPStatus.FOUND, {"location": target}) if target else None
             if found := block or redirect:
@@ -240,7 +247,7 @@ class StatusCodes:
         return Outcome(Result.ERROR, status, no_tunnel=True, is_proxy_at_fault=status in PROXY_FAULTS, answer=answer)
 
     def read_error(self, error: NetworkError, exit: Exit) -> Outcome:
-        """This also takes the password out of the exception."""
+        """Reads a network error, and takes the password out of its exception."""
         outcome = Outcome(Result.ERROR, is_bad_certificate=error.is_bad_certificate, answer=error.explain(exit))
         if not self.paces or error.head is None:
             return outcome
@@ -254,6 +261,7 @@ class StatusCodes:
         return not (status >= 400 and url.startswith("http:") and names_proxy(headers))
 
     def _is_from_proxy(self, url: str, status: int, headers: Mapping[str, str], ruling: object) -> bool:
+        """Whether the proxy has answered in place of the site, which is possible only without TLS."""
         if status < 400 or not url.startswith("http:"):
             return False
         if status == 407:

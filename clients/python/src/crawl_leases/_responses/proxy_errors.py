@@ -10,13 +10,13 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Self
 
-#: impit, Chromium and Firefox show it only by their messages.
+#: The messages with which impit, Chromium and Firefox say that a proxy has failed. They have no types for that.
 UNREACHABLE = re.compile(r'"(tcp connect|dns) error"|ERR_PROXY_CONNECTION_|UNKNOWN_PROXY_HOST')
 NO_TUNNEL = re.compile(r"Proxy rejected|\bTunnel[A-Z]|ERR_TUNNEL_|ERR_PROXY_|ERROR_PROXY_")
 NO_LOGIN = re.compile(r"Proxy authentication required|ERROR_PROXY_AUTHENTICATION_")
 #: curl has the same error code for a refused CONNECT and an unreachable proxy, so only its message tells them apart.
 CURL_REFUSAL = re.compile(r"CONNECT tunnel failed, response (\d+)")
-#: Its error codes for a broken answer.
+#: curl's error codes for a broken answer.
 CURL_BAD_ANSWERS = (8, 56)
 NO_CONNECTION = (errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH)
 
@@ -43,13 +43,16 @@ def _text(value: str | bytes) -> str:
 
 
 def record_failure(error: BaseException, failure: TunnelFailure | None) -> None:
-    """Unlike `raise ... from`, this leaves the exception its own causes."""
+    """Stores the failure in the exception. Unlike `raise ... from`, this leaves the exception its own causes."""
     if failure is not None:
         vars(error)["lease_tunnel_failure"] = failure
 
 
 def find_failure(causes: Sequence[BaseException]) -> TunnelFailure | None:
-    """Takes an exception and its causes. A record is removed, because the proxy may have repeated its password."""
+    """Returns the failure that an exception and its causes show, or None if the request has passed the proxy.
+
+    A recorded failure is removed from the exception, because the proxy may have repeated its password.
+    """
     recorded: TunnelFailure | None = vars(causes[0]).pop("lease_tunnel_failure", None)
     if recorded:
         return recorded
@@ -83,7 +86,8 @@ def _read_aiohttp(error: Any, _: object) -> TunnelFailure | None:
 def _read_httpx(error: Any, causes: Sequence[Any]) -> TunnelFailure | None:
     match type(error).__name__:
         case "ProxyError":
-            return TunnelFailure.refusal(*str(error).partition(" ")[::2])
+            status, _, reason = str(error).partition(" ")
+            return TunnelFailure.refusal(status, reason)
         case "ConnectError" if any(map(_is_failed_connection, causes)):
             return TunnelFailure(None)
     return None
@@ -114,10 +118,13 @@ def _read_message(error: Any, _: object) -> TunnelFailure | None:
         return TunnelFailure(None)
     if NO_LOGIN.search(message):
         return TunnelFailure.refusal(407)
-    return TunnelFailure.refusal(message.partition("status code ")[2][:3]) if NO_TUNNEL.search(message) else None
+    if NO_TUNNEL.search(message):
+        _, _, from_status = message.partition("status code ")
+        return TunnelFailure.refusal(from_status[:3])
+    return None
 
 
-#: By the package of an exception. Each reader gets the exception and its causes.
+#: The function that reads the exceptions of each package. It gets the exception and its causes.
 READERS: dict[str, Callable[[Any, Sequence[Any]], TunnelFailure | None]] = {
     "aiohttp": _read_aiohttp,
     "curl_cffi": _read_curl,

@@ -1,7 +1,7 @@
 """Tells whether a request has passed its proxy, and quotes what the proxy has answered.
 
-Over plain HTTP, a site's own 402 looks like that of the proxy until a control request has worked. A vendor's 503 at its
-limit on connections can look like a dead host, so a crawl of many hosts can lose a few pages to it.
+Over plain HTTP, a site's own 402 looks like that of the proxy until another page has come through that exit. A
+vendor's 503 at its limit on connections can look like a dead host, so a crawl of many hosts can lose a few pages to it.
 """
 
 import asyncio
@@ -19,7 +19,9 @@ from urllib.parse import unquote, urlsplit
 from .._lease.exit import Exit, hide_password
 from .proxy_errors import find_failure
 
+#: The timeout of a control CONNECT, which tests whether a proxy opens any tunnel at all.
 CONTROL_SECONDS = 10
+#: The most characters of a proxy's answer that a message quotes.
 MAX_ANSWER = 200
 #: The idle seconds after which a connection is closed when a proxy is at fault. A vendor may limit our connections.
 IDLE_SECONDS = 1.0
@@ -36,7 +38,7 @@ BAD_CERTIFICATE = re.compile(
     r"certificate verify failed|curl: \(60\)|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT"
 )
 
-#: To load the CAs takes long.
+#: Returns the TLS context for https:// proxies. It is cached, because loading the CAs takes long.
 _tls = cache(ssl.create_default_context)
 
 
@@ -45,11 +47,7 @@ class NetworkError:
 
     def __init__(self, error: BaseException) -> None:
         self._error = error
-        self._causes = [error]
-        # The caller may be handling an earlier error, which is then the context of this one.
-        unrelated = (None, sys.exception())
-        while (cause := self._causes[-1].__cause__ or self._causes[-1].__context__) not in (*unrelated, *self._causes):
-            self._causes.append(cause)  # type: ignore[arg-type]
+        self._causes = _with_causes(error)
         failure = find_failure(self._causes)
         self.is_unreachable = failure is not None and failure.head is None
         #: The status line and the headers, as far as they have come. None if the request has passed the proxy.
@@ -76,6 +74,12 @@ class NetworkError:
             answer = f"the site's certificate is not accepted ({details})"
         else:
             answer = f"no response ({kind})" if self.head is None else f"the proxy opened no tunnel ({kind})"
+        self._rewrite_error(answer, exit)
+        return answer
+
+    def _rewrite_error(self, answer: str, exit: Exit) -> None:
+        """Adds the proxy's answer to the exception. A message that is not safe to show is replaced with that answer."""
+        error = self._error
         hide_password(error, exit)
         texts = [self.head or "", *(f"{cause} {cause!r}" for cause in self._causes)]
         is_unfit = len(self._reason) > MAX_ANSWER or not self._reason.isprintable()
@@ -89,8 +93,22 @@ class NetworkError:
             vars(error).update(message=answer)
         elif self.status is not None:
             *others, last = error.args or [""]
-            error.args = (*others, f"{last}: {answer}".lstrip(": ")) if isinstance(last, str) else (*error.args, answer)
-        return answer
+            if isinstance(last, str):
+                error.args = (*others, f"{last}: {answer}".lstrip(": "))
+            else:
+                error.args = (*error.args, answer)
+
+
+def _with_causes(error: BaseException) -> list[BaseException]:
+    """Returns the exception, followed by its causes."""
+    causes = [error]
+    # The caller may be handling an earlier error, which is then the context of this one.
+    unrelated = sys.exception()
+    while True:
+        cause = causes[-1].__cause__ or causes[-1].__context__
+        if cause is None or cause in (unrelated, *causes):
+            return causes
+        causes.append(cause)
 
 
 def names_proxy(headers: Mapping[str, str]) -> bool:
@@ -98,7 +116,7 @@ def names_proxy(headers: Mapping[str, str]) -> bool:
 
 
 def quote_answer(status: int, reason: str, head: str, exit: Exit) -> str:
-    """The text comes from a stranger, who may repeat our login."""
+    """Returns a proxy's answer for a message. It is short and escaped, and lacks our login, which it may repeat."""
     errors = ", ".join(ERROR_HEADER.findall(head))
     text = _hide(f"{reason.strip()} ({errors})" if errors else reason, exit).strip()[:MAX_ANSWER]
     escaped = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
@@ -107,7 +125,10 @@ def quote_answer(status: int, reason: str, head: str, exit: Exit) -> str:
 
 
 def _hide(text: str, exit: Exit) -> str:
-    """Encoders disagree about which characters need a percent sign, so the text is decoded and searched again."""
+    """Replaces the proxy's password with asterisks, in all encodings in which it may appear.
+
+    Encoders disagree about which characters need a percent sign, so the text is decoded and searched again.
+    """
     login = exit.playwright
     if not (password := login.get("password")):
         return unquote(text)
