@@ -12,10 +12,11 @@ from .._rule.host import MAX_EXITS, MEMORY
 
 log = logging.getLogger("crawl_leases")
 
-#: The seconds of block pages after which every exit counts as blocked. They come sooner than good pages.
+#: The seconds of nothing but block pages after which every exit counts as blocked. A shorter time proves nothing,
+#: because block pages arrive faster than good ones.
 BLOCKED_SECONDS = 10.0
 
-#: What the warning can be about.
+#: The situations that a warning can describe.
 EVERY_EXIT = "through every exit that was tried"
 EVERY_EXIT_AFTER_PAGES = (
     f"{EVERY_EXIT}. It has served pages before, so the crawl may have been too fast, and pages wait for up to five "
@@ -23,7 +24,7 @@ EVERY_EXIT_AFTER_PAGES = (
 )
 SOME_PAGES = f"for some pages, {EVERY_EXIT}"
 KEPT_EXIT = "through the exit that this crawl keeps. It stays there, because a pass is bound to the address"
-#: The usual advice for these blocks is to take a browser.
+#: The advice for a crawl that already uses a browser, in place of the usual advice to take one.
 BROWSER_ADVICE = {
     "browser": "Your browser has not passed it, so ask the site for access or for an API.",
     "either": ADVICE["exit"],
@@ -38,6 +39,7 @@ class BlockNews:
     """What has been said about the blocks of one site."""
 
     def __init__(self) -> None:
+        #: The warnings so far: the block, the situation, and whether only one exit had been tried.
         self._warnings: set[tuple[str, str, bool]] = set()
         self._retried_challenges: set[str] = set()
         self._reported_at: dict[tuple[str, str], float] = {}
@@ -74,7 +76,8 @@ class BlockNews:
         `only_proxy` is set if no other exit was tried. The warning then comes again when others have the block too.
         """
         key = name, situation, only_proxy is not None
-        if key in self._warnings or (name, situation, False) in self._warnings:
+        key_for_several_exits = name, situation, False
+        if key in self._warnings or key_for_several_exits in self._warnings:
             return
         self._warnings.add(key)
         title = BLOCKS[name].title

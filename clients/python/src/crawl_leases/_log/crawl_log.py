@@ -57,9 +57,10 @@ class CrawlLog:
 
     @classmethod
     def open_shared(cls, *, was_closed: bool = False) -> "CrawlLog":
-        """All adapters of a process share one log, because a program may have one for each account or page.
+        """Returns the log that all adapters of a process share, because a program may have one for each page.
 
-        A late request, such as a redirect, opens a closed adapter again. That alone causes no second summary.
+        A late request, such as a redirect, opens an adapter that `was_closed` again. That alone causes no second
+        summary.
         """
         shared = _shared.setdefault(os.getpid(), cls())
         with shared._lock:
@@ -70,7 +71,7 @@ class CrawlLog:
         return shared
 
     def close_shared(self) -> None:
-        """An adapter with few requests counts as part of a longer crawl, whose summary comes later."""
+        """Writes the summary when the last adapter closes. One with few requests counts as part of a longer crawl."""
         with self._lock:
             self._users -= 1
             if not self._users and self._total.requests >= self._earlier_requests + FEW_REQUESTS:
@@ -87,7 +88,10 @@ class CrawlLog:
         status: int = 200,
         proxy: str = "",
     ) -> None:
-        """`exit` is None if the address may change. Redirects, robots.txt and control requests are no pages."""
+        """Counts a good response. `exit` is None if the address may change.
+
+        `is_page` is false for redirects, robots.txt and requests that only test an exit.
+        """
         with self._lock:
             site, minute = self._site(host, started)
             site.succeed(exit, started, monotonic())
@@ -129,7 +133,7 @@ class CrawlLog:
                 counts.expire()
 
     def tell_of_long_wait(self, host: str, reason: str, advice: str, *, has_failed: bool) -> None:
-        """The first page of a host speaks for the others. A wait among pages that arrive is no problem."""
+        """Says why a page waits, once for each host. While other pages arrive, a mere wait is no warning."""
         with self._lock:
             if len(self._long_waits) < FEW_LINES and (host, has_failed) not in self._long_waits:
                 self._long_waits.add((host, has_failed))
@@ -220,6 +224,7 @@ class CrawlLog:
             _unfinished.pop(self, None)
 
     def _site(self, host: str, started: float) -> tuple[SiteLog, Counts]:
+        """Returns the log of this host, and its counts for the present minute. It begins either if needed."""
         if self._due == math.inf:
             self._total.begin(min(self._total.since, started))
             self._minute.begin(started)
@@ -240,23 +245,30 @@ class CrawlLog:
         _background.call(lambda: asyncio.get_running_loop().call_later(LINE_SECONDS, self.end_minute))
 
     def _announce(self, site: SiteLog, minute: Counts) -> None:
-        """A new problem does not wait for the end of the minute. A block has a warning of its own."""
-        state = state_of(outage.last) if (outage := site.outage()) else State.NO_PROXY
+        """Writes a line about a new problem at once. It leaves out blocks, which have a warning of their own."""
+        outage = site.outage()
+        state = state_of(outage.last) if outage else State.NO_PROXY
         problem = _problem(site, state)
         if self._announcements < FEW_LINES and state is not State.BLOCK_PAGES and problem not in site.announced:
             site.announce(problem)
             self._announcements += 1
-            self._write(site.describe(minute, monotonic())[1], is_problem=True)
+            _, line = site.describe(minute, monotonic())
+            self._write(line, is_problem=True)
 
     def _write_sites(self, sites: dict[SiteLog, Counts], total: Counts) -> dict[SiteLog, State]:
+        """Writes a line for each site, or the total and the worst sites if there are many. Returns their states."""
         now = monotonic()
         is_summary = total is self._total
         setting = self._settings.get(None, "")
-        lines = {site: site.describe(it, now, self._settings.get(site.host, setting)) for site, it in sites.items()}
+        states: dict[SiteLog, State] = {}
+        lines: dict[SiteLog, str] = {}
+        for site, counts in sites.items():
+            states[site], lines[site] = site.describe(counts, now, self._settings.get(site.host, setting))
         ranks = {state: rank for rank, state in enumerate(State)}
-        order = sorted(sites, key=lambda it: (ranks[lines[it][0]], -sites[it].requests, it.host))
+        # The worst state comes first, and then the busiest site.
+        order = sorted(sites, key=lambda it: (ranks[states[it]], -sites[it].requests, it.host))
         if len(order) > FEW_LINES:
-            problems = sum(state.is_problem for state, _ in lines.values())
+            problems = sum(state.is_problem for state in states.values())
             until = max(site.ended for site in sites) if is_summary else now
             more = "at least " if len(order) == MAX_SITES else ""
             figures = ", ".join(total.figures(until, is_summary=is_summary))
@@ -273,13 +285,13 @@ class CrawlLog:
                 if limit:
                     line += f" The speed is limited by {limit}."
             self._write(line, is_problem=bool(problems or status_verdict))
-            order = [site for site in order[:FEW_LINES] if lines[site][0] is not State.HEALTHY]
-        for state, line in map(lines.__getitem__, order):
-            self._write(line, is_problem=state.is_problem)
-        return {site: state for site, (state, _) in lines.items()}
+            order = [site for site in order[:FEW_LINES] if states[site] is not State.HEALTHY]
+        for site in order:
+            self._write(lines[site], is_problem=states[site].is_problem)
+        return states
 
     def _write(self, line: str, *, is_problem: bool) -> None:
-        """Python shows only warnings to a program that has not set up logging. A real crawl gets all lines there."""
+        """Logs a line. Without a setup for logging, a crawl of FEW_REQUESTS or more still writes it to stderr."""
         has_level = log.level or log.manager.disable or not log.isEnabledFor(logging.WARNING)
         is_set_up = log.hasHandlers() or has_level
         if is_problem or is_set_up or self._total.requests < FEW_REQUESTS:
@@ -291,14 +303,14 @@ class CrawlLog:
 
 
 def _problem(site: SiteLog, state: State) -> Problem:
-    """A reason whose numbers have changed is no news."""
+    """Returns a key for the site's problem. It has no digits, because a reason with other numbers is no news."""
     outage = site.outage()
     return Problem(state, re.sub(r"\d", "", site.waits_for or ""), outage is not None and outage.exits.is_one)
 
 
 @atexit.register
 def end_all() -> None:
-    """For programs that do not close their adapter, and for a spider that was interrupted twice."""
+    """Writes the summaries of programs that do not close their adapter, and of a spider that was interrupted twice."""
     for unfinished, process in list(_unfinished.items()):
         if process == os.getpid():
             unfinished.end()

@@ -10,15 +10,15 @@ from typing import NamedTuple
 from .._rule.host import MAX_EXITS
 
 
-class Witnesses(NamedTuple):
+class ExitsSeen(NamedTuple):
     """The exits through which some requests went. It only tells one exit from several."""
 
     first: str | None = None
     are_several: bool = False
 
-    def with_exit(self, exit: str | None) -> "Witnesses":
+    def with_exit(self, exit: str | None) -> "ExitsSeen":
         is_other = exit is None or self.first not in (None, exit)
-        return Witnesses(self.first or exit, self.are_several or is_other)
+        return ExitsSeen(self.first or exit, self.are_several or is_other)
 
     @property
     def is_one(self) -> bool:
@@ -51,7 +51,7 @@ class PagesByExit:
         self._exits: dict[str, ExitPages] = {}
 
     def add(self, exit: str, proxy: str, status: int) -> None:
-        """If there are too many exits, it forgets the one that has been unused for longest."""
+        """Counts a page. If there are too many exits, it forgets the one that has been unused for longest."""
         record = self._exits.pop(exit) if exit in self._exits else ExitPages(proxy)
         self._exits[exit] = record
         record.pages += 1

@@ -1,5 +1,8 @@
 """Counts the requests to one site, and describes its state in a line for the log. No I/O and no clock.
 
+A line has the figures and a verdict, which is a sentence about the state and its remedy. A control request repeats a
+page that has worked, to test an exit.
+
 The npm package writes the same lines in `site-log.ts`. Both pass testing/log-cases.json.
 They share their thresholds with the summary of kubectl-px, through testing/health-cases.json.
 """
@@ -13,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from .._lease.pace import MAX_PAUSE, Limit
 from .._rule.attempt import SUSPECT_STREAK, Kind
 from .._rule.host import MAX_EXITS
-from .exit_counts import LoneStatus, PagesByExit, Witnesses
+from .exit_counts import ExitsSeen, LoneStatus, PagesByExit
 
 T = TypeVar("T")
 
@@ -59,7 +62,7 @@ SUSPICION = (
 
 
 class State(Enum):
-    """The worst comes first. Each value is the verdict."""
+    """The state of a site, with the worst one first. Each value is the template of its verdict."""
 
     PROXIES_FAIL = (
         "The proxies are failing, so check your balance and your password at the vendor. The last one to fail was "
@@ -172,8 +175,8 @@ class Counts:
     last_error: Failure | None = None
     last_lost: Failure | None = None
     #: The exits of all requests, and of those that have failed.
-    tried: Witnesses = field(default_factory=Witnesses)
-    failed_through: Witnesses = field(default_factory=Witnesses)
+    tried: ExitsSeen = field(default_factory=ExitsSeen)
+    failed_through: ExitsSeen = field(default_factory=ExitsSeen)
     _by_exit: PagesByExit = field(default_factory=PagesByExit)
     #: For how many seconds each of our own limits has held requests back.
     _own_limits: Counter[str] = field(default_factory=Counter)
@@ -190,7 +193,7 @@ class Counts:
     def own_limit(self, until: float) -> str:
         """Returns the limit of ours that has held the crawl back most, if that matters."""
         matters = self._own_limits.total() > max(FEW_SECONDS, MANY_HELD_BACK * (until - self.since))
-        return self._own_limits.most_common(1)[0][0] if matters else ""
+        return _most_common(self._own_limits) if matters else ""
 
     def expire(self) -> None:
         self.expired += 1
@@ -200,7 +203,8 @@ class Counts:
 
     def succeed(self, exit: str | None, proxy: str, limit: Limit | None, is_page: bool, status: int) -> None:
         self.requests += 1
-        self.pages += is_page
+        if is_page:
+            self.pages += 1
         if not self.tried.are_several:
             self.tried = self.tried.with_exit(exit)
         if is_page and exit:
@@ -209,7 +213,8 @@ class Counts:
             self.error_pages[status] += 1
         if limit is not None:
             self.limit = limit
-            self.held_back += limit.holds_back
+            if limit.holds_back:
+                self.held_back += 1
 
     def fail(self, exit: str | None, failure: Failure) -> None:
         self.requests += 1
@@ -231,9 +236,9 @@ class Counts:
 
     @property
     def usual_error_status(self) -> int | None:
-        """It is None unless most pages are error pages."""
-        is_most = 2 * self.error_pages.total() > self.pages >= FEW_REQUESTS
-        return self.error_pages.most_common(1)[0][0] if is_most else None
+        """The most common error status, or None unless most pages are error pages."""
+        is_most = self.pages >= FEW_REQUESTS and 2 * self.error_pages.total() > self.pages
+        return _most_common(self.error_pages) if is_most else None
 
     def judge_statuses(self, total: "Counts") -> tuple[State, str] | None:
         """Returns the state and the verdict if the error pages are a problem. `total` has the whole crawl."""
@@ -249,6 +254,7 @@ class Counts:
         return State.MOSTLY_4XX, State.MOSTLY_4XX.value.format(status=usual)
 
     def _lone_status(self, status: int, total: "Counts") -> LoneStatus | None:
+        """Returns the figures if only one exit has got this status, both in these counts and in the whole crawl."""
         errors = self.error_pages[status]
         exit = self._by_exit.exit_with(status, errors)
         if exit is None or total._by_exit.exit_with(status, total.error_pages[status]) is None:
@@ -286,7 +292,7 @@ class DepthStreak(NamedTuple):
     until: float
     length: int
     last: Failure
-    exits: Witnesses
+    exits: ExitsSeen
 
 
 class Problem(NamedTuple):
@@ -311,7 +317,7 @@ class SiteLog:
         self.announced: set[Problem] = set()
         self._streaks: dict[int, DepthStreak] = {}
         #: The exits that have failed since the last successful request, and the proxy of the last of them.
-        self.tried = Witnesses()
+        self.tried = ExitsSeen()
         self.last_proxy = ""
         #: The refusals in a row of each exit, up to BANNED.
         self._exits: dict[str, list[Failure]] = {}
@@ -346,14 +352,14 @@ class SiteLog:
     def succeed(self, exit: str | None, started: float, now: float) -> None:
         self._end_request(now)
         self._streaks.clear()
-        self.tried = Witnesses()
+        self.tried = ExitsSeen()
         self._worked_from = max(self._worked_from, started)
         if exit:
             _remember(self._exits, exit, [])
             self._failed_at.pop(exit, None)
 
     def fail(self, exit: str | None, failure: Failure, started: float, now: float) -> None:
-        """A request that has come further ends an outage of the earlier steps, and its own streak then begins anew."""
+        """Counts a failure. Each depth has its own streak, and a request that comes further ends the earlier ones."""
         self._end_request(now)
         self.note_attempt(exit)
         self.last_proxy = failure.proxy
@@ -362,34 +368,35 @@ class SiteLog:
             self._streaks.pop(depth, None)
         self._streaks = {key: it for key, it in self._streaks.items() if key >= depth}
         if not self.total.pages or self._concerns_site(exit, failure, started):
-            streak = self._streaks.get(depth) or DepthStreak(now, now, 0, failure, Witnesses())
+            streak = self._streaks.get(depth) or DepthStreak(now, now, 0, failure, ExitsSeen())
             self._streaks[depth] = DepthStreak(
                 streak.since, now, streak.length + 1, failure, streak.exits.with_exit(exit)
             )
         if exit and not failure.may_be_page:
             _remember(self._failed_at, exit, self._failed_at.get(exit, now))
             if failure.kind is Kind.FORBIDDEN and not failure.is_retry:
-                _remember(self._exits, exit, [*self._exits.get(exit, [failure] * BANNED), failure][-BANNED:])
+                # An exit without a record has never worked, so it counts as banned at its first refusal.
+                earlier = self._exits.get(exit, [failure] * BANNED)
+                _remember(self._exits, exit, [*earlier, failure][-BANNED:])
 
     def note_attempt(self, exit: str | None) -> None:
         self.tried = self.tried.with_exit(exit)
 
     def _concerns_site(self, exit: str | None, failure: Failure, started: float) -> bool:
-        """At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site."""
+        """Whether a failure says something about the whole site, and not only about a bad page or a banned exit."""
         is_new = min(started, self._failed_at.get(exit or "", started)) >= self._worked_from
         return failure.kind is Kind.PROXY_ERROR or (is_new and not failure.may_be_page)
 
     def outage(self, *, is_over: bool = False) -> DepthStreak | None:
         """Returns the failures if the site gets no page any more. `is_over` says that the crawl has ended."""
         for _, streak in sorted(self._streaks.items()):
-            since, until, length, last, _exits = streak
+            last = streak.last
             # Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
-            seconds = (self.ended if last.kind is Kind.PROXY_ERROR else until) - since
+            until = self.ended if last.kind is Kind.PROXY_ERROR else streak.until
             is_paced_refusal = last.kind is Kind.FORBIDDEN and self.total.limit is not None
             is_limit = last.kind in (Kind.RATE_LIMITED, Kind.BUSY) or bool(last.block) or is_paced_refusal
-            if length >= SUSPECT_STREAK and seconds >= (
-                MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS
-            ):
+            needed_seconds = MAX_PAUSE if is_limit and self.total.pages else FAILING_SECONDS
+            if streak.length >= SUSPECT_STREAK and until - streak.since >= needed_seconds:
                 return streak
         has_lost = self.total.lost and self.total.requests >= SUSPECT_STREAK
         is_final = is_over or has_lost
@@ -412,20 +419,7 @@ class SiteLog:
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
         if banned and not failure:
             figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
-        cause = failure or counts.last_lost
-        limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
-        other_exits_help = 0 < 2 * banned <= len(self._exits)
-        usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
-        block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
-        advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
-        witnesses = outage.exits if outage else counts.failed_through
-        tried = self.tried if outage else counts.tried
-        if state is status_state:
-            verdict = status_verdict
-        elif cause and witnesses.is_one and state in THROUGH_ONE_EXIT:
-            verdict = _through_one_exit(THROUGH_ONE_EXIT[state].format(**cause._asdict()), tried)
-        else:
-            verdict = state.value.format(limit=limit, advice=advice, **cause._asdict() if cause else {})
+        verdict = status_verdict if state is status_state else self._verdict(state, counts, outage, bans)
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
         suspicion = SUSPICION if counts.is_suspect and state is not State.SUSPECT else ""
@@ -442,7 +436,23 @@ class SiteLog:
         start = f"{'Summary of ' if is_summary else ''}{self.host}: {', '.join(figures)}."
         return state, " ".join(filter(None, [start, verdict, origin, suspicion, wait]))
 
+    def _verdict(self, state: State, counts: Counts, outage: DepthStreak | None, bans: list[Failure]) -> str:
+        """Fills in the template of the state. `bans` has the last refusal of each banned exit."""
+        cause = outage.last if outage else counts.last_lost
+        failing_exits = outage.exits if outage else counts.failed_through
+        if cause and failing_exits.is_one and state in THROUGH_ONE_EXIT:
+            tried = self.tried if outage else counts.tried
+            return _through_one_exit(THROUGH_ONE_EXIT[state].format(**cause._asdict()), tried)
+        limit = AT_LIMIT.get(counts.limit.by, AT_LIMIT["SiteTotal"]) if counts.limit else ""
+        other_exits_help = 0 < 2 * len(bans) <= len(self._exits)
+        usual_block = counts.block if 2 * counts.blocked > counts.refused and not other_exits_help else ""
+        block = bans[-1].block if state is State.MOSTLY_BANNED else usual_block
+        advice = f" with {block}" if block else ", so crawl it more gently or use other proxies."
+        fields_of_cause = cause._asdict() if cause else {}
+        return state.value.format(limit=limit, advice=advice, **fields_of_cause)
+
     def _state(self, counts: Counts, banned: int, status_state: State | None, *, has_setting: bool) -> State:
+        """Returns the worst state that applies to a site without an outage."""
         is_at_limit = counts.held_back > MANY_HELD_BACK * counts.pages and not has_setting
         conditions = {
             State.NO_PROXY: self.waits_for,
@@ -471,7 +481,7 @@ def state_of(failure: Failure) -> State:
     return State.REFUSES_ALL if failure.kind in (Kind.FORBIDDEN, Kind.RATE_LIMITED) else State.HOST_DOWN
 
 
-def _through_one_exit(verdict: str, tried: Witnesses) -> str:
+def _through_one_exit(verdict: str, tried: ExitsSeen) -> str:
     return f"{verdict} {NO_OTHER_EXIT}" if tried.is_one else verdict
 
 
@@ -480,6 +490,10 @@ def _remember(exits: dict[str, T], exit: str, value: T) -> None:
     exits[exit] = value
     if len(exits) > MAX_EXITS:
         del exits[next(iter(exits))]
+
+
+def _most_common(counts: Counter[T]) -> T:
+    return max(counts, key=lambda key: counts[key])
 
 
 def _pages(count: int) -> str:

@@ -1,6 +1,6 @@
-"""The life of a page, from its first lease to its last response. Begin with `Page.attempt` in page.py.
+"""The life of a page, which is one URL with all attempts to fetch it.
 
-It yields these steps:
+Begin with `Page.attempt` in page.py, which yields these steps:
 
 1. `Acquire` waits for the page's backoff and the host's circuit breaker. Then the pool hands out a ticket, which is the
    right to send one request through a lease.
@@ -9,6 +9,6 @@ It yields these steps:
    the exits.
 4. `Confirm` takes the final response, which other middlewares of Scrapy may have changed.
 
-Then a judge asks the rule who is at fault, and tells the pool and the log. The attempt ends with `Done`, which says
-whether another one follows. `pace=False` has a judge of its own.
+Then a `Judge` asks the rule for failures who is at fault, and tells the pool and the log. The attempt ends with `Done`,
+which says whether another one follows. `pace=False` has a judge of its own.
 """

@@ -1,4 +1,7 @@
-"""The first step of an attempt: the wait for the page's backoff, for the circuit breaker, and then for a ticket."""
+"""The first step of an attempt: the wait for the page's backoff, for the circuit breaker, and then for a ticket.
+
+A ticket is the right to send one request through a lease. The driver is the adapter that carries out the steps.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -21,21 +24,23 @@ POLL_SECONDS = 0.1
 
 @dataclass(eq=False)
 class Acquire:
-    """Call `start`, and answer with the ticket. If none comes, the attempt needs no answer."""
+    """The step that gets a ticket. The driver calls `start`, and answers with the ticket if one comes."""
 
     _crawl: Crawl
     _memory: HostMemory
+    #: The lease that the page wants unless it is in a fallback pool.
     _own: Wanted
     #: The page's host, if the leases serve several.
     _host: str | None
     _progress: Progress
     _fallback: Fallback
+    #: The ticket that got the redirect to this page, if any.
     _redirected: Ticket | None
     _can_retry: bool
     _is_delayed: bool = False
 
     def start(self, gives_up: Callable[[], bool]) -> "Future[Ticket | None]":
-        """A driver that is interrupted passes the future to `Pool.cancel`."""
+        """Begins the wait, whose result is None after `gives_up`. An interrupted driver passes it to `Pool.cancel`."""
         host = self._memory.host
         if host.has_worked and not (self.is_fallback or host.has_tripped_breaker):
             delay = self.take_turn()
@@ -77,6 +82,7 @@ class Acquire:
         return self._crawl.pool.acquire(self.wanted, self._tried(), gives_up, self._host, can_retry=self._can_retry)
 
     def _tried(self) -> Tried | None:
+        """Returns the exits that this attempt should avoid or prefer, or None if any will do."""
         progress = self._progress
         record = self._memory.record
         if self.is_fallback:
@@ -101,7 +107,7 @@ class Acquire:
 
 
 class _LongWait:
-    """It runs in the background loop, so that a waiting page costs its own thread nothing."""
+    """Polls until the page may ask the pool. It runs in the background loop, so the page's thread can sleep."""
 
     def __init__(self, step: Acquire, gives_up: Callable[[], bool]) -> None:
         self._step = step
@@ -125,28 +131,29 @@ class _LongWait:
                 asyncio.get_running_loop().call_later(min(delay, POLL_SECONDS), self.poll)
                 return
         self._is_probe = self._memory.host.has_tripped_breaker
-        asked = self._step.ask_pool(lambda: self._is_over() or self._fallback.has_waited_enough(self._memory))
-        asked.add_done_callback(self._take_answer)
+        acquiring = self._step.ask_pool(lambda: self._is_over() or self._fallback.has_waited_enough(self._memory))
+        acquiring.add_done_callback(self._take_answer)
 
     def _is_over(self) -> bool:
         self._has_given_up = self.result.cancelled() or self._gives_up()
         return self._has_given_up
 
-    def _take_answer(self, asked: "Future[Ticket | None]") -> None:
-        error = asked.exception()
+    def _take_answer(self, acquiring: "Future[Ticket | None]") -> None:
+        """Passes on the pool's answer, unless the page has to go on waiting."""
+        error = acquiring.exception()
         if self._step.is_fallback:
-            if error or not (asked.result() or self._has_given_up):
+            if error or not (acquiring.result() or self._has_given_up):
                 self._fallback.end_wait(self._memory, error)
                 _background.call(self.poll)
                 return
         elif not (self._is_probe or error) and self._memory.host.holds_pages(monotonic()):
             # The circuit breaker has tripped during the wait.
-            _background.call(self._pool.cancel, asked)
+            _background.call(self._pool.cancel, acquiring)
             _background.call(self.poll)
             return
         if not self.result.set_running_or_notify_cancel():
-            self._pool.cancel(asked)
+            self._pool.cancel(acquiring)
         elif error:
             self.result.set_exception(error)
         else:
-            self.result.set_result(asked.result())
+            self.result.set_result(acquiring.result())

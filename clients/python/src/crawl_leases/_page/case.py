@@ -1,4 +1,9 @@
-"""The immutable values that a page passes to its judge, and those that it gets back."""
+"""The immutable values that a page passes to its judge, and those that it gets back.
+
+A page is one URL with all attempts to fetch it, and the judge decides what follows each attempt. It gets a `Case` and
+returns a `Ruling`. A control request repeats a page that has worked, to test an exit. A comparison sends the same
+request through other exits.
+"""
 
 import random
 from collections.abc import Mapping
@@ -21,10 +26,10 @@ _KINDS = {Result.OK: Kind.OK, Result.BANNED: Kind.FORBIDDEN, Result.RATE_LIMITED
 
 
 class Address(NamedTuple):
-    #: It has no login, so messages may show it.
+    #: The URL without user and password, so that messages may show it.
     url: str
     hostname: str
-    #: Each port of a host has its own circuit breaker, because a host may serve HTTP but not HTTPS.
+    #: The scheme, host and port. Each has its own circuit breaker, because a host may serve HTTP but not HTTPS.
     origin: str
     host_and_path: str
     is_robots_txt: bool
@@ -45,7 +50,7 @@ class Address(NamedTuple):
 
 
 class Sent(NamedTuple):
-    """What a driver knows about a request that it has sent."""
+    """What the adapter knows about a request that it has sent."""
 
     request: Any
     method: str
@@ -143,6 +148,7 @@ class Ruling(NamedTuple):
 
 
 def kind_of(ticket: Ticket, outcome: Outcome) -> Kind:
+    """Translates an outcome into the terms of the rule for failures."""
     if outcome.is_proxy_at_fault or outcome.status == 407:
         return Kind.PROXY_ERROR
     if outcome.no_tunnel:
@@ -159,6 +165,7 @@ def kind_of(ticket: Ticket, outcome: Outcome) -> Kind:
 
 
 def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> Attempt:
+    """Gathers what the rule for failures needs to know. `outcome` is that of the case or of its control request."""
     ticket = case.ticket
     return Attempt(
         ticket.exit.name,
@@ -197,6 +204,7 @@ def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> A
 
 
 def _tie_of(case: Case) -> Tie:
+    """Returns what the crawl would lose with its exit."""
     if case.wanted.session is not None:
         may_have_logged_in = case.ticket.standing.has_worked
     else:
@@ -205,6 +213,7 @@ def _tie_of(case: Case) -> Tie:
 
 
 def _may_be_answered(case: Case, outcome: Outcome) -> bool:
+    """Whether the program would get this challenge, and might answer it through this exit."""
     if not outcome.is_challenge:
         return False
     ticket = case.ticket

@@ -1,7 +1,8 @@
-"""Decides whether a crawl that keeps its exit gets a challenge with a status such as 403, or whether that is retried.
+"""Decides whether a challenge with a status such as 403 is retried, or is returned to the program.
 
-If only the kept exit is challenged, the challenge is a refusal like any other. If other exits get it too, the program
-gets it, and can answer it through its own exit. The forwarder does the same in fleet/turns/challenge.rs.
+This concerns only a crawl that keeps its exit for a session or a login. We test other exits for that. If only the kept
+exit is challenged, the challenge is a refusal like any other. If other exits get it too, the program gets it, and can
+answer it through its own exit. The forwarder does the same in fleet/turns/challenge.rs.
 
 The test asks for a page that has worked, so a challenge on a single path counts as a forbidden page.
 """
@@ -16,33 +17,35 @@ from .steps import Steps
 
 
 def is_retried(case: Case, host: str | None) -> Steps[bool]:
-    """`host` is that of the page, if the leases serve several."""
+    """Yields the steps of the test, and returns whether to retry. `host` is the page's, if the leases serve several."""
     ticket = case.ticket
     if not case.sent.may_repeat or case.sent.in_browser:
         return False
     if case.wanted.session is None and not ticket.has_login:
         return False  # The rule retries it anyway.
-    if ticket.has_login and case.crawl.raise_option is None and not ticket.has_posted:
+    raises_for_blocks = case.crawl.raise_option is None
+    if ticket.has_login and raises_for_blocks and not ticket.has_posted:
         return True  # The program would get an exception, and has no login to lose.
     if (request := _test_request(case)) is None:
         return True
-    asked = yield from ask_other_exits(case, anonymous(request), host, _is_good, ticket.exit.next_pools)
-    answers = [answer.outcome for answer in asked if answer.outcome.has_passed_proxy]
+    all_answers = yield from ask_other_exits(case, anonymous(request), host, _is_good, ticket.exit.next_pools)
+    answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
     if not answers:
         return len(case.progress.failures) + 1 < SUSPECT_STREAK
     return answers[-1].result == Result.OK or not any(answer.is_challenge for answer in answers)
 
 
 def is_ignored_by_program(case: Case) -> bool:
-    """Counts a challenge that a crawl with a login would get at once. One that nobody answers is an ordinary block."""
+    """Counts a challenge, and returns whether the program seems not to answer them. It is then an ordinary block."""
     is_for_program = case.sent.in_browser or not case.outcome.is_refusing_challenge
     if not (is_for_program and case.ticket.has_login):
         return False
-    return not case.crawl.pool.feedback.count_challenge(case.ticket, is_raised=case.crawl.raise_option is None)
+    keeps_exit = case.crawl.pool.feedback.count_challenge(case.ticket, is_raised=case.crawl.raise_option is None)
+    return not keeps_exit
 
 
 def _test_request(case: Case) -> Any:
-    """A page that has worked comes first, because this one may be a link that works only once."""
+    """Returns the request for the test, or None. It prefers a page that has worked, as a link may work only once."""
     with case.crawl.lock:
         control = case.crawl.good_pages.most_similar(case.control_key, case.address.url)
     if control is not None:

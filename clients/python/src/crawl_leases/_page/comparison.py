@@ -6,6 +6,9 @@ first, so that the end of an outage cannot make them look better.
 
 Without a page that has worked, the front page comes before the one that has failed, which may be a link that works
 only once.
+
+These functions are generators that yield the steps of steps.py. A `Case` is the attempt that has failed, and a `Ticket`
+is the right to send one request through a lease.
 """
 
 import logging
@@ -55,7 +58,7 @@ class ExitAnswer(NamedTuple):
 
 
 def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps[bool]:
-    """`host` is that of the page, if the leases serve several."""
+    """Returns whether the crawl should move. `host` is that of the page, if the leases serve several."""
     pool = case.crawl.pool
     with case.crawl.lock:
         failure = attempt_of(case, case.outcome)
@@ -78,7 +81,7 @@ def finds_better_exit(case: Case, host: str | None, deadline: Deadline) -> Steps
 
 
 def _ends_search(failure: Attempt, answer: ExitAnswer) -> bool:
-    """If another exit gets an error page too, further exits would only get the same."""
+    """Whether no further exit needs a test. If this one gets an error page too, the others would get the same."""
     return answer.attempt.kind is Kind.OK or does_better(answer.attempt, failure)
 
 
@@ -97,6 +100,8 @@ def _is_given_up_by_server(case: Case, answers: list[ExitAnswer]) -> Steps[bool]
 
 
 def anonymous(request: Any, *, asks_for_front_page: bool = False) -> Test:
+    """Returns a test that sends this request, or one for its front page, without cookies and login."""
+
     def send(ticket: Ticket) -> Steps[Outcome]:
         outcome: Outcome = yield AnonymousControl(ticket, request, asks_for_front_page)
         return outcome
@@ -105,7 +110,7 @@ def anonymous(request: Any, *, asks_for_front_page: bool = False) -> Test:
 
 
 def _choose_tests(case: Case, deadline: Deadline) -> list[Test]:
-    """The page that has failed comes last, because it may be a link that works only once."""
+    """Returns the tests in order. The failed page comes last, because it may be a link that works only once."""
     if case.sent.in_browser:
         return _tunnel_tests(case, deadline)
     front_page = anonymous(case.sent.request, asks_for_front_page=True)
@@ -117,7 +122,10 @@ def _choose_tests(case: Case, deadline: Deadline) -> list[Test]:
 
 
 def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
-    """A browser cannot leave out its cookies. Many proxies open no tunnel to a site without TLS."""
+    """Returns the tests for a browser, which cannot leave out its cookies. They only open a tunnel.
+
+    Many proxies open no tunnel to a site without TLS, so the proxy's probe target stands in for such a site.
+    """
 
     def connect(target: str, ticket: Ticket) -> Steps[Outcome]:
         connecting = control_connect(ticket.exit, target, deadline.shorten(CONTROL_SECONDS))
@@ -131,6 +139,7 @@ def _tunnel_tests(case: Case, deadline: Deadline) -> list[Test]:
 
 
 def _ask(case: Case, test: Test, ticket: Ticket) -> Steps[ExitAnswer]:
+    """Runs the test through one exit, and counts it."""
     outcome = yield from test.send(ticket)
     case.crawl.pool.reports.count(ticket, **{outcome.counted_as: 1})
     news.note_test(case, ticket, outcome)
@@ -159,8 +168,9 @@ def ask_other_exits(
                 if ticket is None:
                     break
                 tickets.append(ticket)
-                answers.append((yield from _ask(case, test, ticket)))
-                if is_enough(answers[-1]):
+                answer = yield from _ask(case, test, ticket)
+                answers.append(answer)
+                if is_enough(answer):
                     return answers
         return answers
     finally:
@@ -171,7 +181,7 @@ def ask_other_exits(
 
 
 def _wanted_for_tests(case: Case) -> Wanted:
-    """A crawl with several leases may hold all exits that there are."""
+    """Returns the kind of lease for the tests. A crawl with several leases uses those, as it may hold all exits."""
     if case.ticket.leases_of_site > 1 and not case.ticket.has_login:
         return case.wanted
     return replace(case.wanted, session=None, is_for_test=True)
@@ -185,7 +195,8 @@ def _acquire_other(pool: Pool, wanted: Wanted, held: list[Ticket], host: str | N
         # Even a full pool may have an exit in a moment, because the last test is still releasing its own.
         return monotonic() > now + (HANDOVER_SECONDS if pool.obstacle(wanted) else WAIT_FOR_EXIT)
 
-    acquiring = pool.acquire(wanted, Tried({it.exit.name for it in held}, (), now, not_before=math.inf), gives_up, host)
+    avoided = Tried({it.exit.name for it in held}, with_error=(), at=now, not_before=math.inf)
+    acquiring = pool.acquire(wanted, avoided, gives_up, host)
     try:
         ticket: Ticket | None = yield Wait(acquiring)
     except LeaseError:

@@ -16,7 +16,7 @@ from .known_pages import HOSTS, GoodPages, RefusedPaths
 
 
 class Crawl:
-    """The threads of the crawler hold `lock` while they use its records. They take it before the lock of the pool."""
+    """The shared state. Threads hold `lock` while they use its records, and take it before the lock of the pool."""
 
     def __init__(
         self,
@@ -69,7 +69,9 @@ class Crawl:
         self._dead_hosts.setdefault(memory, monotonic())
 
     def memory_of(self, wanted: Wanted, origin: str) -> HostMemory:
-        key = wanted.source, origin if wanted.pace else wanted.target
+        """Returns what is known about a host. With pacing, each origin has its own record."""
+        place = origin if wanted.pace else wanted.target
+        key = wanted.source, place
         with self.lock:
             if (memory := self._memories.get(key)) is None:
                 memory = self._memories[key] = HostMemory(self.patience)

@@ -47,6 +47,7 @@ running_deadline: ContextVar[Deadline] = ContextVar("running_deadline", default=
 
 
 def deadline_seconds(name: str, seconds: object) -> float:
+    """Checks the user's setting `name`, and returns its seconds. They are infinite if there is no limit."""
     if seconds is None:
         return math.inf
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds > 0:

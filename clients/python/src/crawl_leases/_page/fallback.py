@@ -1,7 +1,9 @@
-"""The attempts of one page through the fallback pools. The server decides whether the whole site follows.
+"""The attempts of one page through the fallback pools, which it tries in order when its own pool has failed.
 
-A fallback proves nothing against an exit, because a site may close some of its pages to a whole pool. The methods that
-take a case need the lock of the crawl.
+The server decides whether the whole site follows. A fallback proves nothing against an exit, because a site may close
+some of its pages to a whole pool. A pool is silent if no page of the host has come through it for two minutes.
+
+A `Case` is one attempt, and a `Ruling` is what follows from it. Methods that take a case need the lock of the crawl.
 """
 
 import logging
@@ -40,7 +42,7 @@ class Fallback:
         self._is_last = False
         #: Whether it has tried them before.
         self._was_tried = False
-        #: It exists once an attempt has failed in the present pool.
+        #: The page's retries in the present pool. It is None until an attempt has failed there.
         self._retries: FallbackRetries | None = None
         #: The exit of each failed attempt in the present pool.
         self._exits: list[str] = []
@@ -51,6 +53,7 @@ class Fallback:
     # --- Attempts through the ordinary leases --------------------------------------------------
 
     def note_failure(self, case: Case) -> FallbackOffer | None:
+        """Records a failure in the page's own pool. Returns an offer for the judge if the page could fall back."""
         exit = case.ticket.exit
         self._causes = [cause for cause in self._causes if cause.ticket.exit.fallback_pools == exit.fallback_pools]
         if exit.next_pools:
@@ -81,7 +84,7 @@ class Fallback:
         return Tried(set(self._exits), (), failed_at, 0) if self._exits else None
 
     def has_waited_enough(self, memory: HostMemory) -> bool:
-        """If the server has moved the ordinary leases to this pool, they may have all of its exits."""
+        """Whether to stop waiting for a lease. That is also so if the ordinary leases have moved to this pool."""
         if not self.pools:
             return False
         self._waits_since = min(self._waits_since, monotonic())
@@ -89,13 +92,14 @@ class Fallback:
         return has_moved or monotonic() > self._waits_since + WAIT_SECONDS
 
     def end_wait(self, memory: HostMemory, error: BaseException | None) -> None:
-        """No lease has come. An error means that none will."""
+        """Ends a wait that has brought no lease. After an error, the page never tries that pool again."""
         if error is None:
             self.pools = []
             self.waited += max(0.0, monotonic() - self._waits_since)
         else:
             memory.warn("%s cannot fall back to pool %s: %s", self._hostname, self.pools[0], error)
-            self._unusable.add(self._leave_pool())
+            pool = self._leave_pool()
+            self._unusable.add(pool)
 
     # --- Attempts through a fallback pool ------------------------------------------------------
 
@@ -104,9 +108,10 @@ class Fallback:
             return self._fail(case, judge)._replace(proxy_result="Error" if case.outcome.is_proxy_failure else None)
         if case.outcome.is_served and not case.redirects_to_refusal:
             self._succeed(case, judge)
-        return Ruling(case.progress, False, "OK")
+        return Ruling(case.progress, tries_again=False, proxy_result="OK")
 
     def _succeed(self, case: Case, judge: Judge) -> None:
+        """Records the page, and tells the server once it is clear that the page's own pool is refused."""
         memory = case.memory
         cause = self._cause
         url = case.address.url
@@ -123,6 +128,7 @@ class Fallback:
             case.crawl.pool.reports.send_fallback_worked(case.wanted, cause.ticket.exit.pool)
 
     def _fail(self, case: Case, judge: Judge) -> Ruling:
+        """Decides whether the page tries this pool again, goes on to the next one, or is given up."""
         ticket = case.ticket
         outcome = case.outcome
         pool = self.pools[0]
@@ -132,8 +138,8 @@ class Fallback:
         if self._retries is None:
             cause = kind_of(self._cause.ticket, self._cause.outcome)
             self._retries = FallbackRetries(case.memory.host.breaker.patience, cause)
-        ration = judge.fallback_attempts(case, is_pool_silent=self._is_pool_silent(case))
-        decision = self._retries.fail(_attempt_of(case, judge), ration)
+        max_attempts = judge.fallback_attempts(case, is_pool_silent=self._is_pool_silent(case))
+        decision = self._retries.fail(_attempt_of(case, judge), max_attempts)
         if outcome.is_proxy_at_fault and judge.waits_for_proxies:
             case.crawl.pool.feedback.set_backoff(ticket, decision.backoff)
             case.memory.warn("%s waits for fallback pool %s: %s", self._hostname, pool, outcome.answer)
@@ -172,7 +178,7 @@ class Fallback:
 
 
 def _attempt_of(case: Case, judge: Judge) -> Attempt:
-    """It leaves out logins and control requests, because no lease moves for a failure in a fallback pool."""
+    """Describes the attempt for the rule for failures. It leaves out logins, because no lease moves for it."""
     kind = kind_of(case.ticket, case.outcome)
     return Attempt(
         case.ticket.exit.name,

@@ -32,6 +32,7 @@ class PoolRecord:
         return self._came_at.get(pool, -math.inf)
 
     def is_silent(self, pool: str | None) -> bool:
+        """Whether no page has come through this pool for MAX_PAUSE seconds."""
         return monotonic() > self.came_at(pool) + MAX_PAUSE
 
     def note_rescue(self, pool: str | None) -> float:
@@ -57,5 +58,6 @@ class HostMemory:
         return True
 
     def warn(self, message: str, *arguments: object) -> None:
+        """Logs a warning, unless this template was logged within WARN_AGAIN_AFTER seconds."""
         if self.may_tell(message, WARN_AGAIN_AFTER):
             log.warning(message, *arguments)

@@ -1,5 +1,8 @@
 """A judge hands the attempts of one page to a rule, and carries out its decisions with the pool and the log.
 
+A `Case` is one attempt, and a `Ruling` says what follows from it. Before it decides, a judge may ask for two tests. A
+control CONNECT shows whether the proxy opens any tunnel, and a control request repeats a page that has worked.
+
 There is one judge for a crawl with pacing, and one for a crawl without. The caller holds the lock of the crawl.
 """
 
@@ -36,7 +39,8 @@ class Judge(ABC):
         self._retries = retries
 
     @abstractmethod
-    def needs_control_connect(self, case: Case) -> bool: ...
+    def needs_control_connect(self, case: Case) -> bool:
+        """Whether to test the proxy after this error."""
 
     @abstractmethod
     def observe(self, case: Case) -> bool:
@@ -47,17 +51,20 @@ class Judge(ABC):
         """Whether the outcome says what a request that is redirected to this page will get."""
 
     @abstractmethod
-    def read_control(self, case: Case, control: Outcome) -> Outcome: ...
+    def read_control(self, case: Case, control: Outcome) -> Outcome:
+        """Returns the outcome as which the control request counts."""
 
     @abstractmethod
     def counts_as_page(self, outcome: Outcome) -> bool:
         """Whether the log counts this response as a good one."""
 
     @abstractmethod
-    def succeed(self, case: Case) -> Ruling: ...
+    def succeed(self, case: Case) -> Ruling:
+        """Records a success, which may show that the exits of earlier attempts were at fault."""
 
     @abstractmethod
-    def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling: ...
+    def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling:
+        """Records a failure, and decides whether and when the page is retried."""
 
     @abstractmethod
     def blame(self, crawl: Crawl, memory: HostMemory, ticket: Ticket, refusal: Outcome) -> None:

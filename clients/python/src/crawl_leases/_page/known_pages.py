@@ -1,4 +1,8 @@
-"""The pages that have worked, which control requests repeat, and those that were refused."""
+"""Remembers the pages that have worked, and those that were refused.
+
+A control request repeats a good page, to find out whether a failure is due to the exit. A redirect to a refused page
+may be the site's way to ban an exit.
+"""
 
 from collections import OrderedDict, deque
 from collections.abc import Callable
@@ -39,12 +43,15 @@ class GoodPages:
         return key in self._pages
 
     def most_similar(self, key: object, url: str) -> GoodPage | None:
-        """A site may ban an exit from its search, but not from its images."""
+        """Returns the good page whose URL begins most like this one, and another URL if possible.
+
+        That matters because a site may ban an exit from its search, but not from its images.
+        """
         pages = self._pages.get(key, ())
         return max(pages, key=lambda page: (page.url != url, len(commonprefix([page.url, url]))), default=None)
 
     def distrust(self, key: object, page: GoodPage) -> None:
-        """The page itself may have become forbidden, so the next exit is judged by another one."""
+        """Forgets a page whose control request has failed, unless it is the last one. It may have become forbidden."""
         if page in (pages := self._pages.get(key, deque())) and len(pages) > 1:
             pages.remove(page)
 
@@ -61,4 +68,5 @@ class RefusedPaths:
                 self._paths.popitem(last=False)
 
     def is_target_of(self, outcome: Outcome) -> bool:
+        """Whether this is a response that looks good, but redirects to a refused page."""
         return outcome.redirect in self._paths and outcome.result == Result.OK

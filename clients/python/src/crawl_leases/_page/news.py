@@ -1,4 +1,7 @@
-"""Tells the log and the server what an attempt has got. The caller holds the lock of the crawl."""
+"""Tells the log and the server what an attempt has got. The caller holds the lock of the crawl.
+
+A `Case` is one attempt at a page, and its `Ticket` has the lease and the exit that it has used.
+"""
 
 import logging
 import math
@@ -30,7 +33,7 @@ def log_verdict(case: Case, verdict: Verdict, reason: str, level: int, *, gives_
 
 
 def level_of_loss(case: Case, *, is_common: bool = False) -> int:
-    """If a page fails for the same reason as all others, the line of its site speaks for them."""
+    """Returns the log level for a lost page. If all pages fail for one reason, the site's line is warning enough."""
     return logging.DEBUG if is_common or case.crawl.log.is_failing(case.address.hostname) else logging.WARNING
 
 
@@ -79,14 +82,14 @@ def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_la
         block,
         is_lost,
         is_retry,
-        not case.has_control_page,
-        outcome.is_bad_certificate,
+        lacks_control=not case.has_control_page,
+        is_bad_certificate=outcome.is_bad_certificate,
     )
     case.crawl.log.fail(address.hostname, ticket.started, _exit_of(ticket), failure)
 
 
 def count_cut_off(crawl: Crawl, host: str, ticket: Ticket) -> None:
-    """This function needs no lock."""
+    """Counts an attempt that the deadline has ended. This function needs no lock."""
     failure = Failure(Kind.NO_RESPONSE, ticket.exit.label, CUT_OFF)
     crawl.log.fail(host, ticket.started, _exit_of(ticket), failure)
 
@@ -98,7 +101,7 @@ def note_test(case: Case, ticket: Ticket, outcome: Outcome) -> None:
 
 
 def _exit_of(ticket: Ticket) -> str | None:
-    """Returns None if each request may have another address. A session has only one, even at a gateway."""
+    """Returns the name of the exit, or None if each request may have another address. A session has only one."""
     return ticket.exit.name if ticket.exit.is_fixed or ticket.wanted.session is not None else None
 
 
@@ -118,17 +121,17 @@ def describe_outage(crawl: Crawl, host: str) -> str:
 
 
 def tell_of_long_wait(crawl: Crawl, host: str, reason: str, last: Outcome | None) -> None:
-    """This function needs no lock."""
+    """Logs why a page waits, and which setting would end that. This function needs no lock."""
     option = "CRAWL_LEASES_DEADLINE" if crawl.dialect == "scrapy" else "deadline"
     advice = f"To bound such waits, set {option}." if crawl.deadline == math.inf else f"Its {option} bounds the wait."
-    if last is not None and _is_plain_403(last):
+    if last is not None and _is_403_without_known_block(last):
         advice += (
             f" If your program handles a 403 itself, as for an expired token, set {crawl.banned_status_option}=[]."
         )
     crawl.log.tell_of_long_wait(host, reason, advice, has_failed=last is not None)
 
 
-def _is_plain_403(outcome: Outcome) -> bool:
+def _is_403_without_known_block(outcome: Outcome) -> bool:
     return outcome.result == Result.BANNED and outcome.status == BANNED_STATUS and not outcome.block
 
 
@@ -153,6 +156,7 @@ def report_block(case: Case, name: str) -> None:
 
 
 def look_for_unknown_block(case: Case) -> None:
+    """Compares a good response with those of other exits, and warns if it seems to be a block."""
     crawl = case.crawl
     exit = case.ticket.exit
     unknown = case.memory.unknown_blocks
@@ -166,7 +170,7 @@ def look_for_unknown_block(case: Case) -> None:
 
 
 def warn_of_block(case: Case, name: str, decision: Decision, *, returns_challenge: bool) -> bool:
-    """Returns whether every exit is blocked."""
+    """Warns of a known block once it is clear how far that reaches. Returns whether every exit is blocked."""
     blocks = case.memory.blocks
     host = case.memory.host
     hostname = case.address.hostname

@@ -1,4 +1,9 @@
-"""The judge for a crawl with pacing, which is the default. It carries out the decisions of the rule for failures."""
+"""The judge for a crawl with pacing, which is the default. It carries out the decisions of the rule for failures.
+
+A `Case` is one attempt at a page, and the `Ruling` says what follows from it. The `Owner` of a failure is whoever is at
+fault. A refused exit pauses for some seconds, and the server finds a ban if it is still refused after its pauses. A
+control request repeats a page that has worked, through the same exit.
+"""
 
 import logging
 from dataclasses import replace
@@ -73,7 +78,7 @@ class PacedJudge(Judge):
         if not case.redirects_to_refusal:
             for strike in self._record_success(case):
                 _pause(case.crawl, case.memory, self._failures[strike])
-        return Ruling(case.progress, False, "OK")
+        return Ruling(case.progress, tries_again=False, proxy_result="OK")
 
     def blame(self, crawl: Crawl, memory: HostMemory, ticket: Ticket, refusal: Outcome) -> None:
         now = monotonic()
@@ -90,7 +95,8 @@ class PacedJudge(Judge):
         _adopt_knowledge_of_server(case)
         attempt = attempt_of(case, case.outcome, has_fallback=fallback is not None)
         self._failures[attempt] = failure
-        decision = self._retries.fail(host, attempt, _control_attempt_of(case, control) if control else None)
+        control_attempt = _control_attempt_of(case, control) if control else None
+        decision = self._retries.fail(host, attempt, control_attempt)
         pool.feedback.set_backoff(ticket, decision.backoff)
         if decision.awaits_answer:
             pool.feedback.await_answer(ticket)
@@ -117,6 +123,7 @@ class PacedJudge(Judge):
         )
 
     def _advance(self, case: Case, failure: FailedAttempt, decision: Decision) -> Progress:
+        """Returns the page's progress after this failure."""
         progress = case.progress
         host = case.memory.host
         failures = (*progress.failures, failure)
@@ -125,36 +132,39 @@ class PacedJudge(Judge):
         may_be_dead = decision.owner is Owner.HOST and not (host.streak.has_responded or host.has_tripped_breaker)
         has_tried_enough = len({it.ticket.exit.name for it in failures}) >= SUSPECT_STREAK
         # While all pages fail, new ones must get through, in case those that wait are bad ones.
-        is_open_case = decision.owner is Owner.UNKNOWN or len(failures) == 1 or not host.has_worked
+        precedes_new_pages = decision.owner is Owner.UNKNOWN or len(failures) == 1 or not host.has_worked
         return progress._replace(
             retries=self._retries.used_retries(host),
             failures=failures,
             failed_at=failure.at,
             waits_until=failure.at + delay,
-            is_urgent=is_open_case and delay <= URGENT_SECONDS,
+            is_urgent=precedes_new_pages and delay <= URGENT_SECONDS,
             takes_any_exit=may_be_dead and has_tried_enough and case.crawl.hosts > FEW_SITES,
             repeats_hop=decision.repeats_hop,
         )
 
 
 def _proxy_result(failure: FailedAttempt, decision: Decision) -> str | None:
+    """Returns "OK" or "Error" if the attempt shows whether its proxy works."""
     if failure.control == Result.OK:
         return "OK"
     return "Error" if decision.owner is Owner.PROXY else None
 
 
 def _adopt_knowledge_of_server(case: Case) -> None:
+    """Tells the circuit breaker if the server knows that the host has served other crawls."""
     if case.ticket.has_learned_rate or case.ticket.has_worked_for_others(case.address.hostname):
         case.memory.host.breaker.note_success(Success.ELSEWHERE)
 
 
 def _control_attempt_of(case: Case, control: Outcome) -> Attempt:
-    """The control request began after the attempt had ended."""
+    """Describes the control request for the rule. It counts as having begun just after the attempt had ended."""
     attempt = attempt_of(case, control)
     return replace(attempt, started=case.ended + 1e-6, ended=monotonic(), is_redirected_too=bool(control.redirect))
 
 
 def _pause(crawl: Crawl, memory: HostMemory, failure: FailedAttempt) -> None:
+    """Pauses the exit of this failure, and reports the refusal to the server."""
     outcome = failure.outcome
     refusal = Refusal(
         failure.ticket.started,

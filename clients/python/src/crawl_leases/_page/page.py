@@ -1,5 +1,9 @@
 """A page is one URL with all attempts to fetch it. It neither sends nor waits, but yields steps to its driver.
 
+The driver is the adapter of an HTTP library, or the middleware for Scrapy. Each attempt gets a `Ticket` for one request
+through a lease. Its result becomes a `Case`, for which a `Judge` returns a `Ruling`. After a failure, a control request
+may first test the exit with a page that has worked. A hop is a page to which a redirect has led.
+
 A generator covers only one attempt. In Scrapy, a retry passes through the scheduler and may never come back, and a
 refused redirect can reopen a page that has ended. So what lasts between attempts is a value, `Progress`.
 """
@@ -100,7 +104,7 @@ class Page:
         return self._decide(case, judge, final, control_page, control)
 
     def abandon(self, ticket: Ticket, *, was_sent: bool = False) -> None:
-        """The attempt says nothing about the exit."""
+        """Ends an attempt that says nothing about the exit."""
         if was_sent:
             self.crawl.pool.reports.count(ticket, errors=1)
         self.crawl.pool.finish(ticket)
@@ -141,7 +145,10 @@ class Page:
         self.abandon(ticket, was_sent=True)
 
     async def _leave_slow_exit(self, ticket: Ticket) -> None:
-        """A replaced exit rests for a while. That must not happen to all of them just because some pages are slow."""
+        """Tests the proxy, and reports it if it hangs. Otherwise the lease is only released.
+
+        A reported exit is not leased for a while. That must not happen to all exits just because some pages are slow.
+        """
         pool = self.crawl.pool
         target = ticket.exit.probe_target
         seconds = min(CONTROL_SECONDS, self.deadline.seconds)
@@ -263,7 +270,7 @@ class Page:
         return case._replace(has_better_exit=has_better_exit)
 
     def _observe(self, case: Case, judge: Judge) -> tuple[Case, GoodPage | None]:
-        """Also returns the page for a control request, if one is needed and possible."""
+        """Shows the response to the pool and the judge. Also returns the page for a control request, if needed."""
         crawl = self.crawl
         sent = case.sent
         has_all_retries = judge.waits_for_proxies and crawl.retries >= DEFAULT_RETRIES
@@ -290,6 +297,7 @@ class Page:
     def _decide(
         self, case: Case, judge: Judge, final: Final, control_page: GoodPage | None, control: Outcome | None
     ) -> Done:
+        """Gets the ruling, counts the attempt and its control request, and finishes the ticket."""
         pool = self.crawl.pool
         ticket = case.ticket
         # The driver gets both outcomes as they were before `_read_control`.
@@ -316,8 +324,11 @@ class Page:
             pool.feedback.note_result(ticket, case.outcome, control)
             ends_retries = not ruling.tries_again and (was_in_fallback or self._has_closed_case(ruling))
         for result, name in COUNTED_AS.items():
-            if others := requests.count(name) - (result == ruling.proxy_result):
-                pool.reports.count(ticket, **{name: others})
+            uncounted = requests.count(name)
+            if result == ruling.proxy_result:
+                uncounted -= 1  # `finish` counts this one.
+            if uncounted:
+                pool.reports.count(ticket, **{name: uncounted})
         pool.finish(ticket, ruling.proxy_result, ends_retries=ends_retries)
         self._was_retried |= ruling.tries_again
         return Done(seen_outcome, seen_control, ruling.tries_again, ruling.returns_challenge)
@@ -343,7 +354,7 @@ class Page:
         return ruling
 
     def _keep_tried_leases(self, ruling: Ruling) -> None:
-        """While the crawl holds an exit, the server grants another one to the retry."""
+        """Keeps the leases of the failed attempts until the retry, so that the server grants it another exit."""
         feedback = self.crawl.pool.feedback
         progress = ruling.progress
         for failure in progress.failures:
@@ -354,7 +365,7 @@ class Page:
             )
 
     def _has_closed_case(self, ruling: Ruling) -> bool:
-        """A suspected exit keeps its lease, so that the next pages can test it."""
+        """Whether the extra leases of retries may go. A suspected exit stays, so that the next pages can test it."""
         return (ruling.clears_suspect or self._was_retried) and not self._memory.record.has_open_case
 
 
@@ -382,7 +393,7 @@ def _can_serve_as_control(case: Case) -> bool:
 
 
 def _without_control(case: Case) -> tuple[Case, Outcome | None]:
-    """The attempt needs a control request, but it is too late for one."""
+    """Returns the case and a stand-in for its control request, if one is needed but it is too late to send it."""
     if case.outcome.status is None:
         return case, None
     if case.wanted.session is not None:
@@ -392,6 +403,7 @@ def _without_control(case: Case) -> tuple[Case, Outcome | None]:
 
 
 def _read_control(case: Case, judge: Judge, page: GoodPage, control: Outcome) -> tuple[Case, Outcome]:
+    """Returns the case and the control request, each corrected by what the two show together."""
     if case.redirects_to_refusal and control.redirect == case.outcome.redirect:
         case.memory.warn(
             'the site refuses with a redirect to %s. If a rule returns "Banned" for this Location, no request '

@@ -1,6 +1,7 @@
 """The steps that a page asks its driver to carry out. The drivers are `Adapter` and the middleware for Scrapy.
 
-`Acquire`, the first step, has its own module.
+A page is a generator. It yields a step, and the driver sends back the answer that the step's class describes. A
+`Ticket` is the right to send one request through a lease. `Acquire`, the first step, has its own module.
 """
 
 from collections.abc import Awaitable, Callable, Generator
@@ -28,11 +29,11 @@ class Wait(NamedTuple):
 
 
 class CloseIdleConnections(NamedTuple):
-    """Proxies fail, perhaps because their vendor limits the number of connections."""
+    """Close the idle connections. Proxies fail, perhaps because their vendor limits their number."""
 
 
 class Control(NamedTuple):
-    """Wait for another turn of the lease, and send this request. Answer with its `Outcome`, or with None."""
+    """Test the exit with this request, once the lease's pace allows it. Answer with its `Outcome`, or with None."""
 
     ticket: Ticket
     request: Any
@@ -54,6 +55,8 @@ class Confirm(NamedTuple):
 
 
 class Final(NamedTuple):
+    """The driver's last word on an attempt."""
+
     sign: LoginSign
     #: It makes a control request out of the page's request, if the library can send that again.
     repeat: Callable[[], Any] | None
@@ -94,7 +97,7 @@ class Cursor:
             self.step = end.value
 
     async def run_checks(self, carry_out: Callable[[Check], Awaitable[object]]) -> None:
-        """The page gets their exceptions too, so that it can finish the tickets of its tests."""
+        """Carries out all checks. The page gets their exceptions too, so that it can finish its tests' tickets."""
         while isinstance(self.step, Check):
             try:
                 result = await carry_out(self.step)

@@ -1,7 +1,11 @@
 """The judge for a crawl whose exits cannot pause, because pacing is off or the server is older than 0.3.0.
 
-The server cannot find a ban by waiting then, so the client has to prove it with several pages. This judge gets no
-further work.
+The server cannot find a ban by waiting then, so the client has to prove it with several witnesses: pages that one exit
+was refused and another one got. A `Case` is one attempt at a page, and the `Ruling` says what follows from it. A
+control request repeats a page that has worked, through the same exit. A blackout is a time in which the site refuses
+every exit.
+
+This judge is kept for compatibility, and gets no new features.
 """
 
 import logging
@@ -29,7 +33,7 @@ MAX_PAGE_PAUSE = 60
 @dataclass(frozen=True, eq=False, kw_only=True)
 class _Failure(FailedAttempt):
     evidence: Evidence
-    #: Only a refusal that may be a ban has these.
+    #: The exit's streaks for the whole site and for the section. Only a refusal that may be a ban has these.
     streaks: tuple[RefusalStreak, RefusalStreak] | None = None
     #: Whether the lease has got another exit because of it, so that no later page can test this one.
     was_left: bool = False
@@ -93,10 +97,11 @@ class UnpacedJudge(Judge):
             left = record.swap_left(None)
             if isinstance(left, _Failure):
                 _witness(case, left)
-        for failure in {failure.ticket.exit: failure for failure in _earlier(case)}.values():
+        last_by_exit = {failure.ticket.exit: failure for failure in _earlier(case)}
+        for failure in last_by_exit.values():
             if is_served or failure.streaks is None:
                 _witness(case, failure)
-        return Ruling(case.progress, False, "OK", clears_suspect=is_cleared)
+        return Ruling(case.progress, tries_again=False, proxy_result="OK", clears_suspect=is_cleared)
 
     def fail(self, case: Case, control: Outcome | None, fallback: FallbackOffer | None) -> Ruling:
         outcome = case.outcome
@@ -125,13 +130,14 @@ class UnpacedJudge(Judge):
             progress = _keep_undecided(case, failure, blackout)
 
         is_free = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
-        retries = progress.retries + (not is_free)
+        retries = progress.retries if is_free else progress.retries + 1
         # A site that is down needs time.
         is_urgent = bool(progress.failures) and (outcome.result != Result.ERROR or retries == 1)
         # Without a retry, nothing will show whose error page it was.
         is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and gives_up
         proxy_result = "Error" if outcome.is_proxy_failure or (is_unexplained and not outcome.is_from_site) else None
-        return Ruling(progress._replace(retries=retries, is_urgent=is_urgent), not is_last, proxy_result, falls_back)
+        progress = progress._replace(retries=retries, is_urgent=is_urgent)
+        return Ruling(progress, tries_again=not is_last, proxy_result=proxy_result, falls_back=falls_back)
 
 
 def _earlier(case: Case) -> list[_Failure]:
@@ -142,7 +148,7 @@ def _earlier(case: Case) -> list[_Failure]:
 
 
 def _witness(success: Case, failure: _Failure) -> None:
-    """A page has come after this failure."""
+    """A page has come after this failure. Reports the exit of the failure if that is now proof enough."""
     failed = success._replace(ticket=failure.ticket, outcome=failure.outcome)
     reason = f"the page came through {success.ticket.exit.label}"
     is_other_exit = failure.ticket.exit.name != success.ticket.exit.name
@@ -164,13 +170,15 @@ def _witness(success: Case, failure: _Failure) -> None:
 
 
 def _was_left_for_ban(success: Case, failure: _Failure) -> bool:
+    """Whether an exit that its lease has just left counts as banned, although no further page can test it."""
     record = success.memory.record
     if not failure.was_left or failure.streaks is None or monotonic() > failure.at + LEFT_SECONDS:
         return False
     if any(other.evidence.site_refuses_all for other in [failure, *_earlier(success)]):
         return False
     if failure.control in REFUSALS:
-        return failure.streaks[0].refusals >= record.refusals_needed
+        of_site, _ = failure.streaks
+        return of_site.refusals >= record.refusals_needed
     return record.refusals_needed == MIN_REFUSALS and record.may_report_without_proof(failure.ticket.exit.name)
 
 
@@ -215,8 +223,10 @@ def _presume_ban(case: Case, failure: _Failure, blackout: Blackout) -> str | Non
 def _refuses_exit(case: Case, failure: _Failure) -> bool:
     """Whether the exit's consecutive refusals indicate a ban, and include one of a page that worked before."""
     record = case.memory.record
-    is_suspect = case.ticket.exit.name in record.suspects
-    return is_suspect and failure.streaks is not None and failure.streaks[0].refusals >= record.refusals_needed
+    if case.ticket.exit.name not in record.suspects or failure.streaks is None:
+        return False
+    of_site, _ = failure.streaks
+    return of_site.refusals >= record.refusals_needed
 
 
 def _falls_back(case: Case, failure: _Failure, fallback: FallbackOffer, *, is_last: bool) -> bool:
@@ -228,12 +238,15 @@ def _falls_back(case: Case, failure: _Failure, fallback: FallbackOffer, *, is_la
 
 
 def _keep_undecided(case: Case, failure: _Failure, blackout: Blackout) -> Progress:
+    """Returns the page's progress after a failure whose cause is still open. The lease may leave its exit for it."""
     evidence = failure.evidence
     outcome = case.outcome
     not_before = case.progress.not_before
     if outcome.result == Result.RATE_LIMITED:
-        asked = 0 if evidence.page_was_refused and outcome.is_rate_limit else outcome.retry_after or 0
-        not_before = max(not_before, failure.at + (asked if 0 < asked <= MAX_PAGE_PAUSE else 1))
+        ignores_retry_after = evidence.page_was_refused and outcome.is_rate_limit
+        retry_after = 0 if ignores_retry_after else outcome.retry_after or 0
+        pause = retry_after if 0 < retry_after <= MAX_PAGE_PAUSE else 1
+        not_before = max(not_before, failure.at + pause)
     if _must_leave(case, failure, blackout):
         _replace_exit(case, Outcome(Result.OK))
         failure = replace(failure, was_left=True)

@@ -1,5 +1,8 @@
 """All leases of one crawler. Other layers use only the names below, so none of them can reach the state of a lease.
 
+This `Pool` is the client's own set of leases, and not a ProxyPool. Within this package, a `Site` is all requests that
+want the same kind of lease, and those requests are also called a crawl.
+
 A request acquires a `Ticket` from the `Pool`, and the pool learns its result through methods that take that ticket.
 """
 

@@ -1,4 +1,4 @@
-"""How many leases a site may have, and how many requests each of them takes at a time."""
+"""How many leases a site may have, and how many requests each of them takes at a time. A `Member` is one lease."""
 
 import math
 from dataclasses import dataclass
@@ -9,9 +9,10 @@ from .visit import Standing
 
 #: Unless the user sets a number, these are the requests that share a lease when no more leases can be had.
 MAX_SHARED = 4
-#: The seconds after a pause in which a lease takes only one request, because the server may be about to learn a rate.
+#: A refused exit pauses. These are the seconds after that in which its lease takes only one request at a time, because
+#: the server may be about to learn a rate.
 RECOVERY_SECONDS = 1.0
-#: The requests that share a lease with a rate. They overlap so that a slow response does not make it miss its turns.
+#: The requests that share a lease with a rate. They overlap, so that a slow response does not keep it below that rate.
 MAX_PACED = 8
 #: The seconds for which a lease avoids such overlaps after the site has refused one.
 OVERLAP_SECONDS = 120.0
@@ -25,12 +26,13 @@ class Capacity:
     is_fixed: bool
 
     def has_room(self, member: Member, *, may_share: bool) -> bool:
-        """`may_share` says that the site cannot get another lease instead."""
+        """Whether the lease can take another request. `may_share` says that the site cannot get another lease."""
         if member.visit.is_leaving:
             return False
         return not member.requests or member.requests < self._places(member, may_share)
 
     def _places(self, member: Member, may_share: bool) -> int:
+        """Returns how many requests the lease takes at a time."""
         most = self.requests_per_lease
         now = monotonic()
         if self.is_fixed:
@@ -41,6 +43,7 @@ class Capacity:
         if member.rate < math.inf:
             limits_connections = now < member.visit.overlap_refused_at + OVERLAP_SECONDS
             return min(most, math.ceil(member.usual_overlap)) if limits_connections else most
-        if not may_share or any(now < keeper.paused_until + RECOVERY_SECONDS for keeper in member.pacer.turns.all):
+        if not may_share:
             return 1
-        return min(most, MAX_SHARED)
+        is_recovering = any(now < keeper.paused_until + RECOVERY_SECONDS for keeper in member.pacer.turns.all)
+        return 1 if is_recovering else min(most, MAX_SHARED)

@@ -21,21 +21,26 @@ def sent_cookies(header: str) -> list[str]:
 
 
 def name_and_value(cookie: str) -> tuple[str, str]:
-    """Some libraries put a value in quotes."""
+    """Splits a cookie, and removes the quotes that some libraries put around its value."""
     name, _, value = cookie.partition("=")
     return name, value.strip().strip('"')
 
 
 class RefusalCookies:
-    """Any thread may call its methods. `set_cookie` has all Set-Cookie headers of a response, joined with commas."""
+    """The cookies that only refusals have set. Any thread may call its methods.
+
+    Their argument `set_cookie` has all Set-Cookie headers of a response, joined with commas.
+    """
 
     def __init__(self) -> None:
         self._lock = _background.lock()
-        #: By host and name.
+        #: The latest values of each cookie, by host and name.
         self._values: OrderedDict[tuple[str, str], deque[str]] = OrderedDict()
+        #: The hosts and names for which `hand_over` has returned True.
         self._handed_over: deque[tuple[str, str]] = deque(maxlen=COOKIES)
 
     def note_response(self, host: str, set_cookie: str, *, is_refusal: bool) -> None:
+        """Remembers the cookies of a refusal, and forgets those that another response sets too."""
         with self._lock:
             for name, value in map(name_and_value, _SET_COOKIE.findall(set_cookie)):
                 values = self._values.pop((host, name), deque(maxlen=VALUES))
@@ -48,12 +53,14 @@ class RefusalCookies:
     def sign_of(
         self, host: str, method: str, request_headers: Mapping[str, str], set_cookie: str, *, is_refusal: bool
     ) -> LoginSign:
-        """Returns what an attempt shows without the cookies that only refusals have set."""
+        """Returns whether an attempt suggests a login, without counting the cookies that only refusals have set."""
         cookies = map(name_and_value, sent_cookies(request_headers.get("cookie") or ""))
         with self._lock:
             if method == "POST" and not is_refusal:
                 # A site may tie a login to the cookie that the visitor already has.
-                self._values = OrderedDict(item for item in self._values.items() if item[0][0] != host)
+                self._values = OrderedDict(
+                    ((other, name), values) for (other, name), values in self._values.items() if other != host
+                )
             has_own_cookie = any(value not in self._values.get((host, name), ()) for name, value in cookies)
         login = {"cookie": has_own_cookie, "authorization": request_headers.get("authorization")}
         return LoginSign.of(method, login, {} if is_refusal else {"set-cookie": set_cookie})

@@ -1,5 +1,8 @@
 """What requests tell the pool about their exits and the login. It decides which leases the next requests get.
 
+A ticket is the right to send one request through a lease. Its visit is the record of that lease's time on its present
+exit. The rule is the code in `_rule`, which decides who is at fault for a failure.
+
 Any thread may call these methods. Those that do more than set one value take the lock of the pool.
 """
 
@@ -21,13 +24,13 @@ class Feedback:
     # --- The course of a request ---------------------------------------------------------------
 
     def note_sent(self, ticket: Ticket) -> None:
-        """The request leaves now, and the next turn is counted from here."""
+        """The request leaves now, so the interval to the next one is counted from here."""
         use = use_of(ticket)
         if use.pacer is not None:
             use.pacer.turns.note_sent(use.host, monotonic())
 
     def note_response(self, ticket: Ticket, outcome: Outcome, method: str, *, can_retry: bool, is_retry: bool) -> None:
-        """The server needs to know whether an exit is slow, and whether a page could survive the trial of a bad one."""
+        """Records how long the request has taken and whether it could be retried. The server picks exits by both."""
         use = use_of(ticket)
         seconds = monotonic() - ticket.started
         is_ok = outcome.result == Result.OK
@@ -43,7 +46,10 @@ class Feedback:
                 use.site.page_times.add_loss(use.visit.times, seconds)
 
     def note_result(self, ticket: Ticket, outcome: Outcome, control: Outcome | None) -> None:
-        """Call it after the rule has decided, because the rule reads how the exit stood before this request."""
+        """Records whether the exit works. If a `control` request has tested it, that result counts.
+
+        Call it after the rule has decided, because the rule reads how the exit stood before this request.
+        """
         visit = use_of(ticket).visit
         last = control or outcome
         with self._lock:
@@ -96,14 +102,17 @@ class Feedback:
     # --- The login -----------------------------------------------------------------------------
 
     def update_login(self, ticket: Ticket, last: Outcome, sign: LoginSign, *, has_page: bool) -> None:
-        """`has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit."""
+        """Remembers the exit of a possible login after a success, and may forget it after a challenge.
+
+        `has_page` says that the host has served more than robots.txt, which may set a cookie for a blocked exit.
+        """
         use = use_of(ticket)
         login = use.site.spread.login
         with self._lock:
             if last.result == Result.OK:
                 login.succeed(use.member, use.exit, sign)
             elif ticket.has_login and last.is_challenge:
-                # If this exit has never had a pass, the crawl loses nothing by trying others.
+                # If this exit has never passed a challenge, the crawl loses nothing by trying others.
                 may_have_pass = use.visit.standing.has_worked and has_page
                 if not may_have_pass:
                     login.forget_exit()

@@ -1,4 +1,8 @@
-"""Creates and releases the leases of all sites, and asks the server why one waits. It runs in the background loop."""
+"""Creates and releases the leases of all sites, and asks the server why one waits. It runs in the background loop.
+
+A `Holding` keeps one lease alive, and a `Member` is a site's use of it. A denial is the server's reason for granting no
+lease.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -50,7 +54,8 @@ class Leasing:
         if other.pacer is not None:
             # A lease keeps separate rates for only a few hosts, so the lender reserves one of those places now.
             other.pacer.turns.of(other.paced_host(None))
-        visit = site.add_lease(other.holding).visit
+        member = site.add_lease(other.holding)
+        visit = member.visit
         visit.note_offer(monotonic() if held.is_kept else other.visit.offered_at)
         visit.watch_streams(other.visit.is_streaming)
         self._on_change()
@@ -85,7 +90,7 @@ class Leasing:
             self.track(member.holding.leave(self._on_change))
 
     def release_shares(self, site: Site, members: list[Member]) -> None:
-        """After each release, the site's other leases ask for their new shares of its total limit."""
+        """Releases leases of a site with one limit for all exits. The others then ask for their larger shares."""
 
         def ask_for_shares(_: object) -> None:
             for other in site.supply.members:
@@ -105,7 +110,7 @@ class Leasing:
         self.release(site.supply.remove(site.supply.members))
 
     def track(self, task: asyncio.Future[Any] | None) -> None:
-        """The task frees a slot."""
+        """Counts a release or a replacement as unconfirmed until this task ends, which frees its slot."""
         if task is not None:
             self.unconfirmed.add(task)
             task.add_done_callback(self._confirm)
@@ -123,7 +128,7 @@ class Leasing:
             self._explaining[site] = _background.keep_running(self._explain(site))
 
     def expire_explanation(self, site: Site) -> None:
-        """After a report, the server may have another reason than the one that it gave before."""
+        """Lets `explain` ask again at once, because the server may have another reason after a report."""
         task = self._explaining.pop(site, None)
         if task:
             task.cancel()
@@ -149,6 +154,7 @@ class Leasing:
         self._on_change()
 
     def _is_permanent(self, site: Site, denial: LeaseError) -> bool:
+        """Whether waiting cannot end this denial, so that the waiting requests should fail."""
         if isinstance(denial, NoProxyAvailable):
             return site.supply.denial_ends == {EndedBy.NOTHING}
         if isinstance(denial, ApiError) and denial.status in (400, 422):

@@ -1,4 +1,9 @@
-"""One of the leases that the requests of a crawl share."""
+"""A member is one of the leases that the requests to a site share.
+
+Its holding keeps the lease alive, and its visit records how the site has treated the present exit. Its pacer gives out
+turns, which are the times at which the pace lets requests start, and pauses the exit after a refusal. To rotate, the
+lease offers its exit to the server, which may exchange it or give it to another crawler.
+"""
 
 import math
 from dataclasses import dataclass, field
@@ -43,7 +48,7 @@ class Member:
         return host or (self.host if self.holding.was_lent else None)
 
     def hold_back(self, host: str | None, now: float) -> None:
-        """A request waits for its turn. The server would mistake a backoff for a wait that a higher rate could end."""
+        """Tells the pacer that a request waits for its turn, unless the cause is a backoff and not the rate."""
         if self.pacer is not None and self.backoff.until <= now:
             self.pacer.hold_back(self.paced_host(host))
 
@@ -80,7 +85,7 @@ class Member:
         return math.inf if self.pacer.waiting else max(self.backoff.until, *(it.turn for it in self.pacer.turns.all))
 
     def turn_for(self, host: str | None) -> float:
-        """Extra requests of those that use it now come first."""
+        """When its next request to this host may start. Requests that already wait in the pacer come first."""
         if self.pacer is None:
             return -math.inf
         return math.inf if self.pacer.waiting else max(self.backoff.until, self.pacer.turns.turn(self.paced_host(host)))
@@ -96,7 +101,7 @@ class Member:
         return self.pacer is not None and any(keeper.is_doubtful for keeper in self.pacer.turns.all)
 
     @property
-    def is_plain(self) -> bool:
+    def is_unthrottled_and_healthy(self) -> bool:
         """Whether its exit works, is not slow, and has neither a pace nor a pause."""
         state = self.holding.state
         if not (isinstance(state, Bound) and state.exit is self.exit and state.last_result == "OK"):
@@ -126,7 +131,7 @@ class Member:
 
     @property
     def works(self) -> bool:
-        """Whether no refusal of its exit is waiting for a verdict."""
+        """Whether its last request has worked, and it is neither kept for a retry nor recovering from a pause."""
         return self.visit.standing is Standing.WORKING and monotonic() >= self.visit.keep_until and not self.has_paused
 
     @property

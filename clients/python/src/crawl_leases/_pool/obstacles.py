@@ -1,4 +1,8 @@
-"""Says why the requests of a site get no proxy, and which of our own limits holds a crawl back."""
+"""Says why the requests of a site get no proxy, and which of our own limits holds a crawl back.
+
+A denial is the server's reason for granting no lease. A site is in line if it waits for the crawler's other sites to
+release a slot, without asking the server. A broad crawl is one with many sites.
+"""
 
 import re
 from collections.abc import Callable
@@ -37,15 +41,16 @@ MORE_FOR_DOMAIN = "Add proxies, or raise the pool's maxLeasesPerTarget"
 OWN_EXIT = "A named session needs a lease of its own, so close those that you no longer use"
 REQUESTS_PER_PROXY = "requests_per_proxy (in Scrapy, CRAWL_LEASES_REQUESTS_PER_PROXY)"
 
-#: It gets the host and the reason.
+#: A callback for a wait. It gets the host and the reason.
 OnWait = Callable[[str, str | None], None]
-#: It gets the host, or None for the whole crawl, and the limit with its remedy. It is called once a second.
+#: A callback for a limit, once a second. It gets the host, or None for the whole crawl, and the limit with its remedy.
 OnLimit = Callable[[str | None, str], None]
-#: It gets the host, and returns the setting of the HTTP library that holds its requests back, or an empty string.
+#: A function that returns the setting of the HTTP library that holds a host's requests back, or an empty string.
 LimitingSetting = Callable[[str], str]
 
 
 def denial_of(site: Site, slots: Slots) -> LeaseError | None:
+    """Returns why the site gets no further lease, with advice if other leases have the proxies."""
     denial = site.supply.denial
     if site.supply.waits_for_others and isinstance(denial, NoProxyAvailable) and (advice := _advice(site, slots)):
         return NoProxyAvailable(f"{str(denial).rstrip('.')}. {advice}", denial.causes, denial.retry_after)
@@ -61,8 +66,13 @@ def _advice(site: Site, slots: Slots) -> str | None:
 
 
 def log_wait(site: Site, slots: Slots, outage: LeaseError | None, now: float, on_wait: OnWait) -> None:
+    """Tells the log why the site's requests wait, or that none of them has started for a long time."""
     queue = site.queue
-    host, since = (queue.waiters[0].host, queue.last_progress) if queue.waiters else queue.last_start
+    if queue.waiters:
+        host = queue.waiters[0].host
+        since = queue.last_progress
+    else:
+        host, since = queue.last_start
     reason = _explain(site, slots, outage, now - queue.last_progress)
     is_busy = queue.waiters or any(member.requests for member in site.supply.members)
     if reason or (is_busy and now > since + STALLED_SECONDS):
@@ -77,7 +87,7 @@ def log_limit(site: Site, on_limit: OnLimit, limiting_setting: LimitingSetting) 
 
 
 def _own_limit(site: Site, setting: str) -> str | None:
-    """More requests for each proxy do not help while they would wait for the library's `setting`."""
+    """Returns the limit that holds the site back, with its remedy. The library's `setting` is named first."""
     capacity = site.capacity
     ready = site.supply.ready
     if kept := site.kept:
@@ -101,7 +111,7 @@ def _own_limit(site: Site, setting: str) -> str | None:
 
 
 def log_line(line: list[Site], slots: Slots, releases: int, on_limit: OnLimit) -> None:
-    """These sites of a broad crawl wait for each other's slots, so none of them has a problem of its own."""
+    """Tells the log what limits the sites in `line`. They wait for each other, so none has a problem of its own."""
     if (first := next((site for site in line if site.supply.is_in_line), None)) is None:
         return
     full = slots.full(first.wanted.source)
@@ -116,6 +126,7 @@ def log_line(line: list[Site], slots: Slots, releases: int, on_limit: OnLimit) -
 
 
 def may_wait_for_domain(site: Site, now: float) -> bool:
+    """Whether the site may be waiting only because other hosts of its domain have all leases for that."""
     if not site.needs_slot or now > site.queue.last_progress + STALLED_SECONDS:
         return False
     supply = site.supply
@@ -135,12 +146,13 @@ def log_borrowers(domains: dict[Site, str], on_limit: OnLimit) -> None:
 
 def _quota(denial: LeaseError | None) -> str:
     if found := re.search(r"exceeded quota: (.+?), requested: .*=(\d+)", str(denial)):
-        return f"a quota of {found[2]} leases. Ask the owner of the fleet to raise it ({found[1]})"
+        name, leases = found.groups()
+        return f"a quota of {leases} leases. Ask the owner of the fleet to raise it ({name})"
     return f"a quota: {denial}"
 
 
 def _explain(site: Site, slots: Slots, outage: LeaseError | None, seconds: float) -> str | None:
-    """A wait for the pace needs no explanation."""
+    """Returns the reason for a wait of `seconds`. A short wait, or one for the pace, needs none."""
     if seconds <= EXPLAIN_AFTER or site.is_held_back or not site.is_stuck:
         return None
     if site.has_given_way and seconds < STALLED_SECONDS:

@@ -1,4 +1,8 @@
-"""The pool hands out tickets, and carries out the plans of its sites. It has the only lock and the timer for turns.
+"""The pool has all leases of one crawler, and hands out tickets. A ticket is the right to send one request.
+
+Requests wait in the queue of their site. In each update, every site plans which of them get a lease and whether it
+needs more leases, and the pool carries out those plans. A timer starts an update at the next turn, which is the time at
+which a lease's pace lets a request start. One lock guards all sites.
 
 It runs in the background loop. But while no request waits and a site has no limit, the threads of the crawler acquire
 and finish their tickets themselves, because each change of threads costs processor time.
@@ -52,9 +56,9 @@ TICK_SECONDS = 0.25
 #: The interval at which the log hears of their waits.
 LOG_SECONDS = 1.0
 #: An update looks at each waiting site. With more than MANY_WAITING of them, the next update comes only after
-#: REST_SECONDS, to save processor time.
+#: BUSY_UPDATE_SECONDS, to save processor time.
 MANY_WAITING = 32
-REST_SECONDS = 0.025
+BUSY_UPDATE_SECONDS = 0.025
 
 #: The pools that were not closed, with the ID of their process.
 _open: "WeakKeyDictionary[Pool, int]" = WeakKeyDictionary()
@@ -98,7 +102,7 @@ class Pool:
         self._ticker: asyncio.Task[Any] | None = None
         #: The next update. It is due at once, or at the next turn for which a request waits.
         self._next_update: asyncio.Handle | None = None
-        self._rests_until = -math.inf
+        self._no_update_before = -math.inf
         _open[self] = os.getpid()
         at_worker_exit(_close_all)
 
@@ -128,7 +132,7 @@ class Pool:
         return waiter.future
 
     def cancel(self, acquiring: "Future[Ticket | None]") -> None:
-        """Nobody waits for this ticket any more, although it may just have come."""
+        """Withdraws a call of `acquire`. If its ticket has just come, that is finished."""
 
         def give_back(_: object) -> None:
             if acquiring.exception() is None and (ticket := acquiring.result()):
@@ -142,7 +146,7 @@ class Pool:
         use = use_of(ticket)
         if result == "OK" and not ends_retries:
             with self._lock:
-                if not self._has_waiters and use.member.is_plain:
+                if not self._has_waiters and use.member.is_unthrottled_and_healthy:
                     use.member.end_request()
                     use.member.free_place()
                     self.reports.count_success_later(use)
@@ -154,14 +158,16 @@ class Pool:
         _background.call(self._release, use_of(ticket))
 
     def wait_turn(self, ticket: Ticket, gives_up: Callable[[], bool] = lambda: False) -> "Future[bool]":
-        """Waits until the lease of a ticket may start a control request. The result is False if it pauses instead."""
+        """Waits until the lease of a ticket may start a request that tests it. The result is False if it pauses
+        instead.
+        """
         return _background.submit(_wait_turn(use_of(ticket), gives_up))
 
     def is_draining(self, ticket: Ticket) -> "Future[bool]":
         return _background.submit(use_of(ticket).member.holding.is_draining())
 
     def close(self) -> "_background.Future[None]":
-        """A second call only waits for the releases of the first."""
+        """Releases all leases. A second call only waits for the releases of the first."""
         _closing.add(self)
         return _background.submit(self._close())
 
@@ -175,7 +181,7 @@ class Pool:
         return self._api.outage or (denial_of(site, self._slots) if site else None)
 
     def is_in_moving_line(self, wanted: Wanted) -> bool:
-        """Whether a request for another host would wait in the same way, and for longer."""
+        """Whether the site only waits until the crawler's many other sites have had their slots."""
         site = self._sites.get(wanted)
         return site is not None and self._slots.is_in_moving_line(site)
 
@@ -241,7 +247,8 @@ class Pool:
         with self._lock:
             self.reports.flush()
             while self._sites:
-                self._leasing.close(self._sites.popitem()[1])
+                _, site = self._sites.popitem()
+                self._leasing.close(site)
         self._cancel_update()
         await wait_for_releases(self._api, self._leasing.unconfirmed | self.reports.unconfirmed)
         _closing.discard(self)
@@ -249,10 +256,10 @@ class Pool:
     # --- Updates -------------------------------------------------------------------------------
 
     def _update_soon(self) -> None:
-        if isinstance(self._next_update, asyncio.TimerHandle) and self._next_update.when() > self._rests_until:
+        if isinstance(self._next_update, asyncio.TimerHandle) and self._next_update.when() > self._no_update_before:
             self._cancel_update()
-        if self._next_update is None and monotonic() < self._rests_until:
-            self._next_update = asyncio.get_running_loop().call_at(self._rests_until, self._update)
+        if self._next_update is None and monotonic() < self._no_update_before:
+            self._next_update = asyncio.get_running_loop().call_at(self._no_update_before, self._update)
         elif self._next_update is None:
             self._next_update = asyncio.get_running_loop().call_soon(self._update)
 
@@ -268,7 +275,7 @@ class Pool:
             self.reports.flush()
             waiting = [site for site in self._sites.values() if site.queue.waiters]
             if len(waiting) > MANY_WAITING:
-                self._rests_until = monotonic() + REST_SECONDS
+                self._no_update_before = monotonic() + BUSY_UPDATE_SECONDS
             wake_at = self._update_sites(waiting)
             if needy := [site for site in waiting if site.needs_slot]:
                 self._release_idle(needy)
@@ -315,7 +322,7 @@ class Pool:
         log_borrowers(borrowers, self._on_limit)
 
     def _update_sites(self, sites: list[Site]) -> float:
-        """Returns when they need the next update."""
+        """Serves their requests, and gets leases for those that need more. Returns when the next update is due."""
         wanting = []
         wake_at = math.inf
         for site in sites:
@@ -348,6 +355,7 @@ class Pool:
             self._leasing.explain(site)
 
     def _borrow(self, site: Site, lenders: Lenders) -> bool:
+        """Lets the site use a lease of another host of its domain. Returns whether there was one."""
         self._domains.learn(site)
         if held := lenders.find_loan(site):
             self._leasing.join(site, held)
@@ -356,6 +364,7 @@ class Pool:
         return held is not None
 
     def _share(self, site: Site, lenders: Lenders) -> bool:
+        """Lets a site that the server has denied use a lease of another adapter. Returns whether there was one."""
         is_denied = (site.supply.is_pending or site.supply.awaits_release) and not site.supply.ready
         held = lenders.find_share(site) if is_denied else None
         if held:
@@ -366,7 +375,7 @@ class Pool:
         return Lenders(self._sites.values(), self._domains)
 
     def _sites_of_other_pools(self) -> Iterator[Site]:
-        """These pools have the same process and identity."""
+        """Yields the sites of the other pools that have the same process and identity."""
         for reference in _open.keyrefs():
             if (pool := reference()) and pool is not self and pool._api is self._api:
                 yield from pool._sites.values()
@@ -375,6 +384,7 @@ class Pool:
         return self._slots.forecast(site, tried, is_api_down=self._api.outage is not None)
 
     def _needs_explanation(self, site: Site) -> bool:
+        """Whether to ask the server why the site's lease is still pending."""
         if monotonic() > site.queue.last_progress + EXPLAIN_AFTER or site.retries_without_exit:
             return True
         # The lease of a login is released only for a site that is known to need its slot, so such a site asks at once.
@@ -390,17 +400,19 @@ async def _wait_turn(use: Use, gives_up: Callable[[], bool]) -> bool:
         return True
     waiting = asyncio.ensure_future(use.pacer.wait_turn(use.host, is_control=True))
     try:
-        while not (await asyncio.wait([waiting], timeout=TICK_SECONDS))[0]:
+        while True:
+            done, _ = await asyncio.wait([waiting], timeout=TICK_SECONDS)
+            if done:
+                return waiting.result()
             if gives_up():
                 return False
-        return waiting.result()
     finally:
         waiting.cancel()
 
 
 @atexit.register
 def _close_all() -> None:
-    """For programs that do not close their adapter, and for a spider that was interrupted twice."""
+    """Closes the pools of programs that do not close their adapter, and of a spider that was interrupted twice."""
     pools = {pool for pool, process in list(_open.items()) if process == os.getpid()} | _closing
     for closing in [pool.close() for pool in pools]:
         _background.wait_at_exit(closing)

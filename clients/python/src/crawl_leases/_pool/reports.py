@@ -1,4 +1,7 @@
-"""Passes the counts and the reports of requests on to their leases, which live in the background loop."""
+"""Passes the counts and the reports of requests on to their leases, which live in the background loop.
+
+A `Ticket` is what a request knows about its lease, and `Use` is the pool's own view of that ticket.
+"""
 
 import asyncio
 from collections import deque
@@ -38,9 +41,11 @@ class Reports:
             _background.call(self.flush)
 
     def pause(self, ticket: Ticket, refusal: Refusal) -> None:
+        """Makes the exit stop for some seconds, and tells the server of the refusal."""
         _background.call(self._pause, use_of(ticket), refusal)
 
     def send(self, ticket: Ticket, report: Mapping[str, Any]) -> None:
+        """Sends a report, and keeps the exit."""
         holding = use_of(ticket).member.holding
         _background.call(lambda: self._track(holding.start_report(ticket.exit, report)))
 
@@ -50,7 +55,10 @@ class Reports:
         _background.call(self._replace, use.site, use.member, use.exit, report)
 
     def send_fallback_worked(self, wanted: Wanted, pool: str | None) -> None:
-        """Replaces the exits of this pool whose last request has failed. The page's own exits may be gone by now."""
+        """Tells the server that a fallback pool has served a page that has failed in `pool`.
+
+        The page's own exits may be gone by now, so this replaces all exits of that pool whose last request has failed.
+        """
 
         def report(site: Site) -> None:
             for member in site.supply.ready:
@@ -66,6 +74,7 @@ class Reports:
         self._successes.append((use, monotonic()))
 
     def flush(self) -> None:
+        """Passes on what the crawler's threads have counted."""
         while self._counts:
             use, counts = self._counts.popleft()
             self._track(use.member.holding.add_counts(use.exit, counts))

@@ -1,5 +1,7 @@
 """Which of a crawl's exits are the best ones for a retry.
 
+Each `Member` is a lease. After a refusal, its exit may pause, which means that it sends nothing for some seconds.
+
 In a throttled crawl, a retry prefers an exit that has just been refused, unless it is pausing. If the rate is too high,
 a limiter without a burst refuses every second request, so an exit that has just worked is sure to fail next. Retries of
 the first page wait for the exits that have not failed yet, even if those hang until the program's timeout.
@@ -44,7 +46,7 @@ class Tried:
     preferred_exit: str | None = None
 
     def is_new(self, member: Member) -> bool:
-        """A proxy that has worked again since its error is as good as an untried one."""
+        """Whether the page has not tried this lease's exit. One that has recovered from an error counts as untried."""
         if member.exit.name not in self.exits or member.exit.name == self.preferred_exit:
             return True
         has_recovered = member.visit.standing is Standing.WORKING
@@ -61,7 +63,7 @@ def choose_for_retry(
 
 
 def _allowed(tried: Tried, ready: list[Member], outlook: Callable[[], Outlook]) -> list[Member]:
-    """A retry takes another exit if one can be had."""
+    """Returns the leases that a retry may take at all. It takes an untried exit if one can be had."""
     if untried := [member for member in ready if tried.is_new(member)]:
         # Dead proxies must not keep a page from the only ones that work.
         return ready if all(member.backoff.is_failing for member in untried) else untried
@@ -79,9 +81,9 @@ def _allowed(tried: Tried, ready: list[Member], outlook: Callable[[], Outlook]) 
 
 def _best(allowed: list[Member], tried: Tried, host: str | None, ready: list[Member]) -> list[Member]:
     """Narrows the allowed exits down, one preference after the other."""
-    longest = max(tried.at + LONGEST_WAIT, monotonic())
+    longest_wait_until = max(tried.at + LONGEST_WAIT, monotonic())
     members = _prefer(allowed, lambda it: not it.backoff.is_failing)
-    if members and all(member.paused_until(host) > longest for member in members):
+    if members and all(member.paused_until(host) > longest_wait_until for member in members):
         members = _working_refusers(tried, ready) or members
     members = _prefer(members, lambda it: it.paused_until(host) <= monotonic())
     if not tried.with_error and all(it.pacer and not it.exit.is_fixed for it in members):
@@ -98,6 +100,7 @@ def _best(allowed: list[Member], tried: Tried, host: str | None, ready: list[Mem
 
 
 def _prefer(members: list[Member], is_better: Callable[[Member], bool]) -> list[Member]:
+    """Returns the better members, or all of them if none is better."""
     return [member for member in members if is_better(member)] or members
 
 

@@ -1,7 +1,9 @@
-"""When the leases of a crawl offer their exits. The server decides what they get for them. Runs in the background loop.
+"""Decides when the leases of a crawl change their exits, which is called rotation. It runs in the background loop.
 
-A lease can leave its exit only between two requests. So it first asks in a dry run, and stops taking requests only if
-that would lead somewhere.
+A visit is the time that a lease (a `Member`) spends on one exit. It ends with an offer: a report that lets the server
+exchange the exit, give it to a waiting crawler, or leave it where it is. A lease can leave its exit only between two
+requests. So it first asks in a dry run, and stops taking requests only if the real offer would change something. Leases
+that offer their exits together form a round.
 
 A throttled crawl takes extra leases before it rotates faster. Keeping a lease costs nothing, whereas each exchange
 costs a write, a line in the binding log and a new TLS connection.
@@ -39,7 +41,7 @@ MAX_OFFERS_IN_BATCH = 8
 STREAM_SECONDS = 1.0
 #: The most leases that a crawl has with its extra ones. Each needs open files.
 MAX_WITH_EXTRAS = 128
-#: The seconds after giving way in which requests wait for the crawl's next exit, however short their patience is.
+#: The seconds after its exit went to another crawler in which requests wait for the next one, whatever their patience.
 GIVE_WAY_SECONDS = 300.0
 
 
@@ -105,9 +107,12 @@ class Rotation:
         spreads: bool,
         kept: Member | None,
     ) -> None:
-        """`waits_for` returns the turn that a lease has for a `waiting` request, if more leases cannot be had.
+        """Starts the offers that are due. `ready` has the leases with an exit, and `waiting` counts the waiting
+        requests.
 
-        Only a crawl that `spreads` asks for other exits. The lease `kept` does not even offer its exit.
+        If the crawl can get no more leases, `waits_for` returns when a lease could start the first of those requests.
+        Only a crawl that `spreads` over several exits asks for other ones. The lease `kept` has a login, and never
+        offers its exit.
         """
         now = monotonic()
         self._spreads = spreads
@@ -117,6 +122,14 @@ class Rotation:
         may_exchange = spreads and now >= self._exchange_at
         movable = [it for it in ready if it.can_rotate and it is not kept and it not in self._offering]
         done = [member for member in movable if may_exchange and _is_done(member, now)]
+        self._offer_in_round(ready, done, now)
+        staying = [it for it in movable if not it.visit.is_leaving]
+        if may_exchange and self._policy.skips_waits and waits_for:
+            self._offer_to_skip_waits(ready, staying, waits_for, waiting, now)
+        self._ask_in_dry_run(ready, staying, done, now)
+
+    def _offer_in_round(self, ready: list[Member], done: list[Member], now: float) -> None:
+        """Begins a round with the leases whose visits are `done`, and offers the exits of leaving ones once idle."""
         may_begin_round = self._finds_exits and now >= self._round_at and not self._offers
         if done and may_begin_round:
             # The others go on with the crawl, however long the answer takes.
@@ -126,21 +139,31 @@ class Rotation:
                 member.visit.leave()
         idle = [it for it in ready if it.visit.is_leaving and not it.requests and it not in self._offering]
         waits_for_round = self._gather(idle, now)
-        for member in () if waits_for_round else idle:
+        if waits_for_round:
+            return
+        for member in idle:
             if member.visit.is_streaming():
                 if now > member.last_used + STREAM_SECONDS:
                     member.visit.restart(now)
             elif self._finds_exits or not self._offers:
                 self._start_offer(member, ready, wants_other=member in done)
-        staying = [it for it in movable if not it.visit.is_leaving]
-        room = (min(MAX_OFFERS * waiting, MAX_OFFERS_IN_BATCH) if self._finds_exits else 1) - self._offers
-        may_skip_waits = may_exchange and self._policy.skips_waits
-        if may_skip_waits and waits_for and room > 0:
-            resting = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
-            for member in sorted(resting, key=waits_for, reverse=True)[:room]:
-                if member.has_own_rate and not member.visit.is_streaming():
-                    member.visit.leave()
-                    self._start_offer(member, ready, wants_other=True)
+
+    def _offer_to_skip_waits(
+        self, ready: list[Member], staying: list[Member], waits_for: Callable[[Member], float], waiting: int, now: float
+    ) -> None:
+        """Offers the exits whose rate makes requests wait longest, because another exit may be usable at once."""
+        most_offers = min(MAX_OFFERS * waiting, MAX_OFFERS_IN_BATCH) if self._finds_exits else 1
+        room = most_offers - self._offers
+        if room <= 0:
+            return
+        throttled = [it for it in staying if not it.requests and it.works and waits_for(it) > now + LONG_WAIT]
+        for member in sorted(throttled, key=waits_for, reverse=True)[:room]:
+            if member.has_own_rate and not member.visit.is_streaming():
+                member.visit.leave()
+                self._start_offer(member, ready, wants_other=True)
+
+    def _ask_in_dry_run(self, ready: list[Member], staying: list[Member], done: list[Member], now: float) -> None:
+        """Lets the lease whose last offer is the oldest ask whether a real one would change anything."""
         # While rounds of exchanges follow each other, they show whether others wait.
         expects_round = self._finds_exits and not all(it.visit.is_leaving for it in done)
         may_ask = now >= self._ask_at and not self._offering and not expects_round
@@ -178,6 +201,8 @@ class Rotation:
         return False
 
     def _start_offer(self, member: Member, ready: list[Member], *, wants_other: bool) -> None:
+        """Sends an offer, or a dry run if the lease is not leaving. `wants_other` asks for an exchange."""
+
         async def offer() -> None:
             can_retry = all(it.visit.can_retry for it in ready)
             request = {"onlyIfNeeded": not wants_other, "slow": visit.times.is_slow, "canRetry": can_retry}
@@ -204,6 +229,7 @@ class Rotation:
         _background.keep_running(offer())
 
     def _follow(self, answer: OfferAnswer, visit: Visit, is_dry_run: bool, wants_other: bool) -> None:
+        """Acts on the server's answer, and sets the times of the next offers."""
         now = monotonic()
         visit.note_offer(now)
         if is_dry_run:
@@ -235,7 +261,10 @@ def warn_of_move() -> None:
 
 
 def _is_due(member: Member, now: float) -> bool:
-    """Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request."""
+    """Whether it is time to offer the exit to other crawlers.
+
+    Under a ceiling, the next holder waits a whole interval. So a busy lease offers its exit just after a request.
+    """
     due = member.visit.offered_at + SHORTEST_VISIT
     if (pacer := member.pacer) and pacer.keeper.pace and pacer.keeper.pace.under_ceiling:
         return pacer.keeper.last_start > due or now > due + SHORTEST_VISIT

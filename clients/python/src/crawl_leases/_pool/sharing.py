@@ -1,8 +1,10 @@
 """Finds a lease in this process for a site that gets none from the server, so that a program never waits for itself.
 
-Adapters share a lease of the same host, and a host borrows an idle lease of its domain. Both end when the exit has to
-be offered to other crawlers, unless a possible login keeps it anyway. This runs in the background loop,
-except for `joins_other_login`.
+There are two ways. Adapters share a lease of the same host, and a host borrows an idle lease of another host of its
+domain. The site that wants a lease is called needy, and those that have one are lenders. Both ways end when the exit
+has to be offered to other crawlers, unless a site keeps it because it may have logged in there.
+
+This runs in the background loop, except for `joins_other_login`.
 """
 
 import math
@@ -31,11 +33,14 @@ _last_logins: "WeakKeyDictionary[Holding, tuple[ref[Site], int]]" = WeakKeyDicti
 
 
 class Held(NamedTuple):
+    """A lease, and the site that has it."""
+
     site: Site
     member: Member
 
     @property
     def is_kept(self) -> bool:
+        """Whether the site keeps this lease for a possible login."""
         return self.member is self.site.kept
 
 
@@ -81,6 +86,7 @@ class Lenders:
                     yield held
 
     def could_serve(self, held: Held, needy: Site) -> bool:
+        """Whether this lease has the settings that the needy site wants, and its proxy may be used for that host."""
         site, member = held
         if site is needy or needy.wanted.session is not None or member not in site.supply.ready:
             return False
@@ -99,7 +105,7 @@ class Lenders:
         return self._domains.of(needy) is None and bool(self.of(needy))
 
     def find_loan(self, needy: Site) -> Held | None:
-        """The lenders are the other hosts of the same adapter."""
+        """Returns a lease to borrow. The lenders must be the other hosts of the same adapter."""
         if self._domains.of(needy) is None or not (candidates := self.of(needy)):
             return None
         busy = {member.holding for site, member in candidates if site.queue.waiters or not member.is_idle}
@@ -109,7 +115,7 @@ class Lenders:
         return _best([it for it in idle if it.is_kept or _can_move(it.member, needy)], needy)
 
     def find_share(self, needy: Site) -> Held | None:
-        """The lenders belong to other adapters with the same identity."""
+        """Returns a lease to share. The lenders must belong to other adapters with the same identity."""
         shareable = [it for it in self.of(needy) if it.is_kept or _can_share(it.member)]
         return _best([it for it in shareable if it.site.wanted == needy.wanted or self._domains.of(needy)], needy)
 
@@ -144,7 +150,7 @@ def joins_other_login(ticket: Ticket, pool: object) -> bool:
 
 
 def _has_login_on(site: Site, holding: Holding) -> bool:
-    """A cookie that the crawl has only received does not count."""
+    """Whether the site sends a possible login through this lease. A cookie that it has only received does not count."""
     return site.spread.login.sign is LoginSign.SENT and (kept := site.kept) is not None and kept.holding is holding
 
 
@@ -158,17 +164,19 @@ def _can_share(member: Member) -> bool:
 
 
 def _may_skip_server(member: Member) -> bool:
-    """Under a rate, the turns that the server gives are fairer, and no slower."""
+    """Whether the lease may change hands without the server. Under a rate, the server is fairer, and no slower."""
     return member.rate == math.inf and not member.owes_offer
 
 
 def _best(candidates: list[Held], needy: Site) -> Held | None:
-    """A lease that the site has just left comes last."""
+    """Returns the lease with the fewest users that has been unused for longest. One that the site has just left comes
+    last.
+    """
 
     def order(held: Held) -> tuple[bool, int, float]:
         holding = held.member.holding
-        return holding is needy.supply.last_left, holding.users, held.member.last_used
+        was_just_left = holding is needy.supply.last_left
+        return was_just_left, holding.users, held.member.last_used
 
-    return min(
-        (it for it in candidates if not (it.member.visit.is_leaving or it.member.is_on_trial)), key=order, default=None
-    )
+    usable = [it for it in candidates if not (it.member.visit.is_leaving or it.member.is_on_trial)]
+    return min(usable, key=order, default=None)

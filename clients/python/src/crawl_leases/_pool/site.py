@@ -1,5 +1,8 @@
 """Matches the waiting requests of one site with its leases, and says when the site needs more or fewer of them.
 
+Each lease is a `Member`, and a visit is its time on one exit. A turn is the time at which its pace lets a request
+start. The kept lease is the one through which the crawl may have logged in.
+
 A site knows nothing of the other sites. `plan` returns what it needs, and the pool carries that out under its lock.
 """
 
@@ -125,7 +128,9 @@ class Site:
         if not (free := self._with_room(idle) or self._with_room(suitable)):
             return None
         member = self.spread.choose(free)
-        return self._start_request(member, free, host) if member.is_plain else None
+        if not member.is_unthrottled_and_healthy:
+            return None
+        return self._start_request(member, free, host)
 
     def add_lease(self, holding: Holding) -> Member:
         member = Member(holding, holding.exit, self.wanted.host)
@@ -141,6 +146,7 @@ class Site:
         members = self.supply.members
         kept = self.kept
         idle = [member for member in reversed(members) if not member.requests and member is not kept]
+        # The first to go are leases without an exit, and then those whose last request has failed.
         idle.sort(key=lambda member: (not member.holding.is_changing, not member.visit.standing.has_failed))
         return self.supply.remove(idle[: max(0, len(members) - self._most_leases)])
 
@@ -184,27 +190,29 @@ class Site:
 
     @property
     def retries_without_exit(self) -> list[Tried]:
+        """The waiting retries that have tried every exit that the site has."""
         leaving = [tried for tried in self.queue.retries if not (tried.may_stay and self.kept)]
         return [tried for tried in leaving if not any(map(tried.is_new, self.supply.ready))]
 
     def may_grow_for(self, tried: Tried) -> bool:
+        """Whether the site may take another lease for this retry. It may have one more for each failed exit."""
         return self.wanted.session is None and len(self.supply.ready) < self._most_leases + len(tried.exits)
 
     # --- The steps of a plan -------------------------------------------------------------------
 
     @property
     def _most_leases(self) -> int:
-        """This includes the extra leases of a crawl that waits for a rate."""
+        """How many leases the site may have, including the extra ones of a crawl that waits for a rate."""
         return self._rotation.most_leases if self._rotation else self.capacity.max_leases
 
     def _ends_share(self, member: Member) -> bool:
-        """A lease can offer its exit only while it has a single user."""
+        """Whether the site gives up a shared lease, so that its last user can offer the exit to other crawlers."""
         if not (member.is_shared and member.holding.rotates and member.owes_offer):
             return False
         return member is not self.kept and not member.is_held and monotonic() >= member.visit.keep_until
 
     def _rotate(self, rotation: Rotation, ready: list[Member]) -> list[Member]:
-        """Returns the leases that the crawl no longer needs."""
+        """Lets the leases offer their exits for an exchange. Returns the leases that the crawl no longer needs."""
         waiters = self.queue.waiters
         kept = self.kept
         cannot_grow = len(self.supply.members) >= self._most_leases or self.supply.is_at_quota
@@ -216,6 +224,7 @@ class Site:
         return self._spares.take_surplus(ready, kept, has_waiters=bool(waiters))
 
     def _serve(self, plan: Plan, ready: list[Member], forecast: Forecast) -> None:
+        """Adds the requests that can start now to the plan, and notes when the next one can."""
         waiting_hosts: set[str | None] = set()
         for waiter in self.queue.walk():
             host = waiter.host
@@ -226,7 +235,8 @@ class Site:
             turns = [member.turn_for(host) for member in with_room]
             if free := [member for member, turn in zip(with_room, turns, strict=True) if turn <= now]:
                 if waiter.claim():
-                    plan.served.append((waiter, self._start_request(self.spread.choose(free), free, host)))
+                    use = self._start_request(self.spread.choose(free), free, host)
+                    plan.served.append((waiter, use))
                 continue
             plan.wake_at = min([plan.wake_at, *turns])
             for member in with_room:
@@ -248,12 +258,16 @@ class Site:
         return choose_for_retry(tried, waiter.host, ready, lambda: forecast(self, tried))
 
     def _for_first_attempt(self, ready: list[Member]) -> list[Member]:
+        """Returns the leases that a request may take if it has not failed before."""
         if kept := self.kept:
             return [kept]
         return [member for member in ready[: self._most_leases] if not self._ends_share(member)]
 
     def _with_room(self, members: list[Member]) -> list[Member]:
-        """The site gets no more requests at a time than it would get from a pool with enough proxies."""
+        """Returns the members that can take another request.
+
+        The site gets no more requests at a time than it would get from a pool with enough proxies.
+        """
         capacity = self.capacity
         running = sum([member.requests for member in self.supply.members])
         has_extras = self._most_leases > capacity.max_leases
@@ -263,6 +277,7 @@ class Site:
         return [member for member in members if capacity.has_room(member, may_share=may_share)]
 
     def _lacks_exits(self) -> bool:
+        """Whether the site cannot get another lease at once, or has an idle one whose last request has failed."""
         if self.supply.denial is not None or self.supply.is_pending or self.supply.is_in_line:
             return True
         return any(member.visit.standing.has_failed and not member.requests for member in self.supply.members)

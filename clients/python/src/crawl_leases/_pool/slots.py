@@ -1,4 +1,9 @@
-"""Shares the slots of the proxies among a crawler's sites: which one may create a lease, and which gives one back."""
+"""Shares the slots of the proxies among a crawler's sites: which one may create a lease, and which gives one back.
+
+While the proxy pool is full, a site waits in line here instead of asking the server. A site is stuck if its requests
+cannot go on with the leases that it has. Its rivals are the sites that could use one of its slots. A kept lease is one
+through which the crawl may have logged in.
+"""
 
 import math
 from collections import Counter
@@ -19,11 +24,11 @@ from .supply import Line
 
 #: The seconds after which a lease without requests is released.
 IDLE_SECONDS = 30.0
-#: The same if another site would be faster with its slot. A site that is stuck gets the slot at once.
+#: The idle seconds before a release if another site would be faster with the slot. A stuck one gets it at once.
 WANTED_IDLE_SECONDS = 1.0
-#: The same if another site is stuck, but retries of its own site may still come back to this exit.
+#: The idle seconds before a release if another site is stuck, but retries may still come back to this exit.
 RETRY_IDLE_SECONDS = 4.0
-#: The same for a crawl that sends a cookie, if the crawler has at most FEW_SITES sites.
+#: The idle seconds before the release of a lease that sends a cookie, if the crawler has at most FEW_SITES sites.
 LOGIN_IDLE_SECONDS = 300.0
 #: With more sites than this, a crawl counts as a broad one.
 FEW_SITES = 8
@@ -104,6 +109,7 @@ class Slots:
                 yield site
 
     def _line_for(self, site: Site, lenders: Lenders, is_full: Callable[[Scope], bool]) -> Line | None:
+        """Returns what the site has to wait for, or None if it may ask the server."""
         if site.supply.members and (site.is_stuck or not self.has_many_sites):
             return None
         if domain := lenders.domain_of(site):
@@ -114,6 +120,7 @@ class Slots:
         return Line.FOR_SLOT if is_full(Scope(site.wanted.source)) else None
 
     def _keeps_waiting(self, site: Site, now: float) -> bool:
+        """Whether the site stays in line. If not, it has waited long enough, and is the next to ask the server."""
         if now <= site.queue.last_progress + QUEUE_AFTER or (self.has_many_sites and now < self._next_test):
             return True
         # Only the server knows whether other crawlers have released slots.
@@ -133,7 +140,7 @@ class Slots:
         return monotonic() < self._granted_at.get(site.wanted.source, -math.inf) + FULL_SECONDS
 
     def denial_of_line(self, site: Site) -> LeaseError | None:
-        """A site in the line has not asked the server, so it gets the reason of one that has."""
+        """Returns the reason that the server gave another site, because a site in line has not asked itself."""
         if not site.supply.is_in_line:
             return None
         others = (it.supply for it in list(self._sites) if it.wanted.source == site.wanted.source)
@@ -149,7 +156,7 @@ class Slots:
         return site.supply.lacks_first_slot and any(it.supply.members for it in others)
 
     def note_grant(self, site: Site) -> None:
-        """If it wants yet another lease, it joins the end of the queue."""
+        """The site has got a lease. If it wants yet another one, it joins the end of the queue."""
         self._queue = [other for other in self._queue if other is not site]
         self._granted_at[site.wanted.source] = monotonic()
 
@@ -161,6 +168,9 @@ class Slots:
                 return
 
     def _count_free(self, scope: Scope, lenders: Lenders, now: float) -> float:
+        """Updates what is known about a scope, and returns its free slots. That is infinite unless it is known to be
+        full.
+        """
         sites = list(filter(scope.includes, self._sites))
         until, slots, quota = self._full.get(scope, Full())
         supplies = [site.supply for site in sites]
@@ -237,7 +247,7 @@ class Slots:
         self._worked_from = {uid: at for uid, at in self._worked_from.items() if now < at + IDLE_SECONDS}
 
     def forecast(self, site: Site, tried: Tried, *, is_api_down: bool) -> Outlook:
-        """The retry has tried all exits that its site has."""
+        """Says whether a retry that has tried all exits of its site can expect a new one."""
         now = monotonic()
         if site.may_grow_for(tried):
             if site.supply.denial is None or is_api_down:
@@ -264,6 +274,7 @@ def _makes_requests_wait(member: Member, now: float) -> bool:
 
 
 def _crowded_domain(denied: Site, lenders: Lenders) -> str | None:
+    """Returns the domain whose other hosts may have caused the site's denial."""
     return None if denied.supply.is_at_quota else lenders.domain_of(denied)
 
 
@@ -273,7 +284,7 @@ def _compete(needy: Site, other: Site) -> bool:
 
 
 def _may_use_slot(needy: Site, holder: Site, member: Member) -> bool:
-    """The server may have moved either site to a fallback pool."""
+    """Whether `needy` could use the slot of this lease. The server may have moved either site to a fallback pool."""
     if needy.supply.line is Line.FOR_DOMAIN and member.holding.domain not in needy.possible_domains:
         return False
     if _compete(needy, holder):

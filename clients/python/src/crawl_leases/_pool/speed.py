@@ -1,6 +1,6 @@
 """Finds the exits through which pages take several times as long as through the others. No I/O and no clock.
 
-The forwarder has the same rule in `plan/speed.rs`.
+A visit is the time that a lease spends on one exit. The forwarder has the same rule in `plan/speed.rs`.
 """
 
 import math
@@ -50,7 +50,7 @@ class PageTimes:
         visit.is_slow = self._is_slow(visit)
 
     def _is_slow(self, visit: VisitTimes) -> bool:
-        """One slow page may just be a large one, so even the fastest of several must be slow."""
+        """Whether the exit is slow. One slow page may be a large one, so the fastest of several must be slow."""
         fastest = visit.fastest if visit.pages > 1 else 0.0
         may_be_slow = fastest > SHORTEST_SLOW_PAGE or visit.lost > SHORTEST_LOSS
         if not may_be_slow or len(self._seconds) < FEWEST_PAGES:

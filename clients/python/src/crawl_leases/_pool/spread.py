@@ -46,10 +46,11 @@ class Spread:
         return None if self._is_parallel(members, waiting) else member
 
     def choose(self, free: list[Member]) -> Member:
+        """Returns the lease for the next request. A crawl with one exit takes its first lease whenever that is idle."""
         return min(free, key=_load) if self.uses_several_exits or free[0].requests else free[0]
 
     def note_request(self, members: list[Member], waiting: int) -> None:
-        """Call it just before a request starts."""
+        """Changes the mode if the next request makes the crawl a parallel one. Call it just before that starts."""
         if self._mode is Mode.ONE_EXIT and self._needs_several(members, waiting):
             self._mode = Mode.SEVERAL_EXITS
         if self._mode is Mode.SEVERAL_EXITS and self.login.sign is LoginSign.SENT and self._is_parallel(members, 1):
@@ -79,9 +80,13 @@ class Spread:
         return any(member.requests or member.has_own_rate for member in members)
 
     def _is_parallel(self, members: list[Member], waiting: int) -> bool:
+        """Whether more than one request is running or waiting, and the crawl may have several leases."""
         return self._max_leases > 1 and waiting + sum(it.requests - it.ended_requests for it in members) > 1
 
 
 def _load(member: Member) -> tuple[int, float]:
-    """Among busy leases, the one that has had no response for the longest time comes last, because it may hang."""
+    """A sort key: the fewest requests come first, and among idle leases the one that has been unused for longest.
+
+    Among busy leases, the one that has had no response for the longest time comes last, because it may hang.
+    """
     return member.requests, -member.last_used if member.requests else member.last_used

@@ -1,4 +1,7 @@
-"""The leases that a site has, the one that it is asking for, and the server's reason if it gets no more."""
+"""The leases that a site has, the one that it is asking for, and the server's reason if it gets no more.
+
+Each lease is a `Member`, whose `Holding` keeps it alive. The server's reason is called a denial.
+"""
 
 import math
 from enum import Enum, auto
@@ -47,7 +50,8 @@ class Supply:
 
     @property
     def size(self) -> int:
-        return len(self.members) + self.is_asking
+        """The number of its leases, including the one that it is asking for."""
+        return len(self.members) + (1 if self.is_asking else 0)
 
     @property
     def is_asking(self) -> bool:
@@ -61,7 +65,7 @@ class Supply:
     @property
     def taken_slots(self) -> int:
         if self.denial is None or self.is_at_quota:
-            return len(self.members) + (self.incoming is not None)
+            return len(self.members) + (0 if self.incoming is None else 1)
         return len(self.ready)  # A lease that waits for the end of a cooldown takes no slot.
 
     @property
@@ -88,6 +92,7 @@ class Supply:
         self.line = line
 
     def expect(self, holding: Holding | None) -> None:
+        """Sets the lease that is being created, or None. Either way, the site leaves the line."""
         self.incoming = holding
         self.line = None
 
@@ -122,16 +127,19 @@ class Supply:
     # --- Denials -------------------------------------------------------------------------------
 
     def deny(self, denial: LeaseError | None) -> None:
+        """Stores the server's reason. An outage is none."""
         self.denial = None if denial and is_outage(denial) else denial
         self.denied_at = monotonic()
 
     def pause(self) -> None:
+        """Delays the next create by PAUSE_SECONDS."""
         self._paused_until = monotonic() + PAUSE_SECONDS
 
     def resume(self) -> None:
         self._paused_until = -math.inf
 
     def doubt_denial(self) -> None:
+        """Marks the denial as old, so that the server is asked again."""
         self.denied_at = -math.inf
 
     def forget_denial(self) -> None:

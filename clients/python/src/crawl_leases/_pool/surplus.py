@@ -1,4 +1,7 @@
-"""Finds the leases that a busy site does not need, because other crawlers may be waiting for their exits."""
+"""Finds the leases that a busy site does not need, because other crawlers may be waiting for their exits.
+
+Each lease is a `Member`. The one that is `kept` for a possible login is never released.
+"""
 
 import math
 from time import monotonic
@@ -34,6 +37,7 @@ class TotalLimit:
         return self._capped_since < math.inf
 
     def observe(self, ready: list[Member], now: float, *, has_waiters: bool) -> None:
+        """Notes whether the site is capped. It is not if a lease is too busy to use its share of the limit."""
         misses_turn = False
         for member in ready if has_waiters else ():
             if (pace := member.pace) is None or pace.rate is None:
@@ -52,6 +56,7 @@ class TotalLimit:
             self._peak = 0
 
     def take_surplus(self, ready: list[Member], kept: Member | None, now: float) -> list[Member]:
+        """Returns the idle leases that a capped site needs neither for its rate nor for its parallel requests."""
         if now < self._capped_since + SURPLUS_SECONDS:
             return []
         total = sum(member.rate for member in ready if member.rate < math.inf)
@@ -59,6 +64,7 @@ class TotalLimit:
         for_requests = math.ceil(self._peak / min(self._requests_per_lease, MAX_SHARED))
         surplus = max(0, len(ready) - max(for_rate, for_requests))
         idle = [it for it in ready if not it.requests and now >= it.visit.keep_until and it is not kept]
+        # The first to go are leases that are not known to work, and then the slowest ones.
         idle.sort(key=lambda member: (member.visit.standing is Standing.WORKING, member.rate))
         if len(idle) >= surplus:
             self._capped_since = now
@@ -78,7 +84,7 @@ class Spares:
             self._fewest = min(self._fewest, sum(not member.requests for member in free))
 
     def take_surplus(self, ready: list[Member], kept: Member | None, *, has_waiters: bool) -> list[Member]:
-        """The first lease always stays."""
+        """Returns the leases that no request has needed for UNNEEDED_SECONDS. The first lease always stays."""
         if monotonic() <= self._since + UNNEEDED_SECONDS:
             return []
         fewest = self._fewest

@@ -1,4 +1,8 @@
-"""A ticket is the right to send one request through a lease. Any thread can read it, and nobody can change it."""
+"""A ticket is the right to send one request through a lease. Any thread can read it, and nobody can change it.
+
+Its properties show the pool's records to other layers. They come from the lease (`member`), from its time on this exit
+(`visit`), and from its `pacer`, which throttles it and pauses the exit for some seconds after a refusal.
+"""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -19,7 +23,7 @@ class Load(NamedTuple):
     #: The requests that the lease may start in a second, and the mean time of its pages.
     rate: float
     page_seconds: float
-    #: Whether no refusal of its exit is waiting for a verdict.
+    #: Whether its last request has worked, and it is neither kept for a retry nor recovering from a pause.
     works: bool
     has_waiters: bool
     #: Whether other leases of the site use the same gateway.
@@ -32,7 +36,7 @@ class Ticket:
 
     wanted: Wanted
     exit: Exit
-    #: When the request got its turn.
+    #: When the request was allowed to start.
     started: float
     _use: Use = field(repr=False)
 
@@ -67,12 +71,12 @@ class Ticket:
         return self._use.visit.previous
 
     def has_worked_for_others(self, host: str) -> bool:
-        """The server knows that only about the target of the lease."""
+        """Whether the server knows that the host has served pages. It knows that only about the lease's target."""
         return self.exit.host_has_worked and self._use.member.holding.is_for(host)
 
     @property
     def route(self) -> str:
-        """Requests with the same route may share connections. The hash of a string is salted."""
+        """A key that is equal for requests that may share connections. Its salted hash hides the password."""
         route = (self.exit.url, self.wanted.session or self.exit.name, self._use.visit.generation)
         return f"{abs(hash(route)):x}"
 
@@ -80,7 +84,7 @@ class Ticket:
 
     @property
     def is_paced(self) -> bool:
-        """False with `pace=False`, and if the server is older than 0.3.0."""
+        """Whether the server may set its rate. It does not with `pace=False`, or if it is older than 0.3.0."""
         return self._use.pacer is not None
 
     @property
@@ -138,7 +142,10 @@ class Ticket:
 
     @property
     def load(self) -> Load:
-        site, member, exit, visit, *_ = self._use
+        site = self._use.site
+        member = self._use.member
+        exit = self._use.exit
+        visit = self._use.visit
         shares_gateway = not exit.is_fixed and sum(it.exit.url == exit.url for it in site.supply.members) > 1
         has_waiters = bool(site.queue.waiters)
         return Load(member.requests, member.rate, visit.page_seconds, member.works, has_waiters, shares_gateway)

@@ -1,4 +1,7 @@
-"""A visit is the time that a lease spends on one exit. This module records how the site has treated that exit."""
+"""A visit is the time that a lease spends on one exit. This module records how the site has treated that exit.
+
+A visit ends when the lease offers its exit to the server, and that exchanges it or gives it to another crawler.
+"""
 
 import math
 from collections.abc import Callable
@@ -74,13 +77,16 @@ class Visit:
         self.streak = NO_FAILURES
 
     def note_comparison(self, now: float) -> None:
+        """A test has compared this exit with others, which postpones the next such test."""
         self.streak = self.streak.after_comparison(now)
 
     def prove_error(self) -> int:
+        """Counts a page that had an error here and then came through another exit. Returns their number."""
         self.proven_errors += 1
         return self.proven_errors
 
     def add_page(self, seconds: float) -> None:
+        """Adds the time of a page to the moving average. The first page sets it."""
         self.page_seconds += (seconds - self.page_seconds) * (PAGE_WEIGHT if self.page_seconds else 1)
 
     def note_request_without_retries(self) -> None:

@@ -14,11 +14,11 @@ from .retry_exits import Tried
 
 @dataclass(eq=False)
 class Waiter:
-    #: None for a first attempt.
+    #: The exits through which its page has failed. It is None for a first attempt.
     tried: Tried | None
     gives_up: Callable[[], bool]
     host: str | None = None
-    #: False for a request such as a POST, which must not test a bad exit.
+    #: Whether it can be sent again. A request that cannot, such as a POST, must not test a bad exit.
     can_retry: bool = True
     #: It gets a ticket, or None if the request gives up. Any thread may cancel it.
     future: "Future[Any]" = field(default_factory=Future)
@@ -35,7 +35,7 @@ class Waiter:
 
 class Queue:
     def __init__(self) -> None:
-        #: Retries come first.
+        #: The waiting requests in order. Retries come first.
         self.waiters: deque[Waiter] = deque()
         #: When a request last got a lease, or none waited.
         self.last_progress = monotonic()

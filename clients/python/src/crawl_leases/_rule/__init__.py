@@ -1,5 +1,6 @@
-"""The rule for failures: who owns a failed attempt, and whether and when its page is retried. No I/O and no clock.
+"""The rule for failures: who is at fault for a failed attempt, and whether and when its page is retried.
 
-docs/sites/retries.md explains the rule. The forwarder has the same one in Rust, and both must pass the cases in
-testing/retry-cases.json. Times are seconds of a monotonic clock.
+A page is one URL with all attempts to fetch it. The rule has no I/O and no clock, and its times are seconds of a
+monotonic clock. docs/sites/retries.md explains it. The forwarder has the same rule in Rust, and both must pass the
+cases in testing/retry-cases.json.
 """

@@ -1,4 +1,9 @@
-"""What the rule for failures gets to know about one request."""
+"""What the rule for failures gets to know about one request.
+
+The fields mention three tests that look for the cause of a failure. A control CONNECT asks the proxy for a tunnel to
+another host. A control request repeats a page that has worked, through the same exit. A comparison sends the same
+request through this exit and through others.
+"""
 
 import math
 from dataclasses import dataclass
@@ -49,7 +54,7 @@ class Tie(StrEnum):
     #: It is a session that has had no response here, or another crawl that has sent no POST.
     LOOSE = "Loose"
     MAY_HAVE_LOGGED_IN = "MayHaveLoggedIn"
-    #: It is a session with that policy, which only the forwarder has.
+    #: It is a session that must never change its exit. Only the forwarder has that policy.
     REQUIRED = "Required"
 
 
@@ -74,7 +79,7 @@ class ExitStreak:
         return ExitStreak(self.failures + 1, min(self.since, started), self.next_comparison)
 
     def after_comparison(self, now: float) -> "ExitStreak":
-        """The next one follows when the streak has lasted twice as long."""
+        """Notes a comparison. The next one is due when the streak has lasted twice as long, and at least PATIENCE."""
         return ExitStreak(self.failures, self.since, now + max(PATIENCE, now - self.since))
 
     def is_due(self, now: float, patience: float) -> bool:
@@ -113,8 +118,9 @@ class Attempt:
     has_login: bool = False
     tie: Tie = Tie.LOOSE
     other_leases: OtherLeases = OtherLeases.AVAILABLE
-    #: Whether the client can send a request without its login, and whether a comparison has found a better exit.
+    #: Whether the client can send a request without its login.
     can_omit_login: bool = True
+    #: Whether a comparison has found a better exit.
     has_better_exit: bool = False
     #: The consecutive failures of its exit, including this attempt.
     streak: ExitStreak = NO_FAILURES
@@ -124,6 +130,7 @@ class Attempt:
     is_pausing: bool = False
     has_rate: bool = False
     backoff: LeaseBackoff = NO_BACKOFF
+    #: Whether a page of this host has worked, so that a control request can repeat it.
     has_control_page: bool = False
     has_fallback: bool = False
     #: Whether the request is safe to send again, and the user allows retries.
@@ -166,12 +173,14 @@ class Attempt:
 
     @property
     def returns_challenge(self) -> bool:
-        """Whether the program gets this challenge at once. It may answer it, and a pass is bound to the address."""
+        """Whether the program gets this challenge without a retry, because its answer would be valid only for this
+        exit.
+        """
         return self.is_challenge and self.keeps_exit
 
     @property
     def remaining_backoff(self) -> LeaseBackoff:
-        """A response of the site shows that the proxy works."""
+        """The backoff of the lease after this attempt. A response of the site ends it, because the proxy works."""
         return NO_BACKOFF if self.has_response else self.backoff
 
     @property

@@ -25,6 +25,7 @@ class LeaseBackoff:
 
     @property
     def is_failing(self) -> bool:
+        """Whether it has failed often enough to wait before its next request."""
         return backoff(self.failures) > 0
 
     def after_failure(self, now: float) -> "LeaseBackoff":

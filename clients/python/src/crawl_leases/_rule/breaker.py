@@ -1,4 +1,6 @@
-"""The circuit breaker of a host. While no page comes, it holds the pages back and lets one probe through at a time.
+"""The circuit breaker of a host. While no page comes, it holds the pages back, and lets one at a time test the host.
+
+This module calls such a test a probe. To pause an exit means that it sends nothing for some seconds after a refusal.
 
 A host that has never worked gets many attempts, because with 90 % of the exits banned, six would lose half of all start
 URLs. Exits still pause after the breaker has tripped: the site may have banned them one after another, and the
@@ -15,11 +17,11 @@ from .backoff import MAX_BACKOFF, backoff
 
 #: The consecutive failures that trip the breaker.
 BREAKER_FAILURES = 64
-#: The pages that must be among them if the host has served nothing.
+#: The different pages that must have failed before the breaker of a host that has served nothing trips.
 BREAKER_PAGES = 6
 #: The seconds that a host which has never worked gets to start.
 START_SECONDS = 15.0
-#: In a crawl with many dead hosts, they shrink to this number.
+#: The lower bound for that time, which shrinks with each dead host of the crawl.
 SHORTEST_START = 3.0
 #: The seconds to the next probe if the last one has paused its exit. The server needs to hear of each to find a ban.
 PAUSED_PROBE_SECONDS = 1.0
@@ -48,6 +50,8 @@ class Success(IntEnum):
 
 
 class LastResponse(Enum):
+    """What the host has last answered during its failures. It decides how long pages wait."""
+
     NONE = auto()
     RATE_LIMIT = auto()
     #: A 503 that is worth a wait.
@@ -113,7 +117,7 @@ class Breaker:
     def fail(self, attempt: Attempt, *, is_new_page: bool) -> None:
         streak = self.streak
         streak.failures += 1
-        streak.pages += is_new_page
+        streak.pages += int(is_new_page)
         streak.time.add(attempt)
         if attempt.has_response:
             streak.last_response = self._classify(attempt)
@@ -132,6 +136,7 @@ class Breaker:
         return 0
 
     def plan_probe(self, failed: Attempt, *, pauses_exit: bool) -> None:
+        """Sets the time of the next probe, if the attempt that has failed was one."""
         probes = self._probes
         if probes is None or failed.started < probes.since:
             return
@@ -164,9 +169,11 @@ class Breaker:
         return streak.failures >= BREAKER_FAILURES or not streak.has_responded
 
     def _outage_seconds(self) -> float:
+        """Returns how long the host may fail before that counts as an outage."""
         return RETRY_DEADLINE if self.streak.last_response is LastResponse.RATE_LIMIT else self.patience
 
     def _longest_wait(self) -> float:
+        """Returns the seconds of failures after which the host counts as down."""
         if self.streak.last_response is LastResponse.LASTING_BLOCK:
             return START_SECONDS
         if self.success is not Success.NONE or self.streak.is_busy:

@@ -1,4 +1,9 @@
-"""Decides which pages of a host are worth the price of a fallback pool, and how many attempts they get there."""
+"""Decides which pages of a host are worth the price of a fallback pool, and how many attempts they get there.
+
+A page falls back early if the host seems to refuse its whole pool, and otherwise only before it would be given up. A
+page is rescued if it comes through a fallback pool. If those pools fail too, they get only an occasional page, which is
+called a probe.
+"""
 
 import math
 from dataclasses import dataclass
@@ -11,21 +16,23 @@ from .table import Owner
 
 #: The usual attempts of a page in a fallback pool.
 FALLBACK_ATTEMPTS = 2
-#: Its attempts if there is a reason to expect the page there.
+#: The attempts of a page in a fallback pool that is likely to get it.
 PROMISING_FALLBACK_ATTEMPTS = 6
 
 
 @dataclass
 class _Ration:
-    """Once SUSPECT_STREAK pages have failed in the fallback pools too, only occasional probes go there."""
+    """Limits the pages that fall back. Once SUSPECT_STREAK have failed there too, only probes are admitted."""
 
     failures: int = 0
     next_probe: float = -math.inf
 
     def take(self, now: float) -> bool:
+        """Returns whether a page may fall back now."""
         return self.failures < SUSPECT_STREAK or self.take_probe(now)
 
     def take_probe(self, now: float) -> bool:
+        """Returns whether a probe is due. If so, it schedules the next one."""
         if now < self.next_probe:
             return False
         self.next_probe = now + MAX_BACKOFF
@@ -77,11 +84,12 @@ class Fallbacks:
         return PROMISING_FALLBACK_ATTEMPTS if may_be_ban else FALLBACK_ATTEMPTS
 
     def end_page(self, now: float, *, has_come: bool, was_blocked: bool) -> None:
+        """Records how a page has ended in the fallback pools."""
         if has_come:
             self.rescued_at = now
             self._for_blocks.failures = 0
             return
-        self._for_blocks.failures += was_blocked
+        self._for_blocks.failures += int(was_blocked)
         if self._breaker.streak.failures:
             self._for_streak.failures += 1
             self._for_streak.next_probe = now + backoff(self._for_streak.failures + 2)

@@ -1,7 +1,8 @@
-"""Decides whether only the failed hop of a redirect is retried. The first URL may work only once, or have an effect.
+"""Decides where a retry begins after a redirect has failed: at the first URL, or at the hop that has failed.
 
-A hop is retried through the exit that got the redirect. Its URL may be bound to that address, and if it is a block page
-that refuses everybody, other exits would be blamed for it.
+A hop is one request in a chain of redirects. Retrying only the hop is often better, because the first URL may work only
+once, or have an effect. A hop is retried through the exit that got the redirect. Its URL may be bound to that address,
+and if it is a block page that refuses everybody, other exits would be blamed for it.
 """
 
 from enum import Enum, auto
@@ -11,15 +12,15 @@ from .attempt import Attempt
 from .backoff import backoff
 from .table import Owner, Row
 
-#: The free retries of a hop before its chain starts again at the first URL.
+#: The retries of a hop before its chain starts again at the first URL. They are free: the page keeps its own retries.
 HOP_RETRIES = 3
 
 
 class Restart(Enum):
     FIRST_URL = auto()
-    #: The hop is retried as the table says.
+    #: The hop is retried as the row in table.py says.
     HOP = auto()
-    #: The hop gets one of its free retries, after a backoff. Its strikes so far no longer count.
+    #: The hop gets one of its free retries, after a backoff. Its failures so far no longer count against it.
     FREE_HOP = auto()
 
 
@@ -29,6 +30,7 @@ class Hops:
         self._retries = 0
 
     def choose(self, attempt: Attempt, control: Attempt | None, row: Row) -> Restart:
+        """Returns where the retry begins. `control` is the repetition of a good page through the same exit, if any."""
         if attempt.redirected_exit is None:
             return Restart.FIRST_URL
         is_control_redirected = control is not None and control.is_redirected_too
@@ -46,6 +48,7 @@ class Hops:
         return Restart.FIRST_URL
 
     def free_delay(self, attempt: Attempt) -> float:
+        """Returns the seconds before a free retry."""
         return max(backoff(self._retries + 2), attempt.asked_pause)
 
     def _take_retry(self, limit: int) -> Restart:

@@ -1,4 +1,8 @@
-"""What the attempts at all pages have shown about one host and its exits."""
+"""What the attempts at all pages have shown about one host and its exits.
+
+An exit is blamed once it is clear that it has caused a failure, and not the page. A cut is a request that got no
+response, because of a closed connection or a timeout.
+"""
 
 import math
 from dataclasses import dataclass
@@ -21,8 +25,9 @@ class ExitRecord:
     #: When its latest successful request began, and when it was last found at fault.
     worked_from: float = -math.inf
     blamed_at: float = -math.inf
-    #: Its failures since that success, and those at their end that got no response.
+    #: Its failures since its last success.
     failures: int = 0
+    #: How many of the latest of those, in a row, were cuts.
     cuts: int = 0
     #: When it last had SUSPECT_STREAK such cuts.
     cut_off_at: float = -math.inf
@@ -37,7 +42,7 @@ class ExitRecord:
 
     @property
     def needs_control(self) -> bool:
-        """Whether its next failure makes it so doubtful that only a control request can clear it."""
+        """Whether its next failure calls for a control request, which repeats a page that has worked."""
         return self.is_blamed or self.failures + 1 >= SUSPECT_STREAK
 
     def add(self, attempt: Attempt) -> None:
@@ -65,23 +70,26 @@ class Host:
         self.recovered_at = -math.inf
         #: The status with which a page has last proved bad.
         self.bad_status: int | None = None
-        #: The most strikes after which a page has come.
+        #: The most unexplained failures after which a page has still come.
         self.longest_search = 0
         #: When it last refused a good page to an exit that had worked.
         self._flaky_at = -math.inf
         #: When the last attempt ended, and when two of them last overlapped.
         self._last_end = -math.inf
         self._parallel_at = -math.inf
+        #: Whether an exit has been blamed for a cut, so that cuts may be this host's way to refuse.
         self._refuses_by_cuts = False
 
     # --- What it has shown ---------------------------------------------------------------------
 
     @property
     def has_worked(self) -> bool:
+        """Whether the host has served anybody, as far as the server knows."""
         return self.breaker.success >= Success.ELSEWHERE
 
     @property
     def has_served(self) -> bool:
+        """Whether it has served this crawl, even if only with robots.txt."""
         return self.breaker.success >= Success.RESPONSE
 
     @property
@@ -105,19 +113,21 @@ class Host:
         return self._exits.setdefault(name, ExitRecord())
 
     def is_flaky(self, now: float) -> bool:
+        """Whether it has recently refused a good page to an exit that had worked, or to a gateway."""
         return now < self._flaky_at + MEMORY
 
     def has_parallel_requests(self, now: float) -> bool:
         return now < self._parallel_at + MEMORY
 
     def has_caused(self, failed: Attempt, now: float) -> bool:
-        """Cuts are the fault of a proxy, unless most exits in use have them."""
+        """Whether the host is the cause of this failure. Cuts are the fault of a proxy, unless most exits have them."""
         if failed.kind is not Kind.NO_RESPONSE:
             return failed.has_response
         if failed.has_rate and self._refuses_by_cuts:
             return True  # Otherwise the server would raise the rate until the host cuts everything again.
         in_use = [it for it in self._exits.values() if it.has_worked and now < it.seen_at + MEMORY]
-        return 2 * sum(now < it.cut_off_at + MEMORY for it in in_use) > len(in_use)
+        cut_off = [it for it in in_use if now < it.cut_off_at + MEMORY]
+        return 2 * len(cut_off) > len(in_use)
 
     # --- When an attempt may start -------------------------------------------------------------
 

@@ -1,7 +1,8 @@
-"""Decides whether a lease leaves an exit for which neither a pause nor another lease would find a better one.
+"""Decides whether a lease leaves an exit that keeps failing, where neither a cooldown nor a retry would get rid of it.
 
-A crawl that keeps its exit moves on evidence: after a streak of failures, the same anonymous request fails through that
-exit and works through another one. We call that test a comparison.
+A crawl keeps its exit if it has a session or may have logged in, because a move could cost the login. Such a crawl
+moves only on evidence: after a streak of failures, the same anonymous request fails through its exit and works through
+another one. We call that test a comparison.
 """
 
 from .._lease.pace import MAX_PAUSE
@@ -19,6 +20,7 @@ ERROR_PAGE_STREAK = 5
 
 
 def needs_comparison(host: Host, attempt: Attempt) -> bool:
+    """Whether a comparison should run now."""
     return _is_stuck(host, attempt) and not _may_skip_comparison(host, attempt)
 
 
@@ -32,17 +34,18 @@ def does_better(other: Attempt, own: Attempt) -> bool:
 
 
 def leaves_without_comparison(host: Host, attempt: Attempt) -> bool:
+    """Whether the lease moves untested, because it has little to lose or cannot run a comparison."""
     leaves_at_once = _is_visitor_refused(attempt) and attempt.needs_same_exit and not attempt.has_control_page
     return (_is_stuck(host, attempt) or leaves_at_once) and _may_skip_comparison(host, attempt)
 
 
 def leaves_broken_proxy(attempt: Attempt, lease: LeaseBackoff) -> bool:
-    """`lease` includes this failure."""
+    """Whether the lease leaves a proxy that fails by itself. The backoff `lease` includes this failure."""
     return lease.failures >= SUSPECT_STREAK and not attempt.keeps_exit
 
 
 def spare_lease_leaves(host: Host, attempt: Attempt) -> bool:
-    """This is for a crawl that keeps no exit, so that its pages are retried through other leases anyway."""
+    """Whether a lease moves in a crawl that keeps no exit, and retries its pages through other leases anyway."""
     if attempt.is_bad_certificate:
         return host.worked_from > host.exit(attempt.exit).worked_from  # This proxy may replace certificates.
     if host.exit(attempt.exit).failures >= SUSPECT_STREAK:
@@ -90,10 +93,12 @@ def _patience(host: Host, attempt: Attempt) -> float:
 
 
 def _is_visitor_refused(attempt: Attempt) -> bool:
+    """Whether the site has forbidden a request of a crawl that has no login to lose."""
     return attempt.kind is Kind.FORBIDDEN and attempt.tie is Tie.LOOSE
 
 
 def _may_skip_comparison(host: Host, attempt: Attempt) -> bool:
+    """Whether a move needs no evidence."""
     if not attempt.keeps_exit:
         # It has nothing to lose, but would go from exit to exit if its requests are wrong or the host is down.
         return not (attempt.is_error_page or host.has_tripped_breaker)

@@ -1,4 +1,9 @@
-"""Finds out what a page's failed attempt shows, looks that up in the table, and returns the decision."""
+"""Decides what follows a failed attempt at a page: who is at fault, and whether and when the page is retried.
+
+`Retries.fail` examines the attempt, which yields a finding, and looks that up in table.py. A strike is a failure that
+may be due to the page or to its exit. To tell those apart, the caller may send a control request, which repeats a page
+that has worked through the same exit. A control CONNECT tests only whether the proxy opens any tunnel.
+"""
 
 from typing import NamedTuple
 
@@ -67,6 +72,7 @@ class Retries:
         return [strike for strike in blamed if not strike.is_gateway]
 
     def fail(self, host: Host, attempt: Attempt, control: Attempt | None = None) -> Decision:
+        """Records a failed attempt and its control request, if any, and returns what follows."""
         if attempt.returns_challenge:
             # The program may answer it through this exit. If the host counted it, its breaker would hold that back.
             return Decision(Owner.UNKNOWN, None, NO_BACKOFF, awaits_answer=attempt.may_be_answered)
@@ -76,10 +82,10 @@ class Retries:
         owner = Owner.HOST if is_outage else row.owner
         delay = self._delay(host, attempt, row.retry) if self._may_go_on(host, attempt, owner) else None
         if delay is None:
-            then = self._last_resort(host, attempt, owner)
+            next_step = self._last_resort(host, attempt, owner)
         else:
-            then = self._retry(host, attempt, control, row._replace(owner=owner), delay)
-        awaits_answer = attempt.may_be_answered and then.delay is None and not then.falls_back
+            next_step = self._retry(host, attempt, control, row._replace(owner=owner), delay)
+        awaits_answer = attempt.may_be_answered and next_step.delay is None and not next_step.falls_back
         lease = NO_BACKOFF if attempt.has_better_exit else attempt.remaining_backoff
         if row.owner is Owner.PROXY:
             lease = lease.after_failure(attempt.ended)
@@ -88,12 +94,12 @@ class Retries:
             leaves_exit = self._leaves_exit(host, attempt, owner, delay, awaits_answer=awaits_answer)
         return Decision(
             owner,
-            then.delay,
+            next_step.delay,
             lease,
             pauses_exit=row.pauses_exit,
             leaves_exit=leaves_exit,
-            falls_back=then.falls_back,
-            repeats_hop=then.repeats_hop,
+            falls_back=next_step.falls_back,
+            repeats_hop=next_step.repeats_hop,
             awaits_answer=awaits_answer,
         )
 
@@ -108,7 +114,7 @@ class Retries:
     # --- The tests that come before `fail` -----------------------------------------------------
 
     def needs_control_connect(self, host: Host, attempt: Attempt) -> bool:
-        """If that CONNECT fails too, the kind of the attempt is PROXY_ERROR."""
+        """Whether to test the proxy. If that CONNECT fails too, the kind of the attempt becomes PROXY_ERROR."""
         if attempt.kind is not Kind.NO_TUNNEL or host.is_down or _is_unreachable(host, attempt):
             return False
         return host.streak.failures >= SUSPECT_STREAK or not host.has_worked
@@ -169,12 +175,14 @@ class Retries:
         is_last = self._strikes.would_be_last(host, attempt)
         if control is not None:
             if _may_be_used_link(attempt, control):
-                return _Evidence(False, self._tries >= self._limit, is_last)
-            return _Evidence(control.kind is not Kind.OK, control.kind is Kind.OK, is_last)
+                return _Evidence(blames_exit=False, others_work=self._tries >= self._limit, is_last_strike=is_last)
+            control_works = control.kind is Kind.OK
+            return _Evidence(blames_exit=not control_works, others_work=control_works, is_last_strike=is_last)
         others_work = self._strikes.have_others_worked(host, attempt)
         return _Evidence(self._blames_exit_at_once(host, attempt), others_work, is_last)
 
     def _blames_exit_at_once(self, host: Host, attempt: Attempt) -> bool:
+        """Whether the exit is at fault even without a control request."""
         if attempt.is_pausing:
             return True
         if self._tries or attempt.was_redirected or attempt.is_gateway:
@@ -197,6 +205,7 @@ class Retries:
             host.record(control)
 
     def _examine_host(self, host: Host, attempt: Attempt, *, is_new_exit: bool) -> Finding:
+        """Returns the finding if nothing can tell the exit from the page, so that the host is taken to be at fault."""
         has_retries = self._used + self._tries <= self._limit
         if _is_unreachable(host, attempt):
             return Finding.UNREACHABLE_HOST if has_retries else Finding.DEAD_HOST
@@ -216,6 +225,7 @@ class Retries:
         return Finding.STARTING_HOST if has_retries else Finding.DEAD_HOST
 
     def _examine_strike(self, host: Host, attempt: Attempt, evidence: _Evidence) -> Finding:
+        """Returns the finding for a strike."""
         misses_control = attempt.has_control_page and not (evidence.others_work or self._is_robots_txt)
         if evidence.is_last_strike and not misses_control:
             if len(self._strikes.all) == 1:
@@ -238,7 +248,7 @@ class Retries:
     # --- The decision --------------------------------------------------------------------------
 
     def _may_go_on(self, host: Host, attempt: Attempt, owner: Owner) -> bool:
-        """These limits hold for every row of the table."""
+        """Whether the page is within the limits that hold for every row of the table."""
         if not attempt.may_repeat or (owner is Owner.HOST and host.is_down):
             return False
         ignores_patience = owner is Owner.UNKNOWN or attempt.kind is Kind.RATE_LIMITED or attempt.has_better_exit
@@ -261,6 +271,7 @@ class Retries:
         }[retry]
 
     def _retry(self, host: Host, attempt: Attempt, control: Attempt | None, row: Row, delay: float) -> _Next:
+        """Returns where the page goes on: in a fallback pool, at the hop of a redirect, or at its first URL."""
         may_fall_back = attempt.has_fallback and not self._has_fallen_back
         if may_fall_back and host.fallbacks.admit_early(row.owner, attempt.ended):
             return _Next(delay, falls_back=True)
@@ -271,7 +282,7 @@ class Retries:
         return _Next(delay, repeats_hop=restart is Restart.HOP)
 
     def _last_resort(self, host: Host, attempt: Attempt, owner: Owner) -> _Next:
-        """The page has no ordinary retry left."""
+        """Returns whether a page that has no retry left still tries the fallback pools."""
         may_fall_back = attempt.has_fallback and attempt.may_repeat and not attempt.is_bad_certificate
         falls_back = may_fall_back and host.fallbacks.admit_last(owner, attempt, is_second_time=self._has_fallen_back)
         return _Next(None, falls_back=falls_back)
@@ -289,16 +300,17 @@ class Retries:
 
 
 def _is_unreachable(host: Host, attempt: Attempt) -> bool:
+    """Whether no tunnel has ever reached the host, although a proxy that failed here serves other hosts."""
     return attempt.kind is Kind.NO_TUNNEL and attempt.exit_serves_others and not host.has_worked
 
 
 def _may_be_used_link(attempt: Attempt, control: Attempt) -> bool:
-    """A control request that is refused in another way than the page proves nothing, so the page gets its retries."""
+    """Whether the control request may be a link that works only once: it is forbidden, and the page is not."""
     return control.kind is Kind.FORBIDDEN and attempt.kind is not Kind.FORBIDDEN
 
 
 def _examine_exit(host: Host, attempt: Attempt, last: Attempt) -> Finding:
-    """`last` is the control request, if there was one."""
+    """Returns the finding if the exit is at fault. `last` is the control request, or else the attempt."""
     if not host.has_caused(last, attempt.ended):
         return Finding.BROKEN_PROXY
     host.blame(attempt, attempt.ended)

@@ -1,7 +1,11 @@
-"""What a crawler whose exits cannot pause has learned about one site. No I/O and no clock: the time is an argument.
+"""What a crawler without pacing has learned about one site. No I/O and no clock: the time is an argument.
 
 A single page cannot show a ban. The site may refuse some requests at random, or it may refuse every exit, because it is
-down or has banned a cookie. The caller holds a lock.
+down or has banned a cookie. So a ban needs several witnesses: pages that this exit was refused, and that then came
+through another one. A refusal was an accident if its exit works again.
+
+A control request repeats a page that has worked, through the same exit. A section is a host with the first part of a
+path. The caller holds a lock.
 """
 
 import math
@@ -13,9 +17,9 @@ from enum import Enum, auto
 MIN_REFUSALS = 3
 #: The pages that must have come through other exits, one after the other, to prove a ban.
 MIN_WITNESSES = 2
-#: The same for a ban from a section.
+#: The witnesses that prove a ban from only one section.
 MIN_WITNESSES_FOR_SECTION = 5
-#: The accepted chance of a wrong verdict while the number of requests to a site that refuses at random triples.
+#: The accepted chance of a false ban at a site that refuses at random, for each tripling of the crawl's requests.
 ACCEPTED_CHANCE = 1e-4
 #: The seconds for which pages keep their retries while a site refuses every exit.
 PATIENCE = 30.0
@@ -46,12 +50,12 @@ class RefusalStreak:
     """The refusals of one exit since its last success, on the whole site or in one section."""
 
     min_witnesses: int = MIN_WITNESSES
-    #: With those of control requests.
+    #: The number of refusals, including those of control requests.
     refusals: int = 0
-    #: The pages that then came through another exit, their refusals with those of their control requests, and when the
-    #: last one came.
     witnesses: int = 0
+    #: How many of the refusals belong to the witnesses.
     proven_refusals: int = 0
+    #: When the last witness came.
     witnessed_at: float = -math.inf
     #: Whether a success has ended it.
     has_passed: bool = False
@@ -62,7 +66,7 @@ class SiteRecord:
         self.successes = 0
         #: The last refusal of an exit that was left by a page without retries. The next success is its witness.
         self._left: object = None
-        #: By exit and section. None stands for the whole site.
+        #: The streak of each exit and section. The section None stands for the whole site.
         self._streaks: OrderedDict[tuple[str, str | None], RefusalStreak] = OrderedDict()
         #: The value of `successes` at the last refusals that turned out to be accidents. The latest comes first.
         self._accidents: deque[int] = deque(maxlen=8)
@@ -106,7 +110,7 @@ class SiteRecord:
         while len(self._streaks) > MAX_STREAKS:
             self._streaks.popitem(last=False)
         for streak in streaks:
-            streak.refusals += 1 + with_control
+            streak.refusals += 2 if with_control else 1
         return streaks
 
     def suspect(self, exit: str, now: float, *, has_worked: bool) -> None:
@@ -123,7 +127,8 @@ class SiteRecord:
 
         The end of an outage is a witness against every exit. So only a refusal after the last witness counts.
         """
-        if streaks[0].has_passed:
+        of_site, _ = streaks
+        if of_site.has_passed:
             self._accidents.appendleft(self.successes)
         else:
             self._successes_at_witness = self.successes
@@ -139,10 +144,13 @@ class SiteRecord:
     @property
     def refusals_needed(self) -> int:
         """The consecutive refusals that indicate a ban. They grow with the crawl, so that errors do not add up."""
+        # Each accident yields an estimate of the share of random refusals since then. The highest one counts.
         shares = ((count + 1) / (self.successes - at + 5) for count, at in enumerate(self._accidents))
-        if not (share := min(0.5, max(shares, default=0))):
+        share = min(0.5, max(shares, default=0))
+        if not share:
             return MIN_REFUSALS
-        return max(MIN_REFUSALS, math.ceil(math.log(ACCEPTED_CHANCE / (self.successes + 1), share)))
+        chance = ACCEPTED_CHANCE / (self.successes + 1)
+        return max(MIN_REFUSALS, math.ceil(math.log(chance, share)))
 
     @property
     def has_open_case(self) -> bool:
@@ -164,8 +172,10 @@ class SiteRecord:
     def close_case(self, exit: str) -> None:
         """The exit is reported. Refusals that were on their way prove nothing more."""
         self.suspects.pop(exit, None)
-        for key in [key for key in self._streaks if key[0] == exit]:
-            self._streaks.pop(key).witnessed_at = math.inf
+        sections = [section for name, section in self._streaks if name == exit]
+        for section in sections:
+            streak = self._streaks.pop((exit, section))
+            streak.witnessed_at = math.inf
 
     # --- A site that refuses every exit --------------------------------------------------------
 

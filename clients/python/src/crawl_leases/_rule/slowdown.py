@@ -35,6 +35,7 @@ class Slowdown:
             self._slowed_at = attempt.ended
 
     def take_turn(self, now: float) -> float:
+        """Returns 0 if a request may start now, and otherwise the seconds until it should ask again."""
         if now < self._next_start:
             return self._next_start - now
         self._next_start = now + self._interval

@@ -1,31 +1,37 @@
-"""A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets."""
+"""A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets.
+
+A page is bad, and is given up, after its last strike. A strike stops counting if its exit turns out to be at fault.
+"""
 
 from .attempt import Attempt, Kind
 from .host import Host
 
 #: The strikes with the same status that show a bad page.
 STRIKES = 3
-#: The same once another page has proved bad with that status.
+#: The strikes that show a bad page once another page has proved bad with that status.
 BAD_STATUS_STRIKES = 2
 #: The strikes of a page that is told to wait. They use none of its retries.
 RATE_LIMITED_STRIKES = 11
-#: All requests to a site wait for its robots.txt, so that gets fewer: after a 403, and if it is told to wait.
+#: The strikes of robots.txt after a 403, and if it is told to wait. It gets fewer, because all requests wait for it.
 ROBOTS_TXT_STRIKES = 2
 ROBOTS_TXT_RATE_LIMITED_STRIKES = 3
 #: The most strikes that are forgiven because their exits have since refused good pages too.
 MAX_FORGIVEN = 10
-#: Through a gateway with banned addresses, a page gets this multiple of the longest successful search, up to a limit.
+#: Through a gateway with banned addresses, a page gets free strikes, which use no retry. Their number is SEARCH_FACTOR
+#: times the most strikes after which another page has come, and at most MAX_FREE_STRIKES.
 SEARCH_FACTOR = 4
 MAX_FREE_STRIKES = 64
 
 
 class Strikes:
+    """The strikes of one page."""
+
     def __init__(self, limit: int, used: int, *, is_robots_txt: bool) -> None:
         self._limit = limit
         self._used = used
         self._is_robots_txt = is_robots_txt
         self.all: list[Attempt] = []
-        #: Those since the last pardon, which follows a fixed exit's failed control request or a hop's free retry.
+        #: The strikes since the last call of `pardon`.
         self.recent: list[Attempt] = []
 
     def add(self, attempt: Attempt) -> None:
@@ -33,12 +39,14 @@ class Strikes:
         self.recent.append(attempt)
 
     def pardon(self) -> None:
+        """Starts the count anew, because the exit or a redirect has turned out to be the cause."""
         self.recent = []
 
     def used_retries(self, host: Host) -> int:
         return self._used + sum(not strike.asks_to_wait for strike in self._counted(host))
 
     def would_be_last(self, host: Host, attempt: Attempt) -> bool:
+        """Whether this attempt would be the page's last strike."""
         if not attempt.may_repeat:
             return True
         free = self._free(host, attempt)
@@ -52,7 +60,7 @@ class Strikes:
         return enough is not None and same >= enough
 
     def have_others_worked(self, host: Host, attempt: Attempt) -> bool:
-        """Whether other pages have served as the control, because the exit of the last strike has worked since."""
+        """Whether the exit of the last strike has served another page since, which speaks against this page."""
         if not (strikes := self._counted(host)):
             return False
         if attempt.is_gateway:
@@ -75,6 +83,7 @@ class Strikes:
         return None if attempt.is_gateway else STRIKES
 
     def _counted(self, host: Host) -> list[Attempt]:
+        """Returns the recent strikes without those whose exits have since been found at fault."""
         if len(self.recent) >= self._limit + MAX_FORGIVEN:
             return self.recent
         return [it for it in self.recent if it.is_gateway or it.ended > host.exit(it.exit).blamed_at]

@@ -1,6 +1,10 @@
 """The table of the rule for failures: what a failed attempt can show, and what follows from it.
 
 `Retries._examine` in retry.py chooses the first finding that applies, in the order below.
+
+A strike is a failure that may be due to the page or to its exit. A control request tells those apart: it repeats a page
+that has worked, through the same exit. A cut is a request without a response. An exit that pauses sends nothing for
+some seconds.
 """
 
 from dataclasses import dataclass
@@ -11,6 +15,8 @@ from .backoff import LeaseBackoff
 
 
 class Owner(StrEnum):
+    """Who is at fault for a failure."""
+
     PROXY = "Proxy"
     HOST = "Host"
     EXIT = "Exit"
@@ -20,7 +26,7 @@ class Owner(StrEnum):
 
 
 class Finding(Enum):
-    #: A comparison has found a better exit, so the crawl moves and the page begins anew. moves.py has that rule.
+    #: A test has shown that another exit works, so the crawl moves and the page begins anew. moves.py has that rule.
     WORSE_EXIT = auto()
     #: The site's certificate is not accepted. The first time, a proxy may have replaced it. The host counts neither.
     DOUBTFUL_CERTIFICATE = auto()
@@ -80,11 +86,11 @@ class Retry(Enum):
     AFTER_RANDOM_PAUSE = auto()
     #: At once after the first two failures, and then after 1, 2, 4, 8 and 16 seconds.
     AFTER_BACKOFF = auto()
-    #: The same, or after Retry-After if that is longer.
+    #: After the delay of AFTER_BACKOFF, or after Retry-After if that is longer.
     AFTER_BACKOFF_OR_AS_ASKED = auto()
     #: At once after the first failure, and then after 1, 2, 4, 8 and 16 seconds, or after Retry-After.
     AFTER_HOST_BACKOFF = auto()
-    #: The same, but no later than the end of the host's time to start.
+    #: After the delay of AFTER_HOST_BACKOFF, but no later than the end of the host's time to start.
     WITHIN_START = auto()
     #: After the longest of a random pause, 1, 2, 4, 8 and 16 seconds from the second strike on, and Retry-After.
     AFTER_LONG_PAUSE = auto()
@@ -122,7 +128,7 @@ TABLE = {
 
 @dataclass(frozen=True)
 class Decision:
-    """It is final. The caller only carries it out."""
+    """What follows from a failed attempt. The caller only carries it out."""
 
     owner: Owner
     #: Seconds until the next attempt, or None if the page is given up.

@@ -1,4 +1,7 @@
-"""The verdict that one page allows in a crawl without pacing. site_record.py adds what several pages show."""
+"""Says who is at fault for an attempt in a crawl without pacing, as far as one page can show that.
+
+site_record.py adds what several pages show. A control request repeats a page that has worked, through the same exit.
+"""
 
 from dataclasses import dataclass
 
@@ -10,7 +13,7 @@ class Evidence:
     """What is known after an attempt to fetch a page."""
 
     outcome: Outcome
-    #: 1 for the first one.
+    #: The number of the attempt, counted from 1.
     attempt: int = 1
     is_last_attempt: bool = False
     is_robots_txt: bool = False
@@ -32,7 +35,7 @@ class Evidence:
 
 
 def needs_control(evidence: Evidence) -> bool:
-    """A single 403 needs none: the retry usually decides."""
+    """Whether to send a control request. A single 403 needs none, because the retry usually decides."""
     if evidence.outcome.result not in REFUSALS or evidence.is_robots_txt:
         return False
     if evidence.outcome.is_rate_limit:
@@ -67,6 +70,9 @@ def classify(evidence: Evidence, control: Result | None) -> tuple[Verdict, str]:
 
 
 def _is_forbidden_again(evidence: Evidence) -> bool:
-    """Rate limits, captchas and the exits of a gateway come and go, so a few of their refusals prove nothing."""
+    """Whether a fixed exit gets a ban's error status for a page that was refused before.
+
+    Rate limits, captchas and the exits of a gateway come and go, so a few of their refusals prove nothing.
+    """
     is_forbidden = evidence.outcome.result == Result.BANNED and not evidence.outcome.looks_like_success
     return is_forbidden and evidence.page_was_refused and evidence.has_fixed_address
