@@ -90,7 +90,7 @@ def wait(future: concurrent.futures.Future[T], timeout: float | None = None) -> 
 
 
 def wait_at_exit(future: Future[Any]) -> None:
-    """Lets no other greenlet run meanwhile, because it could take another lease."""
+    """Waits for up to EXIT_SECONDS. No other greenlet runs meanwhile, because it could take another lease."""
     done = _gevent.original("_thread", "allocate_lock")()
     done.acquire()
     future.add_done_callback(lambda _: done.release())
@@ -109,7 +109,7 @@ def loop() -> asyncio.AbstractEventLoop:
 
 
 def keep_running(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-    """For coroutines that nobody awaits. Call it in the background loop."""
+    """Starts a task that nobody has to await. Call it in the background loop."""
     task = asyncio.get_running_loop().create_task(coroutine)
     # The loop itself does not keep tasks alive.
     _tasks.add(task)
@@ -118,7 +118,7 @@ def keep_running(coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
 
 
 def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
-    """Like `asyncio.to_thread`, whose threads are greenlets under gevent, and are gone when leases end at exit."""
+    """Runs the function in a real thread. Those of `asyncio.to_thread` are greenlets under gevent, and gone at exit."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
     try:
@@ -150,11 +150,14 @@ class _Loop(asyncio.SelectorEventLoop):
         return await in_thread(partial(_gevent.original("socket", "getaddrinfo"), *arguments, **options))
 
     def __del__(self) -> None:
-        """Only a loop whose creation was interrupted, or that of the parent process, ends. Neither can be closed."""
+        """Does not close the loop. It is freed only after a fork or an interrupted start, and cannot be closed then."""
 
 
 def _selector() -> selectors.BaseSelector:
-    """gevent may patch the program at any time. Its sockets and the locks of logging then need its loop to run."""
+    """Returns a selector that waits in gevent's loop once the program is patched, which may happen at any time.
+
+    The sockets and the locks of logging then need that loop to run.
+    """
 
     def select_with_gevent(timeout: float | None = None) -> Any:
         if timeout != 0 and _gevent.is_active() and not _is_exiting:
@@ -172,7 +175,7 @@ def _selector() -> selectors.BaseSelector:
 
 @atexit.register
 def _leave_gevent() -> None:
-    """Python frees gevent's loop of our thread when it ends, and would crash if the thread were still inside it."""
+    """Takes our thread out of gevent's loop, because Python would crash if it freed that loop while it runs."""
     global _is_exiting
     _is_exiting = True
     if _loop is not None and _gevent.is_active():
@@ -180,7 +183,7 @@ def _leave_gevent() -> None:
 
 
 def _forget_after_fork() -> None:
-    """Threads do not survive a fork."""
+    """Lets the child start its own loop, because threads do not survive a fork."""
     global _loop
     _start_locks.clear()
     _loop = None

@@ -29,6 +29,8 @@ async def send_request(client: HttpClient, url: str, **arguments: Any) -> HttpRe
 
 @dataclass(frozen=True)
 class Hop:
+    """One request in a chain of redirects, which may be the first."""
+
     url: str
     #: It limits one attempt with all its redirects.
     timeout: timedelta

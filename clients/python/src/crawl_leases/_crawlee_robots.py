@@ -54,7 +54,7 @@ class _Site:
 
 
 def except_robots_txt(rule: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """A rule that looks for the marks of a real page would refuse a good robots.txt too."""
+    """Wraps the user's rule so that it accepts a good robots.txt, which lacks the marks of a real page."""
 
     async def wrapped(response: Any) -> Any:
         is_file = response.status_code == 200 and response.lease_hop.url.endswith("/robots.txt")
@@ -78,15 +78,15 @@ class _Files:
         self._sites: dict[URL, _Site] = {}
 
     async def find(self, url: str) -> Any:
-        """Crawlee asks this when it queues a page and before it starts one. Without a file, it lets the page pass."""
+        """Returns the site's file, or None, which lets the page pass. Crawlee asks when it queues and starts a page."""
         return (await self._site(url)).file
 
     async def before_request(self, context: BasicCrawlingContext) -> None:
-        """If this raises an error, Crawlee retries the page, or hands it to the handler for failed requests."""
+        """Waits for the file, and obeys it. After an error, Crawlee retries the page or reports it as failed."""
         await self._obey(await self._site(context.request.url), context.request)
 
     async def after_response(self, context: HttpCrawlingContext) -> None:
-        """If a ban has just ended, the file can be read now, and the handler must not get a page that it disallows."""
+        """Obeys the file again. If a ban has just ended, it can be read now, and may disallow this page."""
         site = await self._site(context.request.url)
         if context.http_response.status_code < 400:
             site.has_worked = True
@@ -95,6 +95,7 @@ class _Files:
                 await self._obey(site, context.request)
 
     async def _obey(self, site: _Site, request: Request) -> None:
+        """Reads the file until it is known, and skips the request if it is disallowed."""
         while not site.file:
             reads = site.reads
             async with site.lock:
@@ -127,6 +128,7 @@ class _Files:
         return site
 
     async def _read(self, site: _Site) -> None:
+        """Makes one attempt to fetch the file, and records the result in `site`."""
         # The file may be forbidden for everyone, or our exits may be banned. The home page shows which is the case.
         if site.refusals and not site.has_worked:
             home_page_works = await self._works(site.url.with_path("/"))

@@ -14,11 +14,11 @@ from ._private import httpx as private
 
 @dataclass(frozen=True)
 class Caller:
-    #: A control request must not keep the client alive, whose end releases the leases.
+    #: A weak reference. We keep good requests to test exits, but the end of the client must still release the leases.
     client: "ref[Any]"
     #: The cookies that the request has besides those of the jar. It is None if the program has set the header.
     own_cookies: list[str] | None
-    #: It is None for the hop of a redirect, which httpx does not sign.
+    #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: httpx.Auth | None
     #: Whether the request may have a signature that we cannot renew.
     has_lasting_signature: bool
@@ -31,11 +31,16 @@ class Caller:
         header = sent.headers.get("cookie")
         own = renewal.own_cookies(header, _cookies_for(sent, call.client)) if header else []
         lacks_jar = call.is_built_by_program and not header and _cookies_for(sent, call.client)
-        own_or_none = None if lacks_jar or (own and not call.has_own_cookies) else own
+        has_own_header = own and not call.has_own_cookies
         is_signer = type(call.auth) not in (httpx.Auth, httpx.BasicAuth, httpx.NetRCAuth)
-        is_first = is_signer and sent.method == call.request.method and _is_same_page(sent, call.request)
-        can_sign = is_first and _can_run_twice(call.auth)
-        return cls(ref(call.client), own_or_none, call.auth if can_sign else None, is_first and not can_sign)
+        is_signed = is_signer and sent.method == call.request.method and _is_same_page(sent, call.request)
+        can_sign = is_signed and _can_run_twice(call.auth)
+        return cls(
+            client=ref(call.client),
+            own_cookies=None if lacks_jar or has_own_header else own,
+            auth=call.auth if can_sign else None,
+            has_lasting_signature=is_signed and not can_sign,
+        )
 
     def keep_cookies(self, response: httpx.Response) -> None:
         if (client := self.client()) is not None:
@@ -48,7 +53,7 @@ class Caller:
         return renewal.sign_again(str(request.url), lambda url: self._sign(request, url)) or request
 
     def _sign(self, request: httpx.Request, url: str) -> tuple[httpx.Request, str] | None:
-        """Only the first step of the flow runs. The client's own flow still gets the last response."""
+        """Returns a signed copy and its URL, or None if that fails. Only the first step of the `auth` flow runs."""
         if self.auth is None:
             return None
         unsigned = _copy(request)
@@ -62,10 +67,13 @@ class Caller:
 
 
 def _can_run_twice(auth: httpx.Auth) -> bool:
-    """The client's own flow is still running, and may hold a lock that a second one would wait for."""
+    """Whether a second flow of `auth` may begin. The client's own one is still running, and may hold a lock."""
     kind = type(auth)
     has_own_flow = any(getattr(kind, it) is not getattr(httpx.Auth, it) for it in ("sync_auth_flow", "async_auth_flow"))
-    return not has_own_flow and not any(hasattr(it, "acquire") for it in (*vars(auth).values(), *vars(kind).values()))
+    if has_own_flow:
+        return False
+    has_lock = any(hasattr(it, "acquire") for it in (*vars(auth).values(), *vars(kind).values()))
+    return not has_lock
 
 
 def _is_same_page(request: httpx.Request, other: httpx.Request) -> bool:
@@ -79,7 +87,7 @@ def _copy(request: httpx.Request) -> httpx.Request:
 
 
 def _cookies_for(request: httpx.Request, client: Any) -> str:
-    """A client sends the cookies through a copy of its jar, which has the default policy."""
+    """Returns the header Cookie that the client's jar would give this request now."""
     if not client.cookies:
         return ""
     return str(httpx.Request("GET", request.url, cookies=client.cookies).headers.get("cookie", ""))

@@ -16,7 +16,7 @@ class ShrinkingTimeouts(dict[str, Any]):
 
 
 def read_until_deadline(stream: Any) -> None:
-    """A timeout counts for each read, so a response that trickles in would never reach it."""
+    """Makes each read check the deadline, because a response that trickles in would never reach a timeout."""
     read = type(stream).read
     weak_stream = proxy(stream)
 

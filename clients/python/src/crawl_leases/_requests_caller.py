@@ -15,11 +15,11 @@ from ._private import requests as private
 
 @dataclass(frozen=True)
 class Caller:
-    #: A control request must not keep the session alive, whose end releases the leases.
+    #: A weak reference. We keep good requests to test exits, but the end of the session must still release the leases.
     session: "ref[Session]"
     #: The cookies that the request has besides those of the jar. It is None if the program has set the header.
     own_cookies: list[str] | None
-    #: It is None for the hop of a redirect, which requests does not sign.
+    #: What signs the request again. It is None if that is not possible, or if the request follows a redirect.
     auth: Callable[[PreparedRequest], PreparedRequest] | None
     #: Whether the request may have a signature that we cannot renew.
     has_lasting_signature: bool
@@ -34,14 +34,20 @@ class Caller:
         if (call := private.running_request(sent)) is None:
             # The program has prepared the request itself, perhaps with another `auth` or without the jar.
             avoids_jar = bool(own or (not header and _cookies_for(sent, session)))
-            return cls(ref(session), None if avoids_jar else own, None, _is_signer(session.auth))
+            own_cookies = None if avoids_jar else own
+            return cls(ref(session), own_cookies, auth=None, has_lasting_signature=_is_signer(session.auth))
         request, first = call
         auth: Any = session.auth if request.auth is None else request.auth
         is_first = (sent.method, sent.url) == (first.method, first.url)
         has_header = (
             is_first and header and any(name.lower() == "cookie" for name in (*request.headers, *session.headers))
         )
-        return cls(ref(session), None if has_header else own, auth if is_first and _is_signer(auth) else None, False)
+        return cls(
+            session=ref(session),
+            own_cookies=None if has_header else own,
+            auth=auth if is_first and _is_signer(auth) else None,
+            has_lasting_signature=False,
+        )
 
     def keep_cookies(self, response: Response) -> None:
         if (session := self.session()) is not None:
@@ -72,6 +78,7 @@ def _is_signer(auth: object) -> bool:
 
 
 def _cookies_for(request: PreparedRequest, session: Session) -> str:
+    """Returns the header Cookie that the session's jar would give this request now."""
     if not session.cookies:
         return ""
     bare = PreparedRequest()

@@ -25,12 +25,12 @@ _progress: ContextVar[_Progress] = ContextVar("progress")
 
 
 def _timeout_of(socket: Any) -> Any:
-    """urllib3's wrapper for pyOpenSSL can only set it."""
+    """Returns the timeout of a socket. It looks inside urllib3's wrapper for pyOpenSSL, which can only set one."""
     return getattr(socket, "socket", socket).gettimeout()
 
 
 def _read_until_deadline(socket: Any, file: Any) -> None:
-    """A timeout counts for each read, so a response that trickles in would never reach it."""
+    """Makes each read check the deadline, because a response that trickles in would never reach a timeout."""
     timeout = _timeout_of(socket)
     readinto = type(file).readinto
     weak_file = proxy(file)
@@ -61,11 +61,14 @@ class _WatchedResponse(HTTPResponse):
         except BaseException:
             self.close()
             raise
-        progress.failure = None if head.split()[1:2] == [b"200"] else TunnelFailure(head)
+        has_tunnel = head.split()[1:2] == [b"200"]
+        progress.failure = None if has_tunnel else TunnelFailure(head)
 
 
 @cache
 def _watched(kind: type[HTTPConnection]) -> type:
+    """Returns a subclass of this connection that notes its progress and keeps the deadline."""
+
     def connect(self: HTTPConnection) -> None:
         progress = _progress.get()
         progress.failure = TunnelFailure(None)
@@ -90,7 +93,7 @@ class ExitAdapter(HTTPAdapter):
         self._pools: WeakSet[Any] = WeakSet()
 
     def send_watched(self, request: PreparedRequest, **arguments: Any) -> tuple[Response, HTTPResponse | None]:
-        """Also returns the response of http.client, unless a mock has answered."""
+        """Sends the request. Returns its response, and that of http.client unless a mock has answered."""
         progress = _Progress()
         token = _progress.set(progress)
         try:
@@ -108,7 +111,7 @@ class ExitAdapter(HTTPAdapter):
         return pool
 
     def close(self) -> None:
-        """urllib3 leaves the connections of a pool open as long as the caller keeps one of its responses."""
+        """Closes the pools too, which urllib3 leaves open as long as the caller keeps one of their responses."""
         super().close()
         for pool in list(self._pools):
             pool.close()

@@ -1,4 +1,6 @@
-"""A worker of multiprocessing runs no `atexit` function, and `with Pool()` ends it with SIGTERM."""
+"""Runs cleanups when a worker of multiprocessing ends. It runs no `atexit` function, and `with Pool()` sends it
+SIGTERM.
+"""
 
 import os
 import signal
@@ -11,7 +13,7 @@ _cleanups: dict[int, list[Callable[[], None]]] = {}
 
 
 def at_worker_exit(cleanup: Callable[[], None]) -> None:
-    """Does nothing in other processes."""
+    """Registers a cleanup if this process is such a worker."""
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is None or multiprocessing.parent_process() is None:
         return
@@ -33,7 +35,7 @@ def _clean_up() -> None:
 
 
 def _terminate(number: int, _frame: object) -> None:
-    """The process still dies of the signal, and runs no more of the program."""
+    """Runs the cleanups, and then lets the process die of the signal."""
     signal.signal(number, signal.SIG_DFL)
     try:
         _clean_up()

@@ -9,7 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from copy import copy
-from typing import Any, Unpack
+from typing import Any, NamedTuple, Unpack
 from urllib.parse import urljoin
 from weakref import WeakSet
 
@@ -41,9 +41,19 @@ TIMEOUT = aiohttp.ClientTimeout(total=None, connect=180, sock_connect=30, sock_r
 #: The seconds after its headers within which a body must end to be a possible block page. Otherwise it is a stream.
 BODY_SECONDS = 2.0
 
-#: The list has the cookies that the request has besides those of the jar.
-_Request = tuple[ClientRequest, ClientHandlerType, list[str]]
-_Transport = tuple[URL, Exit, WeakSet[Any]]
+
+class _Request(NamedTuple):
+    original: ClientRequest
+    handler: ClientHandlerType
+    #: The cookies that the request has besides those of the jar.
+    own_cookies: list[str]
+
+
+class _Transport(NamedTuple):
+    proxy_url: URL
+    exit: Exit
+    #: The protocols of the connections through this exit.
+    protocols: WeakSet[Any]
 
 
 class _InvalidURL(UnusableUrl, aiohttp.InvalidUrlClientError):
@@ -60,11 +70,11 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
 
     def open(self, ticket: Ticket) -> _Transport:
         # aiohttp keeps connections apart by the URL of the proxy, and does not send the fragment.
-        return URL(ticket.exit.server).with_fragment(uuid.uuid4().hex), ticket.exit, WeakSet()
+        return _Transport(URL(ticket.exit.server).with_fragment(uuid.uuid4().hex), ticket.exit, WeakSet())
 
     async def close(self, transport: _Transport) -> None:
         """The session owns the connections, and drops the idle ones that are closed here."""
-        for protocol in list(transport[2]):
+        for protocol in list(transport.protocols):
             if not protocol.should_close:
                 protocol.close()
 
@@ -98,7 +108,7 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         return response
 
     def request_headers(self, request: _Request) -> Mapping[str, str]:
-        return request[0].headers
+        return request.original.headers
 
     def head(self, response: ClientResponse) -> tuple[int, Mapping[str, str]]:
         return response.status, response.headers
@@ -113,28 +123,28 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
         response.close()
 
     def follows(self, request: _Request, first: _Request, redirect: ClientResponse) -> bool:
-        return private.is_same_call(request[0], first[0], redirect)
+        return private.is_same_call(request.original, first.original, redirect)
 
     def set_cookie(self, response: ClientResponse) -> str:
         return ", ".join(response.headers.getall("Set-Cookie", ()))
 
     def keep_cookies(self, request: _Request, response: ClientResponse) -> None:
-        request[0].session.cookie_jar.update_cookies(response.cookies, response.url)
+        request.original.session.cookie_jar.update_cookies(response.cookies, response.url)
 
     def renew(self, request: _Request) -> _Request:
-        """The middlewares after ours run again anyway. Those before it cannot."""
+        """Returns a copy with the jar's present cookies. Only the middlewares after ours run again for it."""
         original, handler, own_cookies = request
         renewed = copy(original)
         renewed.headers = original.headers.copy()
         renewal.set_cookies(renewed.headers, own_cookies, _cookies_for(original))
-        return renewed, handler, own_cookies
+        return _Request(renewed, handler, own_cookies)
 
     def without_login(self, request: _Request) -> _Request:
-        anonymous = copy(request[0])
+        anonymous = copy(request.original)
         anonymous.headers = anonymous.headers.copy()
         for name in LOGIN_HEADERS:
             anonymous.headers.popall(name, None)
-        return anonymous, request[1], []
+        return _Request(anonymous, request.handler, own_cookies=[])
 
     def front_page(self, request: _Request) -> _Request:
         page, handler, _ = request
@@ -150,10 +160,10 @@ class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
             ssl=page.ssl,
             server_hostname=page.server_hostname,
         )
-        return front, handler, []
+        return _Request(front, handler, own_cookies=[])
 
     def replace_request(self, hop: _Request, earlier: _Request, response: ClientResponse) -> None:
-        """The session would take a relative Location for one of the hop."""
+        """Makes a relative Location absolute, because the session would resolve it against the wrong request."""
         if response.status in REDIRECTS and "Location" in (headers := response.headers.copy()):
             with suppress(ValueError):
                 headers["Location"] = urljoin(str(response.url), headers["Location"])
@@ -183,7 +193,7 @@ def _cookies_for(request: ClientRequest) -> str:
 
 
 def _end_body_at_deadline(response: ClientResponse) -> None:
-    """The program reads the body after the middleware has returned."""
+    """Makes the body fail at the deadline, because the program reads it after the middleware has returned."""
 
     def end() -> None:
         response.content.set_exception(aiohttp.ServerTimeoutError("the body has not come within its deadline"))
@@ -197,7 +207,7 @@ def _end_body_at_deadline(response: ClientResponse) -> None:
 
 
 def _failure_to_connect(error: Exception, request: ClientRequest, proxy: URL) -> TunnelFailure | None:
-    """Returns None if TLS with the site has failed. aiohttp does not show which step of a tunnel has timed out."""
+    """Returns how far a connection has got at the proxy, or None if only TLS with the site has failed."""
     if isinstance(error, aiohttp.ClientConnectorError):
         return TunnelFailure(None) if (error.host, error.port) == (proxy.raw_host, proxy.port) else None
     if isinstance(error, OSError | aiohttp.ServerDisconnectedError):
@@ -206,7 +216,7 @@ def _failure_to_connect(error: Exception, request: ClientRequest, proxy: URL) ->
 
 
 def _can_resend(body: object, *, from_files: bool) -> bool:
-    """aiohttp rewinds a file by itself. It knows no size of one that it cannot rewind."""
+    """Whether the body can be sent again. aiohttp rewinds a file itself, and knows no size of one that it cannot."""
     if isinstance(body, aiohttp.MultipartWriter):
         return all(_can_resend(part, from_files=from_files) for part, *_ in body)
     if isinstance(body, aiohttp.IOBasePayload):
@@ -237,11 +247,11 @@ class LeaseMiddleware:
         self._adapter = Adapter(_Aiohttp(options), pool, **options)
 
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
-        # A GET may become a control request when its files are closed.
+        # A good GET may be repeated much later to test an exit, when its files are closed.
         can_resend = _can_resend(request.body, from_files=request.method not in SAFE_METHODS)
         header = request.headers.get("Cookie")
         own_cookies = renewal.own_cookies(header, _cookies_for(request)) if header else []
-        sent = request, handler, own_cookies
+        sent = _Request(request, handler, own_cookies)
         return await self._adapter.fetch(sent, request.method, str(request.url), can_resend=can_resend)
 
     async def close(self) -> None:
@@ -252,7 +262,7 @@ class LeaseMiddleware:
 class _ProxiedRequest(ClientRequest):
     @property
     def connection_key(self) -> Any:
-        """aiohttp reads it before it connects."""
+        """Refuses a request without a proxy. aiohttp reads this property just before it connects."""
         if self.proxy is None:
             raise ConfigurationError("this request would leave without a proxy: add LeaseMiddleware to its middlewares")
         return super().connection_key

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import timedelta
 from time import monotonic
-from typing import Any, TypeVar, Unpack
+from typing import Any, NamedTuple, TypeVar, Unpack
 from urllib.parse import unquote, urlsplit
 
 from . import _versions
@@ -41,7 +41,10 @@ USUAL_COMPRESSION = 4
 #: The default of ImpitHttpClient.
 MAX_REDIRECTS = 20
 
-_Transport = tuple[HttpClient, ProxyInfo]
+
+class _Transport(NamedTuple):
+    client: HttpClient
+    proxy: ProxyInfo
 
 
 class _InvalidURL(UnusableUrl, impit.InvalidURL):
@@ -49,7 +52,7 @@ class _InvalidURL(UnusableUrl, impit.InvalidURL):
 
 
 class _Crawlee(Library[Hop, HttpResponse, _Transport]):
-    """Each response and each error gets its request as `lease_hop`."""
+    """Sends requests with impit, and follows redirects. Each response and error gets its request as `lease_hop`."""
 
     dialect = "crawlee"
     has_own_queue = True
@@ -68,10 +71,10 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
             username=unquote(url.username or ""),
             password=Secret(unquote(url.password or "")),
         )
-        return ImpitHttpClient(**self._arguments | {"follow_redirects": False}), proxy
+        return _Transport(ImpitHttpClient(**self._arguments | {"follow_redirects": False}), proxy)
 
     async def close(self, transport: _Transport) -> None:
-        await transport[0].cleanup()
+        await transport.client.cleanup()
 
     async def send(self, transport: _Transport, request: Hop, meter: Meter) -> HttpResponse:
         hop = request
@@ -81,7 +84,8 @@ class _Crawlee(Library[Hop, HttpResponse, _Transport]):
         try:
             while True:
                 response = await _send_hop(transport, hop, deadline, meter)
-                if not (follows_redirects and (following := hop.follow(response))):
+                following = hop.follow(response) if follows_redirects else None
+                if following is None:
                     return response
                 await self.discard(response)
                 if following.redirects > limit:
@@ -145,7 +149,7 @@ async def _send_hop(transport: _Transport, hop: Hop, deadline: float, meter: Met
 
 
 async def _open_stream(client: HttpClient, url: str, **arguments: Any) -> HttpResponse:
-    """The response has the attribute `lease_stream` until it is discarded."""
+    """Opens a streamed response, which has the attribute `lease_stream` until it is discarded."""
     stream = AsyncExitStack()
     response = await stream.enter_async_context(client.stream(url, **arguments))
     vars(response)["lease_stream"] = stream
@@ -153,7 +157,7 @@ async def _open_stream(client: HttpClient, url: str, **arguments: Any) -> HttpRe
 
 
 async def _measure_body(response: Any, headers: Mapping[str, str], meter: Meter) -> None:
-    """impit shows only the decompressed body. Without a Content-Length, compressing it again gives an estimate."""
+    """Counts the body. impit shows it only decompressed, so without a Content-Length we compress it for an estimate."""
     packer = zlib.compressobj(USUAL_COMPRESSION) if headers.get("content-encoding", "identity") != "identity" else None
 
     def size(chunk: bytes) -> int:
@@ -171,7 +175,7 @@ async def _measure_body(response: Any, headers: Mapping[str, str], meter: Meter)
 
 
 class LeaseHttpClient(HttpClient):
-    """`timeout` limits each attempt. `impit` has arguments for Crawlee's `ImpitHttpClient`, which sends it."""
+    """An HTTP client for Crawlee. `timeout` limits each attempt, and `impit` has arguments for `ImpitHttpClient`."""
 
     def __init__(
         self,

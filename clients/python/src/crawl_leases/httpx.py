@@ -101,6 +101,7 @@ class _Trace:
 
 
 def _attempt_of(request: httpx.Request, meter: Meter, trace: object) -> httpx.Request:
+    """Returns a copy of the request for one attempt, with its files rewound."""
     for file, position in _positions.get(request, ()):
         file.seek(position)
     stream = _MeteredStream(request.stream, meter) if "transfer-encoding" in request.headers else request.stream
@@ -111,13 +112,14 @@ def _attempt_of(request: httpx.Request, meter: Meter, trace: object) -> httpx.Re
 
 
 def _prepare_resending(request: httpx.Request) -> bool:
-    """Returns whether the body can be sent again."""
+    """Remembers the positions in the files of an upload. Returns whether the body can be sent again."""
     if isinstance(request.stream, httpx.ByteStream):
         return True
-    # A GET may become a control request when its files are closed.
+    # A good GET may be repeated much later to test an exit, when its files are closed.
     if request.method in SAFE_METHODS or (files := private.sources_of(request.stream)) is None:
         return False
-    _positions[request] = [(file, position) for file in files if (position := position_in(file)) is not None]
+    positions = [(file, position_in(file)) for file in files]
+    _positions[request] = [(file, position) for file, position in positions if position is not None]
     return len(_positions[request]) == len(files)
 
 
@@ -135,7 +137,7 @@ def _read_raw(response: httpx.Response) -> bytes:
 
 
 def _must_read_in_time() -> bool:
-    """The client would read the body only after the transport has returned, where no deadline holds."""
+    """Whether we read the body ourselves. The client would do that after the transport, where no deadline holds."""
     return running_deadline.get().is_set and not private.is_streamed()
 
 
@@ -177,7 +179,7 @@ class _Httpx(Library[httpx.Request, httpx.Response, T]):
         return response.status_code, response.headers
 
     def for_rule(self, response: httpx.Response) -> httpx.Response:
-        """`text` would fix the encoding before the client or the program has set it."""
+        """Returns a copy, because `text` would fix the encoding before the client or the program has set it."""
         return twin_of(response)
 
     def timeout_error(self, message: str, request: httpx.Request) -> Exception:

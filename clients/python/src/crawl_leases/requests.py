@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from http.client import HTTPResponse
 from io import BytesIO
-from typing import Any, Unpack
+from typing import Any, NamedTuple, Unpack
 from weakref import WeakKeyDictionary
 
 from . import _versions
@@ -34,9 +34,18 @@ from .errors import ApiError, ConfigurationError, UnusableUrl
 #: Seconds for a request without a timeout. Otherwise a proxy that never responds would stop the crawl.
 TIMEOUT = 180
 
-#: The dictionary has the arguments of `send`, and as `position` where the body begins in its file.
-_Request = tuple[PreparedRequest, dict[str, Any], Caller | None]
-_Transport = tuple[ExitAdapter, Exit]
+
+class _Request(NamedTuple):
+    prepared: PreparedRequest
+    #: The arguments of `send`, and as `position` where the body begins in its file.
+    arguments: dict[str, Any]
+    #: The session that has sent it, if that is known.
+    caller: Caller | None
+
+
+class _Transport(NamedTuple):
+    adapter: ExitAdapter
+    exit: Exit
 
 
 class _InvalidURL(UnusableUrl, exceptions.InvalidURL):
@@ -84,7 +93,10 @@ class _SharedStream:
 
 
 def _read_body(response: Response) -> bool:
-    """A body that breaks off is retried, too. But requests follows a redirect even if its body is broken."""
+    """Reads the body now, so that one that breaks off is retried too.
+
+    Returns false for a redirect with a broken body, because requests follows that anyway.
+    """
     try:
         _ = response.content
     except (exceptions.ChunkedEncodingError, exceptions.ContentDecodingError):
@@ -103,10 +115,10 @@ class _Requests(Library[_Request, Response, _Transport]):
         self._unread: WeakKeyDictionary[Response, HTTPResponse | None] = WeakKeyDictionary()
 
     def open(self, ticket: Ticket) -> _Transport:
-        return ExitAdapter(), ticket.exit
+        return _Transport(ExitAdapter(), ticket.exit)
 
     async def close(self, transport: _Transport) -> None:
-        transport[0].close()
+        transport.adapter.close()
 
     async def send(self, transport: _Transport, request: _Request, meter: Meter) -> Response:
         adapter, exit = transport
@@ -134,7 +146,7 @@ class _Requests(Library[_Request, Response, _Transport]):
         return response
 
     def request_headers(self, request: _Request) -> Mapping[str, str]:
-        return request[0].headers
+        return request.prepared.headers
 
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
         return response.status_code, response.headers
@@ -154,13 +166,13 @@ class _Requests(Library[_Request, Response, _Transport]):
 
     def follows(self, request: _Request, first: _Request, redirect: Response) -> bool:
         """The requests of one call share their hooks. A session sets `next` only if it does not follow redirects."""
-        return request[0].hooks is first[0].hooks and redirect.next is None
+        return request.prepared.hooks is first.prepared.hooks and redirect.next is None
 
     def reaches_jar(self, request: _Request) -> bool:
-        return request[2] is not None
+        return request.caller is not None
 
     def keep_cookies(self, request: _Request, response: Response) -> None:
-        if caller := request[2]:
+        if caller := request.caller:
             caller.keep_cookies(response)
 
     def renew(self, request: _Request) -> _Request:
@@ -168,31 +180,31 @@ class _Requests(Library[_Request, Response, _Transport]):
         if (position := arguments["position"]) is not None:
             # `auth` may read the file, or note its position.
             prepared.body.seek(position)  # type: ignore[union-attr]
-        return (caller.renew(prepared), arguments, caller) if caller else request
+        return _Request(caller.renew(prepared), arguments, caller) if caller else request
 
     def has_lasting_signature(self, request: _Request) -> bool:
-        return request[2] is not None and request[2].has_lasting_signature
+        return request.caller is not None and request.caller.has_lasting_signature
 
     def without_login(self, request: _Request) -> _Request:
-        anonymous = request[0].copy()
+        anonymous = request.prepared.copy()
         for name in LOGIN_HEADERS:
             anonymous.headers.pop(name, None)
-        return anonymous, request[1], None
+        return _Request(anonymous, request.arguments, caller=None)
 
     def front_page(self, request: _Request) -> _Request:
-        headers = {name: value for name, value in request[0].headers.items() if front_page.keeps_header(name)}
+        headers = {name: value for name, value in request.prepared.headers.items() if front_page.keeps_header(name)}
         front = PreparedRequest()
-        front.prepare("GET", front_page.url_of(request[0].url or ""), headers)
-        return front, request[1] | {"position": None, "stream": False}, None
+        front.prepare("GET", front_page.url_of(request.prepared.url or ""), headers)
+        return _Request(front, request.arguments | {"position": None, "stream": False}, caller=None)
 
     def replace_request(self, hop: _Request, earlier: _Request, response: Response) -> None:
-        vars(hop[0]).update(vars(earlier[0].copy()))
+        vars(hop.prepared).update(vars(earlier.prepared.copy()))
 
     def is_streaming(self, response: Response) -> bool:
         return getattr(response.raw, "connection", None) is not None
 
     def timeout_error(self, message: str, request: _Request) -> Exception:
-        return exceptions.ReadTimeout(message, request=request[0])
+        return exceptions.ReadTimeout(message, request=request.prepared)
 
     def url_error(self, refusal: ApiError, url: str) -> Exception:
         return _InvalidURL.of(refusal)
@@ -234,10 +246,10 @@ class LeaseAdapter(BaseAdapter):
         request.headers.pop("Proxy-Authorization", None)
         method = request.method or "GET"
         url = request.url or ""
-        # A GET may become a control request when its file is closed.
+        # A good GET may be repeated much later to test an exit, when its file is closed.
         arguments["position"] = None if method in SAFE_METHODS else position_in(request.body)
         can_resend = isinstance(request.body, bytes | bytearray | str | None) or arguments["position"] is not None
-        sent = request, arguments, Caller.of(request)
+        sent = _Request(request, arguments, Caller.of(request))
         response = run_blocking(self._adapter.fetch(sent, method, url, can_resend=can_resend))
         # Digest authentication sends its second request here. The inner adapter would send it without a proxy.
         response.connection = self  # type: ignore[assignment]

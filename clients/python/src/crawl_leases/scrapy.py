@@ -6,6 +6,10 @@ In settings.py:
     CRAWL_LEASES_POOL = "eu"
 
 docs/reference/client-options.md lists all settings.
+
+The middleware carries out the steps of a `Page`, which is one URL with all attempts to fetch it. `process_request` gets
+a `Ticket` for one request through a lease. After a failure, a control request may test the exit with a page that has
+worked. `process_response` and `process_exception` end the attempt, and a retry goes through the scheduler again.
 """
 
 import asyncio
@@ -89,7 +93,7 @@ PRIORITY = scheduling.PRIORITY
 BLOCK = "lease_block"
 #: The seconds that a request waits for a proxy before it goes back to the scheduler, so that other sites get a turn.
 PATIENCE = 10.0
-#: The same while the spider closes, for a request that is held back and that the job folder can save.
+#: The shorter wait while the spider closes, for a request that is held back and that the job folder can save.
 CLOSING_PATIENCE = 1.0
 #: The number of scheduled retries whose attempts are remembered. A shared scheduler may never give them back.
 MAX_SCHEDULED = 10_000
@@ -325,6 +329,7 @@ class LeaseMiddleware:
         return self._redirects.page_of(request, page)
 
     async def _take_suitable(self, request: Request, page: Page) -> tuple[Cursor, Ticket | None]:
+        """Begins an attempt, and waits for a ticket. If no proxy suits, it asks for another kind of lease."""
         can_retry = request.method in IDEMPOTENT and not request.meta.get("dont_retry")
         while True:
             wanted = page.wanted
@@ -348,6 +353,7 @@ class LeaseMiddleware:
             raise
 
     async def _take(self, request: Request, page: Page, step: Acquire) -> Ticket | None:
+        """Waits for a ticket. Returns None if the request gives up, or should go back to the scheduler."""
         if self._stop.gives_up(request) or page.is_out_of_time:
             return None
         started = monotonic()
@@ -397,7 +403,7 @@ class LeaseMiddleware:
         return self._crawl.pool
 
     def _put_back_lost_leases(self) -> None:
-        """If a later middleware replaces a request or rejects its response, Scrapy does not call this one again."""
+        """Ends the attempts in which a later middleware has replaced the request or rejected the response."""
         for request in self._downloads.active.keys() - self._crawler.engine.downloader.active:
             download = self._downloads.active[request]
             if download.page is not None:
@@ -425,7 +431,7 @@ class LeaseMiddleware:
         return response
 
     async def _collect_evidence_of_error(self, request: Request, exception: Exception) -> None:
-        """A site may refuse an exit by dropping its connections."""
+        """Tests the exit after a network error, because a site may refuse an exit by dropping its connections."""
         download = self._downloads.active.get(request)
         if download is None or download.page is None:
             return
@@ -440,6 +446,7 @@ class LeaseMiddleware:
             await cursor.run_checks(partial(self._check, request, download))
 
     async def _check(self, failed: Request, download: Download, step: Check) -> object:
+        """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
         deadline = download.deadline
         match step:
             case Wait(future):
@@ -468,7 +475,7 @@ class LeaseMiddleware:
         return Sent(request, request.method, outcome, may_repeat, in_browser=download.browser is not None)
 
     def _check_cached(self, request: Request, response: Response, page: Page, ticket: Ticket) -> Request | None:
-        """The response says nothing about the exit. Returns a retry for a ban page from an earlier crawl."""
+        """Handles a response that has not come through the exit. Returns a retry for a ban page from the cache."""
         if "cached" not in response.flags or request.meta.get(REFRESH):
             return None
         if self._is_offline:
@@ -508,7 +515,7 @@ class LeaseMiddleware:
         return self._retries_errors or outcome.result != Result.ERROR or is_answer_of_proxy
 
     def _may_have_effect(self, request: Request, outcome: Outcome) -> bool:
-        """If so, RetryMiddleware decides whether the site may get a POST again."""
+        """Whether the site may have carried out a POST that has failed. RetryMiddleware then decides about a retry."""
         if not self._pace or request.method in IDEMPOTENT or outcome.was_not_sent:
             return False
         return outcome.result != Result.OK and not outcome.was_turned_away
@@ -516,7 +523,7 @@ class LeaseMiddleware:
     async def _download_control(
         self, request: Request, ticket: Ticket, deadline: Deadline, *, is_anonymous: bool = False
     ) -> Outcome:
-        """It passes all middlewares, so it has the present cookies and obeys DOWNLOAD_DELAY."""
+        """Sends a control request through all middlewares, so that it has the cookies and obeys DOWNLOAD_DELAY."""
         download = Download(ticket, self._place(request), deadline=deadline, is_anonymous=is_anonymous)
         self._downloads.start(request, download)
         self._count("control_requests")
@@ -600,6 +607,7 @@ class LeaseMiddleware:
             self._built_in_retries.forbid(request)
 
     def _reschedule(self, request: Request, page: Page) -> Request:
+        """Returns a copy of the request for the scheduler, and keeps its page until it comes back."""
         again = request.copy()
         scheduling.skip_filter(again)
         again.headers.pop("Proxy-Authorization", None)
@@ -628,7 +636,8 @@ class LeaseMiddleware:
 
 def _configured_source(crawler: Crawler) -> Source:
     names = "CRAWL_LEASES_POOL", "CRAWL_LEASES_SELECTOR"
-    pool, selector = map(crawler.settings.get, names)
+    pool = crawler.settings.get("CRAWL_LEASES_POOL")
+    selector = crawler.settings.get("CRAWL_LEASES_SELECTOR")
     # The command line has a dict as JSON. `source_of` refuses any other text.
     if isinstance(selector, str):
         with suppress(ValueError):
@@ -665,7 +674,7 @@ def _control_request(request: Request) -> Request:
 
 
 def _front_page(request: Request) -> Request:
-    """It is a plain Request, because a subclass may add a body or its headers again."""
+    """Returns a request for the front page. It is no subclass of Request, which may add a body or headers again."""
     headers = {name: values for name, values in request.headers.items() if front_page.keeps_header(name)}
     return Request(front_page.url_of(request.url), headers=headers, meta=request.meta)
 

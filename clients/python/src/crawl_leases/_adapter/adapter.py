@@ -1,4 +1,11 @@
-"""Drives the pages of an HTTP library: carries out their steps, and follows their retries and redirects."""
+"""Drives the pages of an HTTP library: carries out their steps, and follows their retries and redirects.
+
+A `Page` is one URL with all attempts to fetch it, and yields the steps of `_page/steps.py`. Each attempt gets a
+`Ticket` for one request through a lease, and sends that over a route, which has the connections through one exit. A hop
+is a request that follows a redirect. After a failure, a control request may test the exit with a page that has worked.
+
+The methods are coroutines even for a library that blocks. They then never suspend, and `run_blocking` runs them.
+"""
 
 import asyncio
 import inspect
@@ -90,11 +97,21 @@ class Attempted(NamedTuple):
     resumed: Any
 
 
+class _KeptRefusal(NamedTuple):
+    """The refusal that the program gets if the deadline passes before another response has come."""
+
+    page: Page
+    call: _Call
+    attempted: Attempted
+
+
 class _Redirect(NamedTuple):
+    """A redirect that the library has got, and that its next call may follow."""
+
     crawl: object
     target: str
     page: Page
-    #: It is None if the redirect is a refusal that was given up.
+    #: The redirects up to this one. It is None if this one is a refusal that was given up.
     chain: RedirectChain[_Call] | None
     #: The first request of the program's call, and its response.
     first: tuple[Any, Any]
@@ -176,16 +193,15 @@ class Adapter(Generic[Request, Response, Transport]):
         with self._raising_url_errors(url, on_give_up):
             wanted = wanted_for(self._source, urlsplit(url).hostname or "", self._session, self._ttl, self._pace)
         page = Page(crawl, wanted, url)
-        own = _Call(request, method, url, can_resend, is_stream)
-        call = own
+        own_call = _Call(request, method, url, can_resend, is_stream)
+        call = own_call
         redirect = self._claim_redirect(crawl, page, call)
         chain = redirect.chain if redirect and self._pace and method in SAFE_METHODS else None
         if chain:
             page = chain.add_hop(page, call)
         elif redirect:
             page.share_deadline(redirect.page)
-        #: With a deadline, the last refusal is kept until another response has come.
-        kept: tuple[Page, _Call, Attempted] | None = None
+        kept: _KeptRefusal | None = None
         response: Response | Exception
         resumed = None
         is_repeated = False
@@ -202,11 +218,14 @@ class Adapter(Generic[Request, Response, Transport]):
                 if kept is None:
                     on_give_up()
                     raise self._library.timeout_error(message, request)
-                page, call, (_, response, outcome, _, _) = kept
+                page = kept.page
+                call = kept.call
+                response = kept.attempted.response
+                outcome = kept.attempted.outcome
                 break
             ticket, response, outcome, tries_again, resumed = attempted
             if page.deadline.is_set and self._can_keep(attempted):
-                kept = page, call, attempted
+                kept = _KeptRefusal(page, call, attempted)
             if tries_again and chain and chain.may_restart(outcome):
                 chain.restart(outcome)
                 page, call = chain.first
@@ -216,11 +235,15 @@ class Adapter(Generic[Request, Response, Transport]):
                 may_restart = call.method in SAFE_METHODS and call.can_resend
                 chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
                 chain.follow(page, ticket, outcome.redirect)
-                # A new query may have a token that is valid only for this exit.
-                if chain.next is None or chain.next[1].url != self._location(call, response):
+                if chain.next is None:
                     break
-                page, call = chain.next
-            if kept is None or kept[2] is not attempted:
+                next_page, next_call = chain.next
+                # A new query may have a token that is valid only for this exit.
+                if next_call.url != self._location(call, response):
+                    break
+                page = next_page
+                call = next_call
+            if kept is None or kept.attempted is not attempted:
                 await self._discard(response)
         raises = self._raises_for(outcome)
         # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
@@ -239,8 +262,8 @@ class Adapter(Generic[Request, Response, Transport]):
             _last_redirect.set([_Redirect(crawl, outcome.redirect, page, open_chain, first)])
         if chain and not outcome.redirect:
             chain.end(outcome)
-        if chain and call is not own:
-            chain.forget(own)
+        if chain and call is not own_call:
+            chain.forget(own_call)
             self._library.replace_request(request, call.request, response)
         return response
 
@@ -265,19 +288,20 @@ class Adapter(Generic[Request, Response, Transport]):
         return last if is_target and self._library.follows(call.request, *last.first) else None
 
     def _can_keep(self, attempted: Attempted) -> bool:
-        """A body that is still on its way would hold its connection during the retries."""
+        """Whether this is a refusal that can be kept during the retries. A streamed one would hold its connection."""
         if isinstance(attempted.response, Exception) or attempted.outcome.result == Result.OK:
             return False
         return not (self._library.shows_one_response or self._library.is_streaming(attempted.response))
 
     def _raises_for(self, outcome: Outcome) -> bool:
-        """Programs from before `raise_refused` expect PageRefused only for the pages that they call bans themselves."""
+        """Whether the program gets PageRefused. By default, it does only for bans that it has defined itself."""
         if outcome.block:
             return bool(self._raises)
         return outcome.result != Result.OK and outcome.looks_like_success and self._raises is not False
 
     def _location(self, call: _Call, response: Any) -> str:
-        return urljoin(call.url, self._library.head(response)[1]["location"])
+        _, headers = self._library.head(response)
+        return urljoin(call.url, headers["location"])
 
     async def _attempt(
         self, page: Page, call: _Call, resumed: Request | None, *, is_repeated: bool
@@ -331,7 +355,7 @@ class Adapter(Generic[Request, Response, Transport]):
         sign = self._refusal_cookies.sign_of(
             page.address.hostname, call.method, headers, set_cookie, is_refusal=is_refusal
         )
-        # A control request must not repeat a redirect, whose hop would have no turn.
+        # A control request repeats only the last hop, because the pace would not count a further one.
         last = call.request if hop is None else hop
         can_repeat = call.can_resend and not (call.is_stream or self._library.has_lasting_signature(last))
         cursor.answer(Final(sign, (lambda: last) if can_repeat else None))
@@ -367,10 +391,11 @@ class Adapter(Generic[Request, Response, Transport]):
         return self._refusal_cookies.hand_over(page.address.hostname, headers, set_cookie)
 
     def _time_limit(self, deadline: Deadline) -> AbstractAsyncContextManager[object]:
-        """A library that blocks cannot be interrupted, so it shortens its own timeouts."""
+        """Ends an attempt at the deadline. A library that blocks shortens its own timeouts instead."""
         return asyncio.timeout(deadline.shorten()) if deadline.is_set and not self._library.blocks else nullcontext()
 
     async def _check(self, page: Page, url: str, route: str, was_redirected: bool, step: Check) -> object:
+        """Carries out a step that looks for the cause of a failure, and returns the answer to it."""
         match step:
             case Wait(future):
                 return await self._result(future, page.deadline.shorten())
@@ -389,15 +414,19 @@ class Adapter(Generic[Request, Response, Transport]):
                     # The redirect itself is the refusal.
                     outcome = replace(outcome, redirect=page.address.host_and_path)
             case AnonymousControl(ticket, request, asks_for_front_page):
-                anonymous = (self._library.front_page if asks_for_front_page else self._library.without_login)(request)
-                url = front_page.url_of(url) if asks_for_front_page else page.address.url
+                if asks_for_front_page:
+                    anonymous = self._library.front_page(request)
+                    url = front_page.url_of(url)
+                else:
+                    anonymous = self._library.without_login(request)
+                    url = page.address.url
                 route = self._routes.choose(ticket)
                 response, outcome = await self._send(page.crawl, ticket, anonymous, url, route, is_anonymous=True)
         await self._discard(response)
         return outcome
 
     def _resumes_at_hop(self, page: Page, call: _Call, outcome: Outcome) -> bool:
-        """As in a RedirectChain, a form is never sent again, and a failing proxy is no reason to start again."""
+        """Whether the retry begins at the last hop. No form is sent twice, and a failing proxy causes no restart."""
         lacks_response = self._pace and outcome.status is None
         return page.progress.repeats_hop or call.method not in SAFE_METHODS or lacks_response
 
@@ -433,6 +462,7 @@ class Adapter(Generic[Request, Response, Transport]):
         return max(self._wait, MIN_REPLACE_SECONDS)
 
     def _crawl(self) -> Crawl:
+        """Returns the leases and records of this process, and creates them at the first request."""
         with self._lock:
             if os.getpid() not in self._crawls:
                 self._routes.forget()
@@ -461,6 +491,7 @@ class Adapter(Generic[Request, Response, Transport]):
             return self._crawls[os.getpid()]
 
     async def _acquire(self, page: Page, step: Acquire) -> Ticket | None:
+        """Waits for a ticket. Returns None at the deadline, and raises an error if no proxy becomes free in time."""
         patience = self._patience
         pool = page.crawl.pool
         gives_up_at = monotonic() + patience - step.seconds_waited
@@ -488,7 +519,7 @@ class Adapter(Generic[Request, Response, Transport]):
         return ticket
 
     async def _result(self, future: "Future[T]", blocking_timeout: float | None = None) -> T:
-        """If the wait is interrupted, the future is cancelled."""
+        """Waits for a future of the background loop. If the wait is interrupted, the future is cancelled."""
         if self._library.blocks or future.done():
             return _background.wait(future, blocking_timeout)
         return await asyncio.wrap_future(future)
@@ -504,6 +535,7 @@ class Adapter(Generic[Request, Response, Transport]):
         has_body: bool = True,
         is_anonymous: bool = False,
     ) -> tuple[Response | Exception, Outcome]:
+        """Sends one request through the ticket's exit. Returns the response or the error, and its outcome."""
         route, unused = self._routes.enter(route_name, ticket, crawl.hosts)
         crawl.pool.feedback.keep_while(ticket, partial(self._routes.is_streaming, route))
         response: Response | Exception
@@ -553,6 +585,7 @@ class Adapter(Generic[Request, Response, Transport]):
             raise
 
     async def _apply_rule(self, response: Response) -> object:
+        """Calls the user's rule, and returns what that says about the response."""
         if self._rule is None:
             return None
         shown = self._library.for_rule(response)
@@ -575,7 +608,10 @@ class Adapter(Generic[Request, Response, Transport]):
 
 
 def _close_garbage(process: int, pool: Pool, log: CrawlLog) -> None:
-    """It may interrupt any code, so it takes no lock. A child process leaves the leases of its parent alone."""
+    """Releases the leases of an adapter that was garbage-collected, unless they belong to the parent process.
+
+    The collector may interrupt any code, so this takes no lock.
+    """
     if process == os.getpid():
         pool.close()
         _background.call(log.close_shared)

@@ -15,7 +15,10 @@ Transport = TypeVar("Transport")
 
 
 class Library(ABC, Generic[Request, Response, Transport]):
-    """What the loop needs of an HTTP library. A transport has the connections through one exit."""
+    """What `Adapter` needs of an HTTP library. A transport has the connections through one exit.
+
+    A rule is the user's function that judges responses, and a hop is a request that follows a redirect.
+    """
 
     #: Whether the methods block instead of suspending.
     blocks: ClassVar[bool] = False
@@ -23,7 +26,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
     shows_one_response: ClassVar[bool] = False
     #: Whether it is a crawler whose other pages go on while one waits.
     has_own_queue: ClassVar[bool] = False
-    #: No response came.
+    #: The exceptions which mean that no response came.
     network_errors: ClassVar[tuple[type[Exception], ...]]
     #: The library for which the warning about an unknown block prints a rule.
     dialect: ClassVar[str] = "requests"
@@ -39,7 +42,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
 
     @abstractmethod
     def request_headers(self, request: Request) -> Mapping[str, str]:
-        """Their names ignore case."""
+        """Returns the headers of a request, whose names ignore case."""
 
     @abstractmethod
     def head(self, response: Response) -> tuple[int, Mapping[str, str]]:
@@ -62,7 +65,8 @@ class Library(ABC, Generic[Request, Response, Transport]):
 
     def set_cookie(self, response: Response) -> str:
         """Returns all Set-Cookie headers, joined with commas."""
-        return self.head(response)[1].get("set-cookie") or ""
+        _, headers = self.head(response)
+        return headers.get("set-cookie") or ""
 
     def reaches_jar(self, request: Request) -> bool:
         """Whether a repetition of the request can have the cookies that its refusal has set."""
@@ -84,7 +88,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
         return None
 
     def for_rule(self, response: Response) -> Response:
-        """Returns a twin if a rule that reads the response could change what the program reads from it later."""
+        """Returns the response that a rule gets. That is a copy if reading it could change what the program sees."""
         return response
 
     def mark(self, response: Response, block: str | None) -> None:

@@ -25,9 +25,9 @@ def own_cookies(header: str, from_jar: str) -> list[str]:
 
 
 def set_cookies(headers: MutableMapping[str, str], own: list[str], from_jar: str) -> None:
-    """The request's own cookies win over those of the jar."""
-    own_names = {name_and_value(cookie)[0] for cookie in own}
-    cookies = [cookie for cookie in sent_cookies(from_jar) if name_and_value(cookie)[0] not in own_names] + own
+    """Sets the header Cookie. The request's own cookies win over those of the jar."""
+    own_names = {_name_of(cookie) for cookie in own}
+    cookies = [cookie for cookie in sent_cookies(from_jar) if _name_of(cookie) not in own_names] + own
     if cookies:
         headers["Cookie"] = "; ".join(cookies)
     else:
@@ -35,28 +35,39 @@ def set_cookies(headers: MutableMapping[str, str], own: list[str], from_jar: str
 
 
 def sign_again(url: str, sign: Callable[[str], tuple[Request, str] | None]) -> Request | None:
-    """Returns None if the request cannot be signed twice.
+    """Returns the request with a new signature, or None if it cannot be signed twice.
 
     `sign` runs `auth` on a copy of the request with this URL, and returns the result and its URL. The libraries keep no
     unsigned request. So if `auth` adds parameters that the URL already has, it runs again without the old ones.
     """
     signed = sign(url)
-    if signed is None or not is_same_page(signed[1], url):
+    if signed is None:
+        return None
+    request, signed_url = signed
+    if not is_same_page(signed_url, url):
         return None
     old_names = _parameter_names(url)
-    added_names = _parameter_names(signed[1]) - old_names
+    added_names = _parameter_names(signed_url) - old_names
     doubled = added_names.keys() & old_names.keys()
     if not doubled:
-        return signed[0]
+        return request
     parts = urlsplit(url)
     query = "&".join(it for it in parts.query.split("&") if it.partition("=")[0] not in doubled)
     signed = sign(parts._replace(query=query).geturl())
-    return None if signed is None else signed[0]
+    if signed is None:
+        return None
+    request, _ = signed
+    return request
 
 
 def is_same_page(url: str, other: str) -> bool:
     """Whether the URLs have the same origin and path."""
     return urlsplit(url)[:3] == urlsplit(other)[:3]
+
+
+def _name_of(cookie: str) -> str:
+    name, _ = name_and_value(cookie)
+    return name
 
 
 def _parameter_names(url: str) -> Counter[str]:

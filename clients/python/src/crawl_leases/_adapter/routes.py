@@ -1,4 +1,8 @@
-"""A route has the connections of an adapter through one exit. This module decides which routes stay open."""
+"""A route has the connections of an adapter through one exit. This module decides which routes stay open.
+
+Each request has a `Ticket`, which names its exit. At a gateway that gives each connection another address, a route
+serves one request at a time, and is used again only if that has worked.
+"""
 
 import uuid
 import weakref
@@ -29,8 +33,9 @@ class Route(Generic[Response, Transport]):
     #: When a request last passed its proxy.
     last_used: float = 0
     responses: "weakref.WeakSet[Response]" = field(default_factory=weakref.WeakSet)
-    #: At a gateway: the proxy URL and the site whose next request may take this route, and whether its last one failed.
+    #: The proxy URL and the kind of lease whose next request may take this route. It is set only at a gateway.
     free_for: tuple[str, Wanted] | None = field(default=None, repr=False)
+    #: Whether its last request through a gateway has failed.
     has_failed: bool = False
     #: The ticket that opened the route, if its login is valid only while the lease keeps this exit.
     bound_ticket: Ticket | None = field(default=None, repr=False)
@@ -52,7 +57,7 @@ class Routes(Generic[Response, Transport]):
         self._routes: OrderedDict[str, Route[Response, Transport]] = OrderedDict()
 
     def choose(self, ticket: Ticket) -> str:
-        """The leases of a rotating gateway have the same URL, so they share the connections that have worked."""
+        """Returns the name of the route for this request. The leases of a gateway share the routes that have worked."""
         if not _has_own_route(ticket):
             return ticket.route
         with self._lock:
@@ -63,6 +68,7 @@ class Routes(Generic[Response, Transport]):
         return uuid.uuid4().hex
 
     def give_back(self, name: str, ticket: Ticket, *, has_worked: bool) -> None:
+        """Lets the next request take the route of a gateway, if it has worked."""
         if not _has_own_route(ticket):
             return
         with self._lock:
@@ -80,7 +86,8 @@ class Routes(Generic[Response, Transport]):
             route.requests += 1
             for age, (key, old) in enumerate(reversed(list(self._routes.items()))):
                 if (age >= kept or old.is_spent) and self._is_idle(old):
-                    unused.append(self._routes.pop(key).transport)
+                    del self._routes[key]
+                    unused.append(old.transport)
         return route, unused
 
     def leave(self, route: Route[Response, Transport]) -> None:
@@ -97,20 +104,21 @@ class Routes(Generic[Response, Transport]):
 
     async def close_idle(self) -> None:
         with self._lock:
-            idle = [
-                self._routes.pop(name)
-                for name, route in list(self._routes.items())
-                if monotonic() > route.last_used + IDLE_SECONDS and self._is_idle(route)
-            ]
+            idle = []
+            for name, route in list(self._routes.items()):
+                if monotonic() > route.last_used + IDLE_SECONDS and self._is_idle(route):
+                    del self._routes[name]
+                    idle.append(route)
         for route in idle:
             await self._library.close(route.transport)
 
     async def close(self) -> None:
         while self._routes:
-            await self._library.close(self._routes.popitem()[1].transport)
+            _, route = self._routes.popitem()
+            await self._library.close(route.transport)
 
     def forget(self) -> None:
-        """After a fork, the connections belong to the parent process."""
+        """Drops all routes without closing them, because after a fork they belong to the parent process."""
         with self._lock:
             self._routes.clear()
 
@@ -122,13 +130,13 @@ class Routes(Generic[Response, Transport]):
 
 
 def _has_own_login(ticket: Ticket) -> bool:
-    """With `auth.perLease`, the user name begins with the token of the binding and the uid of the Proxy."""
+    """Whether the lease has its own login at the proxy (`auth.perLease`), as the start of the user name shows."""
     exit = ticket.exit
     return f"//{exit.token}.{exit.proxy_uid}." in exit.url
 
 
 def _has_own_route(ticket: Ticket) -> bool:
-    """Each connection of a gateway may have another exit. In a shared route, one refusal would end them all."""
+    """Whether the request needs a route to itself, because each connection of its gateway may have another exit."""
     return not ticket.exit.is_fixed and ticket.wanted.session is None
 
 

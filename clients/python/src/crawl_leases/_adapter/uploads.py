@@ -4,7 +4,7 @@ from typing import Any
 
 
 def position_in(body: Any) -> int | None:
-    """Returns None unless the body is such a file."""
+    """Returns the present position in a body, or None unless that is a file that can be rewound."""
     try:
         return int(body.tell()) if body.seekable() else None
     except (AttributeError, OSError, ValueError):

@@ -1,4 +1,8 @@
-"""The session of one context of Playwright: its relay, its leases, and the `goto` of its pages."""
+"""Gives a context of Playwright a leased exit, and replaces the `goto` of its pages with one that retries.
+
+The browser's proxy is a relay on loopback, which passes its connections on to the exit. Each context is a sticky
+session. After a failure, a control request may load a page that has worked, to test the exit.
+"""
 
 import asyncio
 import uuid
@@ -24,7 +28,7 @@ from .documents import MAX_RELOADS, POLL_MILLISECONDS, Documents, may_pass, resu
 from .navigation import BlockingBrowser, Browser, Navigation, NoResponse, SiteResponse, Tab, running_tab
 from .relay import Relay
 
-#: While a page has a route, Playwright turns its cache off. This one matches no request.
+#: The arguments for a `page.route` that matches no request. While a page has any route, Playwright turns its cache off.
 WITHOUT_CACHE = "https://px.invalid/", lambda route: route.fallback()
 #: The options that a context refuses, with the reason.
 REFUSED_OPTIONS = {
@@ -42,10 +46,10 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         self._context_options = {name: it for name, it in arguments.items() if name not in Options.__annotations__}
         given = {name: it for name, it in arguments.items() if name in Options.__annotations__}
         options = {"raise_refused": True, "requests_per_proxy": MAX_PACED, **given}
-        #: Before its first page, a session that is no account loses nothing with its exit.
-        self._may_search = not session_name(options.get("session"))
+        #: Whether it may change its exit freely. That is so until its first page, unless the user has named a session.
+        self._may_change_exit = not session_name(options.get("session"))
         #: Whether a challenge that the browser does not pass is retried like other blocks, because nobody wants it.
-        self._retries_challenges = self._may_search and bool(options["raise_refused"])
+        self._retries_challenges = self._may_change_exit and bool(options["raise_refused"])
         options["session"] = session_name(options.get("session")) or f"browser-{uuid.uuid4()}"
         self._relay = Relay(self._lease_for, lambda: self._crawl().pool)
         kind = BlockingBrowser if blocks else Browser
@@ -124,20 +128,21 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
     async def _attempt(
         self, page: Page, call: Any, resumed: Navigation | None, *, is_repeated: bool
     ) -> Attempted | None:
-        """The rule for failures would let a session wait two minutes for a broken proxy."""
+        """Makes an attempt, and leaves a broken proxy at once. Otherwise a session would wait two minutes for it."""
         attempted = await super()._attempt(page, call, resumed, is_repeated=is_repeated)
         if attempted is None:
             return None
-        self._may_search &= attempted.outcome.result != Result.OK
-        if self._may_search and attempted.outcome.is_proxy_at_fault:
+        self._may_change_exit &= attempted.outcome.result != Result.OK
+        if self._may_change_exit and attempted.outcome.is_proxy_at_fault:
             page.crawl.pool.reports.replace_exit(attempted.ticket, {"result": "OK"})
         return attempted
 
     async def _send(
         self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str, *_: Any, **__: Any
     ) -> tuple[SiteResponse | Exception, Outcome]:
+        """Switches the relay to the ticket's exit, and loads the page."""
         page = running_tab.get().page
-        if self._may_search:
+        if self._may_change_exit:
             crawl.pool.feedback.expect_move(ticket)
         # The relay cannot tell tabs apart, so it changes its exit only while none is loading.
         while self._loading and self._route != ticket.route:
@@ -156,12 +161,14 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
             if skips_cache:
                 with suppress(Exception):  # The page may be closed.
                     await result_of(page.unroute(*WITHOUT_CACHE))
-        return response, replace(outcome, is_challenge=False) if self._retries_challenges else outcome
+        if self._retries_challenges:
+            outcome = replace(outcome, is_challenge=False)
+        return response, outcome
 
     async def _send_and_follow(
         self, crawl: Crawl, ticket: Ticket, request: Navigation, url: str
     ) -> tuple[SiteResponse | Exception, Outcome]:
-        """If a refused page reloads itself, the response that follows counts."""
+        """Loads the page. If it is refused and reloads itself, the response that follows counts."""
         tab = running_tab.get()
         tab.note_reload(None)
         for reloads in range(MAX_RELOADS + 1):
@@ -177,10 +184,11 @@ class LeasedContext(Adapter[Navigation, SiteResponse, None]):
         return response, outcome
 
     async def _lease_for(self, host: str) -> Ticket:
-        """Serves requests from outside of `goto`, which take no turn of their own. It runs in the background loop."""
+        """Gets an exit for a connection from outside of `goto`. It runs in the background loop."""
         wanted = wanted_for(self._source, host.strip("[]"), self._session, self._ttl, self._pace)
         page = Page(self._crawl(), wanted, f"https://{wanted.target}/")
-        taken = Cursor(page.attempt()).expect(Acquire).start(lambda: False)
+        step = Cursor(page.attempt()).expect(Acquire)
+        taken = step.start(gives_up=lambda: False)
         try:
             ticket = await asyncio.wrap_future(taken)
         except BaseException:

@@ -18,14 +18,14 @@ POLL_MILLISECONDS = 20
 RELOAD_SECONDS = 8.0
 #: The seconds that this document then gets to arrive.
 LOAD_SECONDS = 30.0
-#: A challenge that the browser does not pass may reload itself for ever.
+#: The most reloads that are followed. A challenge that the browser does not pass may reload itself for ever.
 MAX_RELOADS = 3
 #: Without a script or a refresh, a page cannot reload itself.
 MAY_RELOAD = re.compile(r"""<script|\sonload=|http-equiv=["']?refresh""", re.IGNORECASE)
 
 
 async def result_of(value: Any) -> Any:
-    """Takes what a method of Playwright has returned, so that the same code serves its sync and its async API."""
+    """Awaits the value if needed, so that the same code serves the sync and the async API of Playwright."""
     return await value if inspect.isawaitable(value) else value
 
 
@@ -74,20 +74,25 @@ class Documents:
     async def next(self, shown: Any) -> Any:
         """Returns the document that follows this one, or None if the page stays as it is."""
         try:
-            may_reload = shown is not self.parsed or "refresh" in shown.headers
-            may_reload = may_reload or bool(MAY_RELOAD.search(await result_of(self._page.content())))
+            if shown is not self.parsed or "refresh" in shown.headers:
+                may_reload = True
+            else:
+                html = await result_of(self._page.content())
+                may_reload = bool(MAY_RELOAD.search(html))
         except Exception:
             may_reload = True  # A page has no content while its script is taking it elsewhere.
         start = monotonic()
         while self.parsed is None or self.parsed is shown:
-            end = max(start + (RELOAD_SECONDS if may_reload else 0), min(self._loading_until, start + LOAD_SECONDS))
-            if monotonic() >= end or running_deadline.get().has_passed:
+            reload_until = start + (RELOAD_SECONDS if may_reload else 0)
+            load_until = min(self._loading_until, start + LOAD_SECONDS)
+            if monotonic() >= max(reload_until, load_until) or running_deadline.get().has_passed:
                 return None
             # The sync API delivers events only during its own calls.
             await result_of(self._page.wait_for_timeout(POLL_MILLISECONDS))
         return self.parsed
 
     def _is_own(self, request: Any) -> bool:
+        """Whether the request is a navigation of this tab's main frame."""
         try:
             return bool(request.is_navigation_request() and request.frame == self._page.main_frame)
         except Exception:

@@ -1,4 +1,4 @@
-"""One attempt to load a page in a tab of Playwright, as a `Library` for the retry loop.
+"""One attempt to load a page in a tab of Playwright, as a `Library` for `Adapter`, which does the retries.
 
 If `goto` waits only for `commit`, block pages are recognised only by their status and headers. After a page has failed,
 its tab may be blank.
@@ -35,7 +35,7 @@ NETWORK_ERROR = re.compile(r"Page\.goto: (net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_
 
 @dataclass(eq=False)
 class Navigation:
-    """The arguments of a `goto`. A control request repeats an earlier one."""
+    """The arguments of a `goto`. They may be used again, for a retry or to test an exit."""
 
     url: str
     options: dict[str, Any]
@@ -89,7 +89,7 @@ running_tab: ContextVar[Tab] = ContextVar("running_tab")
 
 
 def _running_api() -> Any:
-    """A fork of Playwright has its own classes of errors."""
+    """Returns the module with the error classes, because a fork of Playwright has its own."""
     package = type(running_tab.get().page).__module__.partition(".")[0]
     return import_module(f"{package}.async_api")
 
@@ -103,7 +103,9 @@ def _in_time(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options of a navigation, with a timeout that ends by the deadline."""
     left = running_deadline.get().shorten()
     timeout = options.get("timeout")
-    if left is None or 0 < (DEFAULT_TIMEOUT if timeout is None else timeout) < 1000 * left:
+    if timeout is None:
+        timeout = DEFAULT_TIMEOUT
+    if left is None or 0 < timeout < 1000 * left:
         return options
     return options | {"timeout": 1000 * left}
 
@@ -114,12 +116,12 @@ class Browser(Library[Navigation, SiteResponse, None]):
     shows_one_response = True
 
     def __init__(self, failures: Mapping[str | None, Exception], *, has_rule: bool) -> None:
-        """`failures` are those of the relay."""
+        """`failures` says for each host how its last connection has failed at the proxy. The relay fills it."""
         self._failures = failures
         self._has_rule = has_rule
 
     def open(self, ticket: Ticket) -> None:
-        """The relay has the connections."""
+        """There is nothing to open, because the relay, the browser's local proxy, has the connections."""
 
     async def close(self, transport: None) -> None:
         pass
@@ -144,6 +146,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         return SiteResponse(response.url, response.status, response.headers, text, body, response, is_gone)
 
     async def _navigate(self, tab: Tab, request: Navigation) -> Any:
+        """Calls Playwright's `goto`, and returns its response. A network error is raised as NoResponse."""
         page = tab.page
         documents = tab.documents
         # Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
@@ -177,7 +180,7 @@ class Browser(Library[Navigation, SiteResponse, None]):
         raise NoResponse(error) from self._failures.get(urlsplit(documents.requested_url).hostname)
 
     def request_headers(self, request: Navigation) -> Mapping[str, str]:
-        """A session keeps its exit whatever cookies it sends."""
+        """Returns none. They would only show a login, and a context keeps its exit anyway."""
         return {}
 
     def head(self, response: SiteResponse) -> tuple[int, Mapping[str, str]]:

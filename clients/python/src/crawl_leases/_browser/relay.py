@@ -23,7 +23,7 @@ CHUNK_BYTES = 65_536
 #: Chromium accepts headers of up to this size.
 MAX_HEAD_BYTES = 256 * 1024
 END_OF_HEAD = b"\r\n\r\n"
-REQUEST_LINE = re.compile(rb"CONNECT (\S+) |[A-Z]+ (?:http|ws)://([^/\s]+)")
+REQUEST_LINE = re.compile(rb"CONNECT (?P<tunnel>\S+) |[A-Z]+ (?:http|ws)://(?P<server>[^/\s]+)")
 CONTENT_LENGTH = re.compile(rb"(?im)^content-length: *(\d+)")
 #: After a request with one of these headers, the connection is no longer read as HTTP.
 OPEN_ENDED = re.compile(rb"(?im)^(upgrade|transfer-encoding):")
@@ -41,20 +41,22 @@ class Relay:
         self.failures: dict[str | None, TunnelFailure] = {}
 
     async def start(self) -> str:
+        """Starts to listen, and returns the proxy URL for the browser."""
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, limit=MAX_HEAD_BYTES)
-        return f"http://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        _, port = self._server.sockets[0].getsockname()
+        return f"http://127.0.0.1:{port}"
 
     async def switch(self, ticket: Ticket) -> None:
-        """From now on, nothing goes through an earlier exit."""
+        """Uses the exit of this ticket from now on, and ends the connections through an earlier one."""
         if self._ticket is not None and self._ticket.route != ticket.route:
             await self._disconnect()
         self._hold(ticket)
         self.failures.clear()
 
     def let_go(self) -> None:
-        """The next attempt may be for another host or session, which may need the slot of the present lease."""
+        """Allows the release of the present lease, because the next attempt may need its slot for another host."""
         if self._ticket is not None:
-            self._pool().feedback.keep_for_browser(self._ticket, False)
+            self._pool().feedback.keep_for_browser(self._ticket, is_held=False)
 
     async def close(self) -> None:
         self._server.close()
@@ -82,14 +84,15 @@ class Relay:
         head = await from_browser.readuntil(END_OF_HEAD)
         if not (line := REQUEST_LINE.match(head)):
             return
-        host = urlsplit(f"//{(line[1] or line[2]).decode()}").hostname or ""
+        authority = (line["tunnel"] or line["server"]).decode()
+        host = urlsplit(f"//{authority}").hostname or ""
         ticket = await self._exit_for(host)
         if ticket is None:
             return
         self.failures[host] = TunnelFailure(None)
         exit = ticket.present_exit or ticket.exit  # Its password may be newer.
         from_proxy, proxy = await connect_to_proxy(exit, limit=MAX_HEAD_BYTES)
-        is_tunnel = line[1] is not None
+        is_tunnel = line["tunnel"] is not None
         if is_tunnel:
             self.failures[host] = TunnelFailure(b"")
         else:
@@ -112,6 +115,7 @@ class Relay:
                 upload.cancel()
 
     async def _exit_for(self, host: str) -> Ticket | None:
+        """Returns the present ticket, or a new one if its lease has left the exit, or None without a proxy."""
         while (ticket := self._ticket) is None or ticket.present_exit is None:
             try:
                 earlier_target = ticket.wanted.target if ticket else None
@@ -126,23 +130,25 @@ class Relay:
     def _hold(self, ticket: Ticket) -> None:
         self.let_go()
         self._ticket = ticket
-        self._pool().feedback.keep_for_browser(ticket, True)
+        self._pool().feedback.keep_for_browser(ticket, is_held=True)
 
     async def _upload(
         self, ticket: Ticket, authorization: str | None, head: bytes, from_browser: StreamReader, proxy: StreamWriter
     ) -> None:
-        """Over plain HTTP, each request of a connection needs the proxy's password."""
+        """Passes the browser's data on to the proxy. Over plain HTTP, it adds the password to each request."""
         login = f"\r\nProxy-Authorization: {authorization}".encode() if authorization else b""
         with closing(proxy), suppress(*BROKEN):
             while (line := REQUEST_LINE.match(head)) is not None:
                 await self._send(ticket, head.removesuffix(END_OF_HEAD) + login + END_OF_HEAD, proxy)
-                if line[1] or OPEN_ENDED.search(head):
+                if line["tunnel"] or OPEN_ENDED.search(head):
                     while chunk := await from_browser.read(CHUNK_BYTES):
                         await self._send(ticket, chunk, proxy)
                     return
-                length = int(found[1]) if (found := CONTENT_LENGTH.search(head)) else 0
+                found = CONTENT_LENGTH.search(head)
+                length = int(found[1]) if found else 0
                 for sent in range(0, length, CHUNK_BYTES):
-                    await self._send(ticket, await from_browser.readexactly(min(CHUNK_BYTES, length - sent)), proxy)
+                    chunk = await from_browser.readexactly(min(CHUNK_BYTES, length - sent))
+                    await self._send(ticket, chunk, proxy)
                 head = await from_browser.readuntil(END_OF_HEAD)
 
     async def _send(self, ticket: Ticket, data: bytes, writer: StreamWriter) -> None:

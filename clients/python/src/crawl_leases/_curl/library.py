@@ -31,14 +31,14 @@ class _InvalidURL(UnusableUrl, exceptions.InvalidURL):
 
 
 class _Handle(Curl):
-    """curl_cffi resets or closes a handle when a streamed body ends. Only then is its size known."""
+    """A handle that counts a streamed body when curl_cffi resets or closes it, because only then is the size known."""
 
-    #: It is set while a body is streamed.
+    #: It gets the size of the body in the end. It is set only while a body is streamed.
     count_body: Callable[[int], None] | None = None
     after_close: Callable[[], None] | None = None
 
     def duphandle(self) -> Self:
-        """curl_cffi would stream through a copy, which lacks these methods."""
+        """Returns this very handle. curl_cffi would otherwise stream through a copy, which lacks these methods."""
         return self
 
     def reset(self) -> None:
@@ -59,12 +59,13 @@ class _Handle(Curl):
 
 
 def _shortened(timeout: Any) -> Any:
-    """curl_cffi adds the two parts of a pair up, and takes 0 for no limit."""
+    """Returns a timeout that ends by the deadline. curl_cffi adds the parts of a pair up, and takes 0 for no limit."""
     shorten = running_deadline.get().shorten
     if not isinstance(timeout, tuple):
         return shorten(timeout or None)
     total = shorten(sum(timeout) or None)
-    return min(timeout[0], total), total - min(timeout[0], total)
+    connect = min(timeout[0], total)
+    return connect, total - connect
 
 
 class CurlLibrary(Library[Request, Response, T]):
@@ -139,7 +140,7 @@ class CurlLibrary(Library[Request, Response, T]):
         vars(hop).update(vars(earlier))
 
     def for_rule(self, response: Response) -> Response:
-        """After `text`, the program could no longer set the encoding."""
+        """Returns a copy, because after a rule has read `text`, the program could no longer set the encoding."""
         return twin_of(response)
 
     def is_streaming(self, response: Any) -> bool:
@@ -176,7 +177,7 @@ class _Caches:
             self.close()
 
     def close(self) -> None:
-        """A borrowed cache is closed when its request ends."""
+        """Closes the idle caches. A borrowed one is closed when its request ends."""
         self.is_closed = True
         with suppress(IndexError):
             while True:
@@ -211,7 +212,7 @@ class Blocking(CurlLibrary[_Caches]):
 class _Connections(NamedTuple):
     exit: Exit
     curl: AsyncCurl
-    #: Those of running attempts must be closed before `curl`.
+    #: The sessions of the attempts. Those that are running must be closed before `curl`.
     sessions: WeakSet[AsyncSession[Response]]
 
 
@@ -227,6 +228,7 @@ class Async(CurlLibrary[_Connections]):
 
     async def send(self, transport: _Connections, request: Request, meter: Meter) -> Response:
         session: AsyncSession[Response] = AsyncSession(async_curl=transport.curl, max_clients=1)
+        # Our handle takes the session's only place.
         session.pool.get_nowait()
         handle = _Handle(debug=request.settings["debug"])
         session.push_curl(handle)

@@ -1,6 +1,7 @@
 """A request of curl_cffi that can be sent again, and the request that follows a redirect.
 
-curl would follow redirects within one call. The adapter does it instead, so that each gets its own lease and turn.
+curl would follow redirects within one call. The adapter does it instead, so that each of these requests, which we
+call hops, gets its own lease and keeps the site's rate.
 """
 
 import re
@@ -40,7 +41,7 @@ UNSUPPORTED_OPTIONS = (CurlOpt.PROXY, CurlOpt.NOPROXY, CurlOpt.UNIX_SOCKET_PATH,
 
 
 def check_arguments(arguments: Mapping[str, Any]) -> None:
-    """They are those of a session or of a request."""
+    """Raises an error for each argument of a session or a request that cannot work with leases."""
     for name, reason in UNSUPPORTED.items():
         if arguments.get(name):
             raise ConfigurationError(f"remove {name} from the arguments for curl_cffi: {reason}")
@@ -74,7 +75,9 @@ class Request:
             url = update_url_params(url, params)
         url = urljoin(session.base_url, url) if session.base_url else url
         # As in curl, the scheme may be missing or in upper case.
-        scheme, rest = url.split("://", 1) if re.match(r"\w+://", url) else ("http", url)
+        if not re.match(r"\w+://", url):
+            url = f"http://{url}"
+        scheme, rest = url.split("://", 1)
         url = f"{scheme.lower()}://{rest}"
         _origin(url)  # This raises an error for a URL that no proxy serves.
         if arguments.get("multipart"):
@@ -87,7 +90,7 @@ class Request:
         return request
 
     def option(self, name: str) -> Any:
-        """An argument of the request wins over the setting of the session."""
+        """Returns an argument of the request, or else the setting of the session."""
         value = self.arguments.get(name)
         return self.settings.get(name) if value is None else value
 
@@ -105,7 +108,7 @@ class Request:
 
     @property
     def headers(self) -> Headers:
-        """It has the cookies for the host and a placeholder for the login. curl makes those headers later."""
+        """The headers as far as they show a login. curl makes the real ones later, so some values are placeholders."""
         headers = Headers(self.settings["headers"])
         url = urlsplit(self.url)
         headers.update(self.arguments.get("headers"))
@@ -130,7 +133,7 @@ class Request:
             self.settings["cookies"].update_cookies_from_curl_changes(changes)
 
     def renew(self) -> Self:
-        """Only a hop needs this, because the first request reads the session's cookies when it is sent."""
+        """Gives a hop the session's present cookies. The first request reads them itself when it is sent."""
         if self.history and self.jar is not None:
             for cookie in list(self.jar.jar):
                 if cookie.domain:
@@ -161,7 +164,8 @@ class Request:
 
     def follow(self, response: Any) -> Self:
         """Returns the request that this redirect asks for."""
-        if 0 <= (limit := self.option("max_redirects")) <= len(self.history):
+        limit = self.option("max_redirects")
+        if 0 <= limit <= len(self.history):
             self.complete(response)
             raise TooManyRedirects(f"Maximum ({limit}) redirects followed", CurlECode.TOO_MANY_REDIRECTS, response)
         # This binds the cookies without a domain to the first host, as curl does.
@@ -212,7 +216,7 @@ class Request:
 
 
 def _origin(url: str) -> tuple[object, ...]:
-    """Raises curl_cffi's errors for a URL that no proxy serves. curl also knows schemes such as `file`."""
+    """Returns scheme, host and port. Raises curl_cffi's errors for a URL that no proxy serves, such as a `file` one."""
     try:
         parts = urlsplit(url)
         origin = parts.scheme, parts.hostname, parts.port or PORTS.get(parts.scheme)

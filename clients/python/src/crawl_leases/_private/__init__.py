@@ -32,7 +32,7 @@ class Feature:
         return self.is_on
 
     def turn_off(self, missing_name: str) -> None:
-        """Warns the first time."""
+        """Turns the feature off, with a warning the first time."""
         if self.is_on:
             self.is_on = False
             log.warning("%s", self._explain(missing_name))

@@ -55,7 +55,8 @@ async def peek(content: StreamReader, max_bytes: int, seconds: float) -> bytes |
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             while not (content.is_eof() or content.exception()):
-                if content.total_bytes > min(max_bytes, content.get_read_buffer_limits()[1]):
+                _, high_water = content.get_read_buffer_limits()
+                if content.total_bytes > min(max_bytes, high_water):
                     return None
                 await content._wait("body")
     return b"".join(content._buffer) if content.is_eof() else None
@@ -80,7 +81,10 @@ def uploaded_bytes(response: ClientResponse) -> int:
 
 
 def is_same_call(request: ClientRequest, first: ClientRequest, redirect: ClientResponse) -> bool:
-    """The requests of one call share their list of traces. If this returns True, `set_headers` works too."""
+    """Whether both requests belong to one call of the program. If this returns True, `set_headers` works too.
+
+    Such requests share their list of traces.
+    """
     is_on = RETRYING_REDIRECTS.check(request, "_traces") and RETRYING_REDIRECTS.check(redirect, "_headers", "_cache")
     return is_on and request._traces is first._traces
 

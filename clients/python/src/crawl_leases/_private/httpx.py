@@ -29,7 +29,7 @@ def check() -> None:
 
 
 def is_streamed() -> bool:
-    """httpx does not tell its transport whether the program wants a stream. Only the argument of `send` shows it."""
+    """Whether the program wants a stream. httpx does not tell its transport, so we read the argument of `send`."""
     frame = calling_frame("httpx._client", "send") if READING_BODIES.is_on else None
     if frame and "stream" not in frame.f_locals:
         READING_BODIES.turn_off("the argument stream of Client.send")
@@ -48,7 +48,7 @@ class Call(NamedTuple):
 
 
 def running_call() -> Call | None:
-    """httpx tells its transport neither which client calls it, nor with which `auth`."""
+    """Returns the client's call that is running, because httpx tells its transport neither the client nor `auth`."""
     if not RENEWING.is_on or (frame := calling_frame("httpx._client", "send")) is None:
         return None
     names = frame.f_locals

@@ -9,7 +9,7 @@ RENEWING = Feature("requests", "a retry has the cookies and the signature of the
 
 
 def running_session() -> Session | None:
-    """requests does not tell an adapter which session calls it."""
+    """Returns the session that is sending, because requests does not tell an adapter."""
     frame = calling_frame("requests.sessions", "send")
     session = frame.f_locals.get("self") if frame else None
     return session if isinstance(session, Session) else None

@@ -61,20 +61,23 @@ AUTOMATIC_SLOT = "_download_slot_stamp"
 
 
 def _wrap_method(feature: Feature, owner: object, name: str, wrapper: Callable[..., Any]) -> None:
-    """The wrapper gets the original method as its first argument."""
+    """Replaces a method with the wrapper, which gets the original one as its first argument."""
     if feature.check(owner, name):
         setattr(owner, name, partial(wrapper, getattr(owner, name)))
 
 
 def wrap_fetch(crawler: Any, wrapper: Callable[..., Any]) -> None:
-    """`fetch` takes a request through all downloader middlewares, and returns a Deferred."""
+    """Wraps the downloader's `fetch`, which takes a request through all middlewares and returns a Deferred."""
     _wrap_method(FETCHING, crawler.engine.downloader, "fetch", wrapper)
 
 
 def wrap_downloader(
     crawler: Any, fetch: Callable[..., Any], download: Callable[..., Any], needs_backout: Callable[..., bool]
 ) -> None:
-    """`download` follows the last `process_request`. While `needs_backout` is true, no request leaves the scheduler."""
+    """Wraps three methods of the downloader.
+
+    `download` follows the last `process_request`. While `needs_backout` is true, no request leaves the scheduler.
+    """
     engine = crawler.engine
     wrappers = {"fetch": fetch, "_enqueue_request": download, "needs_backout": needs_backout}
     WAITING.check(engine, "_slot.nextcall.schedule", "_slot.scheduler")
@@ -95,13 +98,14 @@ def scheduled_slots(crawler: Any) -> Collection[str] | None:
     The queues themselves must not be touched. Even `peek` corrupts a queue on disk in queuelib 1.10.
     """
     scheduler = crawler.engine._slot.scheduler
-    in_memory, on_disk = (getattr(getattr(scheduler, kind, None), "pqueues", None) for kind in ("mqs", "dqs"))
+    in_memory = getattr(getattr(scheduler, "mqs", None), "pqueues", None)
+    on_disk = getattr(getattr(scheduler, "dqs", None), "pqueues", None)
     names = (in_memory or on_disk or {}).keys()
     return names if in_memory is not None and isinstance(next(iter(names), ""), str) else None
 
 
 def count_estimated_size(crawler: Any, request: Any, *, counts: bool) -> None:
-    """From version 2.20, the limit on memory includes an estimate for each request in the downloader."""
+    """Adds a request to Scrapy's limit on memory, or takes it out. That limit has such estimates from 2.20 on."""
     manager = crawler.engine.downloader.middleware
     has_estimates = hasattr(crawler.engine, "response_active_size")
     if has_estimates and ESTIMATING.check(manager, "_count_rough_size", "_discount_rough_size"):
@@ -114,13 +118,16 @@ def count_estimated_size(crawler: Any, request: Any, *, counts: bool) -> None:
 def slot_of(crawler: Any, request: Any) -> Any:
     """Returns the request's downloader slot, which is created if necessary, or None if that is not possible."""
     downloader = crawler.engine.downloader
-    return downloader._get_slot(request)[1] if MAKING_SLOTS.check(downloader, "_get_slot") else None
+    if not MAKING_SLOTS.check(downloader, "_get_slot"):
+        return None
+    _, slot = downloader._get_slot(request)
+    return slot
 
 
 def add_last_middleware(
     crawler: Any, on_request: Callable[..., Any], on_response: Callable[..., Any], on_exception: Callable[..., Any]
 ) -> None:
-    """These steps are closer to the download than all middlewares in the settings."""
+    """Adds three steps that are closer to the download than all middlewares in the settings."""
     if LAST_MIDDLEWARE.check(crawler.engine.downloader, "middleware.methods"):
         methods = crawler.engine.downloader.middleware.methods
         methods["process_request"].append(on_request)
@@ -133,7 +140,7 @@ def require_last_middleware(crawler: Any) -> None:
 
 
 def is_closing(crawler: Any) -> bool:
-    """Scrapy sends no signal until all requests have left the middlewares. `state` is public from version 2.20."""
+    """Whether the spider closes. Scrapy signals that only after all requests have left the middlewares."""
     engine = crawler.engine
     if hasattr(engine, "state"):
         return bool(engine.state.name == "SPIDER_CLOSING")
@@ -142,11 +149,11 @@ def is_closing(crawler: Any) -> bool:
 
 
 def stops_fast(crawler: Any) -> bool:
-    """From version 2.20, a second Ctrl-C drops all downloads, but still waits for the middlewares."""
+    """Whether a second Ctrl-C has come. From version 2.20, that drops all downloads, but waits for the middlewares."""
     engine = crawler.engine
     return hasattr(engine, "state") and FAST_STOP.check(engine, "_stop_mode") and engine._stop_mode == "fast"
 
 
 def wrap_retry(middleware: object, wrapper: Callable[..., Any]) -> None:
-    """RetryMiddleware calls this method with a failed request and the reason. It returns the retry, or None."""
+    """Wraps the method of RetryMiddleware that gets a failed request and the reason, and returns the retry or None."""
     _wrap_method(LIMITING_RETRIES, middleware, "_retry", wrapper)

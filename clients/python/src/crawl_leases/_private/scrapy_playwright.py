@@ -30,7 +30,8 @@ def limits_of(handler: Any, page: Any, *, has_max_contexts: bool) -> list[asynci
     owners = [
         (wrapper, "semaphore") for wrapper in handler.context_wrappers.values() if wrapper.context is page.context
     ]
-    owners += [(handler, "context_semaphore")] if has_max_contexts else []
+    if has_max_contexts:
+        owners.append((handler, "context_semaphore"))
     return [getattr(owner, name) for owner, name in owners if FULL_BROWSER.check(owner, name)]
 
 
@@ -44,14 +45,17 @@ def set_page_download(handler: Any, download: object) -> None:
 
 
 async def run_in_its_loop(handler: Any, work: Awaitable[object]) -> None:
-    """On Windows, the handler has an event loop in another thread."""
-    await (handler._maybe_future_from_coro(work) if OWN_LOOP.check(handler, "_maybe_future_from_coro") else work)
+    """Awaits `work` in the handler's event loop, which on Windows is in another thread."""
+    if OWN_LOOP.check(handler, "_maybe_future_from_coro"):
+        work = handler._maybe_future_from_coro(work)
+    await work
 
 
 def lock_each_context_by_itself(handler: Any) -> None:
-    """The handler has one lock for all contexts, and holds it while it waits at PLAYWRIGHT_MAX_CONTEXTS.
+    """Replaces the handler's one lock for all contexts with one for each.
 
-    Requests for an open context would wait for that lock, so their context would never be done and make room.
+    The handler holds its lock while it waits at PLAYWRIGHT_MAX_CONTEXTS. Requests for an open context would wait for
+    that lock, so their context would never be done and make room.
     """
     if not FULL_BROWSER.check(handler, "_create_page", "context_launch_lock"):
         return
@@ -60,7 +64,10 @@ def lock_each_context_by_itself(handler: Any) -> None:
 
     async def create_page_in_turn(request: Request, **others: Any) -> Any:
         name = request.meta.get("playwright_context", "default")
-        async with nullcontext() if name in handler.context_wrappers else locks.setdefault(name, asyncio.Lock()):
+        if name in handler.context_wrappers:
+            return await create_page(request=request, **others)
+        lock = locks.setdefault(name, asyncio.Lock())
+        async with lock:
             return await create_page(request=request, **others)
 
     handler._create_page = create_page_in_turn

@@ -1,4 +1,8 @@
-"""Finds out whether a crawl is slower than it could be, or faster than a site has asked for."""
+"""Finds the setting of Scrapy that slows a crawl down, and warns if a crawl ignores the Crawl-delay of robots.txt.
+
+The first FEW_LINES hosts are counted one by one, and all others together under the key None. A slot here is one of
+Scrapy's downloader slots.
+"""
 
 import logging
 import math
@@ -36,7 +40,7 @@ class Advice:
             crawler.signals.connect(self._read_delay, signal=robots_parsed)
 
     def observe(self, request: Request, ticket: Ticket) -> None:
-        """The request has got its lease."""
+        """Counts which setting holds back this request, which has just got its lease."""
         host = urlparse_cached(request).hostname
         delay = self._delays.pop(host, None)
         if delay and not ticket.has_ceiling:
@@ -48,13 +52,19 @@ class Advice:
                 1 / delay,
             )
         key = host if host in self._counts or len(self._counts) < FEW_LINES else None
-        begins, counts = self._counts.get(key) or self._counts.setdefault(key, (-math.inf, Counter()))
-        if monotonic() < begins or (slot := self._crawler.engine.downloader.slots.get(request.meta[SLOT])) is None:
+        if key not in self._counts:
+            self._counts[key] = -math.inf, Counter()
+        begins, counts = self._counts[key]
+        if monotonic() < begins:
+            return
+        slot = self._crawler.engine.downloader.slots.get(request.meta[SLOT])
+        if slot is None:
             return
         load = ticket.load
         limit = self._limit(request, load, slot) or ""
         self._latest[key] = limit
-        # Without a rate, nothing can have taken the place of a setting. The last requests of a crawl just do not wait.
+        # A request that no setting holds back counts only under a rate, which may have become the limit instead.
+        # Otherwise it is just one of the last requests of the crawl.
         if limit or load.rate < math.inf:
             counts[limit] += 1
             if counts[limit] == HELD_BACK_REQUESTS:
@@ -66,6 +76,7 @@ class Advice:
         return self._latest.get(host, self._latest.get(None, ""))
 
     def _limit(self, request: Request, load: Load, slot: Any) -> str | None:
+        """Returns the settings that limit this request's exit, as text for the log, or None if something else does."""
         downloader = self._crawler.engine.downloader
         settings = self._crawler.settings
         # Older versions of Scrapy take the time of day.

@@ -18,7 +18,7 @@ BODY_FILE = "body_file"
 
 
 def decompressed(middleware: HttpCompressionMiddleware | None, request: Request, response: Response) -> Response:
-    """Returns the response as it is if its body is broken, so that the status code decides."""
+    """Returns the response with a decompressed body. A broken one stays as it is, so that its status decides."""
     if middleware is not None and "Content-Encoding" in response.headers:
         with suppress(Exception):
             # It gets a copy, because it changes the headers.

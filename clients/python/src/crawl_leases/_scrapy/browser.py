@@ -1,4 +1,7 @@
-"""Browser contexts for scrapy-playwright, which ignores `meta["proxy"]`: each exit gets its own."""
+"""Browser contexts for scrapy-playwright, which ignores `meta["proxy"]`: each exit gets its own.
+
+The handler is scrapy-playwright's download handler. A control request repeats a page that has worked, to test an exit.
+"""
 
 import asyncio
 import logging
@@ -27,13 +30,14 @@ PAGE = "playwright_page"
 class BrowserContexts:
     def __init__(self, settings: BaseSettings, may_pass: Callable[[Request, Response], bool]) -> None:
         self._may_pass = may_pass
-        #: By name. As in scrapy-playwright, the first arguments of a context count.
+        #: The arguments of each of the spider's contexts, by name. As in scrapy-playwright, the first ones count.
         self._arguments: dict[str, dict[str, Any]] = dict(settings.getdict("PLAYWRIGHT_CONTEXTS"))
         self._limit = settings.getint("PLAYWRIGHT_MAX_CONTEXTS")
         self._default_limit = max(16, settings.getint("CONCURRENT_REQUESTS"))
         #: The number of requests in each of our contexts, by handler and name. The last one was used last.
         self._requests: dict[Any, dict[str, int]] = {}
-        #: Makes the name of a context differ from that of one that is still being closed.
+        #: The name of the open context for each handler and key. It ends with a number, so that it differs from that of
+        #: a context that is still being closed.
         self._names: dict[tuple[Any, str], str] = {}
         self._count = 0
         self._tasks: set[asyncio.Future[None]] = set()
@@ -75,7 +79,7 @@ class BrowserContexts:
         self._close_surplus(handler)
 
     def close_page(self, handler: Any, request: Request) -> None:
-        """For a page that the spider will not get."""
+        """Closes a page that the spider will not get."""
         page = request.meta.pop(PAGE, None)
         if page:
             self._start(handler, page.close())
@@ -102,10 +106,12 @@ class BrowserContexts:
                 self._start(handler, limit.acquire())
 
     def _arguments_of(self, request: Request) -> dict[str, Any]:
-        return self._arguments.setdefault(request.meta.get(CONTEXT, "default"), request.meta.get(ARGUMENTS) or {}) or {}
+        name = request.meta.get(CONTEXT, "default")
+        self._arguments.setdefault(name, request.meta.get(ARGUMENTS) or {})
+        return self._arguments[name] or {}
 
     def _close_surplus(self, handler: Any) -> None:
-        """At PLAYWRIGHT_MAX_CONTEXTS, the handler waits until somebody closes a context."""
+        """Closes unused contexts above the limit, because at PLAYWRIGHT_MAX_CONTEXTS the handler waits for that."""
         requests = self._requests[handler]
         contexts = private.open_contexts(handler)
         limit = self._limit - len(contexts.keys() & self._arguments.keys()) if self._limit else self._default_limit
@@ -113,7 +119,9 @@ class BrowserContexts:
             context = contexts.get(name)
             is_in_use = requests[name] or (context and context.pages)
             if len(requests) > limit and not is_in_use:
-                del requests[name], self._names[handler, name.rpartition("#")[0]]
+                key, _, _ = name.rpartition("#")
+                del requests[name]
+                del self._names[handler, key]
                 if context is not None:
                     self._start(handler, context.close())
 

@@ -19,7 +19,7 @@ MAX_IDLE_CONNECTIONS = 200
 
 
 class _Endpoint(NamedTuple):
-    """Twisted's pool calls `connect` if it has no idle connection."""
+    """A stand-in for an endpoint. Twisted's pool calls `connect` if it has no idle connection."""
 
     connect: Callable[[Any], Any]
 
@@ -38,7 +38,7 @@ class Connections:
         self.receiving: Any = None
 
     def watch(self, request: Request) -> None:
-        """Only the pool knows whether a request needs a new tunnel and a TLS handshake."""
+        """Hooks into the handler's pool, because only that knows whether a request needs a new tunnel."""
         pool = self._handlers.connection_pool(request)
         if pool is None or pool in self._pools:
             return
@@ -49,6 +49,7 @@ class Connections:
         pool.maxPersistentPerHost = max(pool.maxPersistentPerHost, MAX_IDLE_CONNECTIONS)
 
     def take_new_tunnels(self, request: Request) -> int:
+        """Returns the number of tunnels to this request's site and proxy that were opened since the last call."""
         if self._handlers.uses_curl(request):
             return int(urlparse_cached(request).scheme == "https")  # It keeps no connection.
         proxy = urlsplit(request.meta.get("proxy") or "")
@@ -64,22 +65,30 @@ class Connections:
         return self._handlers.connection_pool(request) is not None
 
     def close_unused(self) -> None:
+        """Closes the connections that have been idle for more than IDLE_SECONDS."""
         for pool in self._pools:
             for timeout in idle_timeouts(pool):
-                if timeout.getTime() - timeout.seconds() < pool.cachedConnectionTimeout - IDLE_SECONDS:
+                seconds_left = timeout.getTime() - timeout.seconds()
+                if seconds_left < pool.cachedConnectionTimeout - IDLE_SECONDS:
                     timeout.reset(0)
 
     def limit_idle(self) -> None:
-        """Lets the timeouts of the oldest ones end now."""
+        """Closes the oldest idle connections above MAX_IDLE_CONNECTIONS."""
         for pool in self._pools:
             for timeout in idle_timeouts(pool)[:-MAX_IDLE_CONNECTIONS]:
                 timeout.reset(0)
 
     def _connect(self, key: tuple[Any, ...], endpoint: Any, factory: Any) -> Any:
-        is_tunnel = key[0] == b"https" and len(key) > 4
+        """Opens a connection, and watches it if it leads to a proxy.
+
+        Scrapy's `key` for a tunnel has the scheme, the site's host and port, and then the proxy's host and port.
+        """
+        scheme = key[0]
+        is_tunnel = scheme == b"https" and len(key) > 4
         if is_tunnel:
-            self._new_tunnels[key[1].decode().lower(), *key[3:5]] += 1
-        elif key[0] != b"http-proxy":
+            _, host, _, proxy_host, proxy_port, *_ = key
+            self._new_tunnels[host.decode().lower(), proxy_host, proxy_port] += 1
+        elif scheme != b"http-proxy":
             return endpoint.connect(factory)
         return ProxyConnection(endpoint, is_tunnel=is_tunnel).open(factory).addCallback(self._watch_data)
 

@@ -29,6 +29,7 @@ class Cookies:
             CookiesMiddleware.process_response(middleware, request, response)
 
     def sign_of(self, request: Request, response: Response | None, outcome: Outcome) -> LoginSign:
+        """Returns whether this attempt suggests that the spider has logged in."""
         headers = {name: _joined(request.headers, name, "; ") for name in LOGIN_HEADERS}
         set_cookie = _joined(response.headers, "set-cookie", ", ") if response else ""
         is_refusal = outcome.result != Result.OK

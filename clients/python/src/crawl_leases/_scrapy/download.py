@@ -1,7 +1,7 @@
-"""What happens between the last middleware and the download handler, by Scrapy's signals.
+"""Adds the proxy's password to a request and reads its response, between the last middleware and the download handler.
 
-A request has the password only there. So no cache, job folder or other middleware gets it. A response is read there,
-too, so that the cache stores no ban page.
+Scrapy's signals let us act there. No cache, job folder or other middleware gets the password, and the cache stores no
+ban page. A control request is our own repetition of a page that has worked, which tests an exit.
 """
 
 from base64 import b64encode
@@ -45,6 +45,8 @@ _ABSENT = object()
 
 @dataclass
 class Download:
+    """One request on its way through a lease."""
+
     ticket: Ticket
     place: Place
     #: The page, and how far its attempt has got. A control request has neither.
@@ -69,6 +71,7 @@ class Download:
     saved: dict[str, Any] = field(default_factory=dict)
 
     def override(self, request: Request, values: dict[str, Any]) -> None:
+        """Sets these keys of `meta` until `restore` is called."""
         for key, value in values.items():
             self.saved.setdefault(key, request.meta.get(key, _ABSENT))
             request.meta[key] = value
@@ -92,7 +95,8 @@ class Downloads:
     def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
         self._pool = pool
         settings = crawler.settings
-        if "proxy" in (sticky := settings.getlist("STICKY_META_KEYS")) and EXIT_IP not in sticky:
+        sticky = settings.getlist("STICKY_META_KEYS")
+        if "proxy" in sticky and EXIT_IP not in sticky:
             raise ConfigurationError(
                 f"STICKY_META_KEYS has 'proxy', so add {EXIT_IP!r} to it. Otherwise the following requests would use a "
                 "leased proxy without its lease and its password"
@@ -146,7 +150,9 @@ class Downloads:
             self.contexts.check(browser, request)
 
     def prepare(self, request: Request) -> None:
-        """Call this after the last middleware, because each one may choose another handler or another file."""
+        """Checks and adjusts the request. Call it after the last middleware, as each may choose another handler or
+        file.
+        """
         if (download := self.active.get(request)) is None:
             return
         if download.is_anonymous:
@@ -170,6 +176,7 @@ class Downloads:
         return download
 
     def read(self, request: Request, response: Response, exit: Exit) -> Outcome:
+        """Returns what the response means, by the spider's rule, its status and the known block pages."""
         response = with_small_file_loaded(response)
         ruling = self._ask_rule(request, response)
         fields = dict.items(response.headers)
@@ -179,8 +186,10 @@ class Downloads:
             # Scrapy's own middleware decompresses it only later.
             body = decompress(response.body, headers.get("content-encoding"))
         # A browser follows redirects itself.
-        end = response.url if "playwright" in response.flags and response.url != request.url else None
-        return self._codes.read_response(request.url, response.status, headers, ruling, exit, body=body, final_url=end)
+        final_url = response.url if "playwright" in response.flags and response.url != request.url else None
+        return self._codes.read_response(
+            request.url, response.status, headers, ruling, exit, body=body, final_url=final_url
+        )
 
     def read_error(self, download: Download, error: Exception) -> Outcome:
         explain_unwatched(error)

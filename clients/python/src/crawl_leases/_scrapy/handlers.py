@@ -45,7 +45,7 @@ class Handlers:
         self._crawler = crawler
         self._named = settings.getdict("DOWNLOAD_HANDLERS_BY_NAME") if HAS_NAMED_HANDLERS else {}
         entries = [*settings.getwithbase("DOWNLOAD_HANDLERS").items(), *self._named.items()]
-        #: By scheme or name.
+        #: The import path of each handler, by its scheme or name.
         self._paths = {name: path for name, path in entries if path}
         self._checked: set[str] = set()
         self._allowed = set(map(load_object, settings.getlist(ALLOWED)))
@@ -55,7 +55,7 @@ class Handlers:
         self._check("https")
 
     def exists(self, request: Request) -> bool:
-        """If not, Scrapy fails the request itself."""
+        """Whether there is a handler for this request. If not, Scrapy fails the request itself."""
         return _handler_name(request) in self._paths
 
     @property
@@ -72,6 +72,7 @@ class Handlers:
             self._checked.add(name)
 
     def needs_plain_proxy(self, request: Request) -> bool:
+        """Whether the handler could not send this request through an https:// proxy."""
         if HAS_TLS_IN_TLS or urlparse_cached(request).scheme != "https" or self.browser(request) is not None:
             return False
         return self._is_configured_as("https", DEFAULT)
@@ -85,7 +86,7 @@ class Handlers:
         return bool(request.meta.get("impersonate")) and self._is_configured_as(_handler_name(request), IMPERSONATE)
 
     def connection_pool(self, request: Request) -> Any:
-        """Only the default handler and its subclasses have one."""
+        """Returns the handler's pool of connections, or None. Only the default handler and its subclasses have one."""
         handler = self._instance(request, DEFAULT)
         return None if handler is None else private.connection_pool(handler)
 

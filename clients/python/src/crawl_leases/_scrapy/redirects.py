@@ -1,4 +1,9 @@
-"""Keeps the chain of redirects of each page, also if the duplicates filter drops one of them."""
+"""Keeps the chain of redirects of each page, even if the duplicates filter drops one of them.
+
+A site may ban an exit by redirecting it to a page that is refused. The retry then has to begin at the origin, which is
+the first request of the chain. A hop is a request that follows a redirect, and a dead end is a URL that is refused or
+leads to a refusal.
+"""
 
 import uuid
 from collections import OrderedDict
@@ -49,7 +54,7 @@ class Redirects:
         crawler.signals.connect(self._dropped, signal=signals.request_dropped)
 
     def page_of(self, request: Request, new: Page) -> Page:
-        """A hop goes on with its earlier attempts."""
+        """Returns the page of this hop's earlier attempts, or else `new`."""
         origin = self._origin(request)
         return origin.chain.add_hop(new, request) if origin else new
 
@@ -106,6 +111,7 @@ class Redirects:
             self._retry_dropped(origin)
 
     def _dropped(self, request: Request) -> None:
+        """The duplicates filter has dropped a hop. Its origin is retried once that URL is known to be a dead end."""
         origin = self._origin(request)
         if origin is None:
             return
@@ -118,18 +124,21 @@ class Redirects:
 
     def _retry_dropped(self, origin: _Origin) -> None:
         if (url := origin.dropped_at) and (refusal := self._dead_ends.get(url)):
-            self._crawler.engine.crawl(self._retry(origin, {url}, refusal))
+            retry = self._retry(origin, {url}, refusal)
+            self._crawler.engine.crawl(retry)
 
     def _origin(self, request: Request) -> _Origin | None:
-        """A spider that handles redirects itself may copy `meta` to other pages."""
+        """Returns the origin if the request belongs to its chain. A spider may have copied `meta` to another page."""
         origin = self._origins.get(request.meta.get(ORIGIN, ""))
         urls = request.meta.get("redirect_urls", ())
         if origin is None:
             return None
-        first = origin.chain.first[1].url
+        _, first_request = origin.chain.first
+        first = first_request.url
         return origin if first in urls or (first == request.url and origin.chain.is_at_start) else None
 
     def _retry(self, origin: _Origin, urls: set[str], refusal: Outcome) -> Request:
+        """Restarts the chain, and returns its first request for the scheduler."""
         origin.may_retry = False
         origin.dropped_at = None
         origin.dead_ends |= dict.fromkeys(urls, refusal)
@@ -141,6 +150,7 @@ class Redirects:
 
 
 def _urls(request: Request) -> set[str]:
+    """Returns the URL of the request, and those of its earlier hops."""
     return {_without_fragment(url) for url in [*request.meta.get("redirect_urls", ())[1:], request.url]}
 
 

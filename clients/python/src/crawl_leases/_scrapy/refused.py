@@ -31,7 +31,10 @@ class RefusedPages:
         self._has_warned = False
 
     def raises_for_block(self, request: Request, outcome: Outcome) -> bool:
-        """A spider from before the table of known blocks may answer challenges, so only the setting keeps them away."""
+        """Whether a known block page fails with PageRefused.
+
+        The spider's own requests do so only with the setting, because an older spider may answer challenges itself.
+        """
         if outcome.looks_like_success and request.callback is NO_CALLBACK:
             return self.raises_for_blocks or self.raises_for(request)
         return self.raises_for_blocks

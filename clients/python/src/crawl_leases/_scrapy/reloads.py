@@ -17,22 +17,25 @@ REPLACED = "the page is navigating"
 
 
 def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) -> None:
-    """`may_pass` says whether a response is a refusal that the page's own script may end."""
+    """Makes the handler wait for reloads. `may_pass` says whether the page's own script may end a refusal."""
     if (download := private.page_download(handler)) is None:
         return
 
     async def download_and_follow(request: Request, page: Any, spider: Any) -> Response:
         # Otherwise the handler would close the page as soon as it has read it.
-        own = {key: request.meta[key] for key in (INCLUDE_PAGE, PAGE) if key in request.meta}
+        spider_meta = {key: request.meta[key] for key in (INCLUDE_PAGE, PAGE) if key in request.meta}
+        spider_wants_page = spider_meta.get(INCLUDE_PAGE)
         request.meta[INCLUDE_PAGE] = True
         try:
             with Documents(page) as documents:
                 response = await follow(request, page, spider, documents)
         finally:
-            if not own.get(INCLUDE_PAGE):
+            if spider_wants_page:
+                request.meta.update({**spider_meta, PAGE: page})
+            else:
                 del request.meta[INCLUDE_PAGE], request.meta[PAGE]
-            request.meta.update({**own, PAGE: page} if own.get(INCLUDE_PAGE) else own)
-        if not own.get(INCLUDE_PAGE):
+                request.meta.update(spider_meta)
+        if not spider_wants_page:
             await page.close()
             handler.stats.inc_value("playwright/page_count/closed")
         return response
@@ -50,7 +53,10 @@ def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) 
                     raise
                 result = error
             may_follow = reloads < MAX_RELOADS and documents.first is not None and not page.is_closed()
-            if not (may_follow and (isinstance(result, Exception) or may_pass(request, result))):
+            if not may_follow:
+                break
+            is_final = not isinstance(result, Exception) and not may_pass(request, result)
+            if is_final:
                 break
             shown = await documents.next(shown or documents.first)
             if shown is None:

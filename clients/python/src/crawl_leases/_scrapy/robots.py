@@ -30,7 +30,8 @@ def _fetch_hidden(fetch: Callable[..., "Deferred[Any]"], request: Request, *spid
             result.meta.pop(DONT_OBEY, None)
         return result
 
-    if request.url.split("/", 3)[3:] != ["robots.txt"] or request.meta.get(DONT_OBEY):
+    is_robots_txt = request.url.split("/", 3)[3:] == ["robots.txt"]
+    if not is_robots_txt or request.meta.get(DONT_OBEY):
         return fetch(request, *spider)
     request.meta[DONT_OBEY] = True
     return fetch(request, *spider).addBoth(reveal)

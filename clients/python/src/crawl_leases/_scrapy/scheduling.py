@@ -60,7 +60,10 @@ def _restore_class(request: Request) -> None:
 
 
 def restore(request: Request) -> None:
-    """The request has left the scheduler. Its redirects would inherit our values, and so escape `allowed_domains`."""
+    """Gives a request that has left the scheduler the spider's values back.
+
+    Its redirects would otherwise inherit our `dont_filter`, and so escape `allowed_domains`.
+    """
     _restore_class(request)
     request.dont_filter = request.meta.pop(DONT_FILTER, request.dont_filter)
     request.priority = request.meta.pop(PRIORITY, request.priority)
@@ -72,7 +75,7 @@ def allow_redirects(request: Request, targets: Iterable[str | None]) -> None:
 
 
 def is_repeated(request: Request) -> bool:
-    """Whether Scrapy would not have to schedule this request without us."""
+    """Whether this is one of our retries, or a redirect that only we have let through the duplicates filter."""
     return ATTEMPTS in request.meta or _is_allowed_redirect(request)
 
 

@@ -33,7 +33,7 @@ NAMES = (
 
 
 def warn_of_unknown(settings: Iterable[object]) -> None:
-    """This raises no exception, because a project may use our prefix for settings of its own."""
+    """Warns of each unknown setting with our prefix. That is no error, because a project may have its own."""
     for setting in map(str, settings):
         if (found := MEANT_FOR_US.match(setting)) and setting not in (PREFIX + name for name in NAMES):
             similar = get_close_matches(found[1], NAMES, n=1)

@@ -29,7 +29,7 @@ class Place(NamedTuple):
     is_own: bool
 
     def restore(self, request: Request) -> None:
-        """The spider sees this slot, and not that of the exit."""
+        """Puts this slot back into `meta`, so that the spider does not see that of the exit."""
         request.meta[SLOT] = self.name
         if not self.is_own:
             request.meta[private.AUTOMATIC_SLOT] = self.name
@@ -53,7 +53,7 @@ class Slots:
         return self._has_delay or of_slots or bool(getattr(self._crawler.spidercls, "download_delay", 0))
 
     def requests_per_exit(self, target: str) -> int:
-        """How many requests for this site one exit's slot starts at a time. More would miss their turns."""
+        """Returns how many requests for this site one exit's slot starts at a time. More would wait there."""
         if self._has_delay:
             return 1
         # A name without a dot is that of a spider's own slot, which any site may use.
@@ -67,6 +67,7 @@ class Slots:
         return Place(hostname if own is None else own, is_own=own is not None)
 
     def assign(self, request: Request, place: Place, ticket: Ticket) -> None:
+        """Puts the request into the slot of its exit."""
         downloader = self._crawler.engine.downloader
         settings = self._slot_settings.get(place.name)
         is_special = place.name != urlparse_cached(request).hostname or settings is not None
@@ -75,7 +76,7 @@ class Slots:
         request.meta[SLOT] = name
         if settings is not None:
             downloader.per_slot_settings[name] = settings
-        # A rotation must not reset the delay, nor what AutoThrottle has found.
+        # If the lease has changed its exit, the new slot keeps the delay, including what AutoThrottle has found.
         if (previous := ticket.previous_exit) and (earlier := downloader.slots.get(_slot_name(site, previous))):
             slot = private.slot_of(self._crawler, request)
             if slot is not None and self._inherited.get(name) is not previous:
@@ -91,7 +92,7 @@ def _slot_name(site: str | None, exit: Exit) -> str:
 
 
 def forget_slot(request: Request) -> None:
-    """Scrapy and spiders copy `meta` to other requests, which will get another exit and may have another host."""
+    """Removes a slot that the spider has not chosen, because `meta` may have been copied from another request."""
     name = request.meta.get(SLOT)
     automatic_name = request.meta.pop(private.AUTOMATIC_SLOT, None)
     if name == automatic_name or THROUGH in str(name):

@@ -1,6 +1,6 @@
 """A graceful stop. Scrapy finishes the requests that have left the scheduler, so we do too, as long as pages arrive.
 
-The default wait is below the 30 seconds after which Kubernetes kills a pod, because the job folder must be saved first.
+A request for which the stop waits no longer is turned back to the scheduler. If that cannot save it, it is dropped.
 """
 
 import logging
@@ -27,7 +27,7 @@ from .download import Downloads
 log = logging.getLogger("crawl_leases")
 
 SETTING = "CRAWL_LEASES_STOP_WAIT"
-#: This leaves time to save the job folder before Kubernetes kills a pod, which it does 30 seconds after SIGTERM.
+#: The default wait leaves time to save the job folder before Kubernetes kills a pod, 30 seconds after SIGTERM.
 DEFAULT_SECONDS = 20
 #: The number of dropped requests that get a warning of their own. The others are logged at the level DEBUG.
 MAX_WARNINGS = 10
@@ -89,7 +89,10 @@ class Stop:
         return True
 
     def turn_back(self, request: Request) -> Request:
-        """Returns a copy for the scheduler. A file or an inline request has none, so its copy comes back and fails."""
+        """Returns a copy for the scheduler, or drops a request that has no callback or was turned back before.
+
+        The download of a file or an inline request has no scheduler, so its copy comes back here at once.
+        """
         self._given_up.add(_host(request))
         if request.callback is NO_CALLBACK or request in self._turned_back:
             self._drop(request)
@@ -105,7 +108,7 @@ class Stop:
     def _fetch_to_the_end(
         self, fetch: Callable[..., "Deferred[Any]"], request: Request, *spider: object
     ) -> "Deferred[Any]":
-        """During a stop, the scheduler hands out nothing. So a retry that it cannot save is fetched without it."""
+        """Wraps `fetch`. During a stop, a retry that the scheduler cannot save is fetched at once instead."""
 
         def go_on(result: Request | Response, fetched: Request) -> Any:
             if isinstance(result, Response):

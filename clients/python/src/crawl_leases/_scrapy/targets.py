@@ -49,6 +49,7 @@ class Targets:
         self._explained: set[tuple[Source, str | None]] = set()
 
     def wanted(self, request: Request, source: Source, account: str | None) -> Wanted:
+        """Returns the kind of lease for this request."""
         host = _host(request)
         target = host if (source, host) in self._named_hosts else _domain(host)
         wanted = wanted_for(source, target, account, self._ttl, self._pace)
@@ -61,7 +62,11 @@ class Targets:
         if exit.url.startswith("https:") and self._handlers.needs_plain_proxy(request):
             self._pools_with_tls.add(wanted.source)
             return False
-        return exit.allows(_host(request)) or not self._name_host(request, wanted)
+        if exit.allows(_host(request)):
+            return True
+        # If the lease names the host, the server has checked it.
+        has_other_lease = self._name_host(request, wanted)
+        return not has_other_lease
 
     def has_other_way(self, request: Request, wanted: Wanted, error: LeaseError) -> bool:
         """Whether `wanted` now returns a lease that this denial does not apply to.
@@ -80,7 +85,9 @@ class Targets:
             )
             self._explain(wanted.source, None, f"requests fail, because {message}")
             raise UnusableProxies(message) from None
-        return "TargetNotAllowed" in error.causes and self._name_host(request, wanted)
+        if "TargetNotAllowed" in error.causes:
+            return self._name_host(request, wanted)
+        return False
 
     def _explain(self, source: Source, site: str | None, message: str) -> None:
         if (source, site) not in self._explained:
@@ -88,7 +95,7 @@ class Targets:
             log.error("%s", message)
 
     def _name_host(self, request: Request, wanted: Wanted) -> bool:
-        """Returns false if the lease names the host already, so that the server has checked it."""
+        """Makes the leases for this host name it instead of its domain. Returns false if this one does so already."""
         host = _host(request)
         if (wanted.target or "").strip("[]") == host:
             return False

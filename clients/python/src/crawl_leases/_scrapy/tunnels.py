@@ -10,7 +10,7 @@ from .._private.twisted import connect_timeout, on_tunnel_request
 from .._responses.proxy_errors import TunnelFailure, record_failure
 
 #: How Scrapy's TunnelError quotes the proxy's status line.
-STATUS = re.compile(r"""'status': (\d{3}), 'reason': (?:bytearray\()?b(['"])(.*)\2""")
+STATUS = re.compile(r"""'status': (?P<code>\d{3}), 'reason': (?:bytearray\()?b(['"])(?P<reason>.*)\2""")
 
 
 class ProxyConnection:
@@ -77,16 +77,17 @@ def explain_unwatched(exception: BaseException) -> None:
 
 
 def _was_aiohttp_connecting(exception: BaseException) -> bool:
-    """Its errors are the same for a proxy and a site that hang or close, and Scrapy offers no way to trace it."""
+    """Whether aiohttp has failed before it had a tunnel. Its errors are the same for a proxy and for a site."""
     if type(exception).__name__ not in ("ServerDisconnectedError", "ClientOSError", "TimeoutError"):
         return False
     return is_from_aiohttp_connector(exception)
 
 
 def _read(exception: BaseException) -> TunnelFailure | None:
+    """Returns the failure of the proxy that this exception shows by itself, if any."""
     if type(exception).__name__ == "TunnelError":
         line = STATUS.search(str(exception))
-        return TunnelFailure(f"HTTP/1.1 {line[1]} {line[3]}".encode() if line else b"")
+        return TunnelFailure(f"HTTP/1.1 {line['code']} {line['reason']}".encode() if line else b"")
     # Twisted's TimeoutError is a ConnectError, but Scrapy 2.14 raises it for a slow site, too.
     if isinstance(exception, error.ConnectError | error.DNSLookupError) and not isinstance(exception, error.UserError):
         return TunnelFailure(None)

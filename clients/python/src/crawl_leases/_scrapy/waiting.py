@@ -1,4 +1,7 @@
-"""Keeps requests that wait from using up CONCURRENT_REQUESTS, so that they hold up no page that could be fetched."""
+"""Keeps requests that wait from using up CONCURRENT_REQUESTS, so that they hold up no page that could be fetched.
+
+A slot here is one of Scrapy's downloader slots. While its `needs_backout` is true, no request leaves the scheduler.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
@@ -27,6 +30,7 @@ class _Place:
     CONCURRENT_REQUESTS to the slowest site.
     """
 
+    #: The slot's own set of active requests, to which the place adds itself.
     neighbours: set[object]
 
 
@@ -38,11 +42,13 @@ class Waiting:
         #: The hosts whose robots.txt waits. RobotsTxtMiddleware keeps their requests meanwhile.
         self._without_robots_txt: list[str] = []
         self._downloading = 0
-        self._turns: deque[Deferred[None]] = deque()
+        #: The requests that wait because CONCURRENT_REQUESTS downloads are running.
+        self._download_queue: deque[Deferred[None]] = deque()
         crawler.signals.connect(self._wrap_downloader, signal=signals.spider_opened)
 
     @contextmanager
     def without_counting(self, request: Request, *, is_retry: bool) -> Iterator[None]:
+        """Inside the block, the request waits without counting in CONCURRENT_REQUESTS."""
         place = self._places.get(request) or _Place(set())
         url = urlparse_cached(request)
         # A new page that waits shows that the next ones of its site would wait, too. A retry does not.
@@ -68,6 +74,8 @@ class Waiting:
     def _fetch_in_place(
         self, fetch: Callable[..., "Deferred[Any]"], request: Request, *spider: object
     ) -> "Deferred[Any]":
+        """Wraps `fetch`, and gives the request a place in its slot until it ends."""
+
         def leave(result: object) -> object:
             place.neighbours.discard(place)
             self._places.pop(request, None)
@@ -78,20 +86,22 @@ class Waiting:
         return fetch(request, *spider).addBoth(leave)
 
     async def _download_in_turn(self, download: Callable[[Request], Awaitable[Response]], request: Request) -> Response:
-        """The waits of more than CONCURRENT_REQUESTS requests may end at the same time."""
+        """Keeps the downloads within CONCURRENT_REQUESTS, because the waits of more requests may end at once."""
         while 0 < self._downloader.total_concurrency <= self._downloading:
-            self._turns.append(Deferred())
-            await maybe_deferred_to_future(self._turns[-1])
+            has_room: Deferred[None] = Deferred()
+            self._download_queue.append(has_room)
+            await maybe_deferred_to_future(has_room)
         self._downloading += 1
         private.count_estimated_size(self._crawler, request, counts=True)
         try:
             return await download(request)
         finally:
             self._downloading -= 1
-            if self._turns:
-                self._turns.popleft().callback(None)
+            if self._download_queue:
+                self._download_queue.popleft().callback(None)
 
     def _needs_backout(self, needs_backout: Callable[[], bool]) -> bool:
+        """Asks Scrapy with a limit that is raised, for that moment, by the number of waiting requests."""
         downloader = self._downloader
         concurrency = downloader.total_concurrency
         if not 0 < concurrency <= len(downloader.active):
