@@ -1,4 +1,4 @@
-"""An API server that gives the answers of a test."""
+"""Stand-ins for the lease API: an HTTP server that gives the answers that a test has listed, and a base for fakes."""
 
 import json
 import math
@@ -8,13 +8,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from crawl_leases._kube.api import Item, is_outage
 
 #: Closes the connection after the request, as if the answer was lost.
 LOST: tuple[int, dict[str, Any]] = (0, {})
 
+#: A lease that has a proxy.
 BOUND = {
     "metadata": {"name": "crawler-x1", "resourceVersion": "7"},
     "status": {
@@ -39,23 +40,36 @@ class SingleRequests:
         return None
 
 
+class ReceivedRequest(NamedTuple):
+    method: str
+    path: str
+    body: Any
+
+
 class FakeServer:
+    """The answers that are left, each as its status and body, and a record of the requests."""
+
     def __init__(self, answers: list[tuple[int, dict[str, Any]]]) -> None:
         self.answers = answers
         self.batch_answers: list[tuple[int, dict[str, Any]]] = []
+        self.requests: list[ReceivedRequest] = []
+        #: The time and the header Authorization of each request.
         self.times: list[float] = []
-        self.requests: list[tuple[str, str, Any]] = []
         self.tokens: list[str | None] = []
         self.url = ""
 
     def answer(self, path: str, body: Any) -> tuple[int, dict[str, Any]]:
         if not path.endswith("/_batch/report"):
-            return self.answers.pop(0) if self.answers else (200, {})
+            if self.answers:
+                return self.answers.pop(0)
+            return 200, {}
+        if self.batch_answers:
+            return self.batch_answers.pop(0)
         accepted = {"code": 201, "body": {"status": {"phase": "Bound", "remainingSeconds": 300}}}
-        return self.batch_answers.pop(0) if self.batch_answers else (201, {"items": [accepted] * len(body["items"])})
+        return 201, {"items": [accepted] * len(body["items"])}
 
     def methods(self) -> list[str]:
-        """Without the batches."""
+        """Returns the HTTP method of each request, without the batches."""
         return [method for method, path, _ in self.requests if "_batch" not in path]
 
     def write_kubeconfig(self, path: Path, user: dict[str, Any]) -> Path:
@@ -79,10 +93,11 @@ def fake_server(*answers: tuple[int, dict[str, Any]]) -> Iterator[FakeServer]:
 
         def answer(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
-            fake.requests.append((self.command, self.path, json.loads(body) if body else None))
+            request = ReceivedRequest(self.command, self.path, json.loads(body) if body else None)
+            fake.requests.append(request)
             fake.tokens.append(self.headers["Authorization"])
             fake.times.append(time.monotonic())
-            status, document = fake.answer(self.path, fake.requests[-1][2])
+            status, document = fake.answer(self.path, request.body)
             if status == 0:
                 self.close_connection = True
                 return

@@ -1,4 +1,7 @@
-"""The reports of a process share batches, and may be repeated. Old servers and narrow roles get single requests."""
+"""The reports of a process share batches, and may be repeated. Old servers and narrow roles get single requests.
+
+A `Holding` keeps one lease. An offer is a report that lets the server exchange the lease's exit.
+"""
 
 import asyncio
 import itertools
@@ -21,18 +24,25 @@ _exits = itertools.count()
 
 
 class Server(Api):
-    """It follows apiserver/src/resources/proxyleases, or that of 0.4.0, and exchanges every exit that is offered."""
+    """A model of apiserver/src/resources/proxyleases that exchanges every exit that is offered.
+
+    Its `kind` is "new" for today's server, "old" for 0.4.0, "narrow" for a role that may not send batches, and "no
+    reports" for a role that may not report at all. `limit` is the `limitedBy` of its pace, if it sets one.
+    """
 
     def __init__(self, kind="new", limit=None):
         super().__init__(Cluster("http://unused", "crawlers", Credentials()))
         pace = {"serial": 1, "reportAfterMilliseconds": 3_600_000, "requestsPerSecond": 100, "limitedBy": limit}
         self.pace = limit and pace | {"underCeiling": limit == "Ceiling"}
         self.kind = kind
+        #: The exit of each lease.
         self.exits = {}
+        #: The highest sequence number and the totals of each sender of reports.
         self.seen = {}
         self.totals = {}
         self.usage = Counter()
-        self.acted = []
+        #: What it has done, in order, such as "renew", "exchange" or "delete".
+        self.effects = []
         self.requests = []
         #: What happens to the next reports or batches: None, "lost" for an answer, or an error instead of the request.
         self.faults = []
@@ -42,7 +52,7 @@ class Server(Api):
         self.answers_reports = asyncio.Event()
         self.answers_reports.set()
 
-    async def _call(self, method, path, body=None, patience=0, limit=0):
+    async def _call(self, method, path, body=None, patience=0, seconds=0):
         self.requests.append((method, path, body))
         await asyncio.sleep(0)
         name, _, subresource = path[1:].partition("/")
@@ -75,12 +85,13 @@ class Server(Api):
             return {"status": self._report(name, body["spec"])}
         if subresource == "renew":
             self.usage.update(body["spec"], refusals=body.get("refusals", 0))
-            self.acted.append("renew")
+            self.effects.append("renew")
             return {"status": {"remainingSeconds": 300, "binding": self._binding(name)}}
         if method == "DELETE":
-            return self.acted.append("delete")
+            return self.effects.append("delete")
         if not name:
-            self.exits[name := f"lease-{len(self.exits)}"] = next(_exits)
+            name = f"lease-{len(self.exits)}"
+            self.exits[name] = next(_exits)
         return {"metadata": {"name": name}, "spec": {"keepsPace": True, "crawl": {}}, "status": self._status(name)}
 
     def _status(self, name):
@@ -104,13 +115,13 @@ class Server(Api):
             of_offer = spec.get("rotation", {}).get("traffic") if had_exit else None
             self.usage.update(spec.get("traffic") or of_offer or {})
         if is_new and spec["result"] != "OK":
-            self.acted.append(spec["result"])
+            self.effects.append(spec["result"])
         if is_new and sender and sender.get("last"):
-            self.acted.append("last")
+            self.effects.append("last")
         wants_other_exit = "rotation" in spec or spec.get("then") == "Replace"
         if is_new and had_exit and wants_other_exit:
             self.exits[name] = next(_exits)
-            self.acted.append("exchange")
+            self.effects.append("exchange")
         status = {"phase": "Bound", "pace": self.pace}
         if "rotation" in spec and (had_exit or sender):
             rotation = {"outcome": "Exchanged", "retryAfterMilliseconds": 0, "freeExits": 0}
@@ -122,6 +133,8 @@ class Server(Api):
 
 
 def hold(server, steps, leases=1):
+    """Acquires the leases, runs `steps` with them in the background loop, and releases them."""
+
     async def main():
         holdings = [Holding(server, WANTED) for _ in range(leases)]
         for holding in holdings:
@@ -139,8 +152,9 @@ async def until(condition):
         await asyncio.sleep(0.01)
 
 
-def page(holding, size=700):
-    return holding.count("OK", holding.exit, monotonic(), monotonic(), size)
+def page(holding):
+    """Counts a good page of 700 bytes. Returns the report that this causes, if any."""
+    return holding.count("OK", holding.exit, monotonic(), monotonic(), 700)
 
 
 def offer(holding):
@@ -150,14 +164,18 @@ def offer(holding):
 def test_the_pages_and_renewals_of_many_leases_share_batches_of_at_most_256_items():
     async def steps(*holdings):
         for holding in holdings:
-            page(holding), page(holding), holding.check_lease(holding.exit)
-        await until(lambda: server.acted.count("renew") == 150)
+            page(holding)
+            page(holding)
+            holding.check_lease(holding.exit)
+        await until(lambda: server.effects.count("renew") == 150)
         assert [len(items) for items in server.batches()] == [256, 44]
         assert [item["subresource"] for item in server.batches()[0][:2]] == ["report", "renew"]
 
-    hold(server := Server(), steps, leases=150)
-    assert len(server.batches()) == 3 and server.usage == Counter(ok=300, bytes=300 * 700)
-    assert server.acted[150:] == ["last"] * 150 + ["delete"] * 150
+    server = Server()
+    hold(server, steps, leases=150)
+    assert len(server.batches()) == 3
+    assert server.usage == Counter(ok=300, bytes=300 * 700)
+    assert server.effects[150:] == ["last"] * 150 + ["delete"] * 150
 
 
 @pytest.mark.parametrize("kind", ["new", "narrow"])
@@ -173,9 +191,10 @@ def test_lost_answers_count_no_page_twice_and_repeat_no_effect(kind):
         await holding.pacer.wait_for_report()
         server.faults = ["lost"]
 
-    hold(server := Server(kind), steps)
+    server = Server(kind)
+    hold(server, steps)
     assert server.usage == Counter(ok=2, bytes=1400, refusals=1)
-    assert server.acted == ["Banned", "exchange", "RateLimited", "last", "delete"]
+    assert server.effects == ["Banned", "exchange", "RateLimited", "last", "delete"]
 
 
 @pytest.mark.parametrize("kind", ["new", "narrow", "old"])
@@ -190,8 +209,9 @@ def test_after_a_lost_answer_to_an_offer_the_lease_continues_on_its_new_exit(kin
         assert (await holding.next_exit()).proxy_uid == str(server.exits[first.lease_name])
         await holding.add_counts(first, {"bytes": 1})
 
-    hold(server := Server(kind), steps)
-    assert server.acted.count("exchange") == 1
+    server = Server(kind)
+    hold(server, steps)
+    assert server.effects.count("exchange") == 1
     assert server.usage == Counter(ok=2, bytes=1401)
 
 
@@ -201,8 +221,9 @@ def test_a_renewal_waits_for_the_answer_to_an_offer():
         holding.check_lease(holding.exit)
         assert (await offering).outcome == "Exchanged"
 
-    hold(server := Server(), steps)
-    assert server.acted == ["exchange", "last", "delete"]
+    server = Server()
+    hold(server, steps)
+    assert server.effects == ["exchange", "last", "delete"]
 
 
 @pytest.mark.parametrize(
@@ -218,7 +239,8 @@ def test_a_lease_doubts_its_share_of_a_ceiling_if_its_offer_may_have_arrived(lim
         assert await holding.next_turn() == first
 
     monkeypatch.setattr("crawl_leases._lease.holding.OFFER_SECONDS", 0)
-    hold(server := Server(limit=limit), steps)
+    server = Server(limit=limit)
+    hold(server, steps)
 
 
 def test_an_offer_that_was_never_sent_leaves_the_lease_its_share(monkeypatch):
@@ -229,45 +251,54 @@ def test_an_offer_that_was_never_sent_leaves_the_lease_its_share(monkeypatch):
         server.not_before = 0
 
     monkeypatch.setattr("crawl_leases._lease.holding.UNSENT_OFFER_SECONDS", 0)
-    hold(server := Server(limit="Ceiling"), steps)
-    assert "exchange" not in server.acted
+    server = Server(limit="Ceiling")
+    hold(server, steps)
+    assert "exchange" not in server.effects
 
 
 def test_an_item_that_fails_is_repeated_alone_and_acts_although_a_later_one_has_succeeded():
+    def fail_ban_in_first_batch(_, spec):
+        return 503 if spec["result"] == "Banned" and len(server.batches()) == 1 else None
+
     async def steps(holding, other):
-        server.policy = lambda _, spec: spec["result"] == "Banned" and len(server.batches()) == 1 and 503
+        server.policy = fail_ban_in_first_batch
         banned = holding.start_replace(holding.exit, {"result": "Banned"})
         holding.start_report(holding.exit, {"result": "OK", "block": "aws-waf"})
         page(other)
         await banned
         assert [len(items) for items in server.batches()] == [3, 1]
 
-    hold(server := Server(), steps, leases=2)
-    assert server.acted[:2] == ["Banned", "exchange"]
+    server = Server()
+    hold(server, steps, leases=2)
+    assert server.effects[:2] == ["Banned", "exchange"]
 
 
 def test_an_old_server_gets_each_count_once_also_if_it_is_upgraded():
     async def steps(holding):
         await page(holding)
-        page(holding), holding.check_lease(holding.exit)
-        await until(lambda: "renew" in server.acted)
+        page(holding)
+        holding.check_lease(holding.exit)
+        await until(lambda: "renew" in server.effects)
         assert server.usage == Counter(ok=2, bytes=1400)
         assert [path.rpartition("/")[2] for _, path, _ in server.requests] == ["", "report", "report", "renew"]
         page(holding)
         server.kind = "new"
         server._no_batches_until = 0
 
-    hold(server := Server("old"), steps)
-    assert server.usage == Counter(ok=3, bytes=2100) and len(server.batches()) == 2
+    server = Server("old")
+    hold(server, steps)
+    assert server.usage == Counter(ok=3, bytes=2100)
+    assert len(server.batches()) == 2
 
 
 def test_a_role_without_reports_sends_its_counts_in_renewals():
     async def steps(holding):
         page(holding)
-        await until(lambda: "renew" in server.acted)
+        await until(lambda: "renew" in server.effects)
         page(holding)
 
-    hold(server := Server("no reports"), steps)
+    server = Server("no reports")
+    hold(server, steps)
     assert server.usage == Counter(ok=2, bytes=1400)
 
 
@@ -285,7 +316,8 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
 
     monkeypatch.setattr("crawl_leases._lease.holding.RENEW_AFTER", 0.001)
     monkeypatch.setattr("crawl_leases._lease.holding.LATE_RENEWAL_SECONDS", 0.1)
-    hold(server := Server(kind), steps)
+    server = Server(kind)
+    hold(server, steps)
     assert server.usage == Counter(ok=1, bytes=700)
 
 
@@ -293,9 +325,10 @@ def test_a_report_without_an_answer_does_not_hold_up_the_renewals(kind, monkeypa
 def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
     async def steps(holding):
         await page(holding)
-        server.policy = lambda subresource, spec: subresource == "report" and code
+        server.policy = lambda subresource, spec: code if subresource == "report" else None
         expires = holding.state.expires
-        page(holding), holding.check_lease(holding.exit)
+        page(holding)
+        holding.check_lease(holding.exit)
         await until(lambda: holding.state.expires > expires)
         assert server.usage == Counter(ok=2, bytes=1400)
         policy = server.policy
@@ -306,7 +339,8 @@ def test_renewals_carry_the_counts_while_a_policy_denies_reports(kind, code):
         server.policy = policy
         page(holding)
 
-    hold(server := Server(kind), steps)
+    server = Server(kind)
+    hold(server, steps)
     assert server.usage == Counter(ok=4, bytes=2800)
 
 
@@ -321,9 +355,10 @@ def test_the_counts_come_before_the_delete_if_a_policy_denies_renewals_and_repla
             await holding.next_exit()
 
     server = Server(kind)
-    server.policy = lambda subresource, spec: (subresource == "renew" or spec.get("then") == "Replace") and 403
+    server.policy = lambda subresource, spec: 403 if subresource == "renew" or spec.get("then") == "Replace" else None
     hold(server, steps)
-    assert server.usage == Counter(ok=2, bytes=1400) and server.acted[:2] == ["last", "delete"]
+    assert server.usage == Counter(ok=2, bytes=1400)
+    assert server.effects[:2] == ["last", "delete"]
 
 
 @pytest.mark.parametrize("pages", [0, 1])
@@ -333,16 +368,21 @@ def test_a_role_without_reports_releases_its_lease_soon_after_an_outage(pages, m
         holding.add_counts(holding.exit, {"ok": pages})
 
     monkeypatch.setattr("crawl_leases._lease.holding.SLOW_RELEASE_PATIENCE", 0)
-    hold(server := Server("no reports"), steps)
-    assert server.usage == Counter(ok=pages) and server.acted[-1:] == ["delete"]
+    server = Server("no reports")
+    hold(server, steps)
+    assert server.usage == Counter(ok=pages)
+    assert server.effects[-1:] == ["delete"]
 
 
 def test_clients_share_their_batches_if_they_have_the_same_credentials_and_namespace(tmp_path):
     with fake_server() as server:
-        same, other = (server.write_kubeconfig(tmp_path / token, {"token": token}) for token in "ab")
+        same = server.write_kubeconfig(tmp_path / "a", {"token": "a"})
+        other = server.write_kubeconfig(tmp_path / "b", {"token": "b"})
     api = Client(same).api()
-    assert Client(same).api() is api is Client(same, namespace="crawlers").api()
-    assert Client(other).api() is not api is not Client(same, namespace="others").api()
+    assert Client(same).api() is api
+    assert Client(same, namespace="crawlers").api() is api
+    assert Client(other).api() is not api
+    assert Client(same, namespace="others").api() is not api
 
 
 @pytest.mark.parametrize("status", [429, 503])
@@ -350,11 +390,10 @@ def test_clients_share_their_batches_if_they_have_the_same_credentials_and_names
 def test_no_request_comes_before_the_time_of_retry_after(refused, status, tmp_path):
     busy = (status, {"message": "busy", "Retry-After": "1.2"})
     pending = (201, {**BOUND, "status": {"phase": "Pending"}})
-    with fake_server(
-        *((pending, busy, (200, BOUND), (201, BOUND)) if refused == "watch" else [(201, BOUND)])
-    ) as server:
+    answers = [pending, busy, (200, BOUND), (201, BOUND)] if refused == "watch" else [(201, BOUND)]
+    with fake_server(*answers) as server:
         server.batch_answers = [busy] if refused == "batch" else []
         with lease("eu", client=Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))):
             pass
-    assert refused in server.requests[1][1]
+    assert refused in server.requests[1].path
     assert server.times[2] - server.times[1] >= 1.2

@@ -34,7 +34,7 @@ COMPRESSORS = [
 
 
 def name_of(status, headers, body):
-    """Reads the body only if the matcher asks for it, as a client does."""
+    """Returns the name of the block, or None. As a client does, it reads the body only if the matcher asks for it."""
     block = find_block(status, headers, body if needs_body(status, headers) else None)
     return block and block.name
 
@@ -66,7 +66,8 @@ def test_the_copies_of_the_table_are_current():
     ],
 )
 def test_the_generator_refuses_an_entry_that_would_not_work(change, advice):
-    assert advice in runpy.run_path(str(GENERATOR))["find_mistake"](ENTRIES[0] | change)
+    find_mistake = runpy.run_path(str(GENERATOR))["find_mistake"]
+    assert advice in find_mistake(ENTRIES[0] | change)
 
 
 def test_only_a_small_html_page_is_searched_up_to_its_end():
@@ -100,6 +101,7 @@ def test_a_small_body_is_decompressed_and_a_bomb_is_not(encoding, compress):
     tracemalloc.start()
     try:
         assert decompress(bomb, encoding) is None
-        assert tracemalloc.get_traced_memory()[1] < 1_000_000
+        _, peak_bytes = tracemalloc.get_traced_memory()
+        assert peak_bytes < 1_000_000
     finally:
         tracemalloc.stop()

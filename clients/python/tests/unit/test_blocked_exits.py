@@ -1,4 +1,7 @@
-"""What a known block page means for a crawl: whose settings win, and long crawls in simulated time."""
+"""What a known block page means for a crawl: whose settings win, and long crawls in simulated time.
+
+`simulate` comes from test_verdicts.py. Its site is a function of the crawl, the number of an exit and a path.
+"""
 
 import logging
 from collections import defaultdict
@@ -11,6 +14,7 @@ from crawl_leases._browser.documents import may_pass
 from crawl_leases._lease.exit import Exit
 from crawl_leases._responses.outcome import Outcome, Result, StatusCodes
 
+#: The status and the headers of three known challenges.
 AWS = 202, {"x-amzn-waf-action": "challenge"}
 CLOUDFLARE = 403, {"cf-mitigated": "challenge"}
 VERCEL = 429, {"x-vercel-mitigated": "challenge", "retry-after": "60"}
@@ -67,10 +71,12 @@ def warnings(caplog):
 def test_three_blocked_exits_cost_no_page(simulate, caplog, block, workers):  # noqa: F811
     caplog.set_level(logging.INFO)
     crawl = simulate(lambda _, exit, path: read(block) if exit < 3 else 200).run(pages(200), workers)
-    assert (crawl.lost, warnings(caplog)) == (set(), [])
+    assert crawl.lost == set()
+    assert warnings(caplog) == []
     assert crawl.reported_paths
     crawl.log.end()
-    assert len(caplog.messages) == 1 and f"3 of 10 banned ({read(block).block})" in caplog.text
+    assert len(caplog.messages) == 1
+    assert f"3 of 10 banned ({read(block).block})" in caplog.text
 
 
 def test_a_block_after_an_outage_does_not_mean_that_every_exit_is_blocked(simulate, caplog):  # noqa: F811
@@ -92,10 +98,13 @@ def test_a_site_that_challenges_every_exit_ends_the_crawl_soon(simulate, caplog,
         return 200 if path in first else read(block)
 
     crawl = simulate(site).run(first + pages(200), workers)
-    assert (len(crawl.lost), crawl.reported_paths) == (200, [])
-    assert crawl.now < 60 and crawl.requests.total() <= 400
+    assert len(crawl.lost) == 200
+    assert crawl.reported_paths == []
+    assert crawl.now < 60
+    assert crawl.requests.total() <= 400
     [warning] = warnings(caplog)
-    assert f"({read(block).block}) through every exit" in warning and "Only a browser" in warning
+    assert f"({read(block).block}) through every exit" in warning
+    assert "Only a browser" in warning
 
 
 @pytest.mark.parametrize(("block", "workers"), [(AWS, 16), (VERCEL, 1)])
@@ -113,7 +122,8 @@ def test_pages_wait_for_a_challenge_that_passes_after_a_minute(simulate, caplog,
         return 200
 
     crawl = simulate(site).run(pages(300), workers)
-    assert (crawl.lost, crawl.resting) == (set(), set())
+    assert crawl.lost == set()
+    assert crawl.in_cooldown == set()
     assert len(warnings(caplog)) <= 1
 
 

@@ -1,4 +1,7 @@
-"""Which result a response or an error has."""
+"""Which result a response has, and who is at fault for it in a crawl without pacing.
+
+A ruling is what the user's rule has returned. A control request repeats a good page through the same exit.
+"""
 
 import pytest
 
@@ -6,7 +9,8 @@ from crawl_leases._lease.exit import Exit
 from crawl_leases._responses.outcome import StatusCodes
 from crawl_leases._rule.unpaced import Evidence, classify, needs_control
 
-CODES = StatusCodes([403], [429])
+CODES = StatusCodes(banned=[403], rate_limited=[429])
+#: The evidence for a page that has been refused once before, and for one that has been refused often.
 AGAIN = {"attempt": 2, "page_was_refused": True}
 OFTEN = {"attempt": 3, "page_was_refused": True, "page_is_refused_often": True}
 
@@ -52,13 +56,15 @@ def test_what_a_response_looks_like(scheme, status, ruling, result):
 def test_verdicts_without_pacing(status, facts, control, verdict):
     """`control` is what a control request would get."""
     evidence = Evidence(CODES.read("http://shop.example.com/", status, None), **facts)
-    assert classify(evidence, control if needs_control(evidence) else None)[0] == verdict
+    found, _ = classify(evidence, control if needs_control(evidence) else None)
+    assert found == verdict
 
 
 @pytest.mark.parametrize(("status", "retry_after", "result"), [(503, "5", "RateLimited"), (503, None, "Error")])
 def test_with_pacing_a_503_is_a_refusal_that_does_not_name_the_rate(status, retry_after, result):
     outcome = StatusCodes([403], [429], paces=True).read("https://shop.example.com/", status, retry_after)
-    assert outcome.result == result and not outcome.is_rate_limit
+    assert outcome.result == result
+    assert not outcome.is_rate_limit
 
 
 SQUID = {"x-squid-error": "ERR_ACCESS_DENIED 0"}
@@ -86,6 +92,7 @@ def test_a_page_of_the_proxy_is_told_from_one_of_the_site(scheme, status, header
     url = f"{scheme}://shop.example.com/"
     exit = Exit("http://proxy:3128", None, "uid", 1)
     outcome = StatusCodes([403, 509], [429], paces=True).read_response(url, status, headers, ruling, exit)
-    assert (outcome.no_tunnel, outcome.is_proxy_at_fault) == (owner != "site", owner == "certainly the proxy")
+    assert outcome.no_tunnel == (owner != "site")
+    assert outcome.is_proxy_at_fault == (owner == "certainly the proxy")
     assert outcome.answer.startswith(f"status {status}" if owner == "site" else f"the proxy answered {status}")
     assert CODES.read_response(url, status, headers, ruling, exit) == CODES.read(url, status, None, ruling)

@@ -15,6 +15,7 @@ from crawl_leases._kube.cluster import find, from_pod
 
 
 def write(path: Path, **lists: list[dict[str, Any]] | str) -> str:
+    """Writes a kubeconfig with these fields, and returns its path."""
     path.write_text(json.dumps({key.replace("_", "-"): value for key, value in lists.items()}))
     return str(path)
 
@@ -92,7 +93,7 @@ def test_invalid_yaml_is_not_quoted(tmp_path: Path) -> None:
 def pod(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """The folder of a ServiceAccount, with a home directory in it. The test does not run as root, who reads all."""
     user = os.geteuid()
-    os.seteuid(user or 54321)
+    os.seteuid(54321 if user == 0 else user)
     try:
         with tempfile.TemporaryDirectory(dir="/tmp") as folder:
             for name in ("namespace", "token", "ca.crt"):

@@ -1,4 +1,7 @@
-"""The lines about a crawl: the cases that the npm package passes too, and who gets to see them."""
+"""The lines about a crawl: the cases that the npm package passes too, and who gets to see them.
+
+`simulate` comes from test_verdicts.py. Its site is a function of the crawl, the number of an exit and a path.
+"""
 
 import json
 import logging
@@ -37,8 +40,10 @@ def test_the_shared_cases(case, monkeypatch, caplog):
     monkeypatch.setattr(crawl_log, "monotonic", lambda: now)
     monkeypatch.setattr(CrawlLog, "_start_timer", lambda _: None)
     for step in case["steps"]:
-        if "call" in step:
-            log.end() if step["call"] == "end" else log.end_minute()
+        if step.get("call") == "end":
+            log.end()
+        elif "call" in step:
+            log.end_minute()
         for number in range(step.get("count", 0)):
             started = now - step.get("earlier", 0)
             now += step["every"]
@@ -53,7 +58,8 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                 log.expire(host, started)
             elif fields := step.get("failure"):
                 fields = {re.sub("[A-Z]", r"_\g<0>", name).lower(): value for name, value in fields.items()}
-                log.fail(host, started, exit, Failure(Kind(fields.pop("kind")), **fields))
+                kind = Kind(fields.pop("kind"))
+                log.fail(host, started, exit, Failure(kind, **fields))
             elif host:
                 if "suspect" in step:
                     log.suspect(host, started)
@@ -62,13 +68,18 @@ def test_the_shared_cases(case, monkeypatch, caplog):
                     host, started, exit, limit, is_page=step.get("isPage", True), status=step.get("status", 200)
                 )
     lines = [("! " if it.levelno == logging.WARNING else "") + it.getMessage() for it in caplog.records]
-    assert case["words"] in lines[-1] if "words" in case else lines == case["lines"]
+    if "words" in case:
+        assert case["words"] in lines[-1]
+    else:
+        assert lines == case["lines"]
 
 
 @pytest.mark.parametrize("pace", [True, False])
 def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog, pace):  # noqa: F811
     crawl = simulate(lambda *_: Outcome(Result.ERROR, no_tunnel=pace), pace=pace).run(pages(200))
-    assert len(crawl.lost) == 200 and len(warnings(caplog)) <= 2 and "whether it is up" in caplog.text
+    assert len(crawl.lost) == 200
+    assert len(warnings(caplog)) <= 2
+    assert "whether it is up" in caplog.text
 
 
 @pytest.mark.parametrize("failure", [403, 500, 429, Outcome(Result.ERROR), CAPTCHA], ids=str)
@@ -76,7 +87,8 @@ def test_the_pages_of_a_dead_host_have_no_warnings_of_their_own(simulate, caplog
 @pytest.mark.parametrize("workers", [1, 16])
 def test_bad_pages_at_the_end_of_a_crawl_are_no_failing_site(simulate, caplog, monkeypatch, failure, exits, workers):  # noqa: F811
     monkeypatch.setattr("test_verdicts.LATENCY", 6)
-    crawl = simulate(lambda _, __, path: "bad" in path and failure, exits).run(pages(200) + pages(3, "bad"), workers)
+    crawl = simulate(lambda _, __, path: failure if "bad" in path else 200, exits)
+    crawl.run(pages(200) + pages(3, "bad"), workers)
     assert len(crawl.lost) == 3
     assert not re.search("every request|No proxy gets a page|too fast", caplog.text)
 
@@ -95,9 +107,12 @@ def test_bad_pages_at_the_end_of_a_crawl_are_no_failing_site(simulate, caplog, m
 @pytest.mark.parametrize("exits", [1, 6, 100])
 @pytest.mark.parametrize(("workers", "left"), [(1, 1), (16, 100)])
 def test_a_site_that_fails_during_a_crawl_is_named(simulate, caplog, failure, verdict, exits, workers, left):  # noqa: F811
-    simulate(lambda it, *_: it.requests.total() >= 200 and failure, exits).run(pages(200 + left), workers)
-    assert ("No other proxy has been tried" if exits == 1 else verdict) in caplog.text
-    assert exits > 1 or not re.search("No proxy gets|would not help|check your", caplog.text)
+    simulate(lambda crawl, *_: failure if crawl.requests.total() >= 200 else 200, exits).run(pages(200 + left), workers)
+    if exits == 1:
+        assert "No other proxy has been tried" in caplog.text
+        assert not re.search("No proxy gets|would not help|check your", caplog.text)
+    else:
+        assert verdict in caplog.text
 
 
 @pytest.mark.parametrize("session", [None, "account"])
@@ -123,7 +138,7 @@ def test_no_line_speaks_of_all_exits_if_one_was_tried(simulate, caplog, failure,
 
 def test_a_site_that_closes_is_named_early_although_no_request_can_be_repeated(simulate, caplog, monkeypatch):  # noqa: F811
     monkeypatch.setattr(GoodPages, "add", lambda *_: None)
-    simulate(lambda it, *_: it.requests.total() >= 200 and it.now < 60 and 403).run(pages(216))
+    simulate(lambda crawl, *_: 403 if crawl.requests.total() >= 200 and crawl.now < 60 else 200).run(pages(216))
     assert "refuses every request" in caplog.text
 
 
@@ -136,7 +151,8 @@ def test_without_pacing_a_site_that_answers_only_500_is_not_healthy(simulate, ca
 def test_a_crawl_with_an_unknown_block_is_not_healthy(simulate, caplog, status, names_login):  # noqa: F811
     simulate(lambda _, exit, __: status if exit == 4 else 200).run(pages(500)).log.end()
     warning, summary = warnings(caplog)
-    assert ("session=" in warning) == names_login and "may be block pages" in summary
+    assert ("session=" in warning) == names_login
+    assert "may be block pages" in summary
     assert f"Only 4 has got the status {status}" in summary
 
 
@@ -148,7 +164,7 @@ def test_the_warning_about_a_block_after_good_pages_says_when_its_advice_holds(c
 def test_a_redirect_is_no_page(simulate, caplog):  # noqa: F811
     caplog.set_level(logging.INFO)
     redirect = Outcome(Result.OK, 302, redirect="shop.example.com/page/0")
-    simulate(lambda _, __, path: "old" in path and redirect).run(pages(5, "old") + pages(5)).log.end()
+    simulate(lambda _, __, path: redirect if "old" in path else 200).run(pages(5, "old") + pages(5)).log.end()
     assert "example.com: 5 pages in" in caplog.text
 
 

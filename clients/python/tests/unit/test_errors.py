@@ -1,3 +1,5 @@
+"""The package's exceptions survive pickle, with which a worker process sends them to its parent."""
+
 import pickle
 
 import pytest
@@ -16,4 +18,6 @@ from crawl_leases import ApiError, ApiUnreachable, NoProxyAvailable, PageRefused
 )
 def test_an_error_can_go_to_another_process(error):
     copy = pickle.loads(pickle.dumps(error))
-    assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+    assert type(copy) is type(error)
+    assert str(copy) == str(error)
+    assert vars(copy) == vars(error)

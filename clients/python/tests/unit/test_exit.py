@@ -1,3 +1,5 @@
+"""The forms in which an exit gives its proxy to libraries, and how the header Retry-After is read."""
+
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
 

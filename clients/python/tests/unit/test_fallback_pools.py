@@ -1,4 +1,4 @@
-"""Pages go through fallback pools, against a server that never closes a pool."""
+"""A page that fails in pool `a` tries the fallback pools `b` and `c`. The server never moves the whole site there."""
 
 from contextlib import contextmanager
 
@@ -11,6 +11,8 @@ from crawl_leases._adapter.library import Library
 
 
 class Pools(Server):
+    """Grants leases of each pool except the `forbidden` ones."""
+
     def __init__(self, forbidden=()):
         super().__init__(proxies=200)
         self._forbidden = forbidden
@@ -18,14 +20,14 @@ class Pools(Server):
 
     async def create(self, metadata, spec, patience):
         assert spec["poolRef"]["namespace"] == "shared"
-        self._asked = spec["poolRef"]["name"]
-        if self._asked in self._forbidden:
+        self._requested_pool = spec["poolRef"]["name"]
+        if self._requested_pool in self._forbidden:
             raise ApiError(403, "Forbidden", "not yours")
         return await super().create(metadata, spec, patience)
 
     def _grant(self, name, keeps_pace):
         lease = super()._grant(name, keeps_pace)
-        pool = self._pools.setdefault(name, self._asked)
+        pool = self._pools.setdefault(name, self._requested_pool)
         lease.status.update(pool=pool, fallbackPools=["b", "c"] if pool == "a" else [])
         return lease
 
@@ -59,15 +61,22 @@ class Scripted(Library):
 
 @contextmanager
 def crawler(server):
-    """Yields a function that takes the status code for each pool. It returns the last one, and the pools in order."""
+    """Yields a function that fetches one page, and takes the status code that the site gives each pool.
+
+    It returns the last status, and a string with the pool of each request, such as "aaab".
+    """
     adapter = Adapter(Scripted(), "shared/a", client=server, retries=2)
     statuses = {}
     pools = []
 
+    def respond(pool):
+        pools.append(pool)
+        return statuses[pool]
+
     def fetch(method="GET", **given):
         statuses.update(given)
         pools.clear()
-        fetching = adapter.fetch(lambda pool: pools.append(pool) or statuses[pool], method, f"https://{server.site}/")
+        fetching = adapter.fetch(respond, method, f"https://{server.site}/")
         return run_blocking(fetching).status, "".join(pools)
 
     try:
@@ -94,8 +103,11 @@ def test_a_page_tries_the_pools_that_it_may_use_in_their_order(forbidden, status
 
 @pytest.mark.parametrize(("later", "is_closed"), [(503, True), (200, False)])
 def test_an_outage_that_ends_during_a_fallback_is_not_reported(later, is_closed):
-    with crawler(server := Pools()) as fetch:
-        assert fetch(a=503, b=200)[0] == fetch(a=later)[0] == 200
+    server = Pools()
+    with crawler(server) as fetch:
+        first_status, _ = fetch(a=503, b=200)
+        second_status, _ = fetch(a=later)
+        assert first_status == second_status == 200
     assert server.has_heard_of_fallback() == is_closed
 
 
@@ -103,5 +115,5 @@ def test_a_page_that_waits_for_a_silent_pool_makes_an_early_fallback(monkeypatch
     monkeypatch.setattr("crawl_leases._rule.fallbacks.MAX_PAUSE", 0)
     with crawler(Pools()) as fetch:
         assert fetch(a=200) == (200, "a")
-        # The fourth request is the control request.
+        # The fourth request repeats the good page, to test the exit.
         assert fetch(a=403, b=200) == (200, "aaaab")

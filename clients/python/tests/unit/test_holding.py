@@ -1,4 +1,4 @@
-"""A lease that is renewed."""
+"""One lease that is renewed, replaced after its end, and read by several threads."""
 
 import asyncio
 import json
@@ -78,8 +78,11 @@ def test_sessions_may_be_numbers_and_seconds_may_have_fractions(tmp_path, sessio
     with fake_server((201, BOUND)) as server:
         client = Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"}))
         with lease("eu", session=session, wait=2.5, ttl=60.0, client=client):
-            spec = server.requests[0][2]["spec"]
-    assert json.dumps([spec.get("session"), spec["waitSeconds"], spec["ttlSeconds"]]) == json.dumps([sent, 3, 60])
+            spec = server.requests[0].body["spec"]
+    assert spec.get("session") == sent
+    # These compare the JSON, because 60.0 would equal 60.
+    assert json.dumps(spec["waitSeconds"]) == "3"
+    assert json.dumps(spec["ttlSeconds"]) == "60"
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,7 @@
-"""Leases that the requests of a crawler share, with a pool that has three proxies."""
+"""Leases that the requests of a crawler share, with a pool that has three proxies.
+
+`Pool` is the client's set of leases, and each request takes a ticket from it.
+"""
 
 import asyncio
 import traceback
@@ -40,10 +43,13 @@ class FakeApi(SingleRequests):
 
 
 def take(leases, wanted=WANTED, gives_up=lambda: False):
+    """Waits for a ticket."""
     return asyncio.wait_for(asyncio.wrap_future(leases.acquire(wanted, None, gives_up)), 20)
 
 
 def run(crawl, api, max_leases=16, requests_per_lease=1):
+    """Runs `crawl` with a new set of leases in the background loop, and checks that all of them are released."""
+
     async def main():
         proxies = len(api.free)
         leases = Pool(api, max_leases, requests_per_lease)
@@ -57,25 +63,28 @@ def run(crawl, api, max_leases=16, requests_per_lease=1):
 @pytest.mark.parametrize(("max_leases", "requests_per_lease", "exits", "places"), [(16, 1, 3, 3), (1, 4, 1, 4)])
 def test_as_many_requests_run_as_there_are_places(max_leases, requests_per_lease, exits, places):
     async def crawl(leases):
-        uses = [await take(leases) for _ in range(places)]
-        assert len({use.exit for use in uses}) == exits
+        tickets = [await take(leases) for _ in range(places)]
+        assert len({ticket.exit for ticket in tickets}) == exits
         assert await take(leases, gives_up=lambda: True) is None
-        leases.finish(uses[0])
-        assert (await take(leases)).exit == uses[0].exit
+        leases.finish(tickets[0])
+        assert (await take(leases)).exit == tickets[0].exit
 
     run(crawl, FakeApi(), max_leases, requests_per_lease)
 
 
 def test_a_request_shares_the_lease_that_has_had_the_latest_response():
     async def crawl(leases):
-        uses = {use.exit: use for use in [await take(leases) for _ in range(4)]}
-        for use in uses.values():
-            leases.finish(use)
-            while use_of(use).member.requests > 1:
+        tickets = [await take(leases) for _ in range(4)]
+        by_exit = {ticket.exit: ticket for ticket in tickets}
+        for ticket in by_exit.values():
+            leases.finish(ticket)
+            while use_of(ticket).member.requests > 1:
                 await asyncio.sleep(0.001)
-        assert len(uses) == 2 and (await take(leases)).exit == use.exit
+        last_finished = ticket
+        assert len(by_exit) == 2
+        assert (await take(leases)).exit == last_finished.exit
 
-    run(crawl, FakeApi(2), 2, 2)
+    run(crawl, FakeApi(2), max_leases=2, requests_per_lease=2)
 
 
 def test_waiting_requests_learn_that_leases_are_refused():
@@ -107,7 +116,8 @@ def test_a_retry_waits_for_a_slow_handover_if_that_brings_an_exit_that_works(oth
         other = await take(leases, other_site)
         broken = await take(leases)
         leases.finish(broken)
-        tried = Tried({broken.exit.name}, {broken.exit.name}, monotonic() - HANDOVER_SECONDS, 0)
+        # The usual wait for another site's exit is already over.
+        tried = Tried({broken.exit.name}, {broken.exit.name}, at=monotonic() - HANDOVER_SECONDS, not_before=0)
         retry = asyncio.wrap_future(leases.acquire(WANTED, tried, lambda: False))
         while not retry.done() and leases.obstacle(WANTED) is None:
             await asyncio.sleep(0.01)
@@ -161,13 +171,15 @@ def test_at_the_quota_a_release_causes_one_create_however_many_sites_wait(monkey
 
     monkeypatch.setattr("crawl_leases._pool.supply.PAUSE_SECONDS", 10)
     monkeypatch.setattr(slots, "QUEUE_AFTER", 60)
-    run(crawl, api := CountingApi(1, QUOTA))
+    api = CountingApi(1, QUOTA)
+    run(crawl, api)
     assert api.creates <= 2 * 40
 
 
 def test_a_burst_of_new_hosts_takes_no_idle_lease_while_slots_are_free():
     async def crawl(leases):
-        leases.finish(first := await take(leases))
+        first = await take(leases)
+        leases.finish(first)
         hosts = [replace(WANTED, target=f"host{number}.test") for number in range(2 * slots.MAX_CREATES)]
         await asyncio.gather(*(take(leases, host) for host in hosts))
         assert first.present_exit is not None

@@ -16,6 +16,7 @@ from crawl_leases import Client, ConfigurationError, lease
 from crawl_leases._kube import api, exec_plugin
 
 PROMPT = "Enter the code ABC: "
+#: A plugin that adds its process ID to the file `runs`, and then waits until the file `output` has its answer.
 PLUGIN = f"""#!/bin/sh
 cd "$(dirname "$0")"
 echo $$ >> runs
@@ -50,6 +51,7 @@ def config(server, tmp_path):
 
 
 def runs(config):
+    """Returns the process ID of each run of the plugin."""
     return config.with_name("runs").read_text().split()
 
 
@@ -67,7 +69,8 @@ def test_one_login_serves_all_clients_and_may_take_longer_than_a_request(server,
         wait_for(lambda: "plugin has not answered yet" in str(Client(config).api().outage))
         config.with_name("output").write_text(OUTPUT)
         assert list(results) == ["203.0.113.7"] * 8
-    assert len(runs(config)) == 1 and set(server.tokens) == {"Bearer t"}
+    assert len(runs(config)) == 1
+    assert set(server.tokens) == {"Bearer t"}
 
 
 def test_without_a_login_the_error_names_the_plugin_and_it_is_ended(config, monkeypatch):
@@ -99,5 +102,7 @@ def test_a_plugin_reads_the_answer_from_the_terminal(server, config):
     with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE, text=True, env=ENVIRONMENT) as program:
         assert program.stderr.read(len(PROMPT)) == PROMPT
         os.write(keyboard, f"{OUTPUT}\n".encode())
-    os.close(keyboard), os.close(terminal)
-    assert program.returncode == 0 and set(server.tokens) == {"Bearer t"}
+    os.close(keyboard)
+    os.close(terminal)
+    assert program.returncode == 0
+    assert set(server.tokens) == {"Bearer t"}

@@ -1,4 +1,9 @@
-"""The turns and the reports of one lease, in simulated time."""
+"""The turns and the reports of one lease, in simulated time.
+
+A turn is the time at which the pace lets the next request start, and a `Timekeeper` computes it. `Pace(1, 4)` has the
+serial number 1, and allows four requests a second. `Refusal(0, 1)` is for a request that began at 0 and was refused at
+1.
+"""
 
 import bisect
 import json
@@ -22,7 +27,7 @@ def keeper_with(pace, gate=None):
 
 
 def carry_out(step, keeper, starts):
-    """Returns what the step can be asked for."""
+    """Applies one step of a case to the keeper. Returns the values that the step may have expectations for."""
     now = step["at"] / 1000
     found = {}
     if "start" in step:
@@ -72,7 +77,8 @@ def test_failed_reports_back_off():
     keeper = keeper_with(Pace(1, 2, report_after=1))
     sent = []
     for _ in range(7):
-        keeper.report(now := keeper.report_due)
+        now = keeper.report_due
+        keeper.report(now)
         sent.append(now)
         keeper.report_failed(now)
     assert sent == [1, 2, 4, 8, 16, 32, 48]
@@ -82,14 +88,15 @@ def test_a_refusal_after_which_the_exit_has_worked_counts_without_a_pause():
     keeper = keeper_with(None)
     keeper.succeed(2, 3)
     assert not keeper.refuse(Refusal(0, 1, 403, is_unexplained=True), 4)
-    assert keeper.turn < 4 and keeper.report(4)["pace"]["evidence"]["hasPassed"]
+    assert keeper.turn < 4
+    assert keeper.report(4)["pace"]["evidence"]["hasPassed"]
 
 
 @pytest.mark.parametrize(("worked_from", "is_witness"), [(0.5, False), (1.5, True)])
-def test_only_a_request_that_began_after_the_refusal_shows_that_another_exit_works(worked_from, is_witness):
+def test_only_a_request_that_began_after_the_refusal_shows_that_another_exit_works(worked_from, other_exit_worked):
     keeper = keeper_with(None)
     keeper.refuse(Refusal(0, 1, 403, is_unexplained=True, worked_from=worked_from), 2)
-    assert keeper.report(2)["pace"]["evidence"]["otherExitWorked"] is is_witness
+    assert keeper.report(2)["pace"]["evidence"]["otherExitWorked"] is other_exit_worked
 
 
 def test_each_host_keeps_its_own_rate_and_pause_within_the_pace_of_the_lease():
@@ -102,7 +109,9 @@ def test_each_host_keeps_its_own_rate_and_pause_within_the_pace_of_the_lease():
     spec = turns.report(2)
     hosts = [(host["name"], host["successes"], host["refused"]) for host in spec["pace"]["hosts"]]
     assert hosts == [("api", 1, False), ("www", 0, True)]
-    assert (spec["httpStatus"], spec["pace"]["successes"], spec["pace"]["evidence"]["unexplained"]) == (503, 1, True)
+    assert spec["httpStatus"] == 503
+    assert spec["pace"]["successes"] == 1
+    assert spec["pace"]["evidence"]["unexplained"] is True
 
 
 def test_hosts_that_the_server_does_not_list_share_one_rate():
@@ -131,8 +140,8 @@ def test_the_leases_of_a_process_together_keep_the_ceiling(rates):
             stopped += 3
         keeper.start(now)
         starts.append(now)
-    most = max(bisect.bisect(starts, start + 10) - index for index, start in enumerate(starts))
-    assert most <= 1.05 * 10 * ceiling + 1
+    most_in_ten_seconds = max(bisect.bisect(starts, start + 10) - index for index, start in enumerate(starts))
+    assert most_in_ten_seconds <= 1.05 * 10 * ceiling + 1
     assert len(starts) >= 0.85 * (now - stopped) * ceiling
 
 

@@ -1,4 +1,8 @@
-"""`lease`, `alease` and the sets of leases, against a server that sets a pace."""
+"""`lease`, `alease` and the sets of leases, against a server that sets a pace.
+
+A turn is the time at which the pace lets a request start. After a refusal, an exit pauses for a moment. The client's
+set of leases is a `Pool`, from which each request takes a ticket.
+"""
 
 import asyncio
 import itertools
@@ -28,7 +32,7 @@ def pace(rate=None, limit="SitePerExit"):
 
 
 class Server(SingleRequests):
-    """It takes the place of both `Client` and `Api`. Each lease has the name of its exit."""
+    """A fake that takes the place of both `Client` and `Api`. An old one sets no pace."""
 
     def __init__(self, pace=None, proxies=3, *, is_old=False, has_exit_ips=True, fixed_exit=False):
         self.site = f"site-{next(_numbers)}.test"
@@ -100,7 +104,12 @@ def turns(monkeypatch):
     """The times at which requests have taken a turn."""
     times = []
     start = Timekeeper.start
-    monkeypatch.setattr(Timekeeper, "start", lambda it, now, **flags: (times.append(now), start(it, now, **flags)))
+
+    def record_and_start(keeper, now, **flags):
+        times.append(now)
+        start(keeper, now, **flags)
+
+    monkeypatch.setattr(Timekeeper, "start", record_and_start)
     return times
 
 
@@ -121,7 +130,8 @@ def test_one_request_takes_one_turn_however_it_reads_the_proxy(turns, monkeypatc
             assert proxy.exit_ip
         assert len(turns) == 3
         assert proxy.requests == proxy.requests
-    assert len(turns) == 5 and shortest_gap(turns) >= 0.0099
+    assert len(turns) == 5
+    assert shortest_gap(turns) >= 0.0099
     assert sum(spec["pace"]["successes"] for spec in server.reports if "pace" in spec) == 3
     assert server.renewals == [{"ok": 2, "bytes": 30}]
 
@@ -132,7 +142,8 @@ def test_a_program_that_reads_the_proxy_once_waits_in_its_reports(turns):
         assert proxy.url
         for _ in range(5):
             proxy.ok()
-    assert len(turns) == 5 and shortest_gap(turns) >= 0.0099
+    assert len(turns) == 5
+    assert shortest_gap(turns) >= 0.0099
 
 
 def test_a_new_lease_for_each_request_keeps_the_rate_of_the_exit(turns):
@@ -156,7 +167,8 @@ def test_threads_report_one_refusal_and_keep_the_exit_after_the_pause(exits):
         thread.submit(proxy.rate_limited, status=429).result()
         assert proxy.exit == first
     (refusal,) = server.refusals()
-    assert "pace" in refusal and "then" not in refusal
+    assert "pace" in refusal
+    assert "then" not in refusal
 
 
 def test_the_successes_before_a_refusal_reach_the_server_with_it():
@@ -206,7 +218,8 @@ def test_alease_announces_a_pace_only_if_it_is_asked_to(turns):
 
     asyncio.run(main())
     assert [spec.get("keepsPace") for spec in server.creates] == [None, True]
-    assert len(turns) == 3 and shortest_gap(turns) >= 0.0099
+    assert len(turns) == 3
+    assert shortest_gap(turns) >= 0.0099
 
 
 def test_a_thread_that_waits_for_a_share_learns_of_a_block():
@@ -238,11 +251,11 @@ class Crawler:
 
     def take_all(self):
         """Takes places until a request has to wait. Each exit counts as one that has worked."""
-        uses = []
-        while use := self.ask(lambda: True).result(20):
-            use_of(use).visit.succeed()
-            uses.append(use)
-        return uses
+        tickets = []
+        while ticket := self.ask(gives_up=lambda: True).result(20):
+            use_of(ticket).visit.succeed()
+            tickets.append(ticket)
+        return tickets
 
     def keep_busy(self, requests):
         """Each request ends at once, and is followed by another one."""
@@ -274,8 +287,9 @@ def crawler_of(server, max_leases=16, requests_per_lease=None):
 def test_leases_are_shared_when_the_pool_has_no_more(server, max_leases, requests_per_lease, places):
     server = Server(**server)
     with crawler_of(server, max_leases, requests_per_lease) as crawler:
-        uses = crawler.take_all()
-        assert len(uses) == places and len({use.exit for use in uses[:3]}) == 3
+        tickets = crawler.take_all()
+        assert len(tickets) == places
+        assert len({ticket.exit for ticket in tickets[:3]}) == 3
         if max_leases > 3:
             creates = len(server.creates)
             wanting = crawler.ask()
@@ -288,24 +302,27 @@ def test_threads_that_take_leases_themselves_keep_the_limit_and_lose_no_count():
     running = set()
 
     def fetch(_):
-        use = crawler.ask().result(20)
-        assert use.exit not in running
-        running.add(use.exit)
+        ticket = crawler.ask().result(20)
+        assert ticket.exit not in running
+        running.add(ticket.exit)
         sleep(0)
-        running.remove(use.exit)
-        crawler.leases.reports.count(use, bytes=1)
-        crawler.leases.finish(use, "OK")
+        running.remove(ticket.exit)
+        crawler.leases.reports.count(ticket, bytes=1)
+        crawler.leases.finish(ticket, "OK")
+
+    def is_served_at_once():
+        taken = crawler.ask()
+        if taken.done():
+            return True
+        crawler.leases.finish(taken.result(20), "OK")
+        return False
 
     with crawler_of(server, requests_per_lease=1) as crawler:
         for count in (1, 3, 8):
             with ThreadPoolExecutor(count) as threads:
                 list(threads.map(fetch, range(200)))
-        wait_for("a lease without a wait", lambda: (taken := crawler.ask()).done() or give_back(crawler, taken))
+        wait_for("a lease without a wait", is_served_at_once)
     assert sum(counts["bytes"] for counts in server.renewals) == 600
-
-
-def give_back(crawler, taken):
-    crawler.leases.finish(taken.result(20), "OK")
 
 
 def test_a_slow_response_does_not_waste_the_turns_of_its_exit(turns):
@@ -336,8 +353,8 @@ def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_
         new = crawler.ask().result(20)
         use_of(proven).visit.succeed()
         use_of(new).pacer.keeper._last_turn -= 1000
-        for use in (proven, new):
-            crawler.leases.finish(use)
+        for ticket in (proven, new):
+            crawler.leases.finish(ticket)
         tried = Tried({"an exit that was left"}, (), monotonic(), 0)
         assert crawler.leases.acquire(new.wanted, tried, lambda: False).result(20).exit == new.exit
 
@@ -345,9 +362,9 @@ def test_a_retry_does_not_wait_for_the_turn_of_a_proven_exit_while_a_new_one_is_
 def test_before_the_first_page_a_retry_waits_for_a_busy_exit_if_the_free_ones_have_failed():
     with crawler_of(Server(proxies=3), max_leases=3) as crawler:
         busy, *refused = [crawler.ask().result(20) for _ in range(3)]
-        for use in refused:
-            crawler.leases.feedback.suspect(use)
-            crawler.leases.finish(use)
+        for ticket in refused:
+            crawler.leases.feedback.suspect(ticket)
+            crawler.leases.finish(ticket)
         tried = Tried({refused[0].exit.name}, (), monotonic(), 0)
         assert crawler.leases.acquire(crawler.wanted, tried, lambda: True).result(20) is None
         retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False)
@@ -361,11 +378,11 @@ def test_a_retry_skips_an_untried_exit_only_if_its_pause_is_long_and_two_others_
     with crawler_of(Server(proxies=others + 1), max_leases=others + 1) as crawler:
         paused, *working = [crawler.ask().result(20) for _ in range(others + 1)]
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, pause))
-        for use in (paused, *working):
-            use_of(use).visit.succeed()
-            crawler.leases.finish(use)
+        for ticket in (paused, *working):
+            use_of(ticket).visit.succeed()
+            crawler.leases.finish(ticket)
         wait_for("the pause", lambda: use_of(paused).member.has_paused)
-        tried = Tried({use.exit.name for use in working}, (), monotonic(), 0)
+        tried = Tried({ticket.exit.name for ticket in working}, (), monotonic(), 0)
         retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
         assert (retry.exit == paused.exit) == waits
 
@@ -376,14 +393,14 @@ def test_a_broken_proxy_does_not_make_a_retry_wait_for_a_long_pause():
         crawler.leases.reports.pause(paused, Refusal(paused.started, monotonic(), 429, 100))
         for _ in range(3):
             crawler.leases.feedback.set_backoff(broken, broken.backoff.after_failure(monotonic()))
-        for use in (broken, paused, *working):
-            if use is not broken:
-                use_of(use).visit.succeed()
-            crawler.leases.finish(use)
+        for ticket in (broken, paused, *working):
+            if ticket is not broken:
+                use_of(ticket).visit.succeed()
+            crawler.leases.finish(ticket)
         wait_for("the pause", lambda: use_of(paused).member.has_paused)
-        tried = Tried({use.exit.name for use in working}, (), monotonic(), 0)
+        tried = Tried({ticket.exit.name for ticket in working}, (), monotonic(), 0)
         retry = crawler.leases.acquire(crawler.wanted, tried, lambda: False).result(20)
-        assert retry.exit in [use.exit for use in working]
+        assert retry.exit in [ticket.exit for ticket in working]
 
 
 def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplog):
@@ -395,22 +412,22 @@ def test_a_client_without_a_share_names_the_lease_that_has_it(monkeypatch, caplo
 
 def test_an_extra_request_of_a_lease_gets_its_turn_although_others_wait(turns):
     with crawler_of(Server(pace(100)), max_leases=1) as crawler:
-        use = crawler.ask().result(20)
-        use_of(use).visit.succeed()
+        ticket = crawler.ask().result(20)
+        use_of(ticket).visit.succeed()
         crawler.keep_busy(4)
-        assert crawler.leases.wait_turn(use).result(20)
+        assert crawler.leases.wait_turn(ticket).result(20)
     assert shortest_gap(turns) >= 0.0099
 
 
 def test_one_refusal_gives_all_leases_of_the_site_a_pace():
     server = Server()
     with crawler_of(server, max_leases=3) as crawler:
-        uses = crawler.take_all()
+        tickets = crawler.take_all()
         server.pace = pace(5)
-        crawler.leases.reports.pause(uses[0], Refusal(uses[0].started, monotonic(), 429))
-        wait_for("all paces", lambda: all(use_of(use).member.rate == 5 for use in uses))
+        crawler.leases.reports.pause(tickets[0], Refusal(tickets[0].started, monotonic(), 429))
+        wait_for("all paces", lambda: all(use_of(ticket).member.rate == 5 for ticket in tickets))
         server.pace = None
-        wait_for("the end of the limit", lambda: all(use_of(use).member.pace is None for use in uses))
+        wait_for("the end of the limit", lambda: all(use_of(ticket).member.pace is None for ticket in tickets))
     assert len(server.refusals()) == 1
 
 
@@ -449,7 +466,10 @@ def test_the_end_of_a_crawl_waits_for_a_slow_server_but_not_for_one_that_is_down
     may_answer = asyncio.Event()
 
     async def delete(name, patience):
-        await (may_answer.wait() if is_down else asyncio.sleep(0.1))
+        if is_down:
+            await may_answer.wait()
+        else:
+            await asyncio.sleep(0.1)
         await Server.delete(server, name, patience)
 
     crawler = Crawler(server, 1, None)

@@ -30,7 +30,7 @@ def test_a_missing_name_that_is_required_raises_an_error_each_time():
 
 
 def foreign_private_names(source):
-    """Returns those that a module uses but does not define. It misses those that a class inherits."""
+    """Returns the private names that a module uses but does not define. It misses those that a class inherits."""
     own = {"_asdict", "_replace"}  # These are public methods of named tuples.
     used = set()
     for node in ast.walk(ast.parse(source)):
@@ -51,4 +51,5 @@ def foreign_private_names(source):
 def test_no_other_module_uses_a_private_name_of_a_library():
     assert foreign_private_names("from a._b import c; c._d; getattr(c, '_e'); self._f = c._f") == {"_b", "_d", "_e"}
     files = (file for file in PACKAGE.rglob("*.py") if file.parent.name != "_private")
-    assert {str(file): names for file in files if (names := foreign_private_names(file.read_text()))} == {}
+    names_by_file = {str(file): foreign_private_names(file.read_text()) for file in files}
+    assert {file: names for file, names in names_by_file.items() if names} == {}

@@ -25,10 +25,9 @@ def test_a_create_whose_answer_is_lost_makes_one_lease(tmp_path: Path) -> None:
     assert len(creates) == 3
     assert creates[0] == creates[1] == creates[2]
     assert creates[0]["spec"]["requestID"]
-    assert server.requests[-1][:2] == (
-        "DELETE",
-        "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases/crawler-x1",
-    )
+    release = server.requests[-1]
+    assert release.method == "DELETE"
+    assert release.path == "/apis/leases.crawl.example.com/v1alpha1/namespaces/crawlers/proxyleases/crawler-x1"
 
 
 def test_a_denial_says_why_and_when_to_try_again(tmp_path: Path) -> None:
@@ -53,6 +52,7 @@ def test_other_refusals_are_errors_with_a_reason(tmp_path: Path) -> None:
 
 def test_a_plugin_is_asked_again_when_its_token_is_refused(tmp_path: Path) -> None:
     plugin = tmp_path / "plugin"
+    # Its first run prints the token t1, and its second one t2.
     plugin.write_text(
         "#!/bin/sh\n"
         f"echo x >> {tmp_path}/calls\n"
@@ -128,6 +128,8 @@ def test_a_lease_whose_create_was_never_answered_is_deleted_when_the_api_returns
 
     with fake_server(LOST, refusal(503, "ServiceUnavailable"), (201, BOUND)) as server:
         asyncio.run(give_up(Client(server.write_kubeconfig(tmp_path / "config", {"token": "t"})).api()))
-    (_, _, lost), *_, (_, path, search), (method, deleted, _) = server.requests
-    assert path.endswith("?dryRun=All") and search == lost
-    assert method == "DELETE" and deleted.endswith("/crawler-x1")
+    lost_create, *_, search, release = server.requests
+    assert search.path.endswith("?dryRun=All")
+    assert search.body == lost_create.body
+    assert release.method == "DELETE"
+    assert release.path.endswith("/crawler-x1")

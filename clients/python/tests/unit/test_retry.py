@@ -1,4 +1,8 @@
-"""The cases of testing/retry-cases.json, which the forwarder passes too. That file describes their format."""
+"""The cases of testing/retry-cases.json, which the forwarder passes too. That file describes their format.
+
+The last test removes each condition from the rule's source in turn, and expects a case to fail for it. So `run` takes
+the rule as an argument: an object that has the names of all its modules.
+"""
 
 import ast
 import json
@@ -18,6 +22,7 @@ CASES = json.loads((Path(__file__).parents[4] / "testing/retry-cases.json").read
 #: Each module comes after those that it imports.
 MODULES = (attempt, breaker, slowdown, fallbacks, host, strikes, hops, moves, retry)
 RULE = SimpleNamespace(**{name: value for module in MODULES for name, value in vars(module).items()})
+#: The keys of a step that become fields of an attempt as they are.
 FACTS = ("isGateway", "hasSession", "hasLogin", "isPausing", "hasRate", "hasControlPage", "hasFallback", "mayRepeat")
 FACTS += ("isBlock", "isChallenge", "redirectedExit", "isRedirectedToo", "wasRedirected", "isPost")
 FACTS += ("canOmitLogin", "mayBeAnswered", "isBadCertificate", "isImpatient", "exitServesOthers")
@@ -29,6 +34,7 @@ def snake(name):
 
 
 def run(case, rule=RULE):
+    """Plays the steps of a case against the rule, and checks the expectations of each."""
     site = rule.Host(case.get("patience", rule.RETRY_DEADLINE))
     now = 0.0
     if case.get("hostHasWorked"):
@@ -46,6 +52,7 @@ def run(case, rule=RULE):
         return rule.Attempt(exit, rule.Kind(kind), started, ended, status or STATUS.get(kind), **facts)
 
     def compare(step, sent):
+        """Tests the exit against another one if the rule asks for that. Returns the attempt, and whether it has."""
         is_good = sent.kind is rule.Kind.OK and not sent.is_error_page
         streaks[sent.exit] = rule.ExitStreak() if is_good else streaks[sent.exit].after_failure(sent.started)
         sent = replace(sent, streak=streaks[sent.exit])
@@ -58,48 +65,51 @@ def run(case, rule=RULE):
 
     for number, given in enumerate(case["steps"]):
         step = case.get("defaults", {}) | given
-        for turn in range(step.get("repeat", 1)):
-            name, exit = (step.get(key, "").replace("#", str(turn)) for key in ("page", "exit"))
+        for repetition in range(step.get("repeat", 1)):
+            name = step.get("page", "").replace("#", str(repetition))
+            exit = step.get("exit", "").replace("#", str(repetition))
             if name not in pages:
-                options = case.get("retries", rule.DEFAULT_RETRIES), step.get("usedRetries", 0)
-                pages[name] = rule.Retries(*options, is_robots_txt=name == "robots.txt")
+                limit = case.get("retries", rule.DEFAULT_RETRIES)
+                pages[name] = rule.Retries(limit, step.get("usedRetries", 0), is_robots_txt=name == "robots.txt")
                 of_page[name] = {key: step.get(key, False) for key in ("wasRedirected", "isPost")}
             page = pages[name]
             lease = step.get("lease", exit)
             step = step | of_page[name]
             now += step.get("after", 0.125)
-            seen = {}
+            observed = {}
             if "fallback" in step:
                 page.end_fallback(site, now, has_come=step["fallback"] == "Ok")
             elif "kind" not in step:
-                seen["wait"] = site.take_turn(now)
+                observed["wait"] = site.take_turn(now)
             else:
                 started = now
                 now += step.get("seconds", 0.125)
                 sent = request(step, exit, step["kind"], started, now, step.get("status"))
-                sent, seen["compares"] = compare(step, sent)
+                sent, observed["compares"] = compare(step, sent)
                 if step["kind"] == "Ok":
-                    seen["leavesExit"] = sent.has_better_exit
-                    seen["blamed"] = [strike.exit for strike in page.succeed(site, sent)]
+                    observed["leavesExit"] = sent.has_better_exit
+                    observed["blamed"] = [strike.exit for strike in page.succeed(site, sent)]
                     del leases[lease]
                 else:
-                    seen["needsControlConnect"] = page.needs_control_connect(site, sent)
-                    seen["needsControl"] = page.needs_control(site, sent)
+                    observed["needsControlConnect"] = page.needs_control_connect(site, sent)
+                    observed["needsControl"] = page.needs_control(site, sent)
                     control = None
-                    if seen["needsControl"] and step.get("control"):
+                    if observed["needsControl"] and step.get("control"):
                         control = request(step, exit, step["control"], now + 0.125, now + 0.25, None)
                         now += 0.25
                         if step["control"] == "Ok":
                             del streaks[exit]
                     decision = page.fail(site, sent, control)
                     leases[lease] = decision.backoff
-                    seen |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
-                    seen |= {"repeatsHop": decision.repeats_hop, "awaitsAnswer": decision.awaits_answer}
-                    seen |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
-                    seen["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
-            seen |= {"isOpen": site.has_tripped_breaker, "fallbackAttempts": site.fallbacks.attempts(now)}
+                    observed |= {key: getattr(decision, snake(key)) for key in ("owner", "delay", "fallsBack")}
+                    observed |= {"repeatsHop": decision.repeats_hop, "awaitsAnswer": decision.awaits_answer}
+                    observed |= {"pausesExit": decision.pauses_exit, "leavesExit": decision.leaves_exit}
+                    observed["leaseDelay"] = max(0, decision.backoff.until - sent.ended)
+            observed |= {"isOpen": site.has_tripped_breaker, "fallbackAttempts": site.fallbacks.attempts(now)}
         expected = step.get("expect", {})
-        actual = {key: round(seen[key], 6) if isinstance(seen[key], float) else seen[key] for key in expected}
+        actual = {
+            key: round(observed[key], 6) if isinstance(observed[key], float) else observed[key] for key in expected
+        }
         assert actual == expected, f"step {number}"
 
 
@@ -109,7 +119,7 @@ def test_the_shared_case(case):
 
 
 def without_one_condition(tree):
-    """Changes the tree for each condition in turn, and yields its line and text."""
+    """Takes each condition out of the tree in turn. It yields the line and the text, and then puts it back."""
     for node in ast.walk(tree):
         if isinstance(node, ast.BoolOp):
             for number, value in enumerate(node.values):
@@ -129,6 +139,7 @@ def compiled(tree):
 
 
 def load(codes, monkeypatch):
+    """Runs the compiled modules in place of the real ones, and returns the rule that they make up."""
     names = {}
     for original, code in codes.items():
         module = ModuleType(original.__name__)
@@ -141,6 +152,7 @@ def load(codes, monkeypatch):
 
 
 def passes(rule):
+    """Whether the rule passes all cases. The short ones come first, so that a broken rule fails soon."""
     try:
         for case in sorted(CASES, key=lambda case: sum(step.get("repeat", 1) for step in case["steps"])):
             run(case, rule)

@@ -63,7 +63,8 @@ def test_an_unknown_handler_causes_one_warning(caplog):
     assert not [record for record in caplog.records if record.name == "crawl_leases"]
     middleware(DOWNLOAD_HANDLERS={"https": OwnDownload})._needs_lease(Request(URL))
     (warning,) = [record for record in caplog.records if record.name == "crawl_leases"]
-    assert warning.levelname == "WARNING" and f"add '{__name__}.OwnDownload' to" in warning.message
+    assert warning.levelname == "WARNING"
+    assert f"add '{__name__}.OwnDownload' to" in warning.message
 
 
 def test_with_a_list_of_allowed_handlers_all_others_are_refused():
@@ -148,16 +149,18 @@ def test_a_switch_must_be_true_or_false():
 
 
 def test_an_old_default_handler_gets_no_https_proxy_for_an_https_site(monkeypatch):
-    """The operator of the cluster tests trusts no certificate of a proxy."""
+    """This cannot be a test of the whole system, whose operator trusts no certificate of a proxy."""
     targets = middleware(DOWNLOAD_HANDLERS={"https": Renamed})._targets
     secure = Request(URL)
     plain = Request("http://shop.example.com/")
     monkeypatch.setattr("crawl_leases._scrapy.handlers.HAS_TLS_IN_TLS", False)
     wanted = targets.wanted(secure, "eu", None)
     exit = Exit("https://203.0.113.7:3128", None, "uid", 1)
-    assert targets.accepts(plain, wanted, exit) and not targets.accepts(secure, wanted, exit)
+    assert targets.accepts(plain, wanted, exit)
+    assert not targets.accepts(secure, wanted, exit)
     assert targets.wanted(plain, "eu", None) == wanted
-    assert (wanted := targets.wanted(secure, "eu", None)).schemes == ("http",)
+    wanted = targets.wanted(secure, "eu", None)
+    assert wanted.schemes == ("http",)
     with pytest.raises(ConfigurationError, match="the pool has no http:// proxy"):
         targets.has_other_way(secure, wanted, errors.NoProxyAvailable("", {"SchemeMismatch": ""}, 1))
 
@@ -174,13 +177,17 @@ def test_the_slot_of_the_next_exit_goes_on_with_the_delay_of_the_last_one(monkey
         request = Request(URL)
         ticket = SimpleNamespace(wanted=wanted, exit=exit, previous_exit=previous)
         slots.assign(request, slots.place_of(request, "shop.example.com"), ticket)
-        return crawler.engine.downloader._get_slot(request)[1]
+        _, slot = crawler.engine.downloader._get_slot(request)
+        return slot
 
-    first, second = (Exit("http://proxy:3128", f"192.0.2.{number}", str(number), 1) for number in (1, 2))
+    first = Exit("http://proxy:3128", "192.0.2.1", "1", 1)
+    second = Exit("http://proxy:3128", "192.0.2.2", "2", 1)
     earlier = slot_of(first, None)
     earlier.delay = 7
     earlier.lastseen = 1000
     slot = slot_of(second, first)
-    assert slot is not earlier and (slot.delay, slot.lastseen) == (7, 1000)
+    assert slot is not earlier
+    assert slot.delay == 7
+    assert slot.lastseen == 1000
     slot.delay = 3
     assert slot_of(second, first).delay == 3

@@ -18,10 +18,11 @@ TARGET = "https://shop.example.com/target"
 @pytest.mark.parametrize("is_known", [False, True])
 @pytest.mark.parametrize(("outcome", "retried"), [(Outcome("Banned", 403), [PAGE]), (Outcome("OK", 200), [])])
 def test_a_dropped_redirect_is_retried_once_if_its_target_is_refused(is_known, outcome, retried):
+    """With `is_known`, another request has fetched the target before the drop. Otherwise two do so after it."""
     crawler = get_crawler(Spider)
     crawler.engine = Mock()
     crawler.spider = Spider("shop")
-    redirects = Redirects(crawler, lambda request, page: request, 5)
+    redirects = Redirects(crawler, lambda request, page: request, retries=5)
     request = Request(PAGE)
     response = Response(PAGE, 302, headers={"Location": TARGET})
     redirects.follow(request, Mock(), Mock(), "shop.example.com/target", may_retry=True)
@@ -29,6 +30,7 @@ def test_a_dropped_redirect_is_retried_once_if_its_target_is_refused(is_known, o
     if is_known:
         redirects.end(Request(TARGET), outcome)
     crawler.signals.send_catch_log(signals.request_dropped, request=redirected)
-    for _ in range(0 if is_known else 2):
+    if not is_known:
+        redirects.end(Request(TARGET), outcome)
         redirects.end(Request(TARGET), outcome)
     assert [call.args[0].url for call in crawler.engine.crawl.call_args_list] == retried

@@ -27,4 +27,5 @@ def test_the_known_settings_are_those_of_the_reference():
 def test_an_unknown_setting_causes_a_warning(setting, remedy, caplog):
     LeaseMiddleware(get_crawler(settings_dict={setting: "x", "CRAWL_LEASES_POOL": "eu", "TWISTED_REACTOR": None}))
     (warning,) = [message for message in caplog.messages if "has no setting" in message]
-    assert setting in warning and warning.endswith(remedy)
+    assert setting in warning
+    assert warning.endswith(remedy)

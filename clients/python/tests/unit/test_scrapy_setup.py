@@ -11,7 +11,8 @@ from scrapy.http import Response
 
 def test_the_rule_of_the_manual_also_reads_images():
     (example,) = re.findall(r"def is_ban[^`]+", (REPOSITORY / "docs/crawlers/scrapy.md").read_text())
-    exec(example, pasted := {})
+    pasted = {}
+    exec(example, pasted)
     responses = [Response("https://shop.example/", body=body) for body in (b"\x89PNG", b"Solve the captcha")]
     assert list(map(pasted["is_ban"], responses)) == [None, "Banned"]
 
@@ -19,7 +20,8 @@ def test_the_rule_of_the_manual_also_reads_images():
 @pytest.mark.parametrize("page", ["crawlers/scrapy.md", "crawlers/single-proxy.md", "sites/logins.md"])
 def test_each_account_in_the_manual_has_its_own_cookies(page):
     examples = re.findall(r'meta ?= ?\{.*account":.*\}', (REPOSITORY / "docs" / page).read_text())
-    assert examples and all('"cookiejar"' in example for example in examples)
+    assert examples
+    assert all('"cookiejar"' in example for example in examples)
 
 
 def test_the_spiders_of_our_tests_download_no_list_of_public_suffixes():

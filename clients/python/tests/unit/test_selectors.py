@@ -1,4 +1,4 @@
-"""Labels in the place of a pool."""
+"""A crawler may choose its proxies by their labels instead of naming a pool."""
 
 from typing import Any
 
@@ -49,7 +49,8 @@ def test_a_wrong_selector_is_refused_at_once(create: Any, pool: Any, selector: A
     ],
 )
 def test_the_meta_of_a_request_replaces_both_settings(settings: Any, meta: Any, pool: Any, labels: Any) -> None:
-    spec = wanted_for(middleware(**settings)._source_for(Request(URL, meta=meta)), "example.com", None, 300).spec()
+    source = middleware(**settings)._source_for(Request(URL, meta=meta))
+    spec = wanted_for(source, "example.com", session=None, ttl=300).spec()
     assert spec.get("poolRef") == (pool and {"name": pool})
     assert spec.get("selector") == (labels and {"matchLabels": labels})
 

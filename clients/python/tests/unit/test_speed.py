@@ -1,7 +1,7 @@
-"""The cases of testing/speed-cases.json, which the forwarder passes too.
+"""Whether an exit counts as slow, by the cases of testing/speed-cases.json, which the forwarder passes too.
 
-`others` are the earlier pages of the crawl, as their number and their seconds. `pages` and `lost` are the seconds of
-one visit's pages, and of its requests that got no response.
+A visit is the time that a lease spends on one exit. `others` are the earlier pages of the crawl, as their number and
+their seconds. `pages` and `lost` are the seconds of the visit's pages, and of its requests that got no response.
 """
 
 import json

@@ -29,6 +29,7 @@ from crawl_leases.httpx import _Async, _Blocking
 from crawl_leases.requests import _Requests
 
 PASSWORD = "s3cr\\et p@ss'wörd"
+#: In place of an answer, it makes the proxy stay silent.
 HANG = object()
 LIBRARIES = ["requests", "httpx", "async httpx", "aiohttp", "crawlee", "curl_cffi", "async curl_cffi"]
 each_library = pytest.mark.parametrize("library", LIBRARIES)
@@ -57,7 +58,8 @@ def proxy(answer):
 
 
 async def send(library, exit, url, seconds):
-    use = SimpleNamespace(exit=exit, route="route")
+    """Sends one request through our adapter's class for this library, with a timeout of `seconds`."""
+    ticket = SimpleNamespace(exit=exit, route="route")
     meter = Meter(lambda size: None)
     async with AsyncExitStack() as stack:
         match library:
@@ -65,7 +67,7 @@ async def send(library, exit, url, seconds):
                 inner = _Requests()
                 request = requests.Request("GET", url).prepare(), {"timeout": seconds, "stream": False}, None
             case "httpx" | "async httpx":
-                inner = (_Blocking if library == "httpx" else _Async)(False, False, {})
+                inner = (_Blocking if library == "httpx" else _Async)(verify=False, http2=False, options={})
                 request = httpx.Request("GET", url, extensions={"timeout": httpx.Timeout(seconds).as_dict()})
             case "crawlee":
                 inner = _Crawlee({})
@@ -78,14 +80,15 @@ async def send(library, exit, url, seconds):
                 session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(connect=seconds))
                 await stack.enter_async_context(session)
                 await session.get(
-                    url, middlewares=[lambda *request: inner.send(inner.open(use), (*request, []), meter)]
+                    url, middlewares=[lambda *request: inner.send(inner.open(ticket), (*request, []), meter)]
                 )
-        stack.push_async_callback(inner.close, transport := inner.open(use))
+        transport = inner.open(ticket)
+        stack.push_async_callback(inner.close, transport)
         await inner.send(transport, request, meter)
 
 
 def fail(library, answer, scheme="https"):
-    """Returns the outcome, and the exception as the user gets it."""
+    """Sends a request through a proxy with this answer. Returns the outcome, and the exception that the user gets."""
     with proxy(answer) as exit, pytest.raises(Exception) as raised:
         asyncio.run(send(library, exit, f"{scheme}://127.0.0.1:9/", 0.5 if answer is HANG else 60))
     return StatusCodes([], [], paces=True).read_error(NetworkError(raised.value), exit), raised.value
@@ -95,7 +98,9 @@ def fail(library, answer, scheme="https"):
 @pytest.mark.parametrize(("status", "is_at_fault"), [(402, True), (407, True), (429, True), (403, False), (503, False)])
 def test_a_refused_connect_is_quoted(library, status, is_at_fault):
     outcome, error = fail(library, f"HTTP/1.1 {status} NO_RAY\r\nVia: us\r\nX-Error-Description: top up\r\n\r\n")
-    assert outcome.no_tunnel and outcome.was_not_sent and outcome.is_proxy_at_fault == is_at_fault
+    assert outcome.no_tunnel
+    assert outcome.was_not_sent
+    assert outcome.is_proxy_at_fault == is_at_fault
     details = "" if library == "crawlee" else " NO_RAY (x-error-description: top up)"
     assert outcome.answer.lower() == f"the proxy answered {status}{details}".lower()
     assert outcome.answer in str(error)
@@ -105,7 +110,9 @@ def test_a_refused_connect_is_quoted(library, status, is_at_fault):
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_unreachable_proxy_is_at_fault(library, scheme):
     outcome, _ = fail(library, None, scheme)
-    assert outcome.no_tunnel and outcome.is_proxy_at_fault and "unreachable" in outcome.answer
+    assert outcome.no_tunnel
+    assert outcome.is_proxy_at_fault
+    assert "unreachable" in outcome.answer
     assert "Connection refused" in outcome.answer or library == "crawlee"
 
 
@@ -114,7 +121,8 @@ def test_an_unreachable_proxy_is_at_fault(library, scheme):
 def test_a_connect_without_an_answer_has_opened_no_tunnel(library, answer):
     outcome, _ = fail(library, answer)
     # impit has one timeout for everything.
-    assert outcome.no_tunnel == (library != "crawlee" or answer is not HANG) and not outcome.is_proxy_at_fault
+    assert outcome.no_tunnel == (library != "crawlee" or answer is not HANG)
+    assert not outcome.is_proxy_at_fault
 
 
 @each_library
@@ -123,14 +131,17 @@ def test_a_connect_without_an_answer_has_opened_no_tunnel(library, answer):
 )
 def test_a_failure_behind_the_proxy_is_not_that_of_the_proxy(library, scheme, answer):
     outcome, error = fail(library, answer, scheme)
-    assert not outcome.no_tunnel and outcome.answer == f"no response ({type(error).__name__})"
+    assert not outcome.no_tunnel
+    assert outcome.answer == f"no response ({type(error).__name__})"
 
 
 def test_an_earlier_error_that_the_caller_is_handling_does_not_count():
+    _, earlier_error = fail("requests", None)
     try:
-        raise fail("requests", None)[1]
+        raise earlier_error
     except requests.ConnectionError:
-        assert not fail("requests", "", "http")[0].no_tunnel
+        outcome, _ = fail("requests", "", "http")
+        assert not outcome.no_tunnel
 
 
 @each_library
@@ -140,7 +151,9 @@ def test_an_earlier_error_that_the_caller_is_handling_does_not_count():
 def test_a_proxy_cannot_put_the_password_or_a_flood_into_a_message(library, echo):
     outcome, error = fail(library, f"HTTP/1.1 407 Not {echo}\r\nX-Error: \u009b{echo}{' and so on' * 50}\r\n\r\n")
     shown = repr(error) + "".join(traceback.format_exception(error))
-    assert len(outcome.answer) <= 200 and outcome.answer.isprintable() and "answered 407" in str(error)
+    assert len(outcome.answer) <= 200
+    assert outcome.answer.isprintable()
+    assert "answered 407" in str(error)
     assert echo[:4] not in outcome.answer + shown
 
 

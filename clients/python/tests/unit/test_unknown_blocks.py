@@ -24,6 +24,7 @@ GOOD_PAGES = {
     "alike": lambda rng, path: html("Teapot", f"Item {rng.random()}"),
     "large": lambda rng, path: (200, {}, None),
 }
+#: The key of each block page is a text that its warning must have. A page is its status, headers and body.
 BLOCK_PAGES = {
     "b'<title>Check</title>' in body": lambda rng, path: html("Check", f"No {path} for ID {rng.getrandbits(64):x}"),
     "== '/blocked'": lambda rng, path: (302, {"location": f"/blocked?from={path}"}, b""),
@@ -44,7 +45,8 @@ def crawl(site, seed, pages=600, exits=10):
         while path:
             status, headers, body = html("Sorry") if path.startswith("/blocked") else site(rng, exit, path)
             url = f"https://shop.example{path}"
-            if suspicion := watcher.add(str(exit), url, look_of(url, status, headers, body)):
+            suspicion = watcher.add(str(exit), url, look_of(url, status, headers, body))
+            if suspicion:
                 warnings.append(suspicion.warning(str(exit), "shop.example", "banned_status", "requests"))
             path = headers.get("location")
     return warnings, watcher
@@ -57,8 +59,11 @@ def test_a_block_of_some_exits_causes_one_warning(good, rule):
         return (BLOCK_PAGES[rule] if exit in BLOCKED else GOOD_PAGES[good])(rng, path)
 
     for seed in range(5):
-        (warning,) = crawl(site, seed, pages=200)[0]
-        assert int(warning.split()[0]) in BLOCKED and rule in warning
+        warnings, _ = crawl(site, seed, pages=200)
+        (warning,) = warnings
+        named_exit = int(warning.split()[0])
+        assert named_exit in BLOCKED
+        assert rule in warning
 
 
 @pytest.mark.parametrize("good", GOOD_PAGES)
@@ -70,14 +75,16 @@ def test_an_answer_that_every_exit_gets_causes_no_warning(good, rule, pages):
         is_odd = {"all": True, "a third": rng.random() < 0.3, "a section": in_section}[pages]
         return (BLOCK_PAGES[rule] if is_odd else GOOD_PAGES[good])(rng, path)
 
-    assert crawl(site, seed=1, pages=300)[0] == []
+    warnings, _ = crawl(site, seed=1, pages=300)
+    assert warnings == []
 
 
 def test_good_pages_are_not_taken_for_the_block_if_that_cannot_be_read():
     def site(rng, exit, path):
         return (200, {"content-type": "application/json"}, None) if exit in BLOCKED else html("Teapot")
 
-    assert crawl(site, seed=1)[0] == []
+    warnings, _ = crawl(site, seed=1)
+    assert warnings == []
 
 
 @pytest.mark.parametrize(("dialect", "remedy"), [("scrapy", 'meta["lease_account"]'), ("httpx", "session=")])
@@ -107,5 +114,8 @@ def test_the_memory_does_not_grow_with_pages_or_exits():
     def site(rng, exit, path):
         return (301, {"location": f"{path}/"}, b"") if rng.random() < 0.2 else product(rng, path)
 
-    small, large = (len(pickle.dumps(crawl(site, 1, pages, exits=10**6)[1])) for pages in (1500, 4500))
-    assert large < 1.1 * small
+    def size_after(pages):
+        _, watcher = crawl(site, seed=1, pages=pages, exits=10**6)
+        return len(pickle.dumps(watcher))
+
+    assert size_after(4500) < 1.1 * size_after(1500)

@@ -1,4 +1,8 @@
-"""Long crawls of simulated sites, in simulated time. The verdicts are real; leases and server are a model."""
+"""Long crawls of simulated sites, in simulated time. The client's code that finds who is at fault is the real one.
+
+The leases and the server are a model. After a refusal, an exit pauses for some seconds, and if it is still refused
+after its pauses, it goes into cooldown. The names of the tests say "rest" for that.
+"""
 
 import heapq
 import itertools
@@ -31,13 +35,15 @@ LATENCY = 0.1
 
 
 class Simulation:
-    """Workers fetch pages as an adapter does. It is also their pool, and holds a lease on every exit."""
+    """Workers fetch pages as an adapter does. This object also stands in for the pool, with a lease on every exit."""
 
     is_closed = False
 
     def __init__(self, monkeypatch, site, exits=10, *, pace=True, is_gateway=False):
-        """`site` gets this object, the number of an exit and a path. It returns a status, perhaps with Retry-After, or
-        an Outcome."""
+        """`site` is a function of this object, the number of an exit, and a path.
+
+        It returns a status, a pair of a status and a Retry-After, or an Outcome.
+        """
         for module in (
             acquire,
             block_news,
@@ -67,8 +73,9 @@ class Simulation:
         self._members = [self._member(number) for number in range(exits)]
         self._codes = StatusCodes([403], [429], pace)
         self.requests = Counter()
-        self.resting = set()
+        self.in_cooldown = set()
         self.lost = set()
+        #: The path of each request whose refusal has begun a pause.
         self.reported_paths = []
 
     def _member(self, number):
@@ -78,24 +85,29 @@ class Simulation:
         )
         holding = SimpleNamespace(move_warnings=SimpleNamespace(note_last_failure=len))
         member = Member(holding, None, "", pacer=pacer if self._pace else None)
-        vars(member).update(number=number, keeper=keeper, free_at=0, is_busy=False, began=None, witnessed=False)
+        vars(member).update(
+            number=number, keeper=keeper, free_at=0, is_busy=False, refused_since=None, other_exit_worked=False
+        )
         return member
 
     def run(self, paths, workers=16):
+        """Crawls the paths. Each worker is a generator that yields the seconds for which it waits."""
         paths = iter(paths)
         order = itertools.count()
         queue = [(0.0, next(order), self._work(paths)) for _ in range(workers)]
-        while queue and len(self.resting) < len(self._members):
+        while queue and len(self.in_cooldown) < len(self._members):
             self.now, _, worker = heapq.heappop(queue)
-            if (seconds := next(worker, None)) is not None:
+            seconds = next(worker, None)
+            if seconds is not None:
                 heapq.heappush(queue, (self.now + seconds, next(order), worker))
         return self
 
     def _work(self, paths):
         for path in paths:
             page = Page(self._crawl, self._wanted, SITE + path)
-            while (done := (yield from self.attempt(page, path))).tries_again:
-                pass
+            done = yield from self.attempt(page, path)
+            while done.tries_again:
+                done = yield from self.attempt(page, path)
             if done.outcome.status != 200:
                 self.lost.add(path)
 
@@ -104,12 +116,16 @@ class Simulation:
         while seconds := cursor.step.take_turn():
             yield min(seconds, 1)
         while not (use := cursor.step.ask_pool(None)):
-            members = (member for member in self._members if member.number not in self.resting)
+            members = (member for member in self._members if member.number not in self.in_cooldown)
             yield max(LATENCY, min(member.free_at for member in members) - self.now)
         cursor.answer(ticket_for(use))
-        cursor.answer(Sent(path, "GET", (yield from self._send(use, path)), may_repeat=True))
-        while isinstance(step := cursor.step, Check):
-            cursor.answer((yield from self._send(use, step.request)) if isinstance(step, Control) else None)
+        outcome = yield from self._send(use, path)
+        cursor.answer(Sent(path, "GET", outcome, may_repeat=True))
+        while isinstance(cursor.step, Check):
+            control = None
+            if isinstance(cursor.step, Control):
+                control = yield from self._send(use, cursor.step.request)
+            cursor.answer(control)
         self._path = path
         cursor.answer(Final(LoginSign.NONE, lambda: path))
         self.last = cursor.step
@@ -126,8 +142,10 @@ class Simulation:
             return self._codes.read(SITE + path, status, retry_after)  # This is quicker.
         return self._codes.read_response(SITE + path, status, {"retry-after": retry_after}, None, use.exit)
 
+    # --- What a page calls on its pool ---------------------------------------------------------
+
     def acquire(self, wanted, tried, *_, can_retry=True):
-        members = [member for member in self._members if member.number not in self.resting]
+        members = [member for member in self._members if member.number not in self.in_cooldown]
         if tried:
             members = [member for member in members if str(member.number) not in tried.exits] or members
             proven = [member for member in members if member.visit.standing.has_worked]
@@ -137,7 +155,8 @@ class Simulation:
         member = min(free, key=lambda member: member.free_at)
         member.is_busy = True
         exit = Exit("", None if self._is_gateway else str(member.number), "", member.number)
-        return Use(Site(wanted, Capacity(1, 1, True)), member, exit, member.visit, member.pacer, self.now, None, False)
+        site = Site(wanted, Capacity(1, 1, is_fixed=True))
+        return Use(site, member, exit, member.visit, member.pacer, started=self.now, host=None, overlaps=False)
 
     def finish(self, ticket, result, **_):
         use = use_of(ticket)
@@ -145,8 +164,8 @@ class Simulation:
         use.member.free_at = max(use.member.free_at, self.now, use.member.backoff.until)
         if result == "OK":
             use.member.keeper.succeed(use.started, self.now)
-            use.member.began = None
-            use.member.witnessed = False
+            use.member.refused_since = None
+            use.member.other_exit_worked = False
 
     def has_worked_since(self, ticket, time):
         return False
@@ -160,17 +179,18 @@ class Simulation:
     def pause(self, ticket, refusal):
         """The server bans an exit whose pauses run out, if another one has worked since its refusals began."""
         member = use_of(ticket).member
-        if member.keeper.refuse(refusal, self.now):
+        begins_pause = member.keeper.refuse(refusal, self.now)
+        if begins_pause:
             self.reported_paths.append(self._path)
-            member.began = member.began or self.now
+            member.refused_since = member.refused_since or self.now
             member.free_at = member.keeper.paused_until
-            if member.witnessed and self.now >= member.began + MAX_PAUSE:
-                self.resting.add(member.number)
-            member.witnessed |= member.keeper.report(self.now)["pace"]["evidence"]["otherExitWorked"]
+            if member.other_exit_worked and self.now >= member.refused_since + MAX_PAUSE:
+                self.in_cooldown.add(member.number)
+            member.other_exit_worked |= member.keeper.report(self.now)["pace"]["evidence"]["otherExitWorked"]
 
     def replace_exit(self, ticket, report):
         if report["result"] in ("Banned", "RateLimited"):
-            self.resting.add(use_of(ticket).member.number)
+            self.in_cooldown.add(use_of(ticket).member.number)
 
 
 @pytest.fixture
@@ -190,7 +210,8 @@ WITH_AND_WITHOUT_PACING = pytest.mark.parametrize("pace", [True, False])
 @pytest.mark.parametrize(("share", "workers"), [(0.02, 10), (0.05, 1), (0.1, 10)])
 def test_random_refusals_rest_no_exit(simulate, share, workers, pace):
     crawl = simulate(lambda *_: 403 if random.random() < share else 200, pace=pace).run(pages(5000), workers)
-    assert (crawl.resting, crawl.lost) == (set(), set())
+    assert crawl.in_cooldown == set()
+    assert crawl.lost == set()
 
 
 @pytest.mark.parametrize(("pace", "count"), [(True, 8000), (False, 1500)])
@@ -198,7 +219,7 @@ def test_bans_are_found_among_random_refusals(simulate, pace, count):
     def site(crawl, exit, _):
         return 403 if random.random() < 0.1 or (exit < 3 and crawl.now > 5) else 200
 
-    assert simulate(site, pace=pace).run(pages(count)).resting == {0, 1, 2}
+    assert simulate(site, pace=pace).run(pages(count)).in_cooldown == {0, 1, 2}
 
 
 @pytest.mark.parametrize(
@@ -208,7 +229,8 @@ def test_bans_are_found_among_random_refusals(simulate, pace, count):
 def test_three_exits_that_are_refused_for_good_rest_and_lose_no_page(simulate, refusal, pace):
     crawl = simulate(lambda crawl, exit, _: refusal if exit < 3 and crawl.now > 1 else 200, pace=pace)
     crawl.run(pages(1400), workers=1)
-    assert (crawl.resting, crawl.lost) == ({0, 1, 2}, set())
+    assert crawl.in_cooldown == {0, 1, 2}
+    assert crawl.lost == set()
 
 
 def test_a_banned_exit_gets_few_requests(simulate):
@@ -219,14 +241,16 @@ def test_a_banned_exit_gets_few_requests(simulate):
         return 403 if exit == 0 and crawl.now > 1 else 200
 
     crawl = simulate(site, 4).run(pages(5000))
-    assert crawl.resting == {0} and visits[0] <= 16
+    assert crawl.in_cooldown == {0}
+    assert visits[0] <= 16
 
 
 @WITH_AND_WITHOUT_PACING
 def test_a_ban_from_one_section_loses_no_page_and_is_a_ban_only_without_pacing(simulate, pace):
     paths = random.sample(pages(1000) + pages(1000, "search"), 2000)
     crawl = simulate(lambda _, exit, path: 403 if exit == 0 and "search" in path else 200, pace=pace).run(paths)
-    assert (crawl.resting, crawl.lost) == (set() if pace else {0}, set())
+    assert crawl.in_cooldown == (set() if pace else {0})
+    assert crawl.lost == set()
 
 
 def test_without_pacing_a_site_that_bans_one_exit_after_the_other_loses_no_page(simulate):
@@ -237,13 +261,14 @@ def test_without_pacing_a_site_that_bans_one_exit_after_the_other_loses_no_page(
         return 403 if visits[exit] > 60 else 200
 
     crawl = simulate(site, pace=False).run(pages(1000))
-    assert (len(crawl.resting), crawl.lost) == (10, set())
+    assert len(crawl.in_cooldown) == 10
+    assert crawl.lost == set()
 
 
 @WITH_AND_WITHOUT_PACING
 def test_a_banned_cookie_rests_no_exit_and_slows_the_crawl_down(simulate, caplog, pace):
     crawl = simulate(lambda crawl, *_: 403 if crawl.now > 1 else 200, pace=pace).run(pages(500))
-    assert crawl.resting == set()
+    assert crawl.in_cooldown == set()
     assert crawl.requests.total() < 200 + (1.5 if pace else 1) * crawl.now
     assert "check your headers, cookies and login" in caplog.text
 
@@ -259,7 +284,8 @@ def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds,
         return refusal if any(0 < crawl.now - start < seconds for start in (2, 5 + seconds, 9 + 2 * seconds)) else 200
 
     crawl = simulate(site, pace=pace).run(pages(count), workers)
-    assert (crawl.resting, crawl.lost) == (set(), set())
+    assert crawl.in_cooldown == set()
+    assert crawl.lost == set()
 
 
 @pytest.mark.parametrize("refusal", [429, (429, "1"), (503, "30"), (503, "3600")])
@@ -267,7 +293,8 @@ def test_outages_rest_no_exit_and_lose_no_page(simulate, refusal, pace, seconds,
 def test_no_page_is_lost_while_all_exits_pause(simulate, refusal, start, seconds, workers):
     crawl = simulate(lambda crawl, *_: refusal if start <= crawl.now < start + seconds else 200)
     crawl.run(pages(400), workers)
-    assert len(crawl.resting) <= 1 and crawl.lost == set()
+    assert len(crawl.in_cooldown) <= 1
+    assert crawl.lost == set()
 
 
 @pytest.mark.parametrize("refusal", [403, 429, (429, "3600")])
@@ -275,23 +302,27 @@ def test_no_page_is_lost_while_all_exits_pause(simulate, refusal, start, seconds
 def test_twenty_pages_that_refuse_everybody_rest_one_exit_at_most(simulate, refusal, exits, before):
     paths = pages(before, "early") + pages(20, "bad") + pages(100)
     crawl = simulate(lambda _, exit, path: refusal if "bad" in path else 200, exits).run(paths, workers=20)
-    assert len(crawl.resting) <= 1 and crawl.lost == set(pages(20, "bad"))
+    assert len(crawl.in_cooldown) <= 1
+    assert crawl.lost == set(pages(20, "bad"))
 
 
 def test_without_pacing_the_first_pages_rest_one_exit_at_most(simulate):
     crawl = simulate(lambda _, exit, path: 429 if "bad" in path else 200, pace=False)
-    assert len(crawl.run(pages(20, "bad") + pages(100), workers=20).resting) == 1
+    assert len(crawl.run(pages(20, "bad") + pages(100), workers=20).in_cooldown) == 1
 
 
 def test_a_page_that_asks_everybody_to_slow_down_is_reported_once_and_given_up(simulate):
     crawl = simulate(lambda _, exit, path: 429 if path == "/page/50" else 200).run(pages(1500))
-    assert crawl.reported_paths == ["/page/50"] and crawl.requests["/page/50"] == 12
-    assert (crawl.resting, crawl.lost) == (set(), {"/page/50"})
+    assert crawl.reported_paths == ["/page/50"]
+    assert crawl.requests["/page/50"] == 12
+    assert crawl.in_cooldown == set()
+    assert crawl.lost == {"/page/50"}
 
 
 def test_a_page_that_always_answers_500_is_given_up_and_pauses_no_exit(simulate):
     crawl = simulate(lambda _, exit, path: 500 if path.endswith("99") else 200).run(pages(1000))
-    assert crawl.reported_paths == [] and crawl.requests["/page/499"] == 3
+    assert crawl.reported_paths == []
+    assert crawl.requests["/page/499"] == 3
     assert crawl.lost == {path for path in pages(1000) if path.endswith("99")}
 
 
@@ -300,7 +331,8 @@ def test_a_long_row_of_forbidden_pages_does_not_get_a_paused_exit_banned(simulat
         return 403 if "bad" in path or (exit == 0 and 1 < crawl.now < 3) else 200
 
     crawl = simulate(site, 4).run(pages(70) + pages(1500, "bad"), workers=4)
-    assert crawl.now > MAX_PAUSE and crawl.resting == set()
+    assert crawl.now > MAX_PAUSE
+    assert crawl.in_cooldown == set()
 
 
 def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
@@ -316,7 +348,8 @@ def test_a_page_that_has_waited_in_a_queue_keeps_its_retries(simulate):
 def test_errors_that_may_come_from_a_broken_proxy_leave_a_page_all_its_retries(simulate, monkeypatch):
     monkeypatch.setitem(globals(), "SITE", "http://shop.example.com")
     crawl = simulate(lambda crawl, _, path: 502 if crawl.requests[path] < 5 else 200, 2).run(pages(1))
-    assert (crawl.lost, crawl.reported_paths) == (set(), [])
+    assert crawl.lost == set()
+    assert crawl.reported_paths == []
 
 
 def test_an_unlucky_page_keeps_its_retries(simulate):
@@ -334,7 +367,8 @@ def test_an_exit_that_keeps_getting_an_unknown_status_causes_one_warning(simulat
 
     simulate(site).run(pages(500))
     (warning,) = caplog.messages
-    assert warning.startswith("4 keeps getting status 451") and warning.endswith("add 451 to banned_status")
+    assert warning.startswith("4 keeps getting status 451")
+    assert warning.endswith("add 451 to banned_status")
 
 
 def test_a_page_gets_up_to_ten_more_attempts_while_a_site_refuses_good_pages(simulate):

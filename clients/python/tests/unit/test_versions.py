@@ -11,9 +11,8 @@ from crawl_leases import ConfigurationError, _versions
 
 
 def test_the_extras_ask_for_the_versions_that_are_checked():
-    extras = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"][
-        "optional-dependencies"
-    ]
+    pyproject = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())
+    extras = pyproject["project"]["optional-dependencies"]
     for extra, libraries in _versions.NEEDED.items():
         assert extras[extra.replace("_", "-")] == [_versions.requirement(*library) for library in libraries.items()]
 
