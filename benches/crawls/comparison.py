@@ -1,6 +1,7 @@
 """The benchmark `comparison`, which prints the table of the README: python -m crawls.comparison
 
-One Scrapy spider crawls each site with our middleware and with two peers. No client has settings for a certain site.
+One Scrapy spider crawls each site with our middleware and with two other clients, the peers. No client has settings
+for a certain site.
 """
 
 import shutil
@@ -31,11 +32,22 @@ PEERS: dict[str, dict[str, Any]] = {
 }
 #: Each peer crawls with and without AutoThrottle.
 CLIENTS = [(OURS, False), *((peer, throttles) for peer in PEERS for throttles in (False, True))]
-HEALTHY = Case(0, "scrapy", "10", "https", page_seconds=0.5, software=answers.SOFTWARE[0], may_be_long=False, pages=500)
+HEALTHY = Case(
+    seed=0,
+    client="scrapy",
+    pool="10",
+    scheme="https",
+    page_seconds=0.5,
+    software=answers.SOFTWARE[0],
+    may_be_long=False,
+    pages=500,
+)
 
 
 def _blocked(name: str) -> Case:
-    return replace(HEALTHY, banned=Share(0.3, next(page for page in answers.block_pages() if page.code == name)))
+    """Returns a case in which 30 % of the exits get the block page with this name."""
+    block_page = next(page for page in answers.block_pages() if page.code == name)
+    return replace(HEALTHY, banned=Share(0.3, block_page))
 
 
 CASES = {
@@ -46,9 +58,13 @@ CASES = {
 }
 
 
+def _name_of(client: str, throttles: bool) -> str:
+    return f"{client}, AutoThrottle" if throttles else client
+
+
 def _measure(title: str, client: str, throttles: bool) -> Crawl:
     case = CASES[title]
-    folder = FOLDER / title / f"{client}{', AutoThrottle' * throttles}"
+    folder = FOLDER / title / _name_of(client, throttles)
     if client == OURS:
         return with_our_client(case, folder, TIME_LIMIT)
     return with_round_robin(case, folder, TIME_LIMIT, PEERS[client] | {"AUTOTHROTTLE_ENABLED": throttles})
@@ -61,7 +77,7 @@ def main() -> None:
     lines = ["| trouble | client | pages lost | requests | seconds |", "|---|---|--:|--:|--:|"]
     for (title, client, throttles), run in runs.items():
         crawl = run.result()
-        name = client + ", AutoThrottle" * throttles
+        name = _name_of(client, throttles)
         if crawl.exit_status:
             sys.exit(f"error: the crawler has failed; see {FOLDER / title / name}")
         figures = [f"{figure:,.0f}" for figure in (crawl.lost, crawl.requests, crawl.seconds)]

@@ -1,4 +1,9 @@
-"""The benchmark `control-plane` of benches/README.md: python -m crawls.control_plane"""
+"""The benchmark `control-plane` of benches/README.md: python -m crawls.control_plane
+
+It measures the load that crawls put on the Kubernetes API: first with one real crawler, and then with many simulated
+ones. Meanwhile, bystanders time requests of their own. A missed gate fails the benchmark, whereas a missed goal is only
+reported.
+"""
 
 import json
 import math
@@ -16,7 +21,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from crawling.endless import Crawler, processor_seconds_of
@@ -44,7 +49,7 @@ SIMULATOR = "simulated_crawlers"
 CRAWLERS_PER_SITE = 4
 #: The requests a second that a site allows, which is one page a second for each lease.
 CEILING = 64
-#: More would exceed the leases that a namespace may have.
+#: The simulated crawlers in one namespace. More would exceed the leases that it may have.
 CRAWLERS_PER_NAMESPACE = 50
 #: The seconds between two requests of a bystander.
 BYSTANDER_INTERVAL = 0.1
@@ -108,6 +113,7 @@ class ControlPlane:
     kubeconfig: dict[str, Any] = field(default_factory=own_kubeconfig)
 
     def counters(self) -> Figures:
+        """Returns the present values of the counters from which the load is computed."""
         text = _request(_administrator(), "GET", "/metrics").body.decode()
         values = {name: re.findall(rf"\napiserver_{series}.* (\S+)", text) for name, series in SERIES.items()}
         counts = {name: sum(map(float, found)) for name, found in values.items()}
@@ -128,7 +134,7 @@ class ControlPlane:
         return rates | more, lambda at: start <= at < start + self.seconds
 
     def real_crawl(self, kind: Kind, client: str) -> Figures:
-        """It has the token of a ServiceAccount, because a pod may have only 64 leases."""
+        """Measures one real crawler. It has the token of a ServiceAccount, because a pod may have only 64 leases."""
         with self.bench._site(kind) as (site, limit, url), ExitStack() as stack:
             if client == "fetch":
                 crawler = Crawler(client, url, forwarder=stack.enter_context(connect(kind.pool)))
@@ -194,12 +200,13 @@ class ControlPlane:
         return measure
 
     def simulation(self, count: int) -> Figures:
+        """Measures `count` simulated crawlers, which are spread over several namespaces and sites."""
         run = uuid.uuid4().hex[:8]
-        places = max(CRAWLERS_PER_SITE, math.ceil(count / CRAWLERS_PER_NAMESPACE))
+        namespaces = max(CRAWLERS_PER_SITE, math.ceil(count / CRAWLERS_PER_NAMESPACE))
         hosts = [f"site-{number // CRAWLERS_PER_SITE}-{run}.example" for number in range(count)]
         for host in set(hosts):
             apply_site(Site(host), maxRequestsPerSecond=CEILING)
-        crawlers = [f"{self.account(f'team-{n % places}', f'crawler-{n}')}={host}" for n, host in enumerate(hosts)]
+        crawlers = [f"{self.account(f'team-{n % namespaces}', f'crawler-{n}')}={host}" for n, host in enumerate(hosts)]
         bystanders = self.bystanders()
         command = [SIMULATOR, namespace(), SHARED_POOL, *crawlers]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -207,7 +214,7 @@ class ControlPlane:
             time.sleep(min(self.seconds, 20))
             figures, is_measured = self.watch(bystanders)
             result = json.loads(process.communicate()[0])
-        for number in range(places):
+        for number in range(namespaces):
             _request(_administrator(), "DELETE", f"/apis/{GROUP_VERSION}/namespaces/team-{number}/proxyleases")
         for error in result["lost"][:3]:
             print(f"a lease was lost: {error}", file=sys.stderr)
@@ -222,6 +229,17 @@ class ControlPlane:
         }
 
 
+class Bound(NamedTuple):
+    """A gate or a goal for one figure of one case."""
+
+    case: str
+    figure: str
+    value: float
+    #: What the value is, in words.
+    meaning: str
+    is_gate: bool
+
+
 def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict[str, Any]]:
     """The gates and goals of the cases that have run."""
 
@@ -230,32 +248,36 @@ def comparisons(results: dict[str, Figures], counts: list[int]) -> Iterator[dict
 
     few = f"simulated/{min(counts)}"
     many = f"simulated/{max(counts)}"
-    # Each has the case, the figure, the bound, what that bound is, and whether it is a gate.
-    bounds = [("unlimited/scrapy", PAGES, 0.97 * figure("unlimited/peer", PAGES), "97 % of the peer", False)]
+    gate = partial(Bound, is_gate=True)
+    goal = partial(Bound, is_gate=False)
+    bounds = [goal("unlimited/scrapy", PAGES, 0.97 * figure("unlimited/peer", PAGES), "97 % of the peer")]
     for paced, unlimited in ("paced/scrapy", "unlimited/scrapy"), ("paced/fetch", "unlimited/fetch"):
-        bounds += [(paced, REQUESTS, 5, "limit", True), (paced, REQUESTS, 1.5, "limit", False)]
-        bounds += [(unlimited, REQUESTS, figure(f"{unlimited}/release", REQUESTS), "the last release", True)]
-        bounds += [(unlimited, REQUESTS, 0.5, "limit", False)]
+        bounds += [
+            gate(paced, REQUESTS, 5, "limit"),
+            goal(paced, REQUESTS, 1.5, "limit"),
+            gate(unlimited, REQUESTS, figure(f"{unlimited}/release", REQUESTS), "the last release"),
+            goal(unlimited, REQUESTS, 0.5, "limit"),
+        ]
     # As in the benchmark `rate-limit`, a window may have 5 % more, and one request of each process.
     peak = 1.05 + CRAWLERS_PER_SITE / (CEILING * CEILING_WINDOW)
     for case in (f"simulated/{count}" for count in counts):
         limits = {LOST: 0, PEAK: peak, FAILED: 0, MISCOUNTED: 0}
-        bounds += [(case, name, limit, "limit", True) for name, limit in limits.items()]
+        bounds += [gate(case, name, limit, "limit") for name, limit in limits.items()]
     growth = max(counts) / min(counts)
     idle = partial(figure, "simulated/idle")
     bounds += [
-        (many, REQUESTS, growth * figure(few, REQUESTS), f"{growth:g} times {few}", False),
-        (many, CORES, growth * figure(few, CORES), f"{growth:g} times {few}", False),
-        (many, CORES, 1 - idle(CORES), "one core, with the idle load", False),
-        *((many, name, 2 * idle(name), "twice that of an idle cluster", False) for name in (GET, CREATE)),
+        goal(many, REQUESTS, growth * figure(few, REQUESTS), f"{growth:g} times {few}"),
+        goal(many, CORES, growth * figure(few, CORES), f"{growth:g} times {few}"),
+        goal(many, CORES, 1 - idle(CORES), "one core, with the idle load"),
+        *(goal(many, name, 2 * idle(name), "twice that of an idle cluster") for name in (GET, CREATE)),
     ]
     for case, name, bound, meaning, is_gate in bounds:
         ours = figure(case, name)
         if not math.isnan(ours) and not math.isnan(bound):
             row = {"name": f"{case}: {name}", "unit": name, "ours": ours, "peer": bound, "peerName": meaning}
-            goal = ">= 1" if name == PAGES else "<= 1"
+            target = ">= 1" if name == PAGES else "<= 1"
             is_met = ours >= bound if name == PAGES else ours <= bound
-            yield row | {"ratio": ours / bound if bound else None, "goal": goal, "met": is_met, "isGate": is_gate}
+            yield row | {"ratio": ours / bound if bound else None, "goal": target, "met": is_met, "isGate": is_gate}
 
 
 def table(results: dict[str, Figures]) -> str:
@@ -285,7 +307,7 @@ def select_cases(counts: list[int], release: dict[str, str]) -> list[str]:
 
 
 def run_part(plane: ControlPlane, part: str, cases: list[str], release: dict[str, str]) -> dict[str, Figures]:
-    """The requests, reviews and cores of a case are those beyond the idle cluster, which has the same pool."""
+    """Runs the real or the simulated cases. Their figures for load are those beyond the idle cluster with that pool."""
     is_real = part == "real"
     name = SITES["paced"].pool if is_real else SHARED_POOL
     proxies = plane.bench.proxies if is_real else plane.bench.proxies[EXITS:]
@@ -297,8 +319,10 @@ def run_part(plane: ControlPlane, part: str, cases: list[str], release: dict[str
         results = {f"{part}/idle": idle}
         for case in cases:
             site, client, *is_release = case.split("/")
-            older = is_release and release | {"PATH": f"{release['BENCH_PROGRAMS']}:{os.environ['PATH']}"}
-            with patch.dict(os.environ, older):
+            variables = {}
+            if is_release:
+                variables = release | {"PATH": f"{release['BENCH_PROGRAMS']}:{os.environ['PATH']}"}
+            with patch.dict(os.environ, variables):
                 figures = plane.real_crawl(SITES[site], client) if is_real else plane.simulation(int(client))
             administer("DELETE", "proxyleases")
             results[case] = figures | {name: figures[name] - idle[name] for name in (REQUESTS, REVIEWS, OTHERS, CORES)}
@@ -321,12 +345,10 @@ def main() -> None:
         tables = [run_part(plane, part, cases, release) for part, cases in parts.items() if cases]
     rows = list(comparisons({case: figures for it in tables for case, figures in it.items()}, counts))
     missed = [row for row in rows if not row["met"]]
-    notes = "".join(
-        "- {name}: {ours:.4g} misses the {0} of {peer:.4g} ({peerName})\n".format(
-            "GATE" if row["isGate"] else "goal", **row
-        )
-        for row in missed
-    )
+    notes = ""
+    for row in missed:
+        kind = "GATE" if row["isGate"] else "goal"
+        notes += f"- {row['name']}: {row['ours']:.4g} misses the {kind} of {row['peer']:.4g} ({row['peerName']})\n"
     text = "\n".join([*map(table, tables), notes])
     print("", text, sep="\n")
     RESULTS.mkdir(parents=True, exist_ok=True)

@@ -1,5 +1,8 @@
 """The benchmark `failures` of benches/README.md: python -m crawls.failures
 
+Each seed draws a site and proxies that fail in some way, which our client and round robin then crawl. A missed gate
+fails the benchmark, whereas a missed goal is only reported.
+
 It starts a system, in which it runs itself with the argument `ours`. If our client has lost pages, it then does the
 same for those seeds with the argument `release`, and with the programs and clients of the last release.
 """
@@ -37,10 +40,11 @@ Row = dict[str, Any]
 def parse_seeds(text: str) -> list[int]:
     seeds: list[int] = []
     for part in text.replace(",", " ").split() or [text]:
-        found = re.fullmatch(r"(\d+)(?:-(\d+))?", part)
-        if not found or int(found[2] or found[1]) < int(found[1]):
+        found = re.fullmatch(r"(?P<first>\d+)(?:-(?P<last>\d+))?", part)
+        numbers = range(int(found["first"]), int(found["last"] or found["first"]) + 1) if found else None
+        if not numbers:
             sys.exit(f"error: SEEDS has {part!r}; give numbers and rising ranges, such as SEEDS=17 or SEEDS=3,100-159")
-        seeds += range(int(found[1]), int(found[2] or found[1]) + 1)
+        seeds += numbers
     return list(dict.fromkeys(seeds))
 
 
@@ -53,7 +57,9 @@ def _measure(case: Case) -> Row:
     ours = with_our_client(case, folder / "ours", case.time_limit)
     read_last_status(case, ours)
     round_robin = with_round_robin(case, folder / "round-robin", case.time_limit)
-    unblocked = case.unblocked and with_our_client(case.unblocked, folder / "unblocked", case.time_limit)
+    unblocked = None
+    if case.unblocked:
+        unblocked = with_our_client(case.unblocked, folder / "unblocked", case.time_limit)
     findings = judge(case, ours, round_robin, unblocked)
     return {
         "ours": _figures(ours),
@@ -64,7 +70,7 @@ def _measure(case: Case) -> Row:
 
 
 def _measure_release(case: Case) -> Row:
-    """Releases before 0.5.0 have no adapter for curl_cffi, so that for requests stands in."""
+    """Crawls the case with the last release. If that has no adapter for curl_cffi, the one for requests stands in."""
     if "curl_cffi" in case.client and not (SOURCE / "crawl_leases/curl_cffi.py").exists():
         case = replace(case, client="requests")
     return {"release": _figures(with_our_client(case, FOLDER / str(case.seed) / "release", case.time_limit))}
@@ -101,11 +107,13 @@ def _line(seed: int, row: Row) -> str:
 
 
 def _crawl_side_by_side(seeds: list[int], jobs: int, is_release: bool) -> None:
-    """Runs in the system. The cases that may take longest begin first."""
+    """Crawls the cases in a running system, and saves their results. Those that may take longest begin first."""
 
     def run(number: int, case: Case) -> Row:
         time.sleep(START_SECONDS * number if number < jobs else 0)
-        return _load(case.seed) | _measure_release(case) if is_release else _measure(case)
+        if is_release:
+            return _load(case.seed) | _measure_release(case)
+        return _measure(case)
 
     cases = sorted(map(draw, seeds), key=lambda case: -case.time_limit)
     threads = ThreadPoolExecutor(jobs)
@@ -132,7 +140,7 @@ def _in_system(argument: str, seeds: list[int], variables: dict[str, str]) -> No
 
 
 def _advantages_of_round_robin(row: Row) -> list[str]:
-    """To be quick or cheap is no advantage for a crawl that has lost more pages."""
+    """Returns the figures in which round robin is better. None counts if it has lost more pages."""
     if "ours" not in row or row["round robin"]["lost"] > row["ours"]["lost"]:
         return []
     ours = row["ours"]
@@ -163,8 +171,11 @@ def summary(rows: dict[int, Row]) -> str:
 
 
 def _release_variables() -> dict[str, str]:
+    """Returns the variables that make a run use the last release, or none if that is not configured."""
     given = {name: os.environ[source] for name, source in RELEASE.items() if os.environ.get(source)}
-    for name, source in RELEASE.items() if given else ():
+    if not given:
+        return {}
+    for name, source in RELEASE.items():
         if name not in given or not (REPOSITORY / given[name]).is_dir():
             sys.exit(f"error: {source} must name a folder; set both {' and '.join(RELEASE.values())}, or neither")
     return {name: str(REPOSITORY / path) for name, path in given.items()}

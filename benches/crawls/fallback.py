@@ -1,4 +1,8 @@
-"""The benchmark `fallback` of benches/README.md: python -m crawls.fallback"""
+"""The benchmark `fallback` of benches/README.md: python -m crawls.fallback
+
+Each site treats a cheap pool in another way, and an expensive gateway is that pool's fallback. The pages and the cost
+of a crawl are compared with those of the same client in one of the pools alone.
+"""
 
 import json
 import math
@@ -32,7 +36,7 @@ DEFAULT_CASES = r"-10/|^closed-100/|^(?!down|reopens).*-100/scrapy"
 
 
 class Closed(Limit):
-    """Refuses the cheap exits one page in `every`, from the second `start` of the crawl to the second `end`."""
+    """A site that refuses the cheap exits one page in `every`, between the seconds `start` and `end` of the crawl."""
 
     def __init__(self, every: int = 1, start: float = 0, end: float = math.inf) -> None:
         super().__init__()
@@ -41,7 +45,8 @@ class Closed(Limit):
         self._end = end
 
     def refusal_of(self, visit, now):
-        is_closed = self._start <= (now - self._hits[0].at if self._hits else 0) < self._end
+        elapsed = now - self._hits[0].at if self._hits else 0
+        is_closed = self._start <= elapsed < self._end
         is_in_section = int(visit.path.rpartition("/")[2]) % self._every == 0
         return FORBIDDEN if is_closed and is_in_section and visit.address in CHEAP_EXITS else None
 
@@ -53,8 +58,12 @@ class CheapBlocklist(Blocklist):
 
 @dataclass(frozen=True)
 class Setup(Kind):
-    """Its `goals` are the least share of the pages and the greatest share of the cost that `reference` gives alone."""
+    """A site, and the pool that crawls it.
 
+    Its `goals` are the least share of the pages and the greatest share of the cost, compared with `reference`.
+    """
+
+    #: The pool whose crawl without a fallback is the yardstick. It is empty if there is none.
     reference: str = "cheap"
     #: The pool that the crawler names: `both` is the cheap one with a fallback.
     uses: str = "both"
@@ -78,11 +87,12 @@ SITES = {
 
 @dataclass
 class Result:
+    #: The good pages a second.
     rate: float
-    #: For 1,000 good pages, by the bytes that have passed the proxies.
+    #: The cost of 1,000 good pages, by the bytes that have passed the proxies.
     cost: float
     lost: int
-    #: The bytes that the server has counted, as a share of those.
+    #: The bytes that the server has counted, as a share of those that have passed the proxies.
     counted: float
     #: The second of the crawl in which the last request came through the expensive pool.
     last_paid: float
@@ -105,11 +115,11 @@ class FallbackBench(Bench):
         cost = sum(size * (CHEAP_PRICE if exit in CHEAP_EXITS else EXPENSIVE_PRICE) for exit, size in sent.items())
         paid = [hit.at for hit, visit in zip(hits, site.visits, strict=True) if visit.address not in CHEAP_EXITS]
         return Result(
-            _good_pages(watched.hits) / watched.seconds,
-            cost / 1e6 / max(1, _good_pages(served)),
-            watched.lost,
-            usage(site)["bytes"] / site.bytes.total(),
-            max(paid, default=hits[0].at) - hits[0].at,
+            rate=_good_pages(watched.hits) / watched.seconds,
+            cost=cost / 1e6 / max(1, _good_pages(served)),
+            lost=watched.lost,
+            counted=usage(site)["bytes"] / site.bytes.total(),
+            last_paid=max(paid, default=hits[0].at) - hits[0].at,
         )
 
     def _options(self, client: str, kind: Kind) -> dict[str, object]:
@@ -119,7 +129,7 @@ class FallbackBench(Bench):
 
 
 def _good_pages(hits) -> int:
-    """A control request repeats a page, and adds none."""
+    """Counts each page that was served once, although the client may repeat it to test an exit."""
     return len({hit.path for hit in hits if not hit.was_refused})
 
 
@@ -136,7 +146,7 @@ def all_cases() -> Iterator[Case]:
 
 
 def report(cases: list[Case], results: dict[str, Result]) -> str:
-    """Also saves the table and the comparisons."""
+    """Returns the table of the results. It also saves that, and the comparisons with the goals."""
     lines = ["| case | pages a second | cost of 1,000 | pages lost | bytes counted | goals |", "|---" * 6 + "|"]
     comparisons = []
     for case in (case for case in cases if case.name in results):

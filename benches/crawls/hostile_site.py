@@ -1,4 +1,8 @@
-"""The benchmark `hostile-site`: python -m crawls.hostile_site [ROUNDS]"""
+"""The benchmark `hostile-site`: python -m crawls.hostile_site [ROUNDS]
+
+Scrapy crawls a site that bans exits, forbids some pages and shows captchas, with our middleware and with
+scrapy-rotating-proxies. During our crawl, lease-apiserver is killed. The figures are the medians of all rounds.
+"""
 
 import json
 import random
@@ -23,6 +27,7 @@ def seconds(run):
 
 
 def hostile_site(web, folder, contender):
+    """Crawls a new hostile site, and returns the figures by their names and units."""
     site = web.site()
     site.delay = 0.05
     bans = site.make_hostile(allowance=50)
@@ -57,6 +62,7 @@ def hostile_site(web, folder, contender):
 
 
 PEERS = ["scrapy-rotating-proxies", "scrapy-rotating-proxies, no cache"]
+#: For each figure that has a goal, this has the goal's text and its test.
 GOALS = {"pages lost": ("none", lambda ours, peer: ours == 0)}
 
 
@@ -70,7 +76,8 @@ def main(rounds=3):
     rows = []
     for peer_name in PEERS:
         for name, unit in results["ours"][0]:
-            ours, peer = (median(result[name, unit] for result in results[who]) for who in ("ours", peer_name))
+            ours = median(result[name, unit] for result in results["ours"])
+            peer = median(result[name, unit] for result in results[peer_name])
             goal, is_met = GOALS.get(name, (None, lambda *_: None))
             row = {"name": name, "unit": unit, "ours": ours, "peer": peer, "peerName": peer_name}
             rows.append(row | {"ratio": ours / peer if peer else None, "goal": goal, "met": is_met(ours, peer)})

@@ -49,12 +49,13 @@ def real_pages(folders: list[str]) -> list[Path]:
 
 
 def is_false_alarm(file: Path) -> bool:
-    """A large page is cut, so that its size alone does not save it."""
+    """Whether the table takes this page for a block. A large page is cut, so that its size does not save it."""
     with file.open("rb") as page:
         return find_block(200, HEADERS, page.read(MAX_BODY_BYTES)) is not None
 
 
 def crawl_seconds(client: str, urls: list[str]) -> float:
+    """Crawls the URLs in another process, and returns the processor time of that."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     if client == "Scrapy":
         with tempfile.TemporaryDirectory() as folder:
@@ -68,7 +69,7 @@ def crawl_seconds(client: str, urls: list[str]) -> float:
 
 
 def own_seconds(client: str, sample: list[bytes]) -> dict[str, float]:
-    """Returns the processor time for all pages. Only in Scrapy do we have to decompress them ourselves."""
+    """Returns the processor time of our two searches for blocks. Only in Scrapy does that include decompression."""
     table = 0.0
     unknown = 0.0
     watcher = UnknownBlocks()
@@ -98,7 +99,8 @@ def main() -> None:
         for client in ("requests", "Scrapy"):
             site = web.site()
             site.policy = lambda visit: (200, HEADERS, sample[int(visit.path.split("/")[2])])
-            short, long = (crawl_seconds(client, pages(site.https, count)) for count in (SHORT_CRAWL, LONG_CRAWL))
+            short = crawl_seconds(client, pages(site.https, SHORT_CRAWL))
+            long = crawl_seconds(client, pages(site.https, LONG_CRAWL))
             print(f"{client} needs {(long - short) / (LONG_CRAWL - SHORT_CRAWL) * 1e6:.0f} µs a page")
             for part, seconds in own_seconds(client, sample[SHORT_CRAWL:]).items():
                 percent = 100 * seconds / (long - short)

@@ -1,6 +1,7 @@
 """The benchmark `logins`: python -m crawls.logins
 
-It compares rotating crawls through squids that check a login for each lease with the same crawls through one password.
+Crawls that keep changing their exits go through squids that check a login for each lease. Their speed and memory are
+compared with those of the same crawls through squids with one password, which are called the peer.
 """
 
 import json
@@ -19,6 +20,7 @@ TOLERANCE = 0.1
 
 
 def row(name: str, unit: str, ours: float, peer: float, *, more_is_better: bool) -> dict[str, object]:
+    """Prints one comparison, and returns it in the form that every benchmark saves."""
     ratio = ours / peer
     goal = f">= {1 - TOLERANCE}" if more_is_better else f"<= {1 + TOLERANCE}"
     is_met = ratio >= 1 - TOLERANCE if more_is_better else ratio <= 1 + TOLERANCE

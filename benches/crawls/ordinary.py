@@ -1,6 +1,7 @@
 """The benchmark `ordinary` runs everyday jobs through healthy proxies, with our client and with round robin.
 
 ORDINARY_BENCH_CASES selects jobs with a regular expression. A job is repeated with each setting that the log advises.
+A gate is a limit whose breach fails the benchmark. The programs are in ordinary_programs.py.
 """
 
 import itertools
@@ -56,7 +57,9 @@ class Setup:
 
 @dataclass
 class Job:
+    #: The name of a function in ordinary_programs.py.
     program: str
+    #: The number of its threads, tasks or processes.
     at_once: int
     #: It sets up the sites, and returns the URLs and how many of them are good.
     sites: Callable
@@ -80,7 +83,10 @@ def one_host(web, *, count, seconds):
 
 
 def many_hosts(web, *, count, seconds, each=1, bad=(), share_domain=False):
-    """The names are new each time, because the server remembers hosts."""
+    """Sets up `count` hosts, the first of which have the troubles in `bad`.
+
+    Their names are new each time, because the server remembers hosts.
+    """
     ending = f"{'.' if share_domain else '-'}{uuid.uuid4().hex[:8]}.com"
     hosts = [f"host{number}{ending}" for number in range(count)]
     web.name(_site(web, seconds), hosts[len(bad) :])
@@ -93,13 +99,13 @@ def many_hosts(web, *, count, seconds, each=1, bad=(), share_domain=False):
 
 
 def logins(web):
-    """A cookie is valid only for the address that got it, so a login that moves loses its pages."""
+    """Sets up a site whose cookie is valid only for the address that got it, so a login that moves loses its pages."""
 
     def answer(visit):
         cookie = f"visitor={visit.address}"
-        return (
-            (200, {"Set-Cookie": cookie}, "Hello") if visit.headers.get("cookie") in (None, cookie) else (401, {}, "")
-        )
+        if visit.headers.get("cookie") in (None, cookie):
+            return 200, {"Set-Cookie": cookie}, "Hello"
+        return 401, {}, ""
 
     site = _site(web, 1)
     site.policy = answer
@@ -107,7 +113,7 @@ def logins(web):
 
 
 def tokens(web):
-    """A token is valid for ten pages."""
+    """Sets up a site whose tokens are valid for ten pages each."""
     site = _site(web, 0.1)
     uses = Counter()
     numbers = itertools.count()
@@ -178,6 +184,7 @@ def _api_requests() -> Counter[str]:
 
 
 def _run(web, job, log, client, environment=None):
+    """Runs the job's program with the fields in `client`, and returns its figures."""
     urls, good = job.sites(web)
     order = {"program": job.program, "at_once": job.at_once, "logs_in": job.logs_in, "urls": urls} | client
     # No program checks certificates, and requests would parse those of the system for each connection.
@@ -249,9 +256,8 @@ def main():
                 limit = {"CONCURRENT_REQUESTS_PER_DOMAIN": job.at_once}
                 peers["scrapy-rotating-proxies"] = PEERS["scrapy-rotating-proxies"] | limit
             for peer, options in peers.items():
-                show(
-                    name, peer, _run(web, job, FOLDER / f"{name} {peer}.log", {"proxies": proxies, "options": options})
-                )
+                result = _run(web, job, FOLDER / f"{name} {peer}.log", {"proxies": proxies, "options": options})
+                show(name, peer, result)
             for setup in job.setups:
                 log = FOLDER / f"{name} {setup.title}.log"
                 result = _run_ours(web, job, log, proxies, setup)

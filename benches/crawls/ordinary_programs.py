@@ -38,16 +38,16 @@ def new_session():
 
     class RoundRobin(requests.Session):
         #: A login needs one address, so such a session keeps its first proxy.
-        own = next(proxies) if job["logs_in"] else None
+        kept_proxy = next(proxies) if job["logs_in"] else None
 
         def get(self, url, **options):
-            for left in range(RETRIES, -1, -1):
+            for retries_left in range(RETRIES, -1, -1):
                 try:
-                    response = super().get(url, proxies={"https": self.own or next(proxies)}, **options)
-                    if not (left and is_retried(response.status_code)):
+                    response = super().get(url, proxies={"https": self.kept_proxy or next(proxies)}, **options)
+                    if not (retries_left and is_retried(response.status_code)):
                         break
                 except requests.RequestException:
-                    if not left:
+                    if not retries_left:
                         raise
             return response
 
@@ -84,7 +84,7 @@ def session_per_thread():
 
 
 def processes():
-    """The second pool of workers needs the exits that the first one has had."""
+    """Uses two pools of workers, one after the other. The second needs the exits that the first has had."""
     calls = []
     for urls in (job["urls"][::2], job["urls"][1::2]):
         with multiprocessing.get_context("fork").Pool(job["at_once"]) as workers:
@@ -171,5 +171,6 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(message)s")
     warnings.filterwarnings("ignore", "Unverified HTTPS")
     began = time.monotonic()
-    results = globals()[job["program"]]()
+    program = globals()[job["program"]]
+    results = program()
     print(json.dumps({"calls": results, "seconds": time.monotonic() - began, "processor": sum(os.times()[:4])}))

@@ -1,6 +1,7 @@
 """The case `idle-probes` of the benchmark `rate-limit`: python -m crawls.probes
 
-It compares the estimate of `kubectl px top` with the bytes that pass the proxies.
+It measures what the health probes of an idle pool cost in a day, and compares that with the estimate of
+`kubectl px top`.
 """
 
 import asyncio
@@ -17,9 +18,11 @@ from crawling.web import Web, _read, self_signed
 
 from . import RESULTS
 
+#: The dollars for a gigabyte.
 PRICE = 4
+#: The most dollars that the probes of a new pool should cost in a day.
 GOAL = 0.5
-#: Four of the usual intervals.
+#: The length of the measurement, which is four of the usual intervals between probes.
 IDLE_SECONDS = 120
 #: The number of further certificates with which the target's chain has about 4 kB, like that of a public site.
 PADDING = 12
@@ -57,10 +60,18 @@ def measure(web: Web, name: str, size: int, *, is_new: bool) -> tuple[float, flo
         daily = (meter.bytes - before) * DAY_SECONDS / IDLE_SECONDS
         print(f"{name}: {one_probe} bytes for a probe, and {meter.bytes - before} in {IDLE_SECONDS} idle seconds")
         # The next round of a new pool is hours away, so it is added here.
-        rare = kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}")
-        if rare:
-            daily += size * one_probe * DAY_SECONDS / int(rare)
+        healthy_interval = kubectl("get", "proxypool", name, "-o", "jsonpath={..healthyIntervalSeconds}")
+        if healthy_interval:
+            daily += size * one_probe * DAY_SECONDS / int(healthy_interval)
     return estimated_bytes(output, name) * PRICE / 1e9, daily * PRICE / 1e9
+
+
+def row(name: str, ours: float, peer: float, peer_name: str, *, goal: str, is_met: bool) -> dict[str, object]:
+    """Returns a comparison in the form that every benchmark saves, and prints it if it misses its goal."""
+    names = {"name": f"idle-probes/{name}", "unit": "dollars a day", "peerName": peer_name}
+    if not is_met:
+        print(f"- {names['name']}: the goal ({goal}) is not met")
+    return names | {"ours": ours, "peer": peer, "ratio": ours / peer, "goal": goal, "met": is_met}
 
 
 def main() -> None:
@@ -69,15 +80,10 @@ def main() -> None:
         for name, size, is_new in ("existing-100", 100, False), ("new-1000", 1000, True):
             estimated, measured = measure(web, name, size, is_new=is_new)
             print(f"{name}: a day costs {measured:.2f}, and the estimate is {estimated:.2f}", flush=True)
-            goals = [
-                ("estimate", estimated, measured, "measured", "0.5 to 2", measured / 2 <= estimated <= 2 * measured)
-            ]
-            goals += [("cost", measured, GOAL, "goal", "<= 1", measured <= GOAL)] if is_new else []
-            for figure, ours, peer, peer_name, goal, is_met in goals:
-                names = {"name": f"idle-probes/{name}: {figure}", "unit": "dollars a day", "peerName": peer_name}
-                rows.append(names | {"ours": ours, "peer": peer, "ratio": ours / peer, "goal": goal, "met": is_met})
-                if not is_met:
-                    print(f"- {names['name']}: the goal ({goal}) is not met")
+            is_close = measured / 2 <= estimated <= 2 * measured
+            rows.append(row(f"{name}: estimate", estimated, measured, "measured", goal="0.5 to 2", is_met=is_close))
+            if is_new:
+                rows.append(row(f"{name}: cost", measured, GOAL, "goal", goal="<= 1", is_met=measured <= GOAL))
     RESULTS.mkdir(parents=True, exist_ok=True)
     (RESULTS / "idle-probes.json").write_text(json.dumps(rows, indent=2))
 

@@ -1,4 +1,8 @@
-"""The benchmark `rate-limit` of benches/README.md: python -m crawls.rate_limit"""
+"""The benchmark `rate-limit` of benches/README.md: python -m crawls.rate_limit
+
+A case is one client that crawls one kind of site without end, and is measured for a fixed time. The peers are the
+clients that we compare with, mostly scrapy-rotating-proxies. A hit is a request as the site has recorded it.
+"""
 
 import json
 import os
@@ -42,7 +46,7 @@ from crawling.web import PASSWORD, Site, Web
 from . import RESULTS
 
 EXITS = [f"127.1.{number // 100}.{101 + number % 100}" for number in range(1000)]
-#: By their number of exits.
+#: The names of the pools, by their number of exits.
 POOLS = {1: "one", 4: "four", 10: "ten", 20: "twenty", CHEAP_LIST["good"]: "good", 100: "hundred", 1000: "thousand"}
 GATEWAYS = {
     "rotating": {"mode": "Rotating"},
@@ -104,9 +108,11 @@ class Kind:
 
     @property
     def allowed(self) -> float | None:
+        """The pages a second that the site allows all exits together, on average over the crawl."""
         return self.rate and self.exits * (self.rate + (self.later_rate or self.rate)) / 2
 
 
+#: The lower goals for sites whose limit is hard to learn.
 HARD = (0.7, 0.05)
 KINDS = {
     "bans": Kind("5 a second, bans those who go on", partial(BanningBucket, 5, 5), 5),
@@ -122,7 +128,7 @@ KINDS = {
     "random": Kind("*hard:* 429 at random, 1 %", partial(Lottery, 0.01), None, 0.5, goals=HARD),
     "unlimited": Kind("no limit", Limit, None, 0.25),
 }
-#: Each with its default answer, and with the pages a second that it allows. They are measured in the second half.
+#: The real limiters, each with its title, its setup, and the pages a second that it allows.
 LIMITERS = {
     "nginx": ("nginx `limit_req`, 1 a second, 503", partial(Nginx, 1, 5), 1),
     "nginx-no-burst": ("the same without a burst", partial(Nginx, 1), 1),
@@ -273,6 +279,7 @@ class Case:
         return f"{self.site}/{self.client}"
 
     def disturbs(self, other: "Case") -> bool:
+        """Whether the two must not run at once, because this one restarts the server or needs the whole machine."""
         restarts_server = (self.site == "second" or self.site.endswith("-restart")) and other.client not in PEERS
         return restarts_server or self.site.endswith("unlimited")
 
@@ -307,17 +314,21 @@ class Bench(Web):
             return result if case.client in PEERS else _with_status(result, site)
 
     def second_crawl(self, case: Case) -> Result:
+        """Measures how soon a crawl reaches the rate that an earlier one has learned before a restart."""
         with self._site(case.kind) as (site, limit, url):
             with self._crawler(case.client, case.kind, f"{url}/first") as crawler:
                 self._watch(case.kind, limit, [crawler])
             with killed("lease-apiserver"):
                 pass
-            known = case.kind.exits * site_status(site).get("learnedRequestsPerSecond", 0)
-            assert known, "no rate is stored. The first crawl may have been too short or too slow to reach the limit"
+            learned_rate = case.kind.exits * site_status(site).get("learnedRequestsPerSecond", 0)
+            assert learned_rate, (
+                "no rate is stored. The first crawl may have been too short or too slow to reach the limit"
+            )
             with self._crawler(case.client, case.kind, f"{url}/second") as crawler:
                 result = _with_status(self._watch(case.kind, limit, [crawler]), site)
         times = [hit.at for hit in result.hits if not hit.was_refused]
-        count = round(0.9 * known)
+        # The crawl has reached the rate once 90 % of a second's pages come within one second.
+        count = round(0.9 * learned_rate)
         ends = (end for start, end in zip(times, times[count - 1 :], strict=False) if end - start <= 1)
         reached = next(ends, times[0] + result.seconds) - times[0]
         result.extras = [("seconds until it is at the learned rate", reached, 5)]
@@ -344,6 +355,7 @@ class Bench(Web):
         return result
 
     def under_ceiling(self, case: Case) -> Result:
+        """Measures four processes that share one ceiling."""
         with self._site(case.kind) as (site, limit, url), ExitStack() as stack:
             apply_site(site, maxRequestsPerSecond=CEILING)
             clients = enumerate([*OURS, *OURS])
@@ -388,13 +400,18 @@ class Bench(Web):
             return {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE, "CRAWL_LEASES_POOL": kind.pool, **limit}
         if client == "plain":
             retries = {"RETRY_TIMES": 5, "RETRY_HTTP_CODES": [403]}
-            return {"PROXY": self.pools[kind.pool][0][0], "CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads, **retries}
+            proxies, _ = self.pools[kind.pool]
+            return {"PROXY": proxies[0], "CONCURRENT_REQUESTS_PER_DOMAIN": kind.threads, **retries}
         middlewares = {
             "rotating_proxies.middlewares.RotatingProxyMiddleware": 610,
             "rotating_proxies.middlewares.BanDetectionMiddleware": 620,
         }
         settings: dict[str, object] = {"AUTOTHROTTLE_ENABLED": client == "peer-autothrottle"}
-        settings["ROTATING_PROXY_LIST"] = self.pools[kind.pool][0] if kind.is_cheap else self.proxies[: kind.exits]
+        if kind.is_cheap:
+            proxies, _ = self.pools[kind.pool]
+        else:
+            proxies = self.proxies[: kind.exits]
+        settings["ROTATING_PROXY_LIST"] = proxies
         if client == "peer-timeout":
             settings["DOWNLOAD_TIMEOUT"] = 10
         if client == "peer-ideal" and kind.rate:
@@ -408,7 +425,7 @@ class Bench(Web):
         return {"DOWNLOADER_MIDDLEWARES": middlewares, **settings}
 
     def _watch(self, kind: Kind, limit: Limit, crawlers: list[Crawler]) -> Result:
-        """Measures from the next request that the site sees."""
+        """Measures the crawlers for the length of this kind, from the next request that the site sees."""
 
         def processor_seconds() -> float:
             for crawler in crawlers:
@@ -435,7 +452,7 @@ class Bench(Web):
 
 
 def _idle_seconds() -> float:
-    """The mean of all cores."""
+    """Returns for how long the machine's cores have been idle, as their mean."""
     return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
 
 
@@ -483,6 +500,7 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
         room = min(cores - sum(other.load for other in others), idle_cores - SPARE_CORES)
         return not others or (not is_disturbed and case.load <= room)
 
+    # The cases that disturb others come first, and then the longest ones.
     waiting = sorted(
         cases, key=lambda case: (not case.site.endswith("unlimited"), case.site != "second", -case.kind.length)
     )
@@ -503,9 +521,10 @@ def side_by_side(bench: Bench, cases: list[Case], cores: float) -> Iterator[tupl
 
 
 def with_pools(bench: Bench, cases: list[Case], cores: float) -> Iterator[tuple[Case, Future[Result]]]:
-    """The largest pool comes last, because its health probes would slow down the other cases."""
+    """Creates the pools, and runs the cases. The largest pool comes last, because its probes would slow the others."""
     largest = [case for case in cases if case.kind.exits == len(EXITS)]
-    for part in filter(None, ([case for case in cases if case not in largest], largest)):
+    others = [case for case in cases if case not in largest]
+    for part in filter(None, (others, largest)):
         with pools(bench, {case.kind.pool: bench.pools[case.kind.pool] for case in part}, dead=bench.dead):
             yield from side_by_side(bench, part, cores)
 
@@ -536,7 +555,10 @@ class Report:
         return [case for case in self._cases if case.name in self._results]
 
     def _allowed(self, case: Case) -> float | None:
-        """A site that allows any rate is compared with the site without a limit, and that one with the peer."""
+        """Returns the pages a second to compare with.
+
+        A site that allows any rate is compared with the site without a limit, and that one with the peer.
+        """
         reference = self._results.get(f"unlimited/{'peer' if case.site == 'unlimited' else case.client}")
         if case.site.startswith("tls-"):
             reference = self._results.get("tls-unlimited/crawlee-list") if case.site == "tls-unlimited" else None

@@ -2,7 +2,7 @@
 
 Several crawlers with default settings share four exits for a site behind nginx. They start one after the other, their
 pages are counted once all run, and then one of them is killed. The regular expression REPLICAS_BENCH_CASES selects
-cases. The benchmark fails if a figure misses its gate.
+cases. Each figure has a goal, and a looser gate that fails the benchmark if it is missed.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ RATE = 1
 BURST = 5
 PAGE_SECONDS = 0.5
 SECONDS_APART = 20
-#: Seconds after the start of a case. They are the same in all cases, so that each has had as long to learn the rate.
+#: The schedule of a case, in seconds after its start. It is the same for all, so each has as long to learn the rate.
 ALL_RUN = 160
 LEADER_KILLED = 200
 CRAWLER_KILLED = 260
@@ -83,13 +83,15 @@ CASES = [
 
 @dataclass
 class Result:
-    #: Times count from the start of the case.
+    #: The requests that the site has seen. All times count from the start of the case.
     hits: list[Hit]
+    #: When each crawler has started.
     starts: list[float]
     #: The errors of the pages that the surviving crawlers have given up.
     lost: list[str]
 
     def pages(self, start: float = ALL_RUN, end: float = CRAWLER_KILLED) -> list[int]:
+        """Returns the number of good pages of each crawler in this period."""
         counts = Counter(_sender(hit) for hit in self.hits if start <= hit.at < end and not hit.was_refused)
         return [counts[number] for number in range(len(self.starts))]
 
@@ -103,6 +105,7 @@ class Result:
 
 
 def _sender(hit: Hit) -> int:
+    """Returns the number of the crawler, with which its paths begin."""
     return int(hit.path.split("/")[1])
 
 
@@ -145,6 +148,7 @@ def _running(name: str, command: list[str], folder: Path) -> Iterator[subprocess
 
 
 def _read(port: int, path: str) -> str:
+    """Returns a page from this port on loopback, or an empty string if the request fails."""
     with suppress(OSError), build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}{path}", timeout=10) as answer:
         return answer.read().decode()
     return ""
@@ -183,7 +187,8 @@ class Bench(Web):
                 sleep_until(CRAWLER_KILLED)
                 # The sender of the last request is the most likely to hold an exit.
                 victim = _sender(nginx.hits[-1])
-                crawlers.pop(victim).check()
+                killed_crawler = crawlers.pop(victim)
+                killed_crawler.check()
                 pods[victim].close()
             # nginx logs a request when it has answered it.
             sleep_until(END + 2 * PAGE_SECONDS)
@@ -205,7 +210,8 @@ class Bench(Web):
         program, *arguments = (process / "cmdline").read_text().split("\0")[:-1]
         flags = dict(zip(arguments[::2], arguments[1::2], strict=True))
         folder = (process / "cwd").readlink()
-        url, peer_url = (f"http://127.0.0.1:{reserve_port()}" for _ in range(2))
+        url = f"http://127.0.0.1:{reserve_port()}"
+        peer_url = f"http://127.0.0.1:{reserve_port()}"
         etcd = [subprocess.check_output(["devcluster", "build", "etcd"], text=True).strip()]
         etcd += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--listen-peer-urls={peer_url}"]
         ports = [reserve_port() for _ in range(SERVERS)]
@@ -284,17 +290,17 @@ def report(results: dict[Case, Result]) -> bool:
         notes.append(f"- {case.name}: first pages after {[round(wait, 1) for wait in waits]} s, and {pages} pages")
         notes += [f"- {case.name}: a page was lost with {error}" for error in result.lost[:1]]
         figures = [
-            Figure("seconds to a first page", max(waits), "<=", 90, 10),
-            Figure("smallest share", share, ">=", 0.25, 0.8),
-            Figure("pages lost", len(result.lost), "<=", 0, 0),
+            Figure("seconds to a first page", max(waits), "<=", gate=90, goal=10),
+            Figure("smallest share", share, ">=", gate=0.25, goal=0.8),
+            Figure("pages lost", len(result.lost), "<=", gate=0, goal=0),
         ]
         if reference:
-            figures.append(Figure("all together", result.rate() / reference, ">=", 0, 0.95))
+            figures.append(Figure("all together", result.rate() / reference, ">=", gate=0, goal=0.95))
         for seconds in CEILING_SECONDS if case.ceiling else ():
             # Each lease may send a request at the very start of a period.
             most = most_within(seconds, result.hits)
             limit = case.ceiling * seconds + EXITS
-            figures.append(Figure(f"most requests in {seconds} s", most, "<=", limit, limit))
+            figures.append(Figure(f"most requests in {seconds} s", most, "<=", gate=limit, goal=limit))
             notes.append(f"- {case.name}: at most {most} requests in any {seconds} s")
         for figure in figures:
             name = f"{case.name}: {figure.name}"

@@ -67,6 +67,7 @@ def _baseline() -> list[Result] | None:
 
 
 def _simulate(cases: list[tuple[str, int]], program: Path, processes: int, without: str) -> Iterator[Result]:
+    """Crawls each case with our client and with round robin, each in a new process, and yields the results."""
     variant = os.environ.get("VARIANT", "")
     prints_log = os.environ.get("LOG") == "1"
     forks = multiprocessing.get_context("fork")
@@ -77,10 +78,14 @@ def _simulate(cases: list[tuple[str, int]], program: Path, processes: int, witho
         server = ServerFiles(program, compile_seeded_random(Path(folder)))
         jobs = []
         for kind, seed in cases:
-            jobs += [job.Job(kind, seed, variant, server, prints_log, without), job.Job(kind, seed, variant, None)]
+            jobs.append(job.Job(kind, seed, variant, server, prints_log, without))
+            jobs.append(job.Job(kind, seed, variant, server=None))
         figures = pool.imap(job.run, jobs)
         for kind, seed in cases:
-            yield Result(kind, seed, KINDS[kind](seed).description, next(figures), next(figures))
+            description = KINDS[kind](seed).description
+            ours = next(figures)
+            round_robin = next(figures)
+            yield Result(kind, seed, description, ours, round_robin)
 
 
 def main() -> None:

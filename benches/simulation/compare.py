@@ -1,4 +1,7 @@
-"""Compares our crawls in two files of results, for each kind of case: python -m simulation.compare BEFORE AFTER"""
+"""Compares our crawls in two files of results, for each kind of case: python -m simulation.compare BEFORE AFTER
+
+A gate is a figure that must not grow at all, such as the lost pages. A goal is one that should not grow by much.
+"""
 
 import sys
 from dataclasses import dataclass, field
@@ -21,6 +24,7 @@ class Comparison:
     pairs: list[tuple[Figures, Figures]] = field(default_factory=list)
 
     def add(self, kind: str, pairs: Pairs) -> None:
+        """Compares the sums of one kind. For each figure that has changed, it names the seed that has changed most."""
         self.pairs += pairs.values()
         before, after = zip(*pairs.values(), strict=True)
         if any(crawl.error for crawl in before + after):
@@ -32,9 +36,13 @@ class Comparison:
             if abs(new - old) <= (0 if figure in GATES else TOLERANCE * old):
                 continue
             growth = {seed: getattr(late, figure) - getattr(early, figure) for seed, (early, late) in pairs.items()}
-            seed = (max if new > old else min)(growth, key=growth.__getitem__)
-            worse = self.failed_gates if figure in GATES else self.missed_goals
-            (worse if new > old else self.gains).append(f"{kind}: {_change(figure, old, new)}, most in seed {seed}")
+            if new > old:
+                seed = max(growth, key=growth.__getitem__)
+                findings = self.failed_gates if figure in GATES else self.missed_goals
+            else:
+                seed = min(growth, key=growth.__getitem__)
+                findings = self.gains
+            findings.append(f"{kind}: {_change(figure, old, new)}, most in seed {seed}")
 
     def __str__(self) -> str:
         sections = {"Gains": self.gains, "Missed goals": self.missed_goals, "Failed gates": self.failed_gates}
@@ -55,7 +63,7 @@ def _change(figure: str, old: float, new: float) -> str:
 
 
 def compare(before: list[Result], after: list[Result]) -> Comparison:
-    """The later run may have only some of the earlier cases, but no others."""
+    """Compares two runs. The later one may have only some of the earlier cases, but no others."""
     earlier = {(case.kind, case.seed, case.description): case.ours for case in before}
     comparison = Comparison(failed_gates=[] if after else ["the later run has no cases"])
     for kind, cases in by_kind(after).items():

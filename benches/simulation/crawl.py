@@ -58,6 +58,7 @@ class Crawl:
         return self._figures(api_requests=0)
 
     async def _run(self, new_client: Callable[[int, Crawler], HttpClient]) -> None:
+        """Runs all crawlers to their end. `new_client` gets the number of each and its settings."""
         await asyncio.sleep(SETUP_SECONDS)
         self._scenario.website.front.started = time.monotonic()
         async with asyncio.TaskGroup() as group:
@@ -79,6 +80,7 @@ class Crawl:
         await client.close()
 
     async def _run_thread(self, crawler: Crawler, session: Session, urls: Iterator[str]) -> None:
+        """Fetches pages until none is left. It is a task, which stands for one thread of the program."""
         for url in urls:
             try:
                 response = await crawler.program(session, url)

@@ -22,6 +22,7 @@ Parts = asyncio.Queue[Any]
 
 class ServerFiles(NamedTuple):
     program: Path
+    #: A library that is preloaded into the server, so that its random numbers follow from the seed.
     seeded_random: Path
 
 
@@ -45,11 +46,13 @@ class LeaseServer:
         self.requests = 0
 
     def send(self, **command: object) -> None:
+        """Queues a command for the next exchange with the server."""
         self._commands.append(command)
         self._has_commands.set()
 
     @asynccontextmanager
     async def request(self, method: str, path: str, body: bytes = b"") -> AsyncIterator[Parts]:
+        """Sends an HTTP request, within the server's rate. It yields the queue in which the response arrives."""
         self.requests += 1
         self._busy_until = max(self._busy_until, clock.elapsed()) + self._seconds_per_request
         await asyncio.sleep(self._busy_until - clock.elapsed())
@@ -64,6 +67,7 @@ class LeaseServer:
             self._commands.append({"close": id})
 
     async def keep_exchanging(self) -> None:
+        """Sends the queued commands and delivers the responses, until it is cancelled."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(POLL_SECONDS if self._responses else None):

@@ -1,4 +1,7 @@
-"""Turns one mechanism of the rule for failures off, so that a comparison shows its effect."""
+"""Turns one mechanism of the client's rule for failures off, so that two runs show its effect.
+
+The README of this folder says what each mechanism does.
+"""
 
 import math
 from collections.abc import Callable
@@ -13,8 +16,11 @@ def _always(value: object) -> Callable[..., object]:
     return lambda *_, **__: value
 
 
-def _state(name: str) -> Callable[..., Any]:
-    """The name is looked up late, because BENCH_CLIENT_SOURCE may name a client without it."""
+def _always_named(name: str) -> Callable[..., Any]:
+    """Returns a function that always returns the rule's value with this name.
+
+    The name is looked up late, because BENCH_CLIENT_SOURCE may name a client without it.
+    """
     return lambda *_, **__: resolve_name(RULE + name)
 
 
@@ -41,7 +47,7 @@ MECHANISMS: dict[str, dict[str, object]] = {
     "robots-txt": {
         f"{name}._is_robots_txt": property(_never, lambda *_: None) for name in ("retry.Retries", "strikes.Strikes")
     },
-    "hops": {"hops.Hops.choose": _state("hops.Restart.FIRST_URL")},
+    "hops": {"hops.Hops.choose": _always_named("hops.Restart.FIRST_URL")},
     "challenges": {"attempt.Attempt.returns_challenge": False},
     "early-fallback": {"fallbacks.Fallbacks.admit_early": _never},
     "fallback-ration": {"fallbacks._Ration.take": _always(True)},
@@ -49,6 +55,6 @@ MECHANISMS: dict[str, dict[str, object]] = {
 
 
 def turn_off(mechanism: str) -> None:
-    """This lasts until the process ends. A property takes the place of a field, which its class need not have."""
+    """Patches the rule until the process ends. A property replaces a field, which its class need not declare."""
     for name, value in MECHANISMS[mechanism].items():
         mock.patch(RULE + name, value, create=isinstance(value, property)).start()

@@ -56,6 +56,8 @@ class OurClient:
 
 
 class _Library(Library[Request, Response, Transport]):
+    """The simulated network, as an HTTP library for the client's `Adapter`."""
+
     network_errors = (NoResponse,)
 
     def __init__(self, network: Network) -> None:
@@ -110,6 +112,8 @@ class _Library(Library[Request, Response, Transport]):
 
 
 class _RedirectingLibrary(_Library):
+    """A library that follows redirects within one attempt, as Crawlee's does."""
+
     async def send(self, transport: Transport, request: Request, meter: Any) -> Response:
         while True:
             try:
@@ -163,7 +167,7 @@ class _ApiTransport:
 
 
 class _ControlStream:
-    """The reader and the writer of the connection through which the client sends a control CONNECT."""
+    """The reader and the writer of the connection with which the client tests whether a proxy opens a tunnel."""
 
     def __init__(self, network: Network, proxy: str) -> None:
         self._network = network

@@ -83,5 +83,6 @@ async def get_with_token(session: Session, url: str) -> Response:
         response = await get(session, url)
         if response.status != 403:
             return response
-    session.headers["authorization"] = (await post(session, urljoin(url, TOKEN_PATH))).text
+    token = await post(session, urljoin(url, TOKEN_PATH))
+    session.headers["authorization"] = token.text
     return await get(session, url)

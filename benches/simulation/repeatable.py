@@ -23,7 +23,7 @@ def make_repeatable(seed: str) -> None:
 
 
 def _replace_hashes_of_addresses(package: str) -> None:
-    """By default, a set orders objects by their addresses in memory."""
+    """Makes the package's objects hash by serial numbers, because a set would order them by their addresses."""
     modules = [module for name, module in sys.modules.items() if name.startswith(package)]
     for module in modules:
         for item in vars(module).values():
@@ -33,7 +33,7 @@ def _replace_hashes_of_addresses(package: str) -> None:
 
 
 def _serial_number(item: object) -> int:
-    """An object with slots has no room for a number. Equal hashes are slower, but give a fixed order too."""
+    """Returns the object's number. One with slots has no room for it and gets 0, which gives a fixed order too."""
     fields: dict[str, int] | None = getattr(item, "__dict__", None)
     if fields is None:
         return 0

@@ -12,8 +12,9 @@ GATES = ("lost", "wrong", "repeated_actions", "lost_logins")
 
 @dataclass(frozen=True)
 class Figures:
-    #: The good pages that the program has not got, and the other pages that it has got with a status of success.
+    #: The good pages that the program has not got.
     lost: int = 0
+    #: The responses that had a status of success, but not the text of their page.
     wrong: int = 0
     #: How often the site has carried out an action again, and how often the program has had to log in again.
     repeated_actions: int = 0
@@ -23,6 +24,7 @@ class Figures:
     #: The requests that have reached a proxy, and those among them that went through a fallback pool.
     requests: int = 0
     paid_requests: int = 0
+    #: The tunnels that the client has asked for only to test a proxy.
     control_connects: int = 0
     api_requests: int = 0
     seconds: float = 0

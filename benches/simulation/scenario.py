@@ -50,7 +50,7 @@ class Scenario:
 
     @classmethod
     def of(cls, case: Case, website: Callable[[Site], Website] = Website, **crawler: Any) -> "Scenario":
-        """One crawler with these fields fetches the pages of the case."""
+        """Returns a scenario in which one crawler with the fields in `crawler` fetches the pages of the case."""
         pool = Pool.of(case)
         site = pool.proxies.site
         return cls(str(case), [pool], website(site), [Crawler(site.urls, **crawler)], set(site.good))

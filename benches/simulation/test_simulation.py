@@ -28,6 +28,7 @@ KINDS = [
 
 
 def simulate(folder, kinds, variant="", without="", seed="0"):
+    """Runs the benchmark for these kinds of case, and returns the result of each."""
     file = folder / "results.jsonl"
     settings = {"KINDS": f"^({'|'.join(kinds)})$", "SEEDS": seed, "VARIANT": variant, "JOBS": "1", "BASELINE": ""}
     settings["WITHOUT"] = without
@@ -62,28 +63,34 @@ def test_a_healthy_site_costs_no_more_requests_than_with_round_robin(results):
     "kind", ["failures/vendor-outage", "rate-limit/real-nginx", "special/mostly-banned", "special/hops-without-turns"]
 )
 def test_we_get_the_pages_that_round_robin_loses(results, kind):
-    assert results[kind].ours.lost == 0 < results[kind].round_robin.lost
+    assert results[kind].ours.lost == 0
+    assert results[kind].round_robin.lost > 0
 
 
 def test_a_login_outlasts_a_rate_limit(results):
     ours = results["sessions/limits"].ours
-    assert (ours.lost, ours.wrong, ours.lost_logins) == (0, 0, 0)
+    assert ours.lost == 0
+    assert ours.wrong == 0
+    assert ours.lost_logins == 0
     assert results["sessions/limits"].round_robin.lost > 0
 
 
 def test_no_post_is_carried_out_twice(results):
     ours = results["posts/limits"].ours
-    assert ours.repeated_actions == 0 < ours.requests
+    assert ours.repeated_actions == 0
+    assert ours.requests > 0
 
 
 def test_a_closed_site_is_crawled_through_the_fallback_pool(results):
     ours = results["special/second-crawler-falls-back"].ours
-    assert ours.lost == 0 < ours.paid_requests
+    assert ours.lost == 0
+    assert ours.paid_requests > 0
 
 
 def test_a_crawl_without_retries_is_stuck_on_a_banned_exit_without_its_mechanism(results, tmp_path):
     (without,) = simulate(tmp_path, ["bad-luck/no-retries"], without="leave-address").values()
-    assert results[without.kind].ours.lost == 1 < without.ours.lost
+    assert results[without.kind].ours.lost == 1
+    assert without.ours.lost > 1
 
 
 @pytest.mark.group("slow")
@@ -95,7 +102,7 @@ def test_no_call_outlasts_its_deadline_by_a_second(tmp_path):
 
 @pytest.mark.group("slow")
 def test_a_refused_control_request_is_not_taken_for_a_redirect(tmp_path):
-    """With this seed, the rate limit refuses a hop and then its control request."""
+    """With this seed, the rate limit refuses a redirect's target, and then the request that tests the exit."""
     (case,) = simulate(tmp_path, ["special/hops-without-turns"], seed="100").values()
     assert case.ours.lost == case.ours.repeated_actions == 0
 
@@ -103,7 +110,8 @@ def test_a_refused_control_request_is_not_taken_for_a_redirect(tmp_path):
 @pytest.mark.group("slow")
 def test_a_crawl_of_many_hosts_is_gentle_on_a_slow_api(tmp_path):
     (case,) = simulate(tmp_path, ["ordinary/slow-api"]).values()
-    assert case.ours.lost == 0 and case.ours.api_requests <= 3.5 * case.ours.requests
+    assert case.ours.lost == 0
+    assert case.ours.api_requests <= 3.5 * case.ours.requests
 
 
 @pytest.mark.parametrize(
@@ -124,7 +132,8 @@ def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice)
     monkeypatch.setenv("LOG", "1")
     simulate(tmp_path, [kind])
     *_, last = [line for line in capfd.readouterr().out.splitlines() if "Summary of" in line]
-    assert advice in last and "have a problem" not in last
+    assert advice in last
+    assert "have a problem" not in last
 
 
 @pytest.mark.parametrize(
@@ -134,7 +143,8 @@ def test_the_log_names_our_own_limit(tmp_path, monkeypatch, capfd, kind, advice)
 @pytest.mark.group("slow")
 def test_a_program_does_not_wait_for_its_own_leases(tmp_path, kind):
     (case,) = simulate(tmp_path, [kind]).values()
-    assert case.ours.lost == 0 and case.ours.seconds < 1.2 * case.round_robin.seconds
+    assert case.ours.lost == 0
+    assert case.ours.seconds < 1.2 * case.round_robin.seconds
 
 
 def test_each_mechanism_can_be_turned_off():

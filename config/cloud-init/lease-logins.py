@@ -80,7 +80,7 @@ def write_file(path: Path, text: str, mode: int = 0o644, owner: str | None = Non
     os.close(folder)
 
 
-# Logins and lists
+# Logins and lists. A binding is one lease's use of this proxy. Its serial number, the token, is in its user name.
 
 
 class Key:
@@ -227,7 +227,7 @@ class SavedList:
             return offered.serial
 
 
-# The subcommands that squid runs
+# The subcommands that squid runs. `check` judges each login, and `log` writes the access log.
 
 
 class LoginVerdict(Enum):
@@ -291,7 +291,7 @@ def log(options: argparse.Namespace) -> None:
             warn(f"A line of the log is lost: {error}")
 
 
-# The service
+# The service. It receives the operator's lists of live bindings, and closes the tunnels of those that have ended.
 
 
 class ListServer(ThreadingHTTPServer):

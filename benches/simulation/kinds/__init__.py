@@ -1,4 +1,4 @@
-"""All kinds of case. Each is a function that draws a scenario from a seed."""
+"""All kinds of case, by their names. Each is a function that draws a scenario at random from a seed."""
 
 from . import bad_luck, benchmarks, combinations, gateways, kept_exit, ordinary, repetitions, special
 

@@ -1,4 +1,8 @@
-"""Crawls in which a good page can fail several times in a row, through no fault of its own."""
+"""Crawls in which a good page can fail several times in a row, through no fault of its own.
+
+Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
+does.
+"""
 
 from collections import Counter
 from random import Random
@@ -51,13 +55,13 @@ def _wave_of_bans(chance: Random) -> Scenario:
 
 def _no_retries(chance: Random) -> Scenario:
     case = healthy_case(chance, "bans the first exit of a crawl without retries", pages=30)
-    return refuse_first_exit(Scenario.of(case, threads=1, options={"retries": 0}), answers.FORBIDDEN, 0)
+    return refuse_first_exit(Scenario.of(case, threads=1, options={"retries": 0}), answers.FORBIDDEN, after=0)
 
 
 def _impatient_visitor(chance: Random) -> Scenario:
     answer = chance.choice([answers.UNAVAILABLE, answers.CUT])
     case = healthy_case(chance, f"{answer} for the exit of a visitor who waits for 20 seconds", pages=30)
-    return refuse_first_exit(Scenario.of(case, VisitorCookies, threads=1, options={"wait": 20}), answer, 10)
+    return refuse_first_exit(Scenario.of(case, VisitorCookies, threads=1, options={"wait": 20}), answer, after=10)
 
 
 def _refusing_neighbours(chance: Random) -> Scenario:

@@ -1,4 +1,8 @@
-"""The cases of the real benchmarks `failures`, `rate-limit` and `fallback`."""
+"""The cases of the real benchmarks `failures`, `rate-limit` and `fallback`, as scenarios for the simulation.
+
+In `failures`, a theme is a family of cases, and the seeds go through the themes in order. Here each theme is a kind of
+its own, so a seed of ours is translated into the real seed that draws this theme.
+"""
 
 import re
 from collections import defaultdict
@@ -33,9 +37,12 @@ def _failures(real_seed: int) -> Scenario:
 
 
 def _theme(number: int, seed: int) -> Scenario:
+    """Returns the case of this seed for the theme with this number."""
     real_seed = seed * len(THEMES) + number
     # A multiple of the number of themes skips the seeds of known blocks, and keeps the theme.
-    return _failures(real_seed + (len(BLOCK_SEEDS) * len(THEMES) if real_seed >= BLOCK_SEEDS.start else 0))
+    if real_seed >= BLOCK_SEEDS.start:
+        real_seed += len(BLOCK_SEEDS) * len(THEMES)
+    return _failures(real_seed)
 
 
 def _block_theme(number: int, seed: int) -> Scenario:
@@ -43,6 +50,7 @@ def _block_theme(number: int, seed: int) -> Scenario:
 
 
 def _limited(kind: Kind, chance: Random, refusal_seconds: float) -> Scenario:
+    """Returns a scenario for a site of `rate-limit` or `fallback`. A refusal takes `refusal_seconds`."""
     rate = kind.allowed or kind.threads / kind.page_seconds
     pages = min(MAX_PAGES, round(rate * kind.length * MINUTE))
     case = healthy_case(chance, kind.title, kind.gateway or str(kind.exits), pages, kind.page_seconds)
@@ -66,7 +74,7 @@ def _rate_limit(sizes: list[Kind], seed: int) -> Scenario:
 
 
 def _rate_limit_kinds() -> Kinds:
-    """The sites whose names differ only in a number are one kind, and take turns from seed to seed."""
+    """Returns the kinds for `rate-limit`. Sites whose names differ only in a number are one kind, and alternate."""
     groups = defaultdict(list, {"mostly-banned": list(rate_limit.NEXT_DAY.values())})
     for name, kind in rate_limit.KINDS.items():
         # The other sites with this prefix are repetitions for Node.js.

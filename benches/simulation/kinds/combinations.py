@@ -1,4 +1,8 @@
-"""Each way to use the client meets each group of behaviours from the benchmark `failures`."""
+"""Each way to use the client meets each group of behaviours from the benchmark `failures`.
+
+A usage turns a case into a scenario with a certain program or certain options. A trouble is such a group of behaviours.
+Pools are named by their number of proxies, or by the kind of their gateway.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -66,7 +70,8 @@ def _sessions(case: Case, chance: Random) -> Scenario:
 
 def _posts(case: Case, chance: Random) -> Scenario:
     program = chance.choice([programs.post, programs.get_and_post])
-    return Scenario.of(case, chance.choice([Orders, Cart]) if program is programs.post else Orders, program=program)
+    website = chance.choice([Orders, Cart]) if program is programs.post else Orders
+    return Scenario.of(case, website, program=program)
 
 
 def _links(case: Case, chance: Random) -> Scenario:
@@ -100,7 +105,8 @@ def _options(case: Case, chance: Random) -> Scenario:
 
 def _deadline(case: Case, chance: Random) -> Scenario:
     """One of the other usages gets a deadline."""
-    scenario = chance.choice([_one_thread, _sessions, _posts, _links, _two_pools, _unpaced])(case, chance)
+    build = chance.choice([_one_thread, _sessions, _posts, _links, _two_pools, _unpaced])
+    scenario = build(case, chance)
     for crawler in scenario.crawlers:
         crawler.options = crawler.options | {"deadline": DEADLINE}
     return scenario

@@ -1,4 +1,4 @@
-"""What the kinds of case have in common."""
+"""Helpers with which the kinds of case draw their scenarios. `chance` is always the random generator of one case."""
 
 from collections.abc import Callable, Mapping
 from random import Random
@@ -26,10 +26,14 @@ def seeded(draws: Mapping[str, Draw]) -> Kinds:
 
 
 def healthy_case(chance: Random, site: str, pool: str = "10", pages: int = PAGES, page_seconds: float = 0.4) -> Case:
-    """Neither its site nor its proxies refuse anything. `site` describes what the caller is going to add."""
+    """Returns a case in which neither the site nor the proxies refuse anything.
+
+    `site` describes what the caller is going to add. `pool` is a number of proxies, or the kind of a gateway.
+    """
     seconds = page_seconds * chance.uniform(0.95, 1.05)
     software = chance.choice(answers.SOFTWARE)
-    return Case(chance.getrandbits(32), "adapter", pool, "https", seconds, software, False, pages, [site])
+    seed = chance.getrandbits(32)
+    return Case(seed, "adapter", pool, "https", seconds, software, may_be_long=False, pages=pages, site_traits=[site])
 
 
 def refuse_first_exit(scenario: Scenario, answer: Answer, after: int = 0) -> Scenario:

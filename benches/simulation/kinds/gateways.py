@@ -1,4 +1,8 @@
-"""Crawls that meet short refusals, mostly through a gateway, whose exits cannot pause."""
+"""Crawls that meet short refusals, mostly through a gateway, where waiting does not help because the address changes.
+
+Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
+does.
+"""
 
 from random import Random
 
@@ -37,7 +41,7 @@ def _links_under_limit(chance: Random) -> Scenario:
 
 
 def _ban_page(chance: Random) -> Scenario:
-    """This shows what the retries of a forbidden hop cost where they cannot help."""
+    """Banned exits are redirected to a forbidden page. This shows what it costs to retry that page in vain."""
     redirect = Answer(302, "to a page with 403", {"Location": "/banned"})
     case = healthy_case(chance, f"{redirect} for 30 % of the exits", chance.choice(["10", *GATEWAYS]))
     case.banned = Share(0.3, redirect)

@@ -1,4 +1,8 @@
-"""Crawls that keep one exit. They should leave a bad one, and stay if the trouble is the site's or passes soon."""
+"""Crawls that keep one exit. They should leave a bad one, and stay if the trouble is the site's or passes soon.
+
+Each function draws one scenario with the random generator `chance`, and has a text that says what happens in it. A
+website's `front` is the part of it that refuses requests and logs them.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -40,7 +44,7 @@ def _has_gone_bad(front: Site, exit: str) -> bool:
 
 
 def _logged_in(chance: Random, story: str, website: Callable[[Site], Website] = Accounts) -> Scenario:
-    """In a list, the program may also rely on its cookie to keep the exit."""
+    """Returns a crawl that logs in. With a list of proxies, it may rely on its cookie instead of a session."""
     pool = chance.choice(STICKY_POOLS)
     options = chance.choice([SESSION, {}]) if pool != "sessions" else SESSION
     case = healthy_case(chance, f"{story}, {'with' if options else 'without'} a session", pool, pages=40)
@@ -81,7 +85,9 @@ def _refused_login(chance: Random) -> Scenario:
 
 
 def _first_link(chance: Random) -> Scenario:
-    case = healthy_case(chance, "its links work once, and it bans the first exit", chance.choice(STICKY_POOLS), 20)
+    case = healthy_case(
+        chance, "its links work once, and it bans the first exit", chance.choice(STICKY_POOLS), pages=20
+    )
     scenario = Scenario.of(case, OneTimeLinks, threads=1, options=SESSION, keeps_proxy=True)
     return refuse_first_exit(scenario, answers.FORBIDDEN)
 

@@ -1,4 +1,7 @@
-"""Ordinary jobs, which go through healthy proxies to sites that do not defend themselves."""
+"""Ordinary jobs, which go through healthy proxies to sites that do not defend themselves.
+
+Each function draws one scenario with the random generator `chance`. `scenario.good` has the pages that can be fetched.
+"""
 
 import itertools
 from collections.abc import Sequence
@@ -45,7 +48,10 @@ def _hosts(
     failures: Sequence[Answer] = (),
     website: type[Website] = Website,
 ) -> Scenario:
-    """Each host has the number of `pages`, and each of the `failures` is what one host always answers."""
+    """Returns a crawl of `count` hosts with `pages` pages each.
+
+    Each of the `failures` is what one host always answers.
+    """
     hosts = [f"host{number}.{parent}" for number in range(count)]
     bad = dict(zip(chance.sample(hosts, len(failures)), failures, strict=True))
     urls = {f"https://{host}/page/{page}": host for host in hosts for page in range(pages)}

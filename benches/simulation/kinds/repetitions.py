@@ -1,4 +1,8 @@
-"""Sites that refuse a request if it is repeated as it was, without the refusal's cookie or with a used signature."""
+"""Sites that refuse a request if it is repeated as it was, without the refusal's cookie or with a used signature.
+
+Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
+does.
+"""
 
 from itertools import count
 from random import Random
@@ -29,8 +33,11 @@ def _cookie_of_ban(chance: Random) -> Scenario:
     values = count()
 
     def override(request: Request, exit: str) -> Answer | None:
-        is_banned = exits.setdefault(exit, len(exits)) < 2
-        return Answer(403, "Forbidden", {"Set-Cookie": f"bot={next(values)}"}) if is_banned else None
+        exits.setdefault(exit, len(exits))
+        is_among_first_two = exits[exit] < 2
+        if not is_among_first_two:
+            return None
+        return Answer(403, "Forbidden", {"Set-Cookie": f"bot={next(values)}"})
 
     scenario.website.override = override
     return scenario

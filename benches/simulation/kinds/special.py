@@ -1,4 +1,9 @@
-"""Crawls for which the rule for failures has a mechanism, and which the other kinds draw rarely or never."""
+"""Crawls for which the rule for failures has a mechanism, and which the other kinds draw rarely or never.
+
+Each function draws one scenario with the random generator `chance`. The text for `healthy_case` says what its site
+does. A hop is a request that follows a redirect, and a website's `front` is the part that refuses requests and logs
+them.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -22,7 +27,7 @@ COME_BACK_IN_AN_HOUR = Answer(429, "Too Many Requests", {"Retry-After": "3600"},
 
 
 def _refuse(scenario: Scenario, urls: list[str], answer: Answer) -> Scenario:
-    """No exit gets these pages."""
+    """Makes the site give every exit this answer for these pages."""
     scenario.website.override = lambda request, exit: answer if request.url in urls else None
     scenario.good -= set(urls)
     return scenario
@@ -49,7 +54,7 @@ def _late_start(chance: Random) -> Scenario:
 
 
 def _long_outage(chance: Random) -> Scenario:
-    """It lasts longer than a page waits."""
+    """The outage lasts longer than a page waits."""
     outage = Outage(chance.choice([answers.UNAVAILABLE, answers.NO_LISTENER]), 30, chance.randint(320, 400))
     case = healthy_case(chance, str(outage), "4")
     case.outage = outage

@@ -32,7 +32,7 @@ class Nginx(Limit):
 
 
 class Haproxy(Limit):
-    """Its window also counts the requests that it refuses."""
+    """A model of HAProxy, whose window also counts the requests that it refuses."""
 
     #: The status and the delay of each action. A status of 0 cuts the connection.
     ACTIONS = {"deny": (403, 0), "tarpit": (500, 5), "reject": (0, 0)}
@@ -67,7 +67,8 @@ class FixedWindow(Limit):
         self._requests[address] += 1
         if self._requests[address] <= self._count:
             return None
-        return 429, {"Retry-After": str(math.ceil(self._ends[address] - now))} if self._says_when else {}, "Slow down"
+        headers = {"Retry-After": str(math.ceil(self._ends[address] - now))} if self._says_when else {}
+        return 429, headers, "Slow down"
 
 
 #: Each model takes the arguments of its real limiter.
@@ -80,7 +81,7 @@ MODELS: dict[object, Callable[..., Limit]] = {
 
 
 def scheme_of(kind: Kind) -> str:
-    """A real limiter has its own scheme."""
+    """Returns "http" or "https" for this kind of site. A real limiter has its own scheme."""
     limit = kind.limit()
     if isinstance(limit, limiters.Limiter):
         return limit.scheme

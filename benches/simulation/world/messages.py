@@ -29,7 +29,7 @@ class Request:
     url: str
     headers: dict[str, str]
     timeout: float
-    #: It is the same for a program's request and for the hops of its redirects.
+    #: An identity that a program's request shares with those that follow its redirects.
     call: object = field(default_factory=object)
     redirects: int = 0
     follows_redirects: bool = True
@@ -78,6 +78,7 @@ class Response:
             self.request.sender.headers["cookie"] = cookie
 
     def next_hop(self) -> Request | None:
+        """Returns the request that follows this response, if it is a redirect that may be followed."""
         request = self.request
         if "location" not in self.headers or not request.follows_redirects or request.redirects >= MAX_REDIRECTS:
             return None

@@ -1,5 +1,8 @@
-"""The connections from a crawler through its proxies to the sites. They matter because vendors limit their number,
-because a gateway gives each one another exit, and because only a new one needs a CONNECT."""
+"""The simulated connections from a crawler through its proxies to the sites.
+
+They matter because vendors limit their number, because a gateway gives each one another exit, and because only a new
+one needs a CONNECT.
+"""
 
 import asyncio
 import hashlib
@@ -52,7 +55,7 @@ class Network:
         return Connection(self._pools[proxy], proxy, user)
 
     def is_open(self, connection: Connection) -> bool:
-        """A vendor that is down has closed all of its connections."""
+        """Whether the proxy still has this connection. A vendor that is down loses all of them here."""
         if connection.pool.proxies.vendor_failure():
             self._accepted[connection.pool].clear()
         return connection in self._accepted[connection.pool]
@@ -75,7 +78,8 @@ class Network:
         return answer.status
 
     async def send(self, connection: Connection, request: Request) -> Response:
-        self.requests[connection.pool.name] += connection.pool.proxies.listens(connection.proxy)
+        if connection.pool.proxies.listens(connection.proxy):
+            self.requests[connection.pool.name] += 1
         if connection.idle_timer:
             connection.idle_timer.cancel()
         try:
@@ -108,7 +112,7 @@ class Network:
         return response
 
     async def _send_plainly(self, connection: Connection, request: Request) -> Response:
-        """The proxy connects to the site for each request, and answers in its place if that fails."""
+        """Sends a request without TLS. The proxy connects to the site, and answers in its place if that fails."""
         try:
             await self._connect(connection, request.host)
             response = await self._website.respond(request, connection.exit)
@@ -122,6 +126,7 @@ class Network:
         return response
 
     async def _connect(self, connection: Connection, host: str) -> None:
+        """Lets the proxy accept the connection and reach the host, or raises NoTunnel."""
         proxies = connection.pool.proxies
         accepted = self._accepted[connection.pool]
         if not proxies.listens(connection.proxy):
@@ -142,6 +147,7 @@ class Network:
             raise NoTunnel(refusal)
 
     def _pass_back(self, connection: Connection, request: Request) -> None:
+        """Passes one message of the site back to the crawler, or raises NoResponse if the proxy cuts it."""
         is_gone = not self.is_open(connection) or self._website.is_offline(connection.exit)
         if is_gone or connection.pool.proxies.cuts(connection.proxy, request.host):
             raise NoResponse("the proxy has cut the connection")

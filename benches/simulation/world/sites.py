@@ -1,4 +1,6 @@
-"""Websites. Each stands behind a site of the benchmark `failures`, which refuses requests as its case says."""
+"""The simulated websites. Each has a `front`: a site of the benchmark `failures`, which refuses requests as its case
+says.
+"""
 
 import asyncio
 from collections import Counter
