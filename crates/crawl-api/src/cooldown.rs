@@ -105,14 +105,14 @@ pub fn exits_covering(exit_ip: &str) -> impl Iterator<Item = String> + use<> {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyCooldownSpec {
-    /// The exit that rests, by its IP address. Exactly one of exitIP and proxyUID is set.
+    /// The exit that cools down, by its IP address. Exactly one of exitIP and proxyUID is set.
     #[serde(default, rename = "exitIP", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub exit_ip: Option<String>,
     /// With 64, the cooldown covers every address in the /64 of exitIP, which must be an IPv6 address. Default: only exitIP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix_length: Option<u8>,
-    /// UID of the proxy whose exit rests, for proxies whose exit IP is unknown.
+    /// UID of the proxy whose exit cools down, for proxies whose exit IP is unknown.
     #[serde(default, rename = "proxyUID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub proxy_uid: Option<String>,
@@ -138,25 +138,25 @@ impl ProxyCooldownSpec {
     }
 }
 
-/// Why the exit rests, and for whom. Set by the server.
+/// Why the exit cools down, and for whom. Set by the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyCooldownStatus {
-    /// Why the exit rests.
+    /// Why the exit cools down.
     #[serde(default)]
     pub reason: CooldownReason,
-    /// Whether it was reported for everybody who leases the proxies of this object's namespace. Otherwise the exit rests
+    /// Whether it was reported for everybody who leases the proxies of this object's namespace. Otherwise the exit cools down
     /// for these proxies and also for the leases of this namespace.
     #[serde(default)]
     pub shared: bool,
     /// How many bans (or rate limits) of this exit by this site were reported in a row. Each one doubles the
-    /// time that the exit rests, and each reported success after the rest undoes one.
+    /// time that the exit cools down, and each reported success after the cooldown undoes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<i32>,
     /// Namespace of the lease whose holder reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reporter_namespace: Option<String>,
-    /// Registrable domain of `spec.target`, for which the exit rests.
+    /// Registrable domain of `spec.target`, for which the exit cools down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
     /// Set if a lease of this object's namespace has reported a ban. Such a ban can make a pool replace a member.
@@ -193,7 +193,7 @@ impl ProxyCooldownSpec {
     }
 }
 
-/// Why an exit rests.
+/// Why an exit cools down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Deserialize, Serialize, JsonSchema)]
 pub enum CooldownReason {
     /// A user created the cooldown.

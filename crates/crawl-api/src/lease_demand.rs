@@ -95,7 +95,7 @@ pub struct LeaseDemandStatus {
     pub waiting: i32,
     /// Leases that were denied and are still wanted, without those of `deniedInCooldown` and `needOwnExit`.
     pub denied: i32,
-    /// Leases that were denied only because exits rest for their site, or because the site is paced. The site would
+    /// Leases that were denied only because exits cool down for their site, or because the site is paced. The site would
     /// probably ban more proxies, too.
     pub denied_in_cooldown: i32,
     /// All denied leases by the reason of their denial.

@@ -110,7 +110,7 @@ pub struct LeaseReportSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 100, max = 599))]
     pub http_status: Option<u16>,
-    /// The `Retry-After` of the response in seconds. It is the shortest time for which the exit rests.
+    /// The `Retry-After` of the response in seconds. It is the shortest time for which the exit is not used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 86_400))]
     pub retry_after_seconds: Option<u32>,
@@ -307,12 +307,12 @@ pub struct LeaseReportStatus {
     /// Phase of the lease after the report; missing if the lease was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<LeasePhase>,
-    /// Whether the report had an effect. A ban that was reported already has none, unless it extends the rest.
+    /// Whether the report had an effect. A ban that was reported already has none, unless it extends the cooldown.
     pub counted: bool,
     /// URL of the present proxy of the lease, without credentials.
     #[serde(default, rename = "proxyURL", skip_serializing_if = "Option::is_none")]
     pub proxy_url: Option<String>,
-    /// Until when the exit is not leased for the site, if it rests.
+    /// Until when the exit is not leased for the site, if it is in a cooldown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest_until: Option<Time>,
     /// The new pace of the lease, if the report had `spec.pace` and the site has a limit.

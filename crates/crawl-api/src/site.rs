@@ -287,7 +287,7 @@ pub enum LearnedFor {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Learning {
-    /// How many requests the site accepts from a rested exit beyond its rate.
+    /// How many requests the site accepts from an idle exit beyond its rate.
     pub burst: f64,
     /// How long an exit had to pause after the last refusal.
     pub pause_seconds: f64,

@@ -261,7 +261,7 @@ pub struct ScalingMetric {
     /// The ProxyPool whose leases count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_ref: Option<DemandPoolRef>,
-    /// Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false.
+    /// Whether leases count that are refused only because exits cool down. New proxies would be banned too. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count_cooldown: Option<bool>,
     /// The load that one replica can serve: a number above 0 such as 100, "500m" or "3G", with at most 8 characters.
