@@ -4,35 +4,41 @@
 //!
 //! Each lease has its own record, because two credentials can have the same user name and different groups.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use aggregated_api::auth::User;
 use aggregated_api::store::{Error, MAX_OPERATIONS, MAX_TRANSACTION_BYTES, Op, Store};
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 
 /// The key of a record is this prefix and the uid of the lease.
 const KEY_PREFIX: &str = "/internal/holders/";
 /// The most bytes that the values of one transaction may have. The other half is left for keys and encryption.
 const MAX_VALUE_BYTES: usize = MAX_TRANSACTION_BYTES / 2;
 
-#[derive(Deserialize)]
-struct Record {
-    name: String,
-    uid: String,
-    groups: Vec<String>,
-    extra: BTreeMap<String, Vec<String>>,
+#[derive(Deserialize, Serialize)]
+struct Record<'a> {
+    name: Cow<'a, str>,
+    uid: Cow<'a, str>,
+    groups: Cow<'a, [String]>,
+    extra: Cow<'a, BTreeMap<String, Vec<String>>>,
 }
 
 fn key(lease_uid: &str) -> Arc<str> {
     format!("{KEY_PREFIX}{lease_uid}").into()
 }
 
+#[expect(clippy::expect_used, reason = "strings always have a JSON form")]
 pub(super) fn put(lease_uid: &str, user: &User) -> Op {
-    let record =
-        json!({"name": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    Op::Put(key(lease_uid), record.to_string().into())
+    let record = Record {
+        name: Cow::Borrowed(user.name.as_str()),
+        uid: Cow::Borrowed(user.uid.as_str()),
+        groups: Cow::Borrowed(user.groups.as_slice()),
+        extra: Cow::Borrowed(&user.extra),
+    };
+    let json = serde_json::to_vec(&record).expect("an identity has a JSON form");
+    Op::Put(key(lease_uid), json.into())
 }
 
 pub(super) fn delete(lease_uid: &str) -> Op {
@@ -58,13 +64,13 @@ pub(super) async fn write(store: &dyn Store, ops: Vec<Op>) -> Result<(), Error> 
 pub(super) async fn read_all(store: &dyn Store) -> Result<HashMap<Arc<str>, User>, Error> {
     let mut users = HashMap::new();
     for stored in store.list(KEY_PREFIX, None, None, None).await?.records {
-        let record: Record = serde_json::from_slice(&stored.value)
+        let record: Record<'_> = serde_json::from_slice(&stored.value)
             .map_err(|error| Error::Corrupt(format!("{}: {error}", stored.key)))?;
         let user = User {
-            name: record.name,
-            uid: record.uid,
-            groups: record.groups,
-            extra: record.extra,
+            name: record.name.into_owned(),
+            uid: record.uid.into_owned(),
+            groups: record.groups.into_owned(),
+            extra: record.extra.into_owned(),
         };
         let lease_uid = stored.key.strip_prefix(KEY_PREFIX).unwrap_or_default();
         users.insert(lease_uid.into(), user);
