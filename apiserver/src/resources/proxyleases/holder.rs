@@ -25,23 +25,23 @@ const SYSTEM_CONTROLLERS: [&str; 5] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TokenPod {
-    pub(super) namespace: String,
-    pub(super) name: String,
-    pub(super) uid: String,
+pub(super) struct TokenPod<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) name: &'a str,
+    pub(super) uid: &'a str,
 }
 
 /// The pod that the user's ServiceAccount token is bound to.
-pub(super) fn token_pod(user: &User) -> Option<TokenPod> {
+pub(super) fn token_pod(user: &User) -> Option<TokenPod<'_>> {
     let extra = |key| {
         user.extra
             .get(key)
             .and_then(|values| values.first())
-            .cloned()
+            .map(String::as_str)
     };
     let account = user.name.strip_prefix(SERVICE_ACCOUNT_PREFIX)?;
     Some(TokenPod {
-        namespace: account.split(':').next()?.to_owned(),
+        namespace: account.split(':').next()?,
         name: extra(EXTRA_POD_NAME)?,
         uid: extra(EXTRA_POD_UID)?,
     })
@@ -105,19 +105,19 @@ pub(super) fn set_holder(user: &User, lease: &mut ProxyLease) -> Holder {
         return holder;
     };
     // The garbage collector deletes objects whose owner is in another namespace.
-    if lease.metadata.namespace.as_ref() == Some(&pod.namespace) {
+    if lease.metadata.namespace.as_deref() == Some(pod.namespace) {
         let owners = lease.metadata.owner_references.get_or_insert_default();
         owners.push(OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Pod".to_owned(),
-            name: pod.name.clone(),
-            uid: pod.uid.clone(),
+            name: pod.name.to_owned(),
+            uid: pod.uid.to_owned(),
             controller: None,
             block_owner_deletion: None,
         });
     }
-    holder.pod_name = Some(pod.name);
-    holder.pod_uid = Some(pod.uid);
+    holder.pod_name = Some(pod.name.to_owned());
+    holder.pod_uid = Some(pod.uid.to_owned());
     holder
 }
 
@@ -183,7 +183,7 @@ impl LeaseStrategy {
                 namespace,
                 name,
                 uid,
-            }) = &token_pod(user)
+            }) = token_pod(user)
         {
             self.check_watched(lease, namespace)?;
             if !self.is_pod_running(namespace, name, uid).await? {

@@ -165,7 +165,7 @@ impl LeaseStrategy {
         let key = fields::key(&existing);
         let pod = pod_owner(&lease)
             .map(|owner| owner.uid.clone())
-            .or_else(|| token_pod(&ctx.user).map(|pod| pod.uid));
+            .or_else(|| token_pod(&ctx.user).map(|pod| pod.uid.to_owned()));
         for _ in 0..MAX_CONFLICTS {
             let current = status::holder(&existing).and_then(|holder| holder.pod_uid.as_ref());
             if pod.is_none() || pod.as_ref() == current {

@@ -71,7 +71,7 @@ impl ReviewStrategy<LeaseReview> for Review {
         let verdicts = strategy.allocator.review(&constraints).await?;
         lease.metadata.namespace = Some(ctx.namespace.clone());
         let holder = Holder {
-            pod_uid: token_pod(&ctx.user).map(|pod| pod.uid),
+            pod_uid: token_pod(&ctx.user).map(|pod| pod.uid.to_owned()),
             ..Holder::default()
         };
         let exceeded = strategy
