@@ -435,14 +435,14 @@ pub fn set_disposition(lease: &mut ProxyLease, disposition: &LeaseDisposition, n
 
 /// Sets the condition `Bound`, and those by which GitOps tools judge the lease. The phase must be set before.
 fn set_bound_condition(status: &mut ProxyLeaseStatus, bound: ConditionUpdate, now: Timestamp) {
-    let reason = bound.reason.clone();
-    let message = bound.message.clone();
-    set_condition(status, bound, now);
     let progress = match status.phase {
         LeasePhase::Bound => Progress::Done,
-        LeasePhase::Pending => Progress::Reconciling(reason, message),
-        LeasePhase::Expired | LeasePhase::Revoked => Progress::Stalled(reason, message),
+        LeasePhase::Pending => Progress::Reconciling(bound.reason.clone(), bound.message.clone()),
+        LeasePhase::Expired | LeasePhase::Revoked => {
+            Progress::Stalled(bound.reason.clone(), bound.message.clone())
+        },
     };
+    set_condition(status, bound, now);
     progress.set(&mut status.conditions, None, now);
 }
 
