@@ -68,7 +68,7 @@ impl CreateStrategy<ProxyLease> for LeaseStrategy {
     fn prepare(&self, _: &RequestCtx, lease: &mut ProxyLease) -> Result<(), ApiError> {
         lease.status = None;
         if let Some(target) = &lease.spec.target
-            && let Err(error) = target_domain::registrable(target)
+            && let Err(error) = crawl_api::target::host(target)
         {
             let field = FieldError::invalid("spec.target", target, &error.to_string());
             return Err(invalid(lease, &[field]));
