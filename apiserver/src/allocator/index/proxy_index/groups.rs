@@ -141,14 +141,16 @@ impl ProxyIndex {
             self.update_ranks(id);
         }
         self.free_exits.clear();
-        let groups: BTreeSet<GroupId> = if target == ALL_TARGETS {
-            self.ranked_groups.values().flatten().copied().collect()
+        let all_groups: BTreeSet<GroupId>;
+        let groups = if target == ALL_TARGETS {
+            all_groups = self.ranked_groups.values().flatten().copied().collect();
+            Some(&all_groups)
         } else {
-            self.ranked_groups.get(target).cloned().unwrap_or_default()
+            self.ranked_groups.get(target)
         };
         let is_affected =
             |class: &LeaseClass| target == ALL_TARGETS || class.target.as_deref() == Some(target);
-        for group_id in groups {
+        for group_id in groups.into_iter().flatten() {
             for id in self
                 .limits
                 .proxies_within(exit)
@@ -157,7 +159,7 @@ impl ProxyIndex {
                 let Some(proxy) = self.proxies.get(&id) else {
                     continue;
                 };
-                let group = self.groups.get_mut(&group_id);
+                let group = self.groups.get_mut(group_id);
                 if let Some(group) = group.filter(|group| group.members.contains(&id)) {
                     group.update_class_ranks(id, proxy, is_affected, &self.limits);
                 }
