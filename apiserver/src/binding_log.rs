@@ -207,7 +207,7 @@ impl BindingLog {
     /// Notes that another process has counted the earlier requests of a lease.
     pub(crate) fn restore(&self, lease: &ProxyLease) {
         if let Some(open) = open_binding(lease) {
-            let id = self.id(&fields::key(lease).uid, &open.proxy_uid, open.token);
+            let id = self.id(fields::uid(lease), &open.proxy_uid, open.token);
             self.count(id, |counts| counts.incomplete = true);
         }
     }

@@ -269,7 +269,7 @@ impl HolderAccess {
 
     /// Takes the identity from a request of the holder, whose groups may have changed since the create.
     pub(crate) fn observe_holder(&self, lease: &ProxyLease, holder: &Arc<User>) {
-        let uid = lease.metadata.uid.as_deref().unwrap_or_default();
+        let uid = fields::uid(lease);
         let mut state = self.state.lock();
         let known = state.leases.get(uid);
         if known.is_none_or(|entry| entry.claim.user != *holder) {

@@ -139,7 +139,7 @@ impl ControllerContext {
         lease: &ProxyLease,
         cause: &'static str,
     ) -> Result<TxnExtras, ApiError> {
-        let extras = self.allocator.release(&fields::key(lease).uid).await?;
+        let extras = self.allocator.release(fields::uid(lease)).await?;
         let ended = EndedBinding::of(lease, cause, None, self.clock.now());
         Ok(self.past_bindings.log().log_on_commit(ended, extras))
     }

@@ -66,7 +66,7 @@ impl ControllerContext {
 
     /// Sets `expiresAt` to the time in the allocator, if that is later. Returns whether it did.
     pub(super) fn update_expires_at(&self, lease: &mut ProxyLease) -> bool {
-        let Some(tracked) = self.allocator.lease(&fields::key(lease).uid) else {
+        let Some(tracked) = self.allocator.lease(fields::uid(lease)) else {
             return false;
         };
         // A pending renewal writes `expiresAt` itself.

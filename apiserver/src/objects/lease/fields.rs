@@ -32,6 +32,11 @@ pub fn key(lease: &ProxyLease) -> LeaseKey {
     }
 }
 
+/// The uid of a lease, as in its [`key`].
+pub(crate) fn uid(lease: &ProxyLease) -> &str {
+    lease.metadata.uid.as_deref().unwrap_or_default()
+}
+
 /// The idempotency key of a create: its requestID, which is used only with a generated name.
 pub fn request_key(lease: &ProxyLease, user: &str) -> Option<RequestKey> {
     let base = lease.metadata.generate_name.as_deref();

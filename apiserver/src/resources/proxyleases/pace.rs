@@ -140,7 +140,7 @@ impl LeaseStrategy {
     /// Writes the present pace into the status of a lease.
     pub(super) fn update_pace(&self, lease: &mut ProxyLease) {
         if fields::keeps_pace(&lease.spec) {
-            let pace = self.allocator.pace(&fields::key(lease).uid);
+            let pace = self.allocator.pace(fields::uid(lease));
             lease.status.get_or_insert_default().pace = pace;
             self.update_share(lease);
         }
@@ -149,7 +149,7 @@ impl LeaseStrategy {
     /// Writes its share of a ceiling into the status of a lease. Returns whether the lease must be stored for that: a
     /// restarted server must know of each rise, but a small fall can wait.
     pub(super) fn update_share(&self, lease: &mut ProxyLease) -> bool {
-        let share = self.allocator.share_of_ceiling(&fields::key(lease).uid);
+        let share = self.allocator.share_of_ceiling(fields::uid(lease));
         let stored = &mut lease.status.get_or_insert_default().share_of_ceiling;
         let earlier = std::mem::replace(stored, share);
         match (earlier, share) {

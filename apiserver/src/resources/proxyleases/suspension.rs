@@ -50,10 +50,11 @@ impl LeaseStrategy {
         if status::is_held_by(lease, &ctx.user.name) && !ctx.dry_run {
             access.observe_holder(lease, &ctx.user);
         }
-        let key = fields::key(lease);
-        match Box::pin(access.review(&key.uid, MAX_AGE_FOR_REQUESTS)).await {
+        let reviewed = Box::pin(access.review(fields::uid(lease), MAX_AGE_FOR_REQUESTS)).await;
+        match reviewed {
             Access::Open => Ok(None),
             Access::Lost(why) if !ctx.dry_run => {
+                let key = fields::key(lease);
                 Box::pin(self.context.revoke_access(&key, &why)).await?;
                 let ended = self.context.read_lease(&key).await?;
                 *lease = ended.ok_or_else(|| ApiError::not_found(self.resource(), &key.name))?;
