@@ -41,7 +41,7 @@ impl<Q: Clone + Eq + Hash, A: Clone> Answers<Q, A> {
         oldest: Duration,
         ask: impl Future<Output = A>,
     ) -> A {
-        let entry = Arc::clone(self.latest.lock().entry(question.clone()).or_default());
+        let entry = self.entry(question);
         let mut latest = entry.lock().await;
         if let Some(answer) = latest.as_ref().filter(|it| it.received_at >= oldest) {
             return answer.value.clone();
@@ -52,6 +52,15 @@ impl<Q: Clone + Eq + Hash, A: Clone> Answers<Q, A> {
             received_at: self.clock.elapsed(),
         });
         value
+    }
+
+    /// Finds or adds the place for the answer to a question.
+    fn entry(&self, question: &Q) -> Latest<A> {
+        let mut latest = self.latest.lock();
+        if let Some(known) = latest.get(question) {
+            return Arc::clone(known);
+        }
+        Arc::clone(latest.entry(question.clone()).or_default())
     }
 
     /// Drops the answers that are older than [`FORGET_AFTER`], except where a question is being asked again.

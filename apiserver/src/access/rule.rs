@@ -114,11 +114,13 @@ impl AccessRule {
     ) -> Finding {
         let named = claim.pool.as_ref();
         let fallback = present.filter(|_| present != named);
-        let mut requirements = vec![Requirement::Create];
-        requirements.extend(named.cloned().map(Requirement::Pool));
-        requirements.extend(fallback.cloned().map(Requirement::Pool));
+        let requirements = [
+            Some(Requirement::Create),
+            named.cloned().map(Requirement::Pool),
+            fallback.cloned().map(Requirement::Pool),
+        ];
         let mut unchecked = Vec::new();
-        for requirement in requirements {
+        for requirement in requirements.into_iter().flatten() {
             match self.is_met(&requirement, claim, oldest).await {
                 Some(true) => {},
                 Some(false) => return Finding::Denied(requirement),
