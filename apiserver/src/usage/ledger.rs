@@ -36,7 +36,7 @@ fn id_of(text: &str) -> Id {
         .fold(0, |id, byte| id << 8 | Id::from(*byte))
 }
 
-pub(crate) fn binding_id(binding: &Binding) -> Id {
+fn binding_id(binding: &Binding) -> Id {
     id_of(&format!("{}/{}", binding.proxy_uid, binding.token))
 }
 

@@ -6,7 +6,7 @@
 //! as a *sender* reports running totals, and the [`ledger`] turns those into their growth.
 
 mod day;
-pub(crate) mod ledger;
+mod ledger;
 mod metrics;
 mod storage;
 

@@ -15,7 +15,6 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::effect::Effect;
 use crate::objects::lease::binding::Binding;
-use crate::usage::ledger::binding_id;
 
 /// The shortest time for which a report is remembered. It equals the longest pause of a refused exit, because no
 /// client repeats a refusal after its pause.
@@ -52,7 +51,8 @@ pub struct RecentReports(parking_lot::Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    by_binding: HashMap<u64, VecDeque<RecentReport>>,
+    /// By the uid of the proxy and the binding's serial number on it.
+    by_binding: HashMap<(Arc<str>, i64), VecDeque<RecentReport>>,
     swept_at: Duration,
 }
 
@@ -104,7 +104,8 @@ impl Table {
                 .retain(|_, reports| reports.back().is_some_and(is_recent));
             shrink_if_sparse(&mut self.by_binding);
         }
-        let reports = self.by_binding.entry(binding_id(binding)).or_default();
+        let id = (Arc::clone(&binding.proxy_uid), binding.token);
+        let reports = self.by_binding.entry(id).or_default();
         let is_not_older =
             |it: &&RecentReport| *it.sender == sender.id && it.sequence >= sender.sequence;
         if let Some(first) = reports.iter().find(is_not_older) {
