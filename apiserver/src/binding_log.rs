@@ -91,9 +91,9 @@ pub(crate) struct EndedBinding {
     /// Whether the label of the lease says that its client sends totals.
     #[serde(skip)]
     expects_totals: bool,
-    namespace: String,
-    lease: String,
-    lease_uid: String,
+    namespace: Arc<str>,
+    lease: Arc<str>,
+    lease_uid: Arc<str>,
     holder: String,
     pod: Option<String>,
     pod_uid: Option<String>,
@@ -145,9 +145,9 @@ impl EndedBinding {
         let holder = status::holder(lease).cloned().unwrap_or_default();
         let key = fields::key(lease);
         Some(Self {
-            namespace: key.namespace.to_string(),
-            lease: key.name.to_string(),
-            lease_uid: key.uid.to_string(),
+            namespace: Arc::clone(&key.namespace),
+            lease: Arc::clone(&key.name),
+            lease_uid: Arc::clone(&key.uid),
             key,
             expects_totals: lease.labels().contains_key(LABEL_CLIENT),
             holder: holder.username,
@@ -282,7 +282,7 @@ impl BindingLog {
             target: module_path!(),
         };
         if let Err(error) = self.write(&line) {
-            tracing::error!(%error, lease = binding.lease, "an ended binding cannot be logged");
+            tracing::error!(%error, lease = &*binding.lease, "an ended binding cannot be logged");
         }
     }
 
