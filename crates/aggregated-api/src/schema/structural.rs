@@ -52,6 +52,24 @@ pub(crate) struct UnknownFields {
     pub(crate) omitted: usize,
 }
 
+/// Where a value is in an object. It becomes a text only for a message, so valid fields cost no allocation.
+#[derive(Clone, Copy)]
+enum Path<'a> {
+    Root,
+    Field(&'a Self, &'a str),
+    Item(&'a Self, usize),
+}
+
+impl From<Path<'_>> for String {
+    fn from(path: Path<'_>) -> Self {
+        match path {
+            Path::Root => Self::new(),
+            Path::Field(parent, name) => join(&Self::from(*parent), name),
+            Path::Item(parent, index) => format!("{}[{index}]", Self::from(*parent)),
+        }
+    }
+}
+
 /// A node of a structural schema.
 #[derive(Debug, Default)]
 pub(crate) struct Schema {
@@ -185,11 +203,11 @@ impl Schema {
     /// Removes unknown fields.
     pub(crate) fn prune(&self, value: &mut Value) -> UnknownFields {
         let mut unknown = UnknownFields::default();
-        self.prune_at(value, "", &mut unknown);
+        self.prune_at(value, Path::Root, &mut unknown);
         unknown
     }
 
-    fn prune_at(&self, value: &mut Value, path: &str, unknown: &mut UnknownFields) {
+    fn prune_at(&self, value: &mut Value, path: Path<'_>, unknown: &mut UnknownFields) {
         match value {
             Value::Object(object) => {
                 if !self.preserve_unknown && self.additional.is_none() {
@@ -202,7 +220,8 @@ impl Schema {
                         object.remove(&name);
                         if unknown.paths.len() < MAX_REPORTED {
                             // As in kube-apiserver, a warning quotes a long name whole while there is room for it.
-                            unknown.paths.push(join_within(path, &name, MAX_LIST_BYTES));
+                            let field = join_within(&String::from(path), &name, MAX_LIST_BYTES);
+                            unknown.paths.push(field);
                         } else {
                             unknown.omitted += 1;
                         }
@@ -210,14 +229,14 @@ impl Schema {
                 }
                 for (name, child) in object.iter_mut() {
                     if let Some(schema) = self.child(name) {
-                        schema.prune_at(child, &join(path, name), unknown);
+                        schema.prune_at(child, Path::Field(&path, name), unknown);
                     }
                 }
             },
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
                     for (index, item) in items.iter_mut().enumerate() {
-                        schema.prune_at(item, &format!("{path}[{index}]"), unknown);
+                        schema.prune_at(item, Path::Item(&path, index), unknown);
                     }
                 }
             },
@@ -274,11 +293,11 @@ impl Schema {
     /// Checks a value. Returns the errors of the first invalid fields. The items of a list that is too long are not checked.
     pub(crate) fn validate(&self, value: &Value) -> Vec<FieldError> {
         let mut errors = FieldErrors::default();
-        self.validate_at(value, "", &mut errors);
+        self.validate_at(value, Path::Root, &mut errors);
         errors.into()
     }
 
-    fn validate_at(&self, value: &Value, path: &str, errors: &mut FieldErrors) {
+    fn validate_at(&self, value: &Value, path: Path<'_>, errors: &mut FieldErrors) {
         if value.is_null() && self.nullable {
             return;
         }
@@ -324,19 +343,19 @@ impl Schema {
                 }
                 if let Some(schema) = &self.items {
                     for (index, item) in items.iter().enumerate() {
-                        schema.validate_at(item, &format!("{path}[{index}]"), errors);
+                        schema.validate_at(item, Path::Item(&path, index), errors);
                     }
                 }
             },
             Value::Object(object) => {
                 for name in &self.required {
                     if !object.contains_key(name) {
-                        errors.push(FieldError::required(join(path, name), ""));
+                        errors.push(FieldError::required(Path::Field(&path, name), ""));
                     }
                 }
                 for (name, child) in object {
                     if let Some(schema) = self.child(name) {
-                        schema.validate_at(child, &join(path, name), errors);
+                        schema.validate_at(child, Path::Field(&path, name), errors);
                     }
                 }
             },
@@ -361,7 +380,12 @@ impl Schema {
         }
     }
 
-    fn validate_number(&self, number: &serde_json::Number, path: &str, errors: &mut FieldErrors) {
+    fn validate_number(
+        &self,
+        number: &serde_json::Number,
+        path: Path<'_>,
+        errors: &mut FieldErrors,
+    ) {
         let Some(n) = number.as_f64() else { return };
         if let Some(min) = self.minimum.filter(|min| n < *min) {
             let detail = format!(
@@ -380,20 +404,20 @@ impl Schema {
     }
 
     /// The first error of a string, as in `k8s.io/kube-openapi/pkg/validation/validate`.
-    fn string_error(&self, text: &str, path: &str) -> Option<FieldError> {
+    fn string_error(&self, text: &str, path: Path<'_>) -> Option<FieldError> {
         let length = count(text.chars().count());
         if let Some(max) = self.max_length.filter(|max| length > *max) {
             return Some(FieldError::too_long(path, max));
         }
-        let place = place(path);
-        let detail = if let Some(min) = self.min_length.filter(|min| length < *min) {
-            format!("{place} in body should be at least {min} chars long")
+        let rule = if let Some(min) = self.min_length.filter(|min| length < *min) {
+            format!("should be at least {min} chars long")
         } else if self.is_time && text.parse::<jiff::Timestamp>().is_err() {
-            format!("{place} in body must be of type date-time, such as 2050-01-01T00:00:00Z")
+            "must be of type date-time, such as 2050-01-01T00:00:00Z".to_owned()
         } else {
             let pattern = self.pattern.as_ref().filter(|p| !p.is_match(text))?;
-            format!("{place} in body should match '{pattern}'")
+            format!("should match '{pattern}'")
         };
+        let detail = format!("{} in body {rule}", place(path));
         Some(FieldError::invalid(path, &text, &detail))
     }
 }
@@ -425,8 +449,13 @@ fn join_within(path: &str, name: &str, max_bytes: usize) -> String {
 }
 
 /// How a message names the value at a path.
-fn place(path: &str) -> &str {
-    if path.is_empty() { "value" } else { path }
+fn place(path: Path<'_>) -> String {
+    let text = String::from(path);
+    if text.is_empty() {
+        "value".to_owned()
+    } else {
+        text
+    }
 }
 
 fn type_name(value: &Value) -> &'static str {
