@@ -436,7 +436,6 @@ impl Call<'_> {
 
 /// The `Status` of a successful deletion.
 fn deleted_status(info: &ResourceInfo, entry: &Entry) -> Value {
-    let object = entry.value();
     json!({
         "kind": "Status",
         "apiVersion": "v1",
@@ -446,7 +445,7 @@ fn deleted_status(info: &ResourceInfo, entry: &Entry) -> Value {
             "name": &*entry.name,
             "group": info.resource.group,
             "kind": info.resource.resource,
-            "uid": object.pointer("/metadata/uid"),
+            "uid": entry.uid(),
         },
     })
 }

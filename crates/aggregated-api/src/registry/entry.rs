@@ -222,6 +222,22 @@ impl Entry {
             .unwrap_or_default()
     }
 
+    /// Reads the object's `metadata.uid`, and skips all other fields.
+    pub(crate) fn uid(&self) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Object {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        struct Metadata {
+            uid: Option<String>,
+        }
+        serde_json::from_slice::<Object>(&self.body)
+            .inspect_err(|error| self.log_unreadable(error))
+            .ok()
+            .and_then(|object| object.metadata.uid)
+    }
+
     fn log_unreadable(&self, error: &serde_json::Error) {
         tracing::error!(key = %self.key, %error, "a stored object cannot be read");
     }
