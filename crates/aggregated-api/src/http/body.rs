@@ -29,25 +29,27 @@ pub(super) fn check_subresource_body(
     api_version: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let differs = |pointer: &str, expected: &str| {
-        body.pointer(pointer)
-            .and_then(Value::as_str)
-            .filter(|given| !given.is_empty() && *given != expected)
-    };
-    if let Some(other) = differs("/kind", kind) {
+    if let Some(other) = other_text(&body["kind"], kind) {
         return Err(ApiError::bad_request(format!(
             "the object provided is unrecognized (must be of type {kind}): it is of kind {other:?}"
         )));
     }
-    if let Some(other) = differs("/apiVersion", api_version) {
+    if let Some(other) = other_text(&body["apiVersion"], api_version) {
         return Err(ApiError::bad_request(format!(
             "the API version in the data ({other}) does not match the expected API version ({api_version})"
         )));
     }
-    if differs("/metadata/name", name).is_some() {
+    if other_text(&body["metadata"]["name"], name).is_some() {
         return Err(ApiError::bad_request(format!(
             "name in URL does not match name in {kind} object"
         )));
     }
     Ok(())
+}
+
+/// The text of a field, if it is neither empty nor the expected one.
+fn other_text<'a>(field: &'a Value, expected: &str) -> Option<&'a str> {
+    field
+        .as_str()
+        .filter(|given| !given.is_empty() && *given != expected)
 }
