@@ -81,25 +81,28 @@ impl<T: Object> Delete<'_, T> {
         entry: &Entry,
     ) -> Result<(), ApiError> {
         let info = &write.collection.info;
-        // kube-apiserver's error names the kind instead of the resource.
-        let kind = GroupResource {
-            group: info.resource.group.clone(),
-            resource: info.kind.clone(),
+        let conflict = |why: &str| {
+            // kube-apiserver's error names the kind instead of the resource.
+            let kind = GroupResource {
+                group: info.resource.group.clone(),
+                resource: info.kind.clone(),
+            };
+            ApiError::conflict(&kind, write.name, why)
         };
         let uid = old.meta().uid.as_deref().unwrap_or_default();
         if let Some(expected) = self.options.uid.as_deref().filter(|given| *given != uid) {
             let why = format!(
                 "the UID in the precondition ({expected}) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
             );
-            return Err(ApiError::conflict(&kind, write.name, &why));
+            return Err(conflict(&why));
         }
-        let revision = entry.revision.to_string();
+        let revision = entry.revision;
         let expected = self.options.resource_version.as_deref();
-        if let Some(expected) = expected.filter(|given| *given != revision) {
+        if let Some(expected) = expected.filter(|given| *given != revision.to_string()) {
             let why = format!(
                 "the ResourceVersion in the precondition ({expected}) does not match the ResourceVersion in record ({revision}). The object might have been modified"
             );
-            return Err(ApiError::conflict(&kind, write.name, &why));
+            return Err(conflict(&why));
         }
         Ok(())
     }
