@@ -211,10 +211,10 @@ impl StoreCache {
             .kinds
             .read()
             .iter()
-            .map(|(prefix, kind)| (prefix.clone(), Arc::clone(kind)))
+            .map(|(prefix, kind)| (Arc::clone(kind), by_kind.remove(prefix.as_str())))
             .collect();
-        for (prefix, kind) in kinds {
-            kind.apply(batch.revision, by_kind.remove(&*prefix).unwrap_or_default());
+        for (kind, changes) in kinds {
+            kind.apply(batch.revision, changes.unwrap_or_default());
         }
         self.revision.send_replace(batch.revision);
         Ok(())
