@@ -62,7 +62,7 @@ pub(super) fn compute_progress(
     let available = state.members.iter().filter(|member| member.available);
     let has_too_few = available.count() < state.replicas;
     let has_too_many = state.members.len() + state.expected > state.replicas + rollout.surge;
-    let is_patching = any(|member| member.patch.is_some() || member.has_outdated_status);
+    let is_patching = any_member(|member| member.patch.is_some() || member.has_outdated_status);
     if has_too_few || has_too_many || is_patching {
         let message =
             "members are being removed or changed, or have not been ready for minReadySeconds";

@@ -224,7 +224,7 @@ impl LeaseClient {
         while let Some(Ok(event)) = events.next().await.map(|it| it.map_err(note)) {
             match event {
                 WatchEvent::Added(lease) | WatchEvent::Modified(lease) => {
-                    shared.record_event(lease, Presence::Exists)
+                    shared.record_event(lease, Presence::Exists);
                 },
                 WatchEvent::Deleted(lease) => shared.record_event(lease, Presence::Deleted),
                 WatchEvent::Bookmark(_) | WatchEvent::Error(_) => break,

@@ -37,11 +37,11 @@ pub(super) enum ProxyKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseKind {
     /// The lease belongs to no crawl. It may have a session.
-    WithoutCrawl,
+    Single,
     /// The lease belongs to a crawl whose host has recently served a page.
-    WorkingCrawl,
+    InWorkingCrawl,
     /// The lease belongs to a crawl that is still searching for an exit that its host accepts.
-    SearchingCrawl,
+    InSearchingCrawl,
 }
 
 /// What later leases for the same site think of the exit.
@@ -110,7 +110,7 @@ fn exit_fate(
     proxy: ProxyKind,
     lease: LeaseKind,
 ) -> ExitFate {
-    let is_crawl = lease != LeaseKind::WithoutCrawl;
+    let is_crawl = lease != LeaseKind::Single;
     match report.event {
         Event::Failure => ExitFate::ComesLast(BadResult::Failed),
         _ if proxy != ProxyKind::Fixed => ExitFate::Unchanged,
@@ -121,7 +121,7 @@ fn exit_fate(
         Event::Refusal { .. } if report.is_rate_limit() => ExitFate::Avoided,
         // The host may refuse every exit, so it is enough that this one comes last. Clients before 0.5.0 name no sender,
         // and rely on not getting the same exit again at once.
-        Event::Response if lease == LeaseKind::SearchingCrawl && report.spec.sender.is_some() => {
+        Event::Response if lease == LeaseKind::InSearchingCrawl && report.spec.sender.is_some() => {
             ExitFate::ComesLast(BadResult::Failed)
         },
         Event::Error => ExitFate::AvoidedAndComesLast(BadResult::Failed),

@@ -396,11 +396,11 @@ impl LeaseStrategy {
 
     fn lease_kind(&self, lease: &ProxyLease, binding: &Binding) -> LeaseKind {
         if lease.spec.crawl.is_none() {
-            LeaseKind::WithoutCrawl
+            LeaseKind::Single
         } else if self.allocator.host_has_worked(&binding.lease.uid) {
-            LeaseKind::WorkingCrawl
+            LeaseKind::InWorkingCrawl
         } else {
-            LeaseKind::SearchingCrawl
+            LeaseKind::InSearchingCrawl
         }
     }
 
