@@ -235,12 +235,12 @@ impl Forwarder {
             None
         };
         Self {
-            with_auth,
-            without_auth,
-            metrics,
             fake,
             seen,
             child,
+            with_auth,
+            without_auth,
+            metrics,
         }
     }
 
