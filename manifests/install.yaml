@@ -357,7 +357,7 @@ spec:
                         message: "scaleDownWindowSeconds needs scaleDownMaxPerWindow: say how many replicas may be removed within the window"
                         rule: has(self.scaleDownMaxPerWindow) || !has(self.scaleDownWindowSeconds)
                     countCooldown:
-                      description: "Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false."
+                      description: "Whether leases count that are refused only because exits cool down. New proxies would be banned too. Default: false."
                       type: boolean
                     inFlightPerReplica:
                       description: "How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below the items in progress divided by this number. Default: 1."
@@ -1943,7 +1943,7 @@ spec:
                 - PerLease
                 type: string
               machineType:
-                description: "The machine type of the instance: that of the spec, or else the provider's default when the operator first saw the instance."
+                description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. Instances that 0.6.0 or an earlier release has created have none."
                 type: string
               observedGeneration:
                 description: >-
@@ -2432,7 +2432,7 @@ spec:
                   message: "maxUnavailable may not be 0 when maxSurge is 0: no member could ever be replaced"
                   rule: "!(string(self.maxSurge) in ['0', '0%'] && string(self.maxUnavailable) in ['0', '0%'])"
               surplusTimeoutSeconds:
-                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. Default: no limit, so a pool that shrinks revokes no lease."
+                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. With `usePaidTime`, that waits until shortly before the paid hour ends. Default: no limit, so a pool that shrinks revokes no lease."
                 format: int32
                 maximum: 31536000.0
                 minimum: 0.0

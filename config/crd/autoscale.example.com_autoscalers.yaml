@@ -347,7 +347,7 @@ spec:
                         message: "scaleDownWindowSeconds needs scaleDownMaxPerWindow: say how many replicas may be removed within the window"
                         rule: has(self.scaleDownMaxPerWindow) || !has(self.scaleDownWindowSeconds)
                     countCooldown:
-                      description: "Whether leases count that are refused only because exits rest. New proxies would be banned too. Default: false."
+                      description: "Whether leases count that are refused only because exits cool down. New proxies would be banned too. Default: false."
                       type: boolean
                     inFlightPerReplica:
                       description: "How many items a replica works on at once, for a MetricProfile with an `inFlightQuery`. The workload does not shrink below the items in progress divided by this number. Default: 1."

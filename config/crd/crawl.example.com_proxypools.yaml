@@ -384,7 +384,7 @@ spec:
                   message: "maxUnavailable may not be 0 when maxSurge is 0: no member could ever be replaced"
                   rule: "!(string(self.maxSurge) in ['0', '0%'] && string(self.maxUnavailable) in ['0', '0%'])"
               surplusTimeoutSeconds:
-                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. Default: no limit, so a pool that shrinks revokes no lease."
+                description: "How long leases may keep a member that the pool no longer needs, in seconds. They are then revoked, and the member is deleted. With `usePaidTime`, that waits until shortly before the paid hour ends. Default: no limit, so a pool that shrinks revokes no lease."
                 format: int32
                 maximum: 31536000.0
                 minimum: 0.0

@@ -795,7 +795,7 @@ spec:
                 - PerLease
                 type: string
               machineType:
-                description: "The machine type of the instance: that of the spec, or else the provider's default when the operator first saw the instance."
+                description: "The machine type of the instance: that of the spec, or else the provider's default when the instance was created. Instances that 0.6.0 or an earlier release has created have none."
                 type: string
               observedGeneration:
                 description: >-
