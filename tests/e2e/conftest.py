@@ -104,7 +104,7 @@ def leases() -> Iterator[Leases]:
     leases = Leases(Client().api())
     yield leases
     wait_for("the release of all leases", lambda: not leases.all())
-    # Exits that this test has banned would rest for the next one too.
+    # Exits that this test has banned would be in cooldown for the next one too.
     administer("DELETE", "proxycooldowns")
 
 
@@ -120,6 +120,7 @@ def site() -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def web():
+    """Fake sites and proxies on loopback, with the pools `six`, `one`, `rotating` and `sessions` of `system.pools`."""
     with Web() as web, pools(web):
         yield web
 

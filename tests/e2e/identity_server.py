@@ -46,9 +46,13 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         peer = self.request.getpeercert() if hasattr(self.request, "getpeercert") else None
         headers = sorted((unquote(name).lower(), value) for name, value in self.headers.items())
+        common_name = None
+        if peer:
+            # The subject is a list of lists of pairs, and the common name is its only attribute.
+            _, common_name = peer["subject"][0][0]
         identity = {
-            "certificate": peer["subject"][0][0][1] if peer else None,
-            "headers": [pair for pair in headers if pair[0].startswith(("authorization", "impersonate"))],
+            "certificate": common_name,
+            "headers": [(name, value) for name, value in headers if name.startswith(("authorization", "impersonate"))],
         }
         body = json.dumps(identity).encode()
         self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
@@ -56,7 +60,7 @@ class Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def identity_server(certificates: Path | None, host: str = "127.0.0.1") -> Iterator[str]:
-    """Yields its URL."""
+    """Runs the server and yields its URL. It uses TLS if it gets the folder of `write_certificates`."""
     with ThreadingHTTPServer((host, 0), Handler) as server:
         if certificates:
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

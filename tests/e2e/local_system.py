@@ -38,7 +38,9 @@ def running_servers(folder: Path, workers: int) -> Iterator[None]:
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True, start_new_session=True
         ) as script,
     ):
-        variables = dict(line.split("=", 1) for line in iter(lambda: script.stdout.readline().strip(), ""))
+        # When the system is ready, the script prints lines of the form NAME=VALUE, and then an empty line.
+        lines = iter(lambda: script.stdout.readline().strip(), "")
+        variables = dict(line.split("=", 1) for line in lines)
         if not variables:
             pytest.exit(f"the system has not started:\n{log.read_text()}")
         os.environ.update(variables, TEST_FOLDER=str(folder))

@@ -1,4 +1,8 @@
-"""The sites that the READMEs in tests/released describe. Their cookies are bound to the address of the visitor."""
+"""Makes a fake site behave like those that the READMEs in tests/released describe.
+
+Most functions set the site's `policy`, which returns a response for a request, or None for the usual page. The cookie
+`pass` shows that a visitor has logged in or solved a challenge, and is valid only from that visitor's address.
+"""
 
 from crawling.web import Site, Visit
 
@@ -33,6 +37,8 @@ def require_login(site: Site) -> None:
 
 
 def require_pass(site: Site, status: int, header: str) -> None:
+    """Answers with a challenge until the visitor has posted its solution. Only /public needs none."""
+
     def policy(visit: Visit) -> Response | None:
         if (visit.method, visit.path, visit.body) == ("POST", "/answer", b"%d" % (2 * QUESTION)):
             return 200, set_cookie(visit), "Passed"
@@ -42,6 +48,8 @@ def require_pass(site: Site, status: int, header: str) -> None:
 
 
 def show_captcha(site: Site, captcha: Response = (200, {}, AMAZON_CAPTCHA)) -> None:
+    """Shows a captcha to the first address that visits the site, and to everybody at /sealed."""
+
     def policy(visit: Visit) -> Response | None:
         is_blocked = visit.path == "/sealed" or visit.address == site.visits[0].address
         return captcha if is_blocked else None
@@ -73,6 +81,8 @@ def show_yandex_captcha(site: Site) -> None:
 
 
 def serve_one_time_links(site: Site) -> None:
+    """Each /link/… redirects to its file only once, and the first request for each file fails."""
+
     def policy(visit: Visit) -> Response | None:
         if not visit.path.startswith("/link/"):
             return None

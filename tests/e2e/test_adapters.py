@@ -1,4 +1,8 @@
-"""The same cases for requests, httpx, aiohttp, Crawlee and curl_cffi."""
+"""Runs the same cases with our adapters for requests, httpx, aiohttp, Crawlee and curl_cffi.
+
+`shop` is a fake site, and the pools `six` and `one` have six exits and one. A control request repeats a GET that has
+recently worked, to tell a refused page from a banned exit. A plain lease comes from `lease`, without an adapter.
+"""
 
 import asyncio
 import gc
@@ -67,8 +71,11 @@ def client(library, pool, **options):
                 session = CurlSession(pool, verify=False, rule=captcha, **options)
             case "async curl_cffi":
                 session = AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
-        blocks = library in ("requests", "httpx", "curl_cffi")
-        session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
+        is_sync = library in ("requests", "httpx", "curl_cffi")
+        if is_sync:
+            session = stack.enter_context(session)
+        else:
+            session = runner.run(stack.enter_async_context(session))
 
         async def fetch(method, url, body):
             match library:
@@ -87,7 +94,9 @@ def client(library, pool, **options):
 
         async def fetch_all(urls):
             calls = [fetch("GET", url, None) for url in urls]
-            return await asyncio.gather(*(asyncio.to_thread(asyncio.run, it) if blocks else it for it in calls))
+            if is_sync:
+                calls = [asyncio.to_thread(asyncio.run, call) for call in calls]
+            return await asyncio.gather(*calls)
 
         def run(url, body=None):
             if isinstance(url, list):
@@ -143,7 +152,10 @@ def test_a_refused_exit_does_not_use_up_the_last_attempt_of_a_page(shop):
 
 def test_a_request_that_outlives_its_session_causes_no_second_summary(shop, caplog):
     def redirect_late(visit):
-        return (302, {"Location": "/page/0"}, "") if visit.path == "/late" and is_closed.wait(60) else None
+        if visit.path != "/late":
+            return None
+        was_closed_in_time = is_closed.wait(60)
+        return (302, {"Location": "/page/0"}, "") if was_closed_in_time else None
 
     caplog.set_level(logging.INFO)
     is_closed = threading.Event()
@@ -193,9 +205,12 @@ def test_a_rate_limit_pauses_the_exit_and_bytes_are_counted(library, shop):
     shop.policy = lambda visit: TOO_MANY if len(shop.visits) == 1 else (200, {}, "x" * 100_000)
     with client(library, "one") as fetch:
         assert fetch(shop.http) == 200
-    assert len(shop.visits) == 2 and cooldowns(shop) == set()
+    assert len(shop.visits) == 2
+    assert cooldowns(shop) == set()
     counted = usage(shop)
-    assert (counted["pages"], counted["refusals"]) == (1, 1) and 100_200 < counted["bytes"] < 101_500
+    assert counted["pages"] == 1
+    assert counted["refusals"] == 1
+    assert 100_200 < counted["bytes"] < 101_500
 
 
 def test_without_a_pace_a_rate_limit_starts_a_cooldown(shop):
@@ -285,7 +300,8 @@ def test_without_pacing_the_only_exit_is_reported_for_a_ban_but_not_for_a_page(s
 def test_pages_wait_while_only_a_broken_exit_is_not_banned(shop, caplog):
     shop.proxy_error = {EXITS[0]: 502}.get
     with ExitStack() as stack:
-        for exit in [stack.enter_context(lease("six", target=shop.host)).exit for _ in EXITS]:
+        proxies = [stack.enter_context(lease("six", target=shop.host)) for _ in EXITS]
+        for exit in [proxy.exit for proxy in proxies]:
             if exit.exit_ip != EXITS[0]:
                 ban = {"result": "Banned", "binding": exit.binding}
                 _background.submit(Client().api().report(exit.lease_name, ban)).result()
@@ -304,7 +320,8 @@ def test_an_account_keeps_its_exit_while_it_pauses_and_leaves_it_when_the_pauses
         assert session.get(f"{shop.http}/busy").text == greeting
         shop.ban_first()
         response = session.get(f"{shop.http}/next")
-        assert response.ok and response.text != greeting
+        assert response.ok
+        assert response.text != greeting
 
 
 @pytest.mark.parametrize("pace", [True, False])
@@ -427,7 +444,8 @@ def test_crawlee_repeats_only_the_hop_that_has_failed(shop):
     shop.policy = lambda visit: next(answers, None)
     with client("crawlee", "six") as fetch:
         assert fetch(f"{shop.https}/add") == 200
-    assert [visit.path for visit in shop.visits] == ["/add", "/cart", "/cart"] and len(shop.addresses()) == 1
+    assert [visit.path for visit in shop.visits] == ["/add", "/cart", "/cart"]
+    assert len(shop.addresses()) == 1
 
 
 def test_aiohttp_waits_for_100_continue_again_in_a_retry(web, shop):
@@ -451,7 +469,8 @@ def test_aiohttp_waits_for_100_continue_again_in_a_retry(web, shop):
 
 def test_a_copy_of_a_session_keeps_its_options_and_releases_its_own_leases(shop):
     session = pickle.loads(pickle.dumps(LeaseSession("six", client=Client(), banned_status=[])))
-    assert session.get(f"{shop.http}/forbidden").status_code == 403 and len(shop.visits) == 1
+    assert session.get(f"{shop.http}/forbidden").status_code == 403
+    assert len(shop.visits) == 1
     del session
     gc.collect()
     wait_for("the release", lambda: not objects("proxyleases"))

@@ -1,4 +1,7 @@
-"""If a library lacks a private name, one feature turns off with one warning, and the pages still come."""
+"""Our adapters use some private names of their libraries, which a new version may remove.
+
+These tests take such a name away. The feature that needs it must turn off with one warning, and pages must still come.
+"""
 
 import asyncio
 import io
@@ -22,7 +25,7 @@ from crawl_leases.httpx import LeaseTransport
 
 @pytest.fixture(autouse=True)
 def features(monkeypatch):
-    """Turns them on again after the test."""
+    """Checks that all features with private names are on, and lets monkeypatch turn them on again after the test."""
     for module in (private_aiohttp, private_httpx, crawlee, futures, playwright):
         for feature in vars(module).values():
             if isinstance(feature, Feature):
@@ -107,5 +110,6 @@ def test_crawlee_reads_robots_txt_by_itself(shop, monkeypatch, caplog):
     ],
 )
 def test_an_object_is_checked_when_it_is_first_used(use, name, caplog):
-    assert not use(SimpleNamespace()) and not use(SimpleNamespace())
+    assert not use(SimpleNamespace())
+    assert not use(SimpleNamespace())
     assert_one_warning(caplog, name)

@@ -23,6 +23,7 @@ from crawl_leases.httpx import LeaseTransport
 
 pytestmark = pytest.mark.group("slow")
 BAD_URLS = ["https://www.shop.test,/", "https://a-.shop.test/", f"http://{'a.' * 130}test/", "http://a!b.test/"]
+#: The exception classes with which a program that uses each library can catch the error.
 ERRORS = {
     "requests": [requests.exceptions.InvalidURL],
     "httpx": [httpx.InvalidURL, httpx.HTTPError],
@@ -44,7 +45,8 @@ def test_a_bad_host_raises_the_error_of_the_library(library, shop):
                 fetch(url)
             for error in (raised.value, pickle.loads(pickle.dumps(raised.value))):
                 assert all(isinstance(error, kind) for kind in errors)
-                assert error.fields == {"spec.target"} and str(error) == str(raised.value)
+                assert error.fields == {"spec.target"}
+                assert str(error) == str(raised.value)
         assert fetch(shop.http) == 200
 
 
@@ -82,14 +84,15 @@ def test_a_bad_host_fails_only_its_own_request_in_crawlee(obeys_robots_txt, shop
 
         @crawler.failed_request_handler
         async def fail(context, error):
-            errors.append((type(error).__name__, context.request.retry_count))
+            errors.append({"type": type(error).__name__, "retries": context.request.retry_count})
 
         await crawler.run([BAD_URLS[1], f"{shop.http}/page"])
 
     parsed = []
     errors = []
     asyncio.run(run())
-    assert parsed == [f"{shop.http}/page"] and errors == [("_InvalidURL", 0)]
+    assert parsed == [f"{shop.http}/page"]
+    assert errors == [{"type": "_InvalidURL", "retries": 0}]
 
 
 @each_library

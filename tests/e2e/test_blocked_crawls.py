@@ -1,4 +1,8 @@
-"""Crawls of sites that answer with the block pages of config/known-blocks.json. No crawler here has a rule."""
+"""Tests crawls of sites that answer with the block pages of config/known-blocks.json, the table of known blocks.
+
+The clients must recognise these pages without a rule of the user's. A response's mark, `lease_block`, names the block
+that it is. A pass is what a site gives to an address that has answered its challenge.
+"""
 
 import asyncio
 import gzip
@@ -6,6 +10,7 @@ import json
 import logging
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, contextmanager
+from typing import NamedTuple
 
 import httpx
 import pytest
@@ -33,7 +38,13 @@ TABLE = {block["name"]: block for block in json.loads((REPOSITORY / "config/know
 UNCHANGED = {"CRAWL_LEASES_RULE": None, "CRAWL_LEASES_RAISE_PAGE_REFUSED": None}
 
 
+class Fetched(NamedTuple):
+    mark: str | None
+    body: bytes
+
+
 def block_page(name, *, packed=False):
+    """Returns the status, headers and body of a known block page. A packed one is compressed and sent in chunks."""
     page = TABLE[name]["blockPages"][0]
     headers = {key.title(): value for key, value in page["headers"].items()}
     body = page["body"].encode()
@@ -44,7 +55,7 @@ def block_page(name, *, packed=False):
 
 
 def block_first(shop, name, count=2, **options):
-    """The target of a redirect answers 429 to everybody, as Google's does."""
+    """Shows a block page to the first `count` exits. The target of a redirect answers 429 to all, as Google's does."""
     page = block_page(name, **options)
 
     def policy(visit):
@@ -74,8 +85,11 @@ def client(library, pool="six", **options):
             case "curl_cffi" | "async curl_cffi":
                 kind = CurlSession if library == "curl_cffi" else AsyncLeaseSession
                 session = kind(pool, verify=False, **{"raise_refused": False} | options)
-        blocks = library in ("requests", "httpx", "curl_cffi")
-        session = stack.enter_context(session) if blocks else runner.run(stack.enter_async_context(session))
+        is_sync = library in ("requests", "httpx", "curl_cffi")
+        if is_sync:
+            session = stack.enter_context(session)
+        else:
+            session = runner.run(stack.enter_async_context(session))
 
         async def fetch(url, method="GET", headers=None, *, stream=False):
             match library:
@@ -85,9 +99,9 @@ def client(library, pool="six", **options):
                 case "httpx" | "async httpx":
                     request = session.build_request(method, url, headers=headers)
                     sent = session.send(request, stream=stream, follow_redirects=True)
-                    response = sent if blocks else await sent
+                    response = sent if is_sync else await sent
                     assert response.is_stream_consumed != stream
-                    return response.lease_block, response.read() if blocks else await response.aread()
+                    return response.lease_block, response.read() if is_sync else await response.aread()
                 case "aiohttp":
                     response = await session.request(method, url, headers=headers, ssl=False)
                     return response.lease_block, await (response.content if stream else response).read()
@@ -105,13 +119,13 @@ def client(library, pool="six", **options):
                     return response.lease_block, await response.read()
 
         try:
-            yield lambda *arguments, **options: runner.run(fetch(*arguments, **options))
+            yield lambda *arguments, **options: Fetched(*runner.run(fetch(*arguments, **options)))
         finally:
             runner.run(stack.aclose())
 
 
 def is_good(result):
-    return result[0] is None and result[1].startswith(b"Hello")
+    return result.mark is None and result.body.startswith(b"Hello")
 
 
 def warnings(caplog):
@@ -193,7 +207,8 @@ def test_a_spider_whose_exits_are_all_blocked_gets_one_warning_and_marks(name, r
     first, *others = [line for line in run.log.splitlines() if "[crawl_leases] WARNING" in line]
     assert f"({name}) through every exit" in first and "200 pages failed" in others[-1], first
     assert all("The site answers every request with" in line for line in others), others
-    assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400 and cooldowns(shop) == set()
+    assert sum(visit.path.startswith("/page") for visit in shop.visits) <= 400
+    assert cooldowns(shop) == set()
     assert name in kubectl("px", "why", "--pool", "six", "--site", shop.host)
 
 
@@ -205,7 +220,9 @@ def test_the_last_response_has_a_mark_unless_the_program_wants_an_exception(libr
         assert fetch(shop.https) == ("amazon", shop.page[2])
     with client(library, retries=1, raise_refused=True) as fetch, pytest.raises(PageRefused, match="amazon") as raised:
         fetch(shop.https)
-    assert (raised.value.block, raised.value.status, len(shop.visits)) == ("amazon", 200, 4)
+    assert raised.value.block == "amazon"
+    assert raised.value.status == 200
+    assert len(shop.visits) == 4
     for options in ({"known_blocks": False}, {"pace": False}, {"rule": lambda _: "OK"}):
         with client(library, raise_refused=True, **options) as fetch:
             assert fetch(shop.https) == (None, shop.page[2])
@@ -242,14 +259,18 @@ def require_pass(shop, name):
 def test_a_session_gets_a_challenge_at_once_and_can_answer_it(library, name, shop, caplog):
     require_pass(shop, name)
     with client(library, session=f"account-{shop.host}") as fetch:
-        assert [fetch(url)[0] for url in pages(shop.https, 4)] == [name] * 4
-        assert is_good(fetch(f"{shop.https}/answer", "POST")) and is_good(fetch(shop.https))
-    assert (len(shop.visits), len(shop.addresses())) == (6, 1)
+        assert [fetch(url).mark for url in pages(shop.https, 4)] == [name] * 4
+        assert is_good(fetch(f"{shop.https}/answer", "POST"))
+        assert is_good(fetch(shop.https))
+    assert len(shop.visits) == 6
+    assert len(shop.addresses()) == 1
     [warning] = [line for line in warnings(caplog) if " pages/s" not in line]
-    assert name in warning and "keeps" in warning
+    assert name in warning
+    assert "keeps" in warning
     caplog.set_level(logging.INFO)
     crawl_log.end_all()
-    assert "2 pages in" in caplog.text and "pages failed" not in caplog.text
+    assert "2 pages in" in caplog.text
+    assert "pages failed" not in caplog.text
 
 
 @pytest.mark.group("more-crawls")
@@ -266,12 +287,12 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
     passes = require_pass(shop, "aws-waf")
     cookie = {"Cookie": "pass=1"}
     with client("requests", retries=2) as fetch:
-        assert fetch(shop.https)[0] == "aws-waf"
+        assert fetch(shop.https).mark == "aws-waf"
         assert len(shop.addresses()) == len(shop.visits) == 3
         for _ in range(2):
             assert is_good(fetch(f"{shop.https}/answer")) and is_good(fetch(shop.https, headers=cookie))
             passes.clear()
-            assert fetch(shop.https, headers=cookie)[0] == "aws-waf"
+            assert fetch(shop.https, headers=cookie).mark == "aws-waf"
     assert [visit.address for visit in shop.visits[2:]] == [shop.addresses()[2]] * 7
 
 
@@ -279,7 +300,7 @@ def test_a_crawl_answers_a_challenge_through_the_exit_that_got_it_and_stays_ther
 def test_a_crawl_that_does_not_answer_a_challenge_leaves_its_exit(shop):
     block_first(shop, "aws-waf", 1)
     with client("requests") as fetch:
-        assert fetch(shop.https, "POST")[0] == "aws-waf"
+        assert fetch(shop.https, "POST").mark == "aws-waf"
         assert all(is_good(fetch(url)) for url in pages(shop.https, 5))
 
 
@@ -300,7 +321,7 @@ def test_a_crawl_that_has_logged_in_keeps_its_challenged_exit(shop):
     with client("requests") as fetch:
         assert is_good(fetch(shop.https, "POST")) and is_good(fetch(shop.https, headers=cookie))
         block_first(shop, "aws-waf", 1)
-        assert [fetch(url, headers=cookie)[0] for url in pages(shop.https, 5)] == ["aws-waf"] * 5
+        assert [fetch(url, headers=cookie).mark for url in pages(shop.https, 5)] == ["aws-waf"] * 5
     assert len(shop.addresses()) == 1
 
 
@@ -328,14 +349,16 @@ def test_robots_txt_does_not_keep_a_spider_on_a_blocked_exit(robots, shop, tmp_p
     shop.policy = lambda visit: (visit.path == "/robots.txt" and robots) or blocked(visit)
     [url] = pages(shop.https, 1)
     run = crawl(tmp_path, [url], **UNCHANGED, ROBOTSTXT_OBEY=True)
-    assert "Hello" in run.results[url]["text"] and "through every exit" not in run.log
+    assert "Hello" in run.results[url]["text"]
+    assert "through every exit" not in run.log
 
 
 @pytest.mark.group("more-crawls")
 def test_an_account_in_scrapy_gets_a_challenge_behind_a_redirect_at_once(shop, tmp_path):
     shop.policy = lambda visit: (302, {"Location": "/new"}, "") if visit.path == "/old" else block_page("anubis")
     run = crawl(tmp_path, [(f"{shop.https}/old", {"lease_account": f"account-{shop.host}"})], **UNCHANGED)
-    assert run.parsed == {f"{shop.https}/new"} and run.results[f"{shop.https}/new"]["meta"]["lease_block"] == "anubis"
+    assert run.parsed == {f"{shop.https}/new"}
+    assert run.results[f"{shop.https}/new"]["meta"]["lease_block"] == "anubis"
     assert [visit.path for visit in shop.visits] == ["/old", "/new"]
 
 
@@ -349,8 +372,9 @@ def test_a_post_is_repeated_only_after_403_or_429(name, sent, in_scrapy, shop, t
         mark = result["meta"].get("lease_block")
     else:
         with client("requests") as fetch:
-            mark = fetch(shop.https, "POST")[0]
-    assert (mark, len(shop.visits)) == (name if sent == 1 else None, sent)
+            mark = fetch(shop.https, "POST").mark
+    assert mark == (name if sent == 1 else None)
+    assert len(shop.visits) == sent
 
 
 @pytest.mark.group("more-crawls")

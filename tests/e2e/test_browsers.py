@@ -1,4 +1,8 @@
-"""Playwright for Python, and what all our browsers do with challenges and with the files that pages share."""
+"""Tests our adapter for Playwright in Python, and what the browsers of all clients do with challenges and shared files.
+
+A wall is a challenge whose script sets a cookie and reloads the page. A control request repeats a GET that has recently
+worked, to tell a refused page from a banned exit.
+"""
 
 import asyncio
 import json
@@ -31,10 +35,10 @@ from crawl_leases.playwright import alease_context, lease_context
 
 pytestmark = pytest.mark.group("browsers")
 
-#: For the figure in benches/README.md, this variable is 200, and the pages load only one script.
+#: The number of pages that share files. For the figure in benches/README.md it is 200, and they load only one script.
 PAGES = int(os.environ.get("BROWSER_PAGES", "8"))
 BLOCKS = {it["name"]: it for it in json.loads((REPOSITORY / "config/known-blocks.json").read_text())["blocks"]}
-#: It is not UTF-8, so a cache that decodes it would change it.
+#: The script that the pages share. It is not UTF-8, so a cache that decodes it would change it.
 SCRIPT = b"document.title = '\xe9t\xe9'; //" + os.urandom(200_000).hex().encode()
 JAVASCRIPT = {"Content-Type": "text/javascript; charset=iso-8859-1"}
 FOR_A_YEAR = {"Cache-Control": "max-age=31536000"}
@@ -65,7 +69,7 @@ def launch_arguments():
 
 
 def trust_flag(web):
-    """Chromium caches nothing from a site whose certificate error it merely ignores."""
+    """Returns the flag that makes Chromium trust the sites. It caches nothing if it merely ignores a certificate error."""
     key = x509.load_pem_x509_certificate(web.certificate).public_key()
     digest = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
     return f"--ignore-certificate-errors-spki-list={b64encode(digest).decode()}"
@@ -144,10 +148,8 @@ def test_a_browser_leaves_exits_that_get_a_block_page_with_status_200(browser, s
     shop.ban_first(3, block_page(name))
     page = lease_context(browser, "six").new_page()
     for url in pages(shop.https, 3):
-        assert (page.goto(f"{url}#top").lease_block, page.inner_text("body")) == (
-            None,
-            f"Hello, {shop.addresses()[3]}.",
-        )
+        assert page.goto(f"{url}#top").lease_block is None
+        assert page.inner_text("body") == f"Hello, {shop.addresses()[3]}."
     page.context.close()
     refusals = sum(visit.was_refused for visit in shop.visits if visit.path.startswith("/page"))
     assert (usage(shop)["pages"], usage(shop)["refusals"]) == (3, refusals)
@@ -178,7 +180,8 @@ def test_a_host_that_cannot_be_leased_raises_the_error_of_playwright(browser, sh
         page = context.new_page()
         with pytest.raises(Error, match=r"spec\.target") as raised:
             page.goto("https://a-.shop.test/")
-        assert isinstance(raised.value, ApiError) and page.goto(shop.https).ok
+        assert isinstance(raised.value, ApiError)
+        assert page.goto(shop.https).ok
 
 
 @pytest.mark.needs("chromium")
@@ -190,11 +193,13 @@ def test_a_browser_tells_a_forbidden_page_from_a_refused_exit(browser, shop):
     )
     page = context.new_page()
     page.goto("/good")
-    assert page.goto("/empty").status == 403 and "Hello" not in page.content()
+    assert page.goto("/empty").status == 403
+    assert "Hello" not in page.content()
     assert len(requests_for(shop, "/good")) > 1, "a control request does not come from the cache"
     with pytest.raises(PageRefused):
         page.goto("/captcha")
-    assert (len(shop.addresses()), cooldowns(shop)) == (1, set())
+    assert len(shop.addresses()) == 1
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.needs("chromium")
@@ -204,11 +209,11 @@ def test_a_browser_with_an_account_gets_a_challenge_that_it_does_not_pass(browse
         context.new_page().goto(shop.https)
     with lease_context(browser, "six", session="account-7", raise_refused=False) as context:
         assert context.new_page().goto(shop.https).lease_block == refused.value.block == "fastly"
-    assert (
-        len(page_visits(shop)) - len(requests_for(shop, "/_fs-ch-1T1w/assets/styles.css")),
-        len(shop.addresses()),
-    ) == (2, 1)
-    assert "Your browser has not passed it" in caplog.text and "Only a browser" not in caplog.text
+    stylesheet_requests = requests_for(shop, "/_fs-ch-1T1w/assets/styles.css")
+    assert len(page_visits(shop)) - len(stylesheet_requests) == 2
+    assert len(shop.addresses()) == 1
+    assert "Your browser has not passed it" in caplog.text
+    assert "Only a browser" not in caplog.text
 
 
 @pytest.mark.needs("chromium")
@@ -239,7 +244,8 @@ def test_a_browser_keeps_its_exit_for_a_login_and_for_requests_outside_of_goto(w
         assert page.evaluate("async () => (await fetch('/up', {method: 'PUT', body: 'x'.repeat(1e5)})).status") == 200
         assert page.goto(f"{shop.http}/mail#end") is None
         assert [it["metadata"]["name"] for it in objects("proxyleases")] == [held["metadata"]["name"]]
-    assert len(requests_for(shop, "/up")[0].body) == 100_000 and not objects("proxyleases")
+    assert len(requests_for(shop, "/up")[0].body) == 100_000
+    assert not objects("proxyleases")
 
 
 @pytest.mark.needs("chromium")
@@ -252,9 +258,11 @@ def test_the_pages_of_a_browser_share_a_script_and_all_their_bytes_count(browser
                 assert page.title() == "été"
     print("downloads:", downloads(shop, "/app.js"), "bytes:", shop.bytes.total(), "counted:", usage(shop)["bytes"])
     assert downloads(shop, "/app.js") == {shop.addresses()[0]: 1}
-    assert usage(shop)["bytes"] == pytest.approx(shop.bytes.total(), rel=0.05) and usage(shop)["pages"] == PAGES
+    assert usage(shop)["bytes"] == pytest.approx(shop.bytes.total(), rel=0.05)
+    assert usage(shop)["pages"] == PAGES
 
 
+#: The arguments of `put_up_wall` for an unknown challenge, and for those known by a header or by their markup.
 WALLS = {
     "unknown": {},
     "header": {"status": 202, "headers": {"x-amzn-waf-action": "challenge"}},
@@ -284,7 +292,9 @@ def test_the_tabs_of_an_async_browser_pass_challenges_that_reload_themselves(web
 
     asyncio.run(main())
     for site in (shop, *sites.values()):
-        assert (len(requests_for(site, "/")), usage(site)["pages"], usage(site)["refusals"]) == (2, 1, 0)
+        assert len(requests_for(site, "/")) == 2
+        assert usage(site)["pages"] == 1
+        assert usage(site)["refusals"] == 0
 
 
 @pytest.mark.needs("chromium")

@@ -1,4 +1,8 @@
-"""A crawl that keeps its exit meets a challenge with a status that would be a refusal anyway."""
+"""Tests challenges with a status such as 403 in crawls that keep their exit, because they have a session or a cookie.
+
+If only its own exit is challenged, the crawl must move to another one. If all exits are, the program must get the
+challenge of its own exit, so that it can answer it.
+"""
 
 import pytest
 from crawling.node import connect
@@ -20,6 +24,8 @@ def account(shop, has_session=True):
 
 
 def challenge_first_exits(shop, good_pages, exits=1, name=NAME):
+    """After `good_pages` requests, the site shows the challenge `name` to the first `exits` addresses that visit it."""
+
     def policy(visit):
         is_challenged = visit.address in shop.addresses()[:exits] and len(shop.visits) > good_pages
         return block_page(name) if is_challenged else None
@@ -34,7 +40,8 @@ def challenge_everybody(shop, section="/"):
     def policy(visit):
         if visit.path == "/answer":
             last_with_cookie = [it for it in shop.visits if it.was_refused and "cookie" in it.headers][-1]
-            passes.update({visit.address} & {last_with_cookie.address})
+            if visit.address == last_with_cookie.address:
+                passes.add(visit.address)
         is_open = len(shop.visits) == 1 or visit.address in passes or not visit.path.startswith(section)
         return None if is_open else block_page(NAME)
 
@@ -80,10 +87,11 @@ def test_a_session_loses_no_page_to_a_challenged_exit_in_node(good_pages, shop):
 
 def answer_challenge(fetch, shop):
     assert is_good(fetch(f"{shop.https}/home", headers=COOKIE))
-    assert fetch(f"{shop.https}/page", headers=COOKIE)[0] == NAME
+    assert fetch(f"{shop.https}/page", headers=COOKIE).mark == NAME
     assert is_good(fetch(f"{shop.https}/answer", "POST", COOKIE))
     assert is_good(fetch(f"{shop.https}/page", headers=COOKIE))
-    assert shop.visits[-1].address == shop.visits[0].address and cooldowns(shop) == set()
+    assert shop.visits[-1].address == shop.visits[0].address
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.group("more-crawls", main=["requests"])
@@ -109,7 +117,7 @@ def test_the_program_gets_the_challenge_of_its_own_exit(has_session, pool, secti
 def test_a_crawl_that_ignores_a_challenge_for_everybody_gets_each_one_and_keeps_its_exit(shop):
     challenge_everybody(shop)
     with client("requests") as fetch:
-        assert [fetch(url, headers=COOKIE)[0] for url in pages(shop.https, 9)] == [None] + [NAME] * 8
+        assert [fetch(url, headers=COOKIE).mark for url in pages(shop.https, 9)] == [None] + [NAME] * 8
     assert len(addresses_with_cookie(shop)) == 1
 
 
@@ -120,7 +128,8 @@ def test_an_account_in_scrapy_gets_a_challenge_for_everybody(shop, tmp_path):
     requests = [(url, {"lease_account": account(shop)}) for url in pages(shop.https, 4)]
     run = crawl(tmp_path, requests, **UNCHANGED, CONCURRENT_REQUESTS=1, DEFAULT_REQUEST_HEADERS=COOKIE)
     assert [result["meta"].get("lease_block") for result in run.results.values()] == [None, NAME, NAME, NAME]
-    assert addresses_with_cookie(shop) == {shop.addresses()[0]} and "CRAWL_LEASES_BANNED_STATUS=[]" in run.log
+    assert addresses_with_cookie(shop) == {shop.addresses()[0]}
+    assert "CRAWL_LEASES_BANNED_STATUS=[]" in run.log
 
 
 @pytest.mark.group("node")
@@ -135,7 +144,8 @@ def test_a_session_answers_a_challenge_for_everybody_in_node(pool, section, shop
         }"""
     with connect(pool) as forwarder:
         run(forwarder, FETCH + text, site=shop.https, session=account(shop), headers=COOKIE)
-    assert len(addresses_with_cookie(shop)) == 1 and cooldowns(shop) == set()
+    assert len(addresses_with_cookie(shop)) == 1
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.group("more-crawls")

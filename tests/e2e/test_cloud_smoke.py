@@ -26,15 +26,20 @@ DEFAULT_AND_OTHER_TYPE = {
 
 
 def smoke_test(cloud: str, folder: Path, sold_out: str = "", **variables: str) -> subprocess.CompletedProcess[str]:
+    """Runs the script against a fake cloud in which the machine type `sold_out` is out of stock."""
     program = shutil.which("fake-hetzner")
     assert program
-    fake_command = [program, "--proxy-port=3128", *([] if cloud == "hetzner" else ["--cloud", cloud])]
+    fake_command = [program, "--proxy-port=3128"]
+    if cloud != "hetzner":
+        fake_command += ["--cloud", cloud]
     if sold_out:
         (folder / "script.yaml").write_text(f"soldOut: [{{machineType: {sold_out}}}]")
         fake_command.append(f"--script={folder / 'script.yaml'}")
     (folder / "aws").write_text(AWS_CREDENTIALS)
-    target, authority = os.environ["TEST_TARGET"], Path(os.environ["TEST_TARGET_CA"])
-    echo, key = urljoin(target, "/"), authority.with_name("echo.key")
+    target = os.environ["TEST_TARGET"]
+    authority = Path(os.environ["TEST_TARGET_CA"])
+    echo = urljoin(target, "/")
+    key = authority.with_name("echo.key")
     with subprocess.Popen(fake_command, stdout=subprocess.PIPE, text=True) as fake:
         try:
             assert fake.stdout

@@ -1,4 +1,4 @@
-"""The server's sums are compared with the requests that a site has seen, and with the bytes in its tunnels."""
+"""Compares the usage that the server has counted with the requests that a site has seen, and the bytes in its tunnels."""
 
 import asyncio
 import gzip
@@ -26,7 +26,7 @@ from crawl_leases.requests import LeaseSession
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 
 PAGES = 5
-#: It has about 10 kB when it is compressed, and seven times as much before.
+#: The body of a page. It has about 10 kB when it is compressed, and seven times as much before.
 TEXT = "".join(f'<li class="product in-stock on-sale">{random.Random(n).random():.12f}</li>\n' for n in range(1300))
 GZIP = {"Content-Encoding": "gzip"}
 CHUNKED = {"Transfer-Encoding": "chunked"}
@@ -40,6 +40,7 @@ RESPONSES = {
 
 
 def sites_with(web, responses):
+    """Returns a new site for each of the responses, under the same key."""
     sites = {kind: web.site() for kind in responses}
     for kind, site in sites.items():
         site.page = responses[kind]
@@ -51,7 +52,8 @@ def assert_true_counts(sites):
         counted = usage(site)
         print(f"{kind}: {counted['bytes'] / site.bytes.total():.2f}")
         assert counted["bytes"] == pytest.approx(site.bytes.total(), rel=0.15), kind
-        assert (counted["pages"], counted["refusals"], counted["errors"]) == (PAGES, 0, 0), kind
+        assert counted["pages"] == PAGES, kind
+        assert counted["refusals"] == counted["errors"] == 0, kind
 
 
 @asynccontextmanager
@@ -124,7 +126,8 @@ def test_an_adapter_counts_the_bytes_on_the_wire(library, web):
         async with client(library) as fetch:
             for kind, site in sites.items():
                 for number, url in enumerate(pages(site.https, PAGES)):
-                    await fetch(url, PACKED if kind == "upload" else None, streams=number % 2 == 0)
+                    body = PACKED if kind == "upload" else None
+                    await fetch(url, body, streams=number % 2 == 0)
 
     asyncio.run(main())
     assert_true_counts(sites)
@@ -146,8 +149,9 @@ def test_each_request_counts_once_whatever_its_verdict(shop, pace):
     refusals = sum(visit.was_refused for visit in shop.visits)
     counted = usage(shop)
     assert len(shop.visits) - refusals > 6, "there was a control request"
-    expected = len(shop.visits) - refusals, refusals, shop.proxy_errors
-    assert (counted["pages"], counted["refusals"], counted["errors"]) == expected
+    assert counted["pages"] == len(shop.visits) - refusals
+    assert counted["refusals"] == refusals
+    assert counted["errors"] == shop.proxy_errors
 
 
 def test_a_body_counts_although_its_lease_has_ended(shop):
@@ -167,6 +171,7 @@ def test_a_single_lease_counts_what_its_program_reports(shop):
         proxy.rate_limited(bytes=300)
         proxy.banned(bytes=4000)
         proxy.rotate()
+    # The plus sign drops the counts that are zero.
     assert +usage(shop) == {"pages": 3, "refusals": 2, "errors": 1, "bytes": 4321}
 
 

@@ -18,12 +18,13 @@ from crawl_leases.crawlee import LeaseHttpClient, lease_crawler
 
 pytestmark = pytest.mark.group("more-crawls")
 
-#: The rules for bans below refuse this file too, as does one that looks for the marks of a real page.
-RULES = (200, {}, "User-agent: *\nDisallow: /private")
+#: The site's robots.txt. The crawlers' rules take it for a ban, as would a rule that looks for signs of a real page.
+ROBOTS_TXT = (200, {}, "User-agent: *\nDisallow: /private")
 OUTAGE = (503, {}, "Later")
 
 
 def in_node(urls, on_warning):
+    """Crawls with Crawlee for Node.js. Returns "handled", "skipped" or the error for each URL."""
     text = """
         const print = (...fields) => console.log(JSON.stringify(fields));
         process.on("warning", ({ message }) => print("warning", message));
@@ -47,6 +48,7 @@ def in_node(urls, on_warning):
 
 
 def in_python(urls, on_warning):
+    """Crawls with Crawlee for Python. Returns "handled", "skipped" or the error for each URL."""
     results = {}
 
     async def captcha(response):
@@ -89,16 +91,20 @@ def crawl(request, shop):
     """Returns what became of an allowed and a disallowed page, and calls `on_warning` when the file has not come."""
 
     def crawl(on_warning=lambda: None):
+        def pass_on_warning(text):
+            if text.startswith(f"{shop.http}/robots.txt "):
+                on_warning()
+
         urls = [f"{shop.http}/private", f"{shop.http}/public"]
-        results = request.param(urls, lambda text: text.startswith(f"{shop.http}/robots.txt ") and on_warning())
+        results = request.param(urls, pass_on_warning)
         assert DIRECT not in shop.addresses()
         return [results.get(url) for url in urls]
 
     return crawl
 
 
-def rules(visit):
-    return RULES if visit.path == "/robots.txt" else None
+def serve_robots_txt(visit):
+    return ROBOTS_TXT if visit.path == "/robots.txt" else None
 
 
 def paths(shop):
@@ -112,7 +118,7 @@ def test_pages_wait_until_the_file_can_be_read(crawl, shop, trouble):
     shop.proxy_error = lambda exit: None if refusal else 502
 
     def recover():
-        shop.policy = rules
+        shop.policy = serve_robots_txt
         shop.proxy_error = lambda exit: None
 
     assert crawl(recover) == ["skipped", "handled"]
@@ -120,7 +126,7 @@ def test_pages_wait_until_the_file_can_be_read(crawl, shop, trouble):
 
 
 def test_the_file_is_read_through_the_only_exit_that_is_not_banned(crawl, shop):
-    shop.policy = lambda visit: FORBIDDEN if visit.address in shop.addresses()[:5] else rules(visit)
+    shop.policy = lambda visit: FORBIDDEN if visit.address in shop.addresses()[:5] else serve_robots_txt(visit)
     assert crawl() == ["skipped", "handled"]
     assert "/private" not in paths(shop)
 
@@ -147,5 +153,5 @@ def test_a_site_that_works_and_shows_no_file_is_crawled(crawl, shop, answers):
 
 
 def test_the_handler_gets_no_disallowed_page_that_has_shown_the_end_of_a_ban(crawl, shop):
-    shop.policy = lambda visit: rules(visit) if paths(shop) & {"/private", "/public"} else FORBIDDEN
+    shop.policy = lambda visit: serve_robots_txt(visit) if paths(shop) & {"/private", "/public"} else FORBIDDEN
     assert crawl() == ["skipped", "handled"]

@@ -1,4 +1,7 @@
-"""Whole crawls with Scrapy."""
+"""Runs whole crawls with Scrapy against `shop`, a fake site that refuses /forbidden, /captcha, /limited and /crash.
+
+A control request repeats a GET that has recently worked, to tell a refused page from a banned exit.
+"""
 
 import gzip
 import random
@@ -28,12 +31,14 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
         wait_for("a crawl at full speed", lambda: len(shop.addresses()) == 5)
         shop.delay = 0.3
         with killed("lease-apiserver"):
-            wait_for("a ban", lambda: ("paused exit: " if pace else "banned exit: ") in run.log)
+            line_of_ban = "paused exit: " if pace else "banned exit: "
+            wait_for("a ban", lambda: line_of_ban in run.log)
         shop.delay = 0.02
     assert run.parsed == set(good)
     assert all("Hello" in run.results[url]["text"] for url in good)
     assert all("error" in run.results[url] for url in bad)
-    assert "bad page: 403" in run.log and len(bans) == 3
+    assert "bad page: 403" in run.log
+    assert len(bans) == 3
     if pace:
         assert cooldowns(shop) <= {*bans, EXITS[0]}
     else:
@@ -44,7 +49,8 @@ def test_a_hostile_site_and_a_restart_cost_no_page(shop, tmp_path, pace):
     assert DIRECT not in shop.addresses()
     assert run.files_with_password() == []
     cached = [file.read_text() for file in tmp_path.rglob("response_body")]
-    assert len(cached) == len(good) and all("Hello" in text for text in cached)
+    assert len(cached) == len(good)
+    assert all("Hello" in text for text in cached)
 
 
 @pytest.mark.group("slow")
@@ -54,7 +60,8 @@ def test_pages_that_fail_everywhere_cost_no_exit(shop, tmp_path):
     urls = forbidden[:20] + good + forbidden[20:] + pages(shop.http, 3, "limited") + pages(shop.http, 3, "crash")
     # With pacing, the last pages would wait for more than a minute.
     run = crawl(tmp_path, urls, CRAWL_LEASES_PACE=False)
-    assert run.parsed == set(good) and set(run.results) == set(urls)
+    assert run.parsed == set(good)
+    assert set(run.results) == set(urls)
     assert cooldowns(shop) == set()
     assert sum(visit.path == "/limited/0" for visit in shop.visits) == 6, "Scrapy adds no retries"
 
@@ -101,14 +108,16 @@ def test_ctrl_c_ends_a_waiting_spider_and_the_job_continues_later(shop, tmp_path
             wait_for("the reason", lambda: "AtCapacity" in run.log)
             run.process.send_signal(signal.SIGINT)
         assert len(objects("proxyleases")) == 1
-    assert run.results == {} and "Traceback" not in run.log
+    assert run.results == {}
+    assert "Traceback" not in run.log
     assert crawl(tmp_path, [], **settings).parsed == set(urls)
 
 
 def test_a_wrong_pool_closes_the_spider_with_one_message(shop, tmp_path):
     run = crawl(tmp_path, pages(shop.http, 40), CRAWL_LEASES_POOL="sixx", ROBOTSTXT_OBEY=True)
     (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
-    assert "sixx" in error and "Traceback" not in run.log
+    assert "sixx" in error
+    assert "Traceback" not in run.log
     assert "Spider closed (crawl_leases_error)" in run.log
     assert shop.visits == []
 
@@ -155,7 +164,8 @@ def test_scrapy_without_a_reactor_changes_exits_and_shows_no_password(web, shop,
     shop.ban_first(2)
     urls = [(shop.https, {"lease_pool": "rotating"}), broken.https]
     run = crawl(tmp_path, urls, TWISTED_REACTOR_ENABLED=False)
-    assert run.parsed == {f"{shop.https}/"} and "503" in run.results[f"{broken.https}/"]["error"]
+    assert run.parsed == {f"{shop.https}/"}
+    assert "503" in run.results[f"{broken.https}/"]["error"]
     assert broken.proxy_errors == 6
 
 
@@ -194,7 +204,8 @@ def test_a_browser_uses_the_leased_exits(shop, browser, tmp_path):
     assert run.parsed == {url for url, _ in urls}
     assert all(run.results[url]["meta"]["lease_exit_ip"] in run.results[url]["text"] for url in run.parsed)
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
-    assert shop.visits[0].was_refused and cooldowns(shop) <= {shop.addresses()[0], *shop.broken}
+    assert shop.visits[0].was_refused
+    assert cooldowns(shop) <= {shop.addresses()[0], *shop.broken}
 
 
 @pytest.mark.group("browsers")
@@ -206,7 +217,8 @@ def test_a_control_request_gets_past_a_refused_page_that_fills_the_browser(shop,
     urls = [(good, IN_BROWSER), (refused, {**IN_BROWSER, "playwright_context": context})]
     run = crawl(tmp_path, urls, **browser, PLAYWRIGHT_MAX_CONTEXTS=1, CRAWL_LEASES_RETRY_TIMES=0)
     assert [visit.path for visit in shop.visits if visit.path != "/favicon.ico"] == ["/page/0", "/forbidden", "/page/0"]
-    assert run.parsed == {good} and run.results[refused]["url_in_browser"] == refused
+    assert run.parsed == {good}
+    assert run.results[refused]["url_in_browser"] == refused
     assert "Task was destroyed" not in run.log
 
 

@@ -86,12 +86,13 @@ def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, sh
     settings = {"base_url": shop.https, "params": {"key": 1}, "headers": {"X-Session": "1"}, "cookies": {"all": "1"}}
 
     def observe(session, run):
+        """Sends the request, and returns all that the program and the sites can see of it."""
         session.cookies.set("gone", "1", domain=shop.host)
         arguments.get("content", io.BytesIO()).seek(0)
         response = run(session.request(method, "/start", {"page": 2}, **arguments))
+        for visit in shop.visits + other.visits:
+            visit.headers["cookie"] = sorted(visit.headers.get("cookie", "").split("; "))
         visits = [(it.method, it.path, it.headers, it.body) for it in shop.visits + other.visits]
-        for _, _, headers, _ in visits:
-            headers["cookie"] = sorted(headers.get("cookie", "").split("; "))
         shop.visits = []
         other.visits = []
         history = [(hop.url, hop.status_code) for hop in response.history]
@@ -101,7 +102,8 @@ def test_options_cookies_and_redirects_work_as_without_the_adapter(kind, web, sh
         expected = observe(plain, lambda result: result)
     with client(kind, "six", **settings) as (session, run):
         assert observe(session, run) == expected
-    assert usage(other)["pages"] == arguments.get("allow_redirects", True), "the other host has its own lease"
+    expected_pages = 1 if arguments.get("allow_redirects", True) else 0
+    assert usage(other)["pages"] == expected_pages, "the other host has its own lease"
 
 
 @pytest.mark.group("more-crawls")
@@ -132,7 +134,8 @@ def test_a_retry_sends_the_whole_body_again(shop, argument):
     with LeaseSession("six") as session:
         assert session.post(shop.http, **body).ok
     refused, accepted = shop.visits
-    assert b"items" in accepted.body and accepted.body == refused.body
+    assert b"items" in accepted.body
+    assert accepted.body == refused.body
 
 
 @pytest.mark.group("more-crawls")
@@ -187,8 +190,10 @@ def test_no_argument_or_variable_bypasses_the_lease(kind, shop, monkeypatch):
                 run(session.get(shop.http, **arguments))
         with pytest.raises(ConfigurationError, match="WebSocket"):
             session.ws_connect(f"ws://{shop.host}")
-        assert run(session.get(shop.https)).ok and run(session.get(shop.http.removeprefix("http://"))).ok
-    assert len(shop.visits) == 2 and DIRECT not in shop.addresses()
+        assert run(session.get(shop.https)).ok
+        assert run(session.get(shop.http.removeprefix("http://"))).ok
+    assert len(shop.visits) == 2
+    assert DIRECT not in shop.addresses()
     assert not any("Mozilla" in visit.headers.get("user-agent", "") for visit in shop.visits)
 
 
@@ -242,4 +247,5 @@ def test_scrapy_impersonate_quotes_a_refused_tunnel(vendor, shop, tmp_path):  # 
     vendor.refuse(USED_UP, "", USED_UP)
     url = f"{shop.https}/"
     run = crawl(tmp_path, [(url, META)], CRAWL_LEASES_RETRY_TIMES=1, **POOL, **IMPERSONATE)
-    assert run.parsed == {url} and QUOTED in run.log
+    assert run.parsed == {url}
+    assert QUOTED in run.log

@@ -49,15 +49,15 @@ def site(name, **spec):
 
 @contextmanager
 def crawl(name):
-    """Reports as the holder of a lease who has more work than its pace allows."""
+    """While the block runs, reports for the lease `name` like a holder who has more work than its pace allows."""
     ended = threading.Event()
 
     def keep_reporting():
-        kept = {}
+        current_pace = {}
         while not ended.wait(1):
             counts = {"successes": 2, "milliseconds": 1000, "heldBack": True}
-            pace = report(name, "OK", pace=kept | counts, inTraffic=True, traffic={"ok": 2})["status"]["pace"]
-            kept = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
+            pace = report(name, "OK", pace=current_pace | counts, inTraffic=True, traffic={"ok": 2})["status"]["pace"]
+            current_pace = {field: pace[field] for field in ["serial", "requestsPerSecond"]}
 
     with ThreadPoolExecutor() as executor:
         reports = executor.submit(keep_reporting)
@@ -106,6 +106,15 @@ def no_leftovers():
 def page(browser, no_leftovers):
     """Fails on errors of scripts, on what the Content-Security-Policy blocks, and on requests to other hosts."""
     faults = []
+
+    def note_blocked_content(line):
+        if re.search("Content.Security|Trusted", line.text):
+            faults.append(line.text)
+
+    def note_other_host(request):
+        if urlsplit(request.url).hostname != "127.0.0.1":
+            faults.append(request.url)
+
     with browser.new_context() as context:
         page = context.new_page()
         # The failures of other tests keep their cards for ten minutes, and must not hide those of this one.
@@ -113,8 +122,8 @@ def page(browser, no_leftovers):
             "setInterval(() => document.querySelector('[data-key=more]')?.setAttribute('open', ''), 200)"
         )
         page.on("pageerror", faults.append)
-        page.on("console", lambda line: re.search("Content.Security|Trusted", line.text) and faults.append(line.text))
-        page.on("request", lambda request: urlsplit(request.url).hostname == "127.0.0.1" or faults.append(request.url))
+        page.on("console", note_blocked_content)
+        page.on("request", note_other_host)
         yield page
     assert faults == []
 
@@ -126,6 +135,7 @@ def cleanup():
 
 
 def problem(page, title):
+    """Finds the card of a problem on the overview."""
     return page.get_by_role("region", name="Problems").get_by_role("article").filter(has_text=title)
 
 
@@ -332,7 +342,8 @@ def test_a_crawl_reaches_its_ceiling(page, url, cleanup):
         page.goto(f"{url}#why?namespace={namespace()}&pool=eu&site=capped.example")
         expect(row(page, "maxLeasesPerTarget leases")).to_contain_text("More proxies would not make this crawl faster")
         why = subprocess.check_output(["kubectl", "px", "why", "eu", "--target", "www.capped.example"], text=True)
-        assert "The ceiling is 2 requests a second" in why and "add proxies" not in why.lower()
+        assert "The ceiling is 2 requests a second" in why
+        assert "add proxies" not in why.lower()
         doctor = subprocess.run(["kubectl", "px", "doctor", "--kubeconfig", ADMIN], capture_output=True, text=True)
         assert "capped.example has a ceiling, but 2 leases keep no pace" in doctor.stdout
 
@@ -347,7 +358,9 @@ def test_text_stays_text_and_passwords_stay_out(page, url, cleanup):
     page.goto(f"{url}#leases")
     expect(row(page, "marked")).to_contain_text(markup)
     data = requests.get(f"{url}api/overview").text + requests.get(f"{url}api/leases").text
-    assert "shop.example" in data and password not in data and "hunter2" not in data
+    assert "shop.example" in data
+    assert password not in data
+    assert "hunter2" not in data
     page.goto(f"{url}#why")
     page.get_by_label("Site").fill(markup)
     page.keyboard.press("Enter")

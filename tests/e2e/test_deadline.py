@@ -1,4 +1,7 @@
-"""Each of these pages would take minutes without its deadline."""
+"""Tests the option `deadline`, which limits the whole time for a page, with all its waits, retries and redirects.
+
+The sites and proxies here hang or ask for long pauses, so each page would take minutes without its deadline.
+"""
 
 import asyncio
 import socket
@@ -30,6 +33,7 @@ COME_BACK_LATER = (429, {"Retry-After": "100"}, "Later")
 
 
 def times_out(library):
+    """Expects the timeout error of this library."""
     errors = {"requests": requests.Timeout, "httpx": httpx.TimeoutException, "curl_cffi": CurlTimeout}
     return pytest.raises(errors.get(library.removeprefix("async "), TimeoutError), match="within its deadline")
 
@@ -76,7 +80,12 @@ def test_a_post_that_was_sent_again_does_not_get_its_earlier_refusal(shop):
 @pytest.mark.group("more-crawls")
 def test_the_next_page_leaves_a_proxy_that_hangs(shop):
     exits = []
-    shop.latency = lambda exit: exits.append(exit) or (600 if exit == exits[0] else 0)
+
+    def latency(exit):
+        exits.append(exit)
+        return 600 if exit == exits[0] else 0
+
+    shop.latency = latency
     with client("requests", "six", deadline=DEADLINE) as get:
         with times_out("requests"):
             get(shop.http)
@@ -84,8 +93,13 @@ def test_the_next_page_leaves_a_proxy_that_hangs(shop):
 
 
 class FreezingProxy(Meter):
+    """A proxy that accepts connections but never answers while `is_down` is set."""
+
     async def _serve(self, reader, writer):
-        await (reader.read() if self.is_down else super()._serve(reader, writer))
+        if self.is_down:
+            await reader.read()
+        else:
+            await super()._serve(reader, writer)
 
 
 @pytest.mark.group("more-crawls")
@@ -177,8 +191,12 @@ def test_a_spider_gets_its_other_pages(web, shop, tmp_path):
     hanging.delay = 600
     urls = [f"{site.http}/" for site in (shop, limited, hanging)]
     spider = crawl(tmp_path, urls, CRAWL_LEASES_DEADLINE=str(DEADLINE))
-    assert spider.parsed == {urls[0]} and "Timeout" in str(spider.results[urls[2]]) and urls[1] in spider.results
-    assert len(hanging.visits) == 1 and "1 page past the deadline" in spider.log
+    good_url, limited_url, hanging_url = urls
+    assert spider.parsed == {good_url}
+    assert "Timeout" in str(spider.results[hanging_url])
+    assert limited_url in spider.results
+    assert len(hanging.visits) == 1
+    assert "1 page past the deadline" in spider.log
 
 
 @pytest.mark.group("browsers")

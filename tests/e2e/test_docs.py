@@ -34,8 +34,9 @@ def code_blocks(file: Path) -> Iterator[tuple[str, str, str]]:
 
 PAGES = ["docs/crawlers/scrapy.md", "docs/crawlers/python.md", "docs/crawlers/single-proxy.md", "docs/sites/retries.md"]
 ALL_BLOCKS = [block for page in PAGES for block in code_blocks(REPOSITORY / page)]
+#: The heading of the blocks that need a running forwarder.
 FORWARDER = "Without a library"
-BLOCKS = [block for block in ALL_BLOCKS if block[0] != FORWARDER]
+BLOCKS = [(heading, language, text) for heading, language, text in ALL_BLOCKS if heading != FORWARDER]
 #: test_forwarder.py runs these.
 FORWARDER_BLOCKS = [text for heading, _, text in ALL_BLOCKS if heading == FORWARDER]
 
@@ -47,6 +48,7 @@ def build_go(folder: Path, source: str) -> None:
 
 
 def in_test(text: str) -> str:
+    """Replaces the addresses and paths in an example with those of the test system."""
     return (
         text.replace("https://shop.example.com/", os.environ["TEST_TARGET"])
         .replace("/var/run/secrets/kubernetes.io/serviceaccount", os.environ["TEST_ACCOUNT"])
@@ -96,7 +98,9 @@ def run_block(language: str, text: str, folder: Path) -> str:
     return subprocess.check_output(command, cwd=folder, env=environment, text=True, timeout=300)
 
 
-@pytest.mark.parametrize(("heading", "language", "text"), BLOCKS, ids=[f"{block[0]}-{block[1]}" for block in BLOCKS])
+@pytest.mark.parametrize(
+    ("heading", "language", "text"), BLOCKS, ids=[f"{heading}-{language}" for heading, language, _ in BLOCKS]
+)
 def test_a_code_block_works(heading: str, language: str, text: str, leases: Leases, tmp_path: Path) -> None:
     assert run_block(language, text, tmp_path), "each block prints something"
 

@@ -33,10 +33,11 @@ LEASES = 2
 PAGE = (200, {}, "x" * 100_000)
 PAGE_SECONDS = 0.5
 SCRAPY_PAGES = 600
-#: Scrapy does not see what TLS adds, and estimates it. The other two count every byte.
+#: The relative error allowed for Scrapy's bytes, because it estimates what TLS adds. The other two count every byte.
 SCRAPY_BYTES_ERROR = 0.005
 SHORT_TTL = 45
 
+#: A function that crawls with these faults of the API, and calls each step after a change of exits.
 Crawl = Callable[[Faults, list[Callable[[], None]]], SlowApi]
 
 
@@ -58,9 +59,14 @@ def fetch(proxy_url: str, site: Site) -> int:
 
 
 def exits_used(site: Site) -> int:
-    """An exit counts again if the crawler has left it and come back."""
+    """Counts the exits that the site has seen. One counts again if it comes back after at least 20 visits of others."""
     addresses = [visit.address for visit in site.visits]
-    return sum(it not in addresses[max(0, number - 20) : number] for number, it in enumerate(addresses))
+    count = 0
+    for number, address in enumerate(addresses):
+        recent = addresses[max(0, number - 20) : number]
+        if address not in recent:
+            count += 1
+    return count
 
 
 def crawl_with_lease(pool: str, site: Site, kubeconfig: Path, stop: threading.Event) -> None:
@@ -93,15 +99,18 @@ def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
         site.page = PAGE
         site.delay = PAGE_SECONDS
 
-    def run(faults: Faults, between_exchanges: list[Callable[[], None]]) -> SlowApi:
+    def run(faults: Faults, steps: list[Callable[[], None]]) -> SlowApi:
         def wait_for_new_exits(earlier: dict[str, int]) -> None:
             def has_changed(client: str) -> bool:
-                for thread in filter(lambda it: it.done(), others):
-                    thread.result()
+                # A crawler that has failed raises its error here.
+                for thread in others:
+                    if thread.done():
+                        thread.result()
                 return exits_used(sites[client]) > earlier[client]
 
             # While every answer is late, only a program that asks for another exit is sure to get one.
-            for client in ["lease"] if faults.answer_delay or faults.report_delay else sites:
+            clients = ["lease"] if faults.answer_delay or faults.report_delay else sites
+            for client in clients:
                 wait_for(f"a new exit of {client}", partial(has_changed, client))
 
         kubeconfig = tmp_path / "kubeconfig"
@@ -119,7 +128,7 @@ def crawl(web: Web, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
                 threads.submit(crawl_with_forwarder, pool, sites["forwarder"], kubeconfig, stop),
             ]
             wait_for_new_exits(dict.fromkeys(sites, LEASES))
-            for step in between_exchanges:
+            for step in steps:
                 step()
                 wait_for_new_exits({client: exits_used(site) for client, site in sites.items()})
             sites["scrapy"].delay = 0

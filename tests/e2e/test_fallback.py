@@ -1,4 +1,8 @@
-"""Crawlers name the pool `cheap`, and sites refuse it."""
+"""Tests fallback pools. Crawlers ask for a cheap pool that a site refuses, and must get their pages through a dear one.
+
+The server calls a pool closed for a site that refuses its exits, and later tries it again. A section is the part of a
+site whose paths have the same beginning.
+"""
 
 import itertools
 import json
@@ -23,7 +27,7 @@ from crawl_leases.requests import LeaseSession
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
 
 CHEAP = EXITS[:4]
-#: With this price, the cost is the number of megabytes.
+#: The dear pool's price for a gigabyte. With it, the cost is the number of megabytes.
 PRICE = "1000"
 PAGE = (200, {}, "x" * 20_000)
 #: The last seconds before a kill of the server, whose sums may be lost.
@@ -33,11 +37,15 @@ _numbers = itertools.count()
 
 @contextmanager
 def two_pools(web, *, gateway=False, exits=4, **spec):
-    """Their names are new, so that no earlier test has spent their budget."""
+    """Yields the names of a cheap pool and its dear fallback pool. They are new, so no earlier test has spent their
+    budget.
+    """
     number = next(_numbers)
     cheap = f"cheap-{number}"
     dear = f"dear-{number}"
-    members = {"maxLeases": 8} | ({"exit": {"mode": "Rotating"}} if gateway else {})
+    members = {"maxLeases": 8}
+    if gateway:
+        members["exit"] = {"mode": "Rotating"}
     wanted = {
         dear: ([web.rotating] if gateway else web.static[4:], members),
         cheap: (web.static[:exits], {"maxLeases": 8}),
@@ -53,6 +61,7 @@ def pool(web):
 
 
 def close(site, section="/"):
+    """Makes the site refuse the cheap exits for all paths that start with `section`."""
     site.page = PAGE
     site.policy = lambda visit: FORBIDDEN if visit.address in CHEAP and visit.path.startswith(section) else None
 
@@ -80,7 +89,8 @@ def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web
     other = web.site()
     urls = pages(shop.https, 40) + pages(other.https, 20)
     spider = crawl(tmp_path, urls, CRAWL_LEASES_POOL=pool.cheap)
-    assert spider.parsed == set(urls) and "giving up" not in spider.log
+    assert spider.parsed == set(urls)
+    assert "giving up" not in spider.log
     assert spider.log.count(f"has come through pool {pool.dear}") == 1
     with killed("lease-apiserver", gently=True):
         pass
@@ -93,6 +103,8 @@ def test_a_spider_pays_only_for_the_closed_site_and_a_restart_keeps_the_sums(web
 
 
 def wait_for_move(session, site):
+    """Fetches pages until one needs no retry, which shows that the crawler goes straight to the fallback pool."""
+
     def needs_one_request():
         earlier = len(site.visits)
         assert session.get(f"{site.http}/{earlier}").ok
@@ -112,7 +124,8 @@ def test_a_second_crawler_goes_straight_to_the_fallback_pool(web, shop, kind, pa
             wait_for_move(session, shop)
         shop.visits.clear()
         with LeaseSession(pool.cheap) as second:
-            assert second.get(shop.http).ok and len(shop.visits) == 1
+            assert second.get(shop.http).ok
+            assert len(shop.visits) == 1
 
 
 def test_an_account_keeps_the_exit_through_which_its_first_page_came(shop, pool):
@@ -126,14 +139,17 @@ def test_only_the_pages_of_a_closed_section_are_paid_for(shop, pool):
     close(shop, "/search")
     with LeaseSession(pool.cheap) as session:
         for number in range(8):
-            assert session.get(f"{shop.http}/page/{number}").ok and session.get(f"{shop.http}/search/{number}").ok
+            assert session.get(f"{shop.http}/page/{number}").ok
+            assert session.get(f"{shop.http}/search/{number}").ok
         assert session.post(f"{shop.http}/search/once", data=iter([b"a"])).status_code == 403
         assert paid_paths(shop) == pages("", 8, "search")
         assert session.get(f"{shop.http}/forbidden").status_code == 403
-    assert closed_pools(shop) == [] and cooldowns(shop) == set()
+    assert closed_pools(shop) == []
+    assert cooldowns(shop) == set()
     for options in ({"retries": 0}, {"session": "me"}):
         with LeaseSession(pool.cheap, **options) as session:
-            assert session.get(shop.http).ok and session.get(f"{shop.http}/search").status_code == 403
+            assert session.get(shop.http).ok
+            assert session.get(f"{shop.http}/search").status_code == 403
 
 
 @pytest.mark.group("slow")
@@ -151,7 +167,8 @@ def test_a_page_waits_for_the_budget_and_says_why(web, shop, caplog, monkeypatch
             waiting = threads.submit(session.get, shop.http)
             wait_for("the reason", lambda: "budgetPerDay" in caplog.text)
             shop.policy = lambda visit: None
-            assert waiting.result(90).ok and len(paid_paths(shop)) == 1
+            assert waiting.result(90).ok
+            assert len(paid_paths(shop)) == 1
 
 
 @pytest.mark.group("slow")
@@ -200,7 +217,7 @@ def test_a_crawl_returns_when_its_site_opens(shop, pool):
         wait_for("the closed pool", lambda: closed_pools(shop))
         wait_for("the move", lambda: all(visit.address not in CHEAP for visit in shop.visits[-100:]))
         shop.policy = lambda visit: None
-        wait_for("the trial", lambda: not closed_pools(shop), timeout=180)
+        wait_for("the reopening of the pool", lambda: not closed_pools(shop), timeout=180)
         wait_for("the return", lambda: all(visit.address in CHEAP for visit in shop.visits[-100:]))
         assert crawler.lost == []
 
@@ -224,7 +241,8 @@ def test_fetch_falls_back_in_node(shop, pool, section):
     if section == "/":
         wait_for("the closed pool", lambda: closed_pools(shop) == [pool.cheap])
     else:
-        assert paid_paths(shop) == pages("", 12, "search") and closed_pools(shop) == []
+        assert paid_paths(shop) == pages("", 12, "search")
+        assert closed_pools(shop) == []
     assert usage(shop)["cost"] == pytest.approx(true_cost(shop), rel=0.15)
     assert usage(shop)["refusals"] == sum(visit.was_refused for visit in shop.visits)
 

@@ -1,4 +1,7 @@
-"""Refusals that are not about the address rest one exit at most. The client's test_verdicts.py has the long crawls."""
+"""Tests that refusals which are not about the exit's address put at most one exit in cooldown, and that real bans do.
+
+In the tests' names, to rest an exit means to put it in cooldown. The client's test_verdicts.py has the long crawls.
+"""
 
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +28,8 @@ def test_random_refusals_rest_no_exit(shop, tmp_path):
 
 
 def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, shop, tmp_path):
-    proxies = [web._proxy(lambda _, exit=f"127.2.0.{number}": exit, f"127.2.0.{number}") for number in range(1, 41)]
+    exits = [f"127.2.0.{number}" for number in range(1, 41)]
+    proxies = [web._proxy(lambda _, exit=exit: exit, exit) for exit in exits]
     banned = set()
 
     def policy(visit):
@@ -43,7 +47,9 @@ def test_a_crawl_whose_first_sixteen_exits_are_all_banned_finds_the_others(web, 
 
 def test_no_page_is_lost_if_most_addresses_of_a_gateway_are_banned(shop):
     def policy(visit):
-        is_banned = len(shop.visits) % 7 > 0 if len(shop.visits) > 4 else len(shop.visits) == 3
+        # Of the first four requests, only the third is refused. After them, six in seven are.
+        number = len(shop.visits)
+        is_banned = number % 7 > 0 if number > 4 else number == 3
         return (403 if is_banned else 200), {}, "Hello"
 
     shop.policy = policy
@@ -103,7 +109,7 @@ def test_later_crawls_begin_on_a_good_exit_and_confirm_an_earlier_ban_when_they_
             assert all(session.get(url).ok for url in pages(shop.http, 10))
             return cooldowns(shop)
 
-        # The first trial of a bad exit comes after a minute.
+        # The server lets a crawl try a bad exit again only after a minute.
         assert wait_for("the cooldown", crawl_on, timeout=300) == set(shop.addresses()[:1])
     assert not shop.visits[earlier].was_refused
 
@@ -117,7 +123,12 @@ def test_without_pacing_a_crawler_whose_exits_are_all_banned_finds_others(shop):
         wait_for("three exits", lambda: fetch_more() and len(shop.addresses()) == 3)
         banned = set(shop.addresses())
         shop.policy = lambda visit: FORBIDDEN if visit.address in banned else None
-        wait_for("the reports", lambda: (fetch_more() or pytest.fail("a page is lost")) and cooldowns(shop) == banned)
+
+        def fetch_and_look_for_cooldowns():
+            assert fetch_more(), "a page is lost"
+            return cooldowns(shop) == banned
+
+        wait_for("the reports", fetch_and_look_for_cooldowns)
 
 
 @pytest.mark.parametrize(("scheme", "refusal"), [("http", LIMITED), ("https", (503, {"Retry-After": "1"}, "Later"))])
@@ -130,7 +141,8 @@ def test_a_refusal_for_rate_costs_no_retry_and_no_exit(shop, tmp_path, scheme, r
     shop.policy = policy
     urls = pages(getattr(shop, scheme), 20)
     run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=1, RETRY_TIMES=0, JOBDIR=job_folder)
-    assert run.parsed == set(urls) and len(shop.visits) <= len(urls) + 4
+    assert run.parsed == set(urls)
+    assert len(shop.visits) <= len(urls) + 4
     wait_for_refusal(shop)
     assert cooldowns(shop) == set()
 
@@ -147,5 +159,7 @@ def test_a_ban_with_an_unknown_status_causes_a_warning(shop, tmp_path):
     shop.delay = 0.05
     run = crawl(tmp_path, pages(shop.https, 100))
     (warning,) = [line for line in run.log.splitlines() if "keeps getting status" in line]
-    assert "WARNING: six-" in warning and "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning
-    assert "may be block pages" in run.log and "is healthy" not in run.log
+    assert "WARNING: six-" in warning
+    assert "add 451 to CRAWL_LEASES_BANNED_STATUS" in warning
+    assert "may be block pages" in run.log
+    assert "is healthy" not in run.log

@@ -32,7 +32,7 @@ class Crawl(NamedTuple):
     library: str
     pool: str
     state: str
-    #: A part of the verdict.
+    #: A part of the advice that each tool must give for this crawl.
     remedy: str
 
 
@@ -43,7 +43,7 @@ BLOCKED = Crawl("homes.example", "requests", "datacenter", "BlockPages", "only a
 USED_UP = Crawl("jobs.example", "fetch", "residential", "ProxiesFail", "check your balance")
 DEAD = Crawl("recipes.example", "scrapy", "datacenter", "HostDown", "whether it is up")
 CRAWLS = [HEALTHY, LIMITED, BLOCKED, USED_UP, DEAD]
-#: The crawlers never rest, so slow answers keep them from using much processor time.
+#: The crawlers never pause, so slow answers keep them from using much processor time.
 ANSWER_SECONDS = 1
 PAGE = (200, {}, "<p>This is a page.</p>" * 4000)
 PRICES = {"datacenter": {"pricePerGB": "0.60"}, "residential": {"pricePerGB": "4.00"}}
@@ -56,9 +56,10 @@ class Vendor:
 
     def __init__(self, web: Web, proxies: list[str]) -> None:
         self.is_used_up = False
-        self.urls = [self._line(web, url) for url in proxies]
+        self.urls = [self._relay_to(web, url) for url in proxies]
 
-    def _line(self, web: Web, url: str) -> str:
+    def _relay_to(self, web: Web, url: str) -> str:
+        """Starts a proxy in front of the one at `url`, and returns its URL."""
         proxy = urlsplit(url)
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -99,7 +100,8 @@ def running_crawls() -> Iterator[list[Crawler]]:
             vendors[crawl.pool].is_used_up = crawl is USED_UP
             # Python would warn about the certificate of the site in each log.
             scheme = "http" if crawl in (LIMITED, BLOCKED) else "https"
-            crawlers.append(stack.enter_context(Crawler(crawl.library, f"{scheme}://{crawl.site}", **options)))
+            crawler = Crawler(crawl.library, f"{scheme}://{crawl.site}", **options)
+            crawlers.append(stack.enter_context(crawler))
         yield crawlers
 
 
@@ -134,7 +136,8 @@ def test_all_tools_name_the_state_of_each_crawl(page: Page, cleanup: None, tmp_p
             expect(row.locator(".state")).to_have_text(summaries_of_top()[crawl.site]["title"])
             why = ["px", "why", "--pool", crawl.pool, "--site", crawl.site]
             assert crawl.remedy in kubectl(*why).splitlines()[0]
-            assert (row.locator(".speed strong").inner_text() == "0") == (crawl in (BLOCKED, USED_UP, DEAD))
+            shows_no_pages = row.locator(".speed strong").inner_text() == "0"
+            assert shows_no_pages == (crawl in (BLOCKED, USED_UP, DEAD))
         page.goto(served.url)
         expect(page.locator(".speed .spark").first).to_be_attached()
         expect(problem(page, re.compile(f"{HEALTHY.site}|{LIMITED.site}"))).to_have_count(0)

@@ -46,6 +46,7 @@ class Fleet(Administrator):
 
 
 def command(page: str, text: str) -> str:
+    """Returns the code block of a manual page that contains this text, for the namespace of this worker."""
     return block(page, text).replace("NAMESPACE", namespace())
 
 
@@ -96,7 +97,7 @@ def test_helm_installs_upgrades_replaces_and_uninstalls_a_fleet(fleet: Fleet) ->
 
 
 def crawl_until_refused() -> dict[str, Any]:
-    """Returns the ProxySite that the server creates. The lease stays."""
+    """Takes a lease and reports a 429. Returns the ProxySite that the server then creates. The lease stays."""
     spec = {"poolRef": {"name": "fleet"}, "target": CRAWLED_SITE, "keepsPace": True, "waitSeconds": 60}
     administer("POST", "proxyleases", {"metadata": {"name": "crawl"}, "spec": spec})
     wait_for("a proxy", lambda: administer("GET", "proxyleases/crawl")["status"]["phase"] == "Bound")
@@ -123,6 +124,7 @@ def test_helm_takes_over_a_site_that_was_already_crawled(fleet: Fleet) -> None:
 
 
 def in_lua(value: object) -> str:
+    """Writes a JSON value as a literal of Lua."""
     match value:
         case dict():
             return "{" + ", ".join(f"[{in_lua(key)}] = {in_lua(item)}" for key, item in value.items()) + "}"

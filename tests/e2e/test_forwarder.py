@@ -43,6 +43,8 @@ def with_installed_chromium(recipe):
 
 
 class Forwarder:
+    """Starts `kubectl px connect` on a free port, and runs programs that trust the certificate of the fake sites."""
+
     def __init__(self, web, folder):
         self.address = f"127.0.0.1:{reserve_port()}"
         self.folder = folder
@@ -53,6 +55,7 @@ class Forwarder:
         self.environment |= trust | {"PYTHONPATH": str(REPOSITORY / "clients/python/src")}
 
     def adapt(self, text):
+        """Replaces the forwarder's address in a recipe with that of this one."""
         return text.replace("127.0.0.1:3128", self.address)
 
     def run(self, *command, **variables):
@@ -81,7 +84,7 @@ class Forwarder:
 
 
 def run_forwarder(start, web, shop, tmp_path):
-    """The body of a fixture. `start` is the command of a page."""
+    """Yields a running forwarder for a fixture. `start` is the command with which the manual starts it."""
     web.name(shop, [SITE])
     forwarder = Forwarder(web, tmp_path)
     command = start.replace("--pool eu", "--pool six").strip().removesuffix("&").split()
@@ -105,7 +108,8 @@ def leased_exits():
     leases = objects("proxyleases")
     assert all(lease["spec"]["target"] == SITE for lease in leases)
     exits = {lease["spec"].get("session"): lease["status"]["endpoint"]["host"] for lease in leases}
-    assert len(exits) == len(leases) and set(exits.values()) <= set(EXITS)
+    assert len(exits) == len(leases)
+    assert set(exits.values()) <= set(EXITS)
     return exits
 
 

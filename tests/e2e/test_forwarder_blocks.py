@@ -1,4 +1,8 @@
-"""The forwarder finds known blocks in plain HTTP, and takes their names from clients."""
+"""Tests that the forwarder recognises known block pages in plain HTTP, and accepts the names of blocks from clients.
+
+A client that takes turns posts to `/turn` around each request. It tells the forwarder what the last response was, and
+is told which exit to use next, or to stop. An anonymous turn tests another exit without the session's identity.
+"""
 
 import gzip
 
@@ -36,11 +40,13 @@ def test_a_block_page_is_retried_through_another_exit(shop, name, capfd):
     with connect("six", "--log-connections") as forwarder, client(forwarder) as session:
         for url in pages(shop.http, 12):
             response = session.get(url)
-            assert response.text.startswith("Hello") and "Px-Block" not in response.headers
+            assert response.text.startswith("Hello")
+            assert "Px-Block" not in response.headers
         wait_until_named(shop, name)
     assert cooldowns(shop) <= set(shop.addresses()[:2])
     log = capfd.readouterr().err
-    assert f'"block":"{name}"' in log and log.count(f"({name})") == 1
+    assert f'"block":"{name}"' in log
+    assert log.count(f"({name})") == 1
 
 
 @pytest.mark.group("more-crawls")
@@ -48,12 +54,16 @@ def test_a_block_page_is_retried_through_another_exit(shop, name, capfd):
     ("user", "flags"), [("account", []), ("site={}", []), ("-", ["--keep-exits", "--leases-per-site=1"])]
 )
 def test_a_client_that_keeps_its_exit_gets_a_challenge_at_once(shop, user, flags, capfd):
-    shop.policy = lambda _: block_page("kasada")
+    status, headers, body = block_page("kasada")
+    shop.policy = lambda _: (status, headers, body)
     with connect("six", *flags) as forwarder, client(forwarder, user.format(shop.host)) as session:
         for url in pages(shop.http, 5):
             response = session.get(url)
-            assert (response.headers["Px-Block"], response.text) == ("kasada", block_page("kasada")[2])
-    assert (len(shop.visits), len(shop.addresses()), cooldowns(shop)) == (5, 1, set())
+            assert response.headers["Px-Block"] == "kasada"
+            assert response.text == body
+    assert len(shop.visits) == 5
+    assert len(shop.addresses()) == 1
+    assert cooldowns(shop) == set()
     assert capfd.readouterr().err.count("Only a browser can help") == 1
 
 
@@ -83,7 +93,8 @@ def test_only_a_client_that_opts_in_gets_a_turn_through_an_exit_outside_its_sess
         def turn(**fields):
             return session.post("http://px.invalid/turn", json=fields).json()
 
-        turns = [turn(id=turn(target=shop.host)["id"], httpStatus=200, target=shop.host)]
+        good_page = turn(target=shop.host)
+        turns = [turn(id=good_page["id"], httpStatus=200, target=shop.host)]
         challenge = {"httpStatus": 403, "block": "cloudflare-challenge", "control": True}
         while turns[-1]["action"] != "Stop":
             offered = {"anonymousControl": True} if opts_in and turns[-1].get("anonymousControl") else {}
@@ -102,6 +113,7 @@ def test_a_client_that_takes_turns_reports_a_name_of_its_own(shop):
         first = turn(target=shop.host).json()
         assert "block must be a name" in turn(id=first["id"], httpStatus=200, block="Our wall").text
         second = turn(id=first["id"], httpStatus=200, block="our-wall").json()
-        assert second["action"] == "Retry" and second["exit"] != first["exit"]
+        assert second["action"] == "Retry"
+        assert second["exit"] != first["exit"]
         assert turn(id=second["id"], httpStatus=200, block="").json()["action"] == "Stop"
         wait_until_named(shop, "our-wall")

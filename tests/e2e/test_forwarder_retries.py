@@ -21,7 +21,7 @@ LOGINS = [{"Cookie": "login=1"}, {"Authorization": "Bearer 1"}]
 
 
 def ban_first_and_limit(shop):
-    """The front page links to all others, and each exit may send three requests a second."""
+    """Bans the first exit, and allows each other one three requests a second. The front page links to all files."""
     limit = Bucket(3, 5)
     links = "".join(f'<a href="/p/{number}.html">{number}</a>' for number in range(FILES))
 
@@ -35,6 +35,7 @@ def ban_first_and_limit(shop):
 
 
 def run_example(line, start, web, shop, folder):
+    """Starts the forwarder with the command `start`, and runs one line of the guide through it."""
     web.name(shop, [SITE])
     forwarder = Forwarder(web, folder)
     address = f"127.0.0.1:{reserve_port()}"
@@ -66,6 +67,7 @@ def test_gallery_dl_gets_every_image_although_the_first_exit_is_banned(web, shop
 
 
 def cut_first(shop):
+    """Makes the site cut each connection of the first exit that visits it."""
     first = []
 
     def latency(exit):
@@ -130,7 +132,8 @@ def test_a_page_that_fails_only_for_an_account_does_not_move_its_login(login, st
     shop.policy = lambda visit: (status, {}, "No") if visit.path == "/admin" and name in visit.headers else None
     with connect("six") as forwarder, client(forwarder) as session:
         statuses = [session.get(f"{shop.http}/{path}", headers=login).status_code for path in ("admin", "account")]
-    assert statuses == [status, 200] and len(shop.addresses()) == 1
+    assert statuses == [status, 200]
+    assert len(shop.addresses()) == 1
 
 
 @pytest.mark.group("slow")

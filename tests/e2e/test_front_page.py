@@ -1,4 +1,8 @@
-"""Each library can test an exit with an anonymous request for the front page, whatever request has failed."""
+"""A client can test an exit by asking for the site's front page without the cookies, login and body of a failed
+request.
+
+These tests force that step after each failure, and check the request that each library sends for it.
+"""
 
 import inspect
 

@@ -1,4 +1,8 @@
-"""A gateway whose peers die, and one whose addresses are partly banned."""
+"""Tests gateways whose peers die, or whose addresses are partly banned.
+
+A peer is the device behind a gateway that serves one session ID. If it dies, the client compares it with another peer,
+and then takes a new ID.
+"""
 
 import asyncio
 import re
@@ -22,13 +26,14 @@ from crawl_leases._rule import attempt, moves
 from crawl_leases.requests import LeaseSession
 
 pytestmark = pytest.mark.filterwarnings("ignore:Unverified HTTPS")
+#: The warning with which a client says that a session has got a new ID.
 NEW_ID = "SessionMoved"
-#: A session needs 15 seconds to leave its peer.
-PATIENCE = 240
+#: The seconds that a test waits for new IDs. A session needs 15 seconds to leave its peer.
+MOVE_TIMEOUT = 240
 
 
 class Gateway:
-    """Stands in front of the usual gateway with sessions. Its peers have the names of their users."""
+    """A proxy in front of the fake gateway with sessions, which can let peers die. A user name stands for its peer."""
 
     def __init__(self, web: Web) -> None:
         self.pool = f"peers-{uuid.uuid4().hex[:6]}"
@@ -53,7 +58,8 @@ class Gateway:
         if self.is_down or user in self._dead:
             writer.write(b"HTTP/1.1 502 No Peer\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
             return
-        if host := re.match(rb"\S+ (?:http://)?([\d.]+)", head):
+        host = re.match(rb"\S+ (?:http://)?([\d.]+)", head)
+        if host:
             self._users_of_site[host[1].decode()].add(user)
         self._connections[user].append(writer)
         from_proxy, to_proxy = await asyncio.open_connection("127.0.0.1", urlsplit(self._web.sessions).port)
@@ -71,7 +77,7 @@ def gateway_with(web: Web, slots: int = 10) -> Iterator[Gateway]:
 
 @pytest.fixture
 def peer_tests(monkeypatch: pytest.MonkeyPatch) -> list[None]:
-    """Shortens the wait, and gets an item when a comparison has ended."""
+    """Makes the client compare peers sooner. Returns a list that gets an item whenever a comparison has ended."""
     ended = []
     compare = comparison.finds_better_exit
 
@@ -98,7 +104,8 @@ def test_a_session_leaves_a_dead_peer_for_good(web, shop, peer_tests, caplog, sc
             wait_for("the release of the lease for the test", lambda: len(objects("proxyleases")) == 1)
         with LeaseSession(gateway.pool, session=gateway.pool) as session:
             assert session.get(url, verify=False).text == second != first
-    assert second.startswith("Hello") and caplog.text.count("Its last request had failed") == 1
+    assert second.startswith("Hello")
+    assert caplog.text.count("Its last request had failed") == 1
 
 
 @pytest.mark.group("more-crawls")
@@ -115,7 +122,8 @@ def test_a_session_keeps_its_peer_in_an_outage(web, shop, peer_tests, caplog, br
             gateway.is_down = False
             shop.proxy_error = lambda _: None
         assert response.result().ok
-    assert len(shop.addresses()) == 1 and NEW_ID not in caplog.text
+    assert len(shop.addresses()) == 1
+    assert NEW_ID not in caplog.text
 
 
 @pytest.mark.group("more-crawls")
@@ -137,7 +145,12 @@ def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, s
         connect(gateway.pool) as usual,
         connect(gateway.pool, "--session-policy=required") as strict,
     ):
-        shop.policy = lambda _: gateway.kill_peer(shop) if len(shop.visits) == 2 else None
+
+        def kill_peer_at_second_visit(_visit):
+            if len(shop.visits) == 2:
+                gateway.kill_peer(shop)
+
+        shop.policy = kill_peer_at_second_visit
         clients = [(usual, tunnelled), (usual, plain), (strict, kept)]
         for forwarder, site in clients:
             assert "Hello" in get(forwarder, site)
@@ -148,12 +161,14 @@ def test_scrapy_and_the_forwarder_leave_a_dead_peer_unless_it_is_required(web, s
             return all("Hello" in page for page in pages) and "--session-policy required" in refusal
 
         with Run(tmp_path, urls, CRAWL_LEASES_POOL=gateway.pool) as run:
-            wait_for("the new IDs", have_ended, PATIENCE)
+            wait_for("the new IDs", have_ended, MOVE_TIMEOUT)
     # The spider's comparison has reached the site through a third address.
     assert [len(site.addresses()) for site in (shop, tunnelled, plain, kept)] == [3, 2, 2, 1]
-    assert len(run.parsed) == len(urls) and run.log.count(NEW_ID) == 1
+    assert len(run.parsed) == len(urls)
+    assert run.log.count(NEW_ID) == 1
     log = capfd.readouterr().err
-    assert log.count("opens no tunnel while another one does") == 2 and f'session "{kept.host}" waits' in log
+    assert log.count("opens no tunnel while another one does") == 2
+    assert f'session "{kept.host}" waits' in log
 
 
 @pytest.fixture(scope="module")
@@ -171,7 +186,8 @@ def test_scrapy_closes_only_the_refused_connections_of_a_rotating_gateway(rotati
     run = crawl(tmp_path, urls, CRAWL_LEASES_POOL=rotating, CONCURRENT_REQUESTS=4)
     good = {visit.address for visit in shop.visits if not visit.was_refused}
     refusals = Counter(visit.address for visit in shop.visits if visit.was_refused)
-    assert run.parsed == set(urls) and len(good) <= 4
+    assert run.parsed == set(urls)
+    assert len(good) <= 4
     # A request may take a connection just before it is closed.
     assert refusals.total() <= 2 * len(refusals)
 

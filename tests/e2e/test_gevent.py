@@ -1,4 +1,6 @@
-"""Programs that gevent has patched. Each runs in a process of its own."""
+"""Runs the programs of testing/crawling/greenlets.py and a worker of Celery, which gevent patches, in processes of
+their own.
+"""
 
 import importlib
 import json
@@ -19,11 +21,12 @@ def import_path(monkeypatch):
 
 
 def run(program, shop, moment="first"):
-    """Returns what the program has written to standard error."""
+    """Runs a program, and returns its standard error. `moment` says when gevent patches the standard library."""
     command = [sys.executable, "-m", "crawling.greenlets", program, shop.http, moment]
     result = subprocess.run(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=3 * TIMEOUT)
     assert result.returncode == 0 and "Traceback" not in result.stderr, result.stderr
-    assert shop.visits and set(shop.addresses()) <= set(EXITS)
+    assert shop.visits
+    assert set(shop.addresses()) <= set(EXITS)
     assert objects("proxyleases") == []
     return result.stderr
 
@@ -35,7 +38,8 @@ def test_leases_leave_asyncio_and_other_greenlets_alone(shop, moment):
 
 def test_hundreds_of_greenlets_get_their_pages(shop):
     shop.ban_first()
-    shop.policy = lambda visit, ban=shop.policy: ban(visit) if visit.path[1:] else None
+    ban = shop.policy
+    shop.policy = lambda visit: None if visit.path == "/" else ban(visit)
     run("crowd", shop)
     assert {f"/{number}" for number in range(300)} <= {visit.path for visit in shop.visits if not visit.was_refused}
 
@@ -70,4 +74,5 @@ def test_a_worker_of_celery_with_the_gevent_pool(shop, tmp_path, monkeypatch):
         finally:
             worker.terminate()
     assert {result.get() for result in results} <= {f"Hello, {exit}." for exit in EXITS}
-    assert worker.returncode == 0 and objects("proxyleases") == []
+    assert worker.returncode == 0
+    assert objects("proxyleases") == []

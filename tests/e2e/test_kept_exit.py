@@ -1,4 +1,7 @@
-"""A crawl that keeps its exit leaves a bad one, and stays on a good one. Each library gets the same pages."""
+"""Tests that a crawl which keeps its exit, because it has a session or has sent a POST, leaves it only if it is bad.
+
+The fixture `expect` runs a test once with each library.
+"""
 
 from urllib.parse import urlsplit
 
@@ -14,7 +17,7 @@ from crawl_leases.requests import LeaseSession
 
 pytestmark = [pytest.mark.group("slow"), pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
 NOT_IN_YOUR_COUNTRY = (451, {}, "Not in your country")
-#: It prints nothing, but fails unless its requests get these statuses. An error counts as 0.
+#: A program that prints nothing, but fails unless its requests get these statuses. An error counts as 0.
 NODE_PROGRAM = """
     const leased = leaseFetch({ tls, ...options });
     const statuses = [];
@@ -43,6 +46,7 @@ def expect(request, shop):
 
 
 def status_of(fetch, method, url):
+    """Returns the status of the response, or 0 if the request has raised an error."""
     try:
         return fetch(url, b"a=1" if method == "POST" else None)
     except Exception:
@@ -96,8 +100,9 @@ def test_a_loop_of_posts_loses_only_three_to_an_exit_that_is_cut(expect, shop, h
     cut_first_exit(shop)
     options = {"session": shop.host} if has_session else {}
     expect([("POST", url) for url in pages(shop.https, 6)], [0] * 3 + [200] * 3, **options)
-    tests = [("GET", "/", b"")] if has_session else []
-    assert [(it.method, it.path, it.body) for it in shop.visits[:-3]] == tests
+    # A session tests another exit with a request for the front page before it moves.
+    control_requests = [("GET", "/", b"")] if has_session else []
+    assert [(it.method, it.path, it.body) for it in shop.visits[:-3]] == control_requests
 
 
 def test_a_login_outlasts_a_first_page_that_is_forbidden(expect, shop):

@@ -1,4 +1,7 @@
-"""A kubeconfig means what it means to the real kubectl, or is refused with the name of the field."""
+"""Tests that the Python client reads a kubeconfig as the real kubectl does, or refuses it with the name of the field.
+
+Both send a request to a server that answers with the identity that it has seen.
+"""
 
 import asyncio
 import json
@@ -26,6 +29,7 @@ ALICE = {"client-certificate": "alice.crt", "client-key": "alice.key"}
 
 
 def plugin(output: str, **fields: Any) -> Fields:
+    """Returns a kubeconfig's user with a credential plugin that prints the file `output`."""
     config = {"apiVersion": VERSION, "command": "./plugin", "args": [output, SECRET], "interactiveMode": "Never"}
     return {"exec": config | fields}
 
@@ -36,6 +40,7 @@ def write_output(name: str, **status: str) -> None:
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Fills the working directory with certificates, tokens and a credential plugin, and yields the server's URL."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NO_PROXY", "*")
     write_certificates(tmp_path)
@@ -72,9 +77,11 @@ def kubectl(*args: str) -> Any:
 
 
 def python(method: str = "GET", path: str = "/", body: bytes = b"") -> Any:
+    """Sends a request with the Python client and the kubeconfig `config`, and returns the answer."""
     cluster = find("config")
     response = asyncio.run(Http(cluster).request(method, path, body))
-    assert SECRET not in repr(cluster) and "PRIVATE KEY" not in repr(cluster)
+    assert SECRET not in repr(cluster)
+    assert "PRIVATE KEY" not in repr(cluster)
     return json.loads(response.body)
 
 

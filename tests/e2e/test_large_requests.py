@@ -44,15 +44,20 @@ def repeated(item: str, count: int = 0) -> str:
 
 
 def keyed(value: str, count: int, prefix: str = "!") -> str:
+    """Returns a JSON object with `count` numbered keys, which all have this value. The default prefix is invalid in a
+    label.
+    """
     return "{" + ",".join(f'"{prefix}{n}":{value}' for n in range(count)) + "}"
 
 
 def lease(selector: str = "{}", labels: str = "{}") -> str:
+    """Returns the JSON of the lease `large`."""
     metadata = f'{{"name":"large","labels":{labels}}}'
     return f'{{"apiVersion":"{GROUP}","kind":"ProxyLease","metadata":{metadata},"spec":{{"selector":{selector}}}}}'
 
 
 def expression(values: str) -> str:
+    """Returns the JSON of a label selector with this list of values."""
     return f'{{"matchExpressions":[{{"key":"a","operator":"In","values":{values}}}]}}'
 
 
@@ -65,12 +70,13 @@ def patch(body: str, media_type: str) -> Request:
 
 
 def batch(spec: str) -> Request:
+    """Returns a request with 256 reports that all have this spec."""
     item = f'{{"name":"large","subresource":"report","body":{{"spec":{spec}}}}}'
     return Request("POST", "proxyleases/_batch/report", JSON, f'{{"items":{repeated(item, 256)}}}')
 
 
 def requests() -> Iterator[tuple[str, Request]]:
-    """Each shape comes as large as a body may be, and also just within the limit of values."""
+    """Yields hostile requests with their names. Most shapes come as large as a body may be, and just within `VALUES`."""
     lists = "[" * 50 + "]" * 50
     objects = '{"":' * 49 + "0" + "}" * 49
     selectors = {
@@ -149,6 +155,7 @@ def send_if_available(request: Request) -> tuple[int, bytes] | None:
 
 
 def peak_megabytes() -> float:
+    """The most memory that lease-apiserver has used since its start."""
     pid = Path(os.environ["TEST_PIDS"], "lease-apiserver").read_text().strip()
     return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) * 1024 / 1e6
 

@@ -1,4 +1,4 @@
-"""`lease` and `alease`."""
+"""Tests `lease` and `alease`, which give a program one proxy and leave its requests to the program itself."""
 
 import asyncio
 import multiprocessing
@@ -67,7 +67,8 @@ def test_the_recipe_keeps_its_exit_at_a_rate_limit_and_the_server_learns_the_rat
         assert list(threads.map(fetch_with_recipe, [proxy] * 24, [url] * 24)) == [200] * 24
         assert wait_for("the rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
     assert any(hit.was_refused for hit in limit.hits)
-    assert len(shop.addresses()) == 1 and cooldowns(shop) == set()
+    assert len(shop.addresses()) == 1
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize(("options", "retry_after"), [({"pace": False}, 1), ({}, 3600)])
@@ -149,7 +150,9 @@ def test_a_holder_follows_when_somebody_else_rotates_its_lease(leases: Leases, s
         first = proxy.exit_ip
         (name,) = leases.all()
         subprocess.run(["kubectl", "px", "lease", "rotate", name], check=True)
-        _background.submit(proxy._held()._renew(proxy._held().state, 0)).result()
+        # The holder learns of the rotation with its next renewal, which this brings forward.
+        held = proxy._held()
+        _background.submit(held._renew(held.state, 0)).result()
         assert visitor(proxy, site) == leases.all()[name]["exitIP"] != first
 
 
@@ -207,7 +210,7 @@ def test_a_session_gets_the_same_exit_again(leases: Leases) -> None:
     assert visit(accounts[0]) == rotated
 
 
-def _use(proxy: Proxy) -> str:
+def _url_or_error(proxy: Proxy) -> str:
     try:
         return proxy.url
     except LeaseError as error:
@@ -221,7 +224,7 @@ def test_a_child_process_needs_its_own_lease(leases: Leases) -> None:
 
         def child() -> None:
             with lease("eu", target=SHOP) as own:
-                results.put((_use(proxy), own.exit_ip))
+                results.put((_url_or_error(proxy), own.exit_ip))
 
         process = context.Process(target=child)
         process.start()
@@ -241,9 +244,11 @@ def test_asyncio_is_never_blocked(leases: Leases, monkeypatch: pytest.MonkeyPatc
         loop = asyncio.get_running_loop()
 
         async def send_if_loop_runs(api: Api, method: str, path: str, *arguments: Any) -> Any:
-            turn = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
-            if not blocked and (await asyncio.wait([asyncio.wrap_future(turn)], timeout=20))[1]:
-                blocked.append(f"{method} {path}")
+            empty_task = asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop)
+            if not blocked:
+                _, unfinished = await asyncio.wait([asyncio.wrap_future(empty_task)], timeout=20)
+                if unfinished:
+                    blocked.append(f"{method} {path}")
             requests_sent.append(path.rpartition("/")[2])
             return await send(api, method, path, *arguments)
 

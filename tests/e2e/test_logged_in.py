@@ -1,4 +1,8 @@
-"""Crawls without a session that log in to a site which ties the login to the address."""
+"""Tests crawls without a sticky session that log in to a site which ties the login to the address.
+
+In the tests' names, "it" is such a crawl, which must keep its exit. Other crawls give way, or take turns: they hand
+their exit to a crawler that waits for one.
+"""
 
 import itertools
 import math
@@ -19,7 +23,10 @@ from crawl_leases.requests import LeaseSession
 
 
 class Mail:
-    """Shows its login form, with status 200, to every address but the one that has logged in."""
+    """A site's policy that shows its login form, with status 200, to every address but the one that has logged in.
+
+    The body of a response has a word for its kind, such as "welcome", "page" or "form", and the link to the next page.
+    """
 
     def __init__(self, site, last_page=12):
         self.last_page = last_page
@@ -44,6 +51,7 @@ class Mail:
 
 
 def members(session):
+    """Returns the client's internal state for each lease that the session holds."""
     (crawl,) = session.get_adapter("http://")._adapter._crawls.values()
     return [member for site in crawl.pool._sites.values() for member in site.supply.members]
 
@@ -153,7 +161,8 @@ def test_it_waits_for_the_rate_of_its_exit_and_says_how_to_be_faster(shop):
         assert Counter(worker.wait()) == {"welcome": 1, "page": mail.last_page}
         # On a slow machine, the line of each minute repeats the advice.
         advice = [line for line in worker.log.splitlines() if "rotate=True" in line]
-        assert advice and sum(" pages/s" not in line for line in advice) <= 1
+        assert advice
+        assert sum(" pages/s" not in line for line in advice) <= 1
 
 
 @pytest.mark.group("more-crawls")

@@ -1,6 +1,8 @@
-"""With `auth.perLease`, real squids refuse a login once its binding has ended, and crawls lose nothing by that.
+"""Tests pools with `auth.perLease` against real squid servers.
 
-The tests print the times that they have measured, which `pytest -s` shows.
+A binding is the time for which a lease has one proxy, so a rotation starts a new one. Each binding gets a proxy login
+of its own. squid must refuse that login with 407 once the binding has ended, and crawls must lose no page by that. The
+tests print the times that they have measured, which `pytest -s` shows.
 """
 
 import json
@@ -73,7 +75,9 @@ def release(name: str) -> None:
 
 
 def bound_leases(team: Team) -> list[dict[str, Any]]:
-    return json.loads(team.kubectl("get", "proxyleases", "--field-selector=status.phase=Bound", "-ojson"))["items"]
+    return json.loads(team.kubectl_at_team("get", "proxyleases", "--field-selector=status.phase=Bound", "-ojson"))[
+        "items"
+    ]
 
 
 @pytest.fixture
@@ -89,13 +93,14 @@ def new_team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], 
     teams: list[Team] = []
 
     def create() -> Team:
-        teams.append(Team(tmp_path_factory.mktemp("team")))
-        teams[-1].grant()
-        return teams[-1]
+        team = Team(tmp_path_factory.mktemp("team"))
+        teams.append(team)
+        team.grant_access()
+        return team
 
     yield create
     for team in teams:
-        team.kubectl("delete", "proxyleases", "--all")
+        team.kubectl_at_team("delete", "proxyleases", "--all")
 
 
 @pytest.mark.needs("npm")
@@ -124,7 +129,7 @@ def test_a_removed_team_is_locked_out_while_another_one_crawls_on(
                 time.sleep(1)
                 return status(last_url, shop) == 407 and not bound_leases(removed)
 
-            removed.remove()
+            removed.revoke_access()
             with timed("from the loss of the pool until all leases have ended and curl gets 407"):
                 wait_for("the end of the team's access", is_locked_out, timeout=180)
 
@@ -151,10 +156,10 @@ def test_a_removed_team_is_locked_out_while_another_one_crawls_on(
 def test_a_silent_holder_loses_its_lease_and_its_login(shop: Site, new_team: Callable[[], Team]) -> None:
     team = new_team()
     url = Holder(shop, kubeconfig=team.kubeconfig).lease("silent")
-    team.remove()
+    team.revoke_access()
     with timed("from the loss of the pool until the login is refused"):
         with timed("from the loss of the pool until the lease has ended"):
-            team.kubectl("wait", "proxylease/silent", "--for=jsonpath={.status.phase}=Revoked", "--timeout=3m")
+            team.kubectl_at_team("wait", "proxylease/silent", "--for=jsonpath={.status.phase}=Revoked", "--timeout=3m")
         wait_until_refused([url], shop)
 
 
@@ -246,7 +251,7 @@ def store_file() -> Path:
 
 
 def check_that_new_leases_revive_none(holder: Holder, old: list[str]) -> None:
-    """Each machine gets at least as many new bindings as it has had before."""
+    """Checks that the old URLs stay refused after each machine has got at least as many new bindings as it had before."""
     holder.lease("new")
     for _ in range(2 * len(old)):
         holder.rotate("new")

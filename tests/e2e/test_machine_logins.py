@@ -1,4 +1,9 @@
-"""What a machine does with logins and lists, by docs/reference/logins.md, for squid and for the mock cloud."""
+"""Tests how a proxy machine checks logins, as docs/reference/logins.md specifies, for squid and for the mock cloud.
+
+A binding is one assignment of a proxy to a lease, and has a rising number, its token. Its login is signed with the
+machine's key. The operator sends the machine signed lists with the last token given out, the tokens that are still
+live, and the denied sites. A probe's login reaches only one host.
+"""
 
 import functools
 import itertools
@@ -50,6 +55,7 @@ SQUID_MARKS = [pytest.mark.group("proxy-servers"), pytest.mark.needs("squid")]
 
 
 def lease(token: int, uid: str = UID) -> Login:
+    """Returns the login of the binding with this token."""
     return binding_login(KEY, uid, token)
 
 
@@ -139,6 +145,7 @@ class Machine:
         return socket.create_connection(self.server.address, TIMEOUT, (source, 0))
 
     def ask(self, connection: socket.socket, line: str, headers: dict[str, str]) -> HTTPResponse:
+        """Sends a request with this method and target on the connection, and reads the head of the response."""
         method, target = line.split()
         headers = {"Host": target.split("/")[2] if "//" in target else target, **headers}
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
@@ -148,6 +155,7 @@ class Machine:
         return response
 
     def answer(self, line: str, headers: dict[str, str], source: str = "127.0.0.1") -> int:
+        """Returns the status of one request on a new connection."""
         with self.connect(source) as connection, self.ask(connection, line, headers) as response:
             if response.status == 407:
                 assert response.headers["Proxy-Authenticate"].startswith("Basic")
@@ -167,6 +175,7 @@ class Machine:
         return put_list(self.server.address, probe_login(KEY, UID, LIST_HOST), body)
 
     def send_list(self, last: int | None, live: tuple[int, ...] = (), uid: str = UID, **fields: Any) -> None:
+        """Sends the next list, with the last token given out and the live ones, and checks that the machine accepts it."""
         serial = next(self._serials)
         assert self.put(signed_list(KEY, login_list(uid, serial, last, live, **fields))) == receipt(serial)
 
@@ -188,6 +197,7 @@ class Machine:
 
 
 def receipt(serial: int) -> tuple[int, str]:
+    """The status and body with which a machine confirms that its list has this serial number."""
     return 200, f"{serial} {sign(KEY, 'serial', serial)}"
 
 

@@ -1,4 +1,4 @@
-"""A pool with `replaceBanned`, and the bans that Scrapy reports with its default settings."""
+"""Tests that a pool with `replaceBanned` replaces a member whose ban Scrapy has reported with its default settings."""
 
 import json
 from collections.abc import Iterator

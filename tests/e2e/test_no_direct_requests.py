@@ -77,4 +77,5 @@ def test_no_proxy_and_redirects_do_not_bypass_the_lease(web, shop, monkeypatch):
         assert requests.get(shop.http, proxies=proxy.requests).ok
     with httpx.Client(transport=LeaseTransport("six"), mounts={"http://": None}, follow_redirects=True) as client:
         assert client.get(shop.http).is_success
-    assert len(other.visits) == 3 and {*shop.addresses(), *other.addresses()} <= set(EXITS)
+    assert len(other.visits) == 3
+    assert {*shop.addresses(), *other.addresses()} <= set(EXITS)

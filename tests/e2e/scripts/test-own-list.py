@@ -1,6 +1,9 @@
 #!/usr/bin/env python3
 """Follows docs/start/your-list.md and docs/sites/crawl-openly.md, with a project from `scrapy startproject`.
 
+The guides run `make demo LIST=…`, which starts the system with the user's own list of proxies. The plain demo is `make
+demo` without a list. The functions in `STEPS` run in order, and each builds on what the earlier ones have left.
+
 The vendor's proxies are tinyproxy servers that allow only port 443. Everything but pip runs in a network namespace, in
 which the site and the default probe URL are on loopback. The demo runs in a copy of its scripts, so that the test
 cannot touch a user's own `.demo-list`. Start this with the Python of hack/setup/python.sh, after `cargo build`.
@@ -30,10 +33,10 @@ from urllib.request import urlopen
 REPOSITORY = Path(__file__).resolve().parents[3]
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 PASSWORD = "s3cret-of-the-vendor"
-#: The last one is in the user's own network.
+#: The addresses of the vendor's proxies. The last one is in the user's own network.
 EXITS = ["127.8.0.1", "127.8.0.2", "10.8.0.3"]
 HOSTS = ["shop.example.com", "www.gstatic.com"]
-#: Enough for the middleware to name the setting that holds the crawl back.
+#: The number of pages in a crawl. It is enough for the middleware to name the setting that holds the crawl back.
 PAGES = 60
 #: The longest wait, which only a broken test reaches.
 DEADLINE_SECONDS = 600
@@ -53,16 +56,16 @@ class Shop(scrapy.Spider):
 
 
 class Blocks:
-    """The code blocks of the pages. The test must take each of them."""
+    """The code blocks of the guides. The test must take each of them."""
 
     def __init__(self) -> None:
-        pages = ["docs/start/your-list.md", "docs/sites/crawl-openly.md"]
-        text = "".join((REPOSITORY / page).read_text() for page in pages)
-        self.left: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+        guides = ["docs/start/your-list.md", "docs/sites/crawl-openly.md"]
+        text = "".join((REPOSITORY / guide).read_text() for guide in guides)
+        self.unused: list[str] = re.findall(r"^```\w*\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
     def take(self, beginning: str) -> str:
-        (block,) = (block for block in self.left if block.startswith(beginning))
-        self.left.remove(block)
+        (block,) = (block for block in self.unused if block.startswith(beginning))
+        self.unused.remove(block)
         return block
 
 
@@ -70,7 +73,7 @@ class Site(BaseHTTPRequestHandler):
     """Answers with the visitor's address. The shop allows each address one page in `spacing` seconds."""
 
     spacing = 0.0
-    last_page: dict[str, float] = {}
+    last_request_time: dict[str, float] = {}
 
     def do_GET(self) -> None:
         visitor = self.client_address[0]
@@ -79,10 +82,10 @@ class Site(BaseHTTPRequestHandler):
             visitor = ""
             status = 204
         elif self.path[1:].isdigit():
-            if time.monotonic() - self.last_page.get(visitor, 0) < self.spacing:
+            if time.monotonic() - self.last_request_time.get(visitor, 0) < self.spacing:
                 status = 429
             else:
-                self.last_page[visitor] = time.monotonic()
+                self.last_request_time[visitor] = time.monotonic()
         self.send_response(status)
         self.send_header("Content-Type", "text/plain")
         self.send_header("Content-Length", str(len(visitor)))
@@ -104,13 +107,18 @@ class Gateway(BaseHTTPRequestHandler):
         login = base64.b64decode(self.headers["Proxy-Authorization"].split()[1]).decode()
         parts = re.fullmatch(rf"me(?:-country-(\w+)-session-(\w+))?:{PASSWORD}", login)
         assert parts, "the login is wrong"
-        exit = f"{self.networks.get(parts[1], '127.9.0')}.{hash(parts[2] or self.client_address) % 250 + 1}"
+        country, session = parts.groups()
+        network = self.networks.get(country, "127.9.0")
+        # Without a session, each connection gets an exit of its own.
+        host_number = hash(session or self.client_address) % 250 + 1
+        exit = f"{network}.{host_number}"
         with socket.create_connection(("127.0.0.1", self.site_port), source_address=(exit, 0)) as site:
             self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
             other_end = {site: self.connection, self.connection: site}
             with suppress(OSError):
                 while True:
-                    ready = select.select(other_end, [], [])[0][0]
+                    readable, _, _ = select.select(other_end, [], [])
+                    ready = readable[0]
                     data = ready.recv(65536)
                     if not data:
                         break
@@ -118,7 +126,7 @@ class Gateway(BaseHTTPRequestHandler):
 
 
 def run(script: str, *, fails: bool = False) -> str:
-    """Returns both outputs, which must never have the password."""
+    """Runs a shell script, and returns its output and errors, which must never contain the password."""
     print(f"$ {script}", flush=True)
     command = ["timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c", script]
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
@@ -144,6 +152,7 @@ def append(path: Path, text: str) -> None:
 
 
 def check_items(output: str, exits: Iterable[str] = EXITS) -> None:
+    """Checks that the spider has got every page, and only through these exits."""
     items = [json.loads(line) for line in output.splitlines() if line.startswith('{"url"')]
     assert len({item["url"] for item in items}) == PAGES
     assert {item["exit"] for item in items} <= set(exits)
@@ -159,7 +168,8 @@ def warnings() -> list[str]:
     with subprocess.Popen(["bash", "-c", f"{ENV}exec kubectl-px dashboard"], stdout=subprocess.PIPE) as dashboard:
         try:
             assert dashboard.stdout
-            with urlopen(dashboard.stdout.readline().decode().strip() + "api/overview") as response:
+            url = dashboard.stdout.readline().decode().strip()
+            with urlopen(f"{url}api/overview") as response:
                 cards = json.load(response)["problems"]
         finally:
             dashboard.terminate()
@@ -182,7 +192,7 @@ def prepare(home: Path) -> None:
 
 
 def start_site(name: str, port: int) -> None:
-    """Its certificate is `~/NAME.crt`."""
+    """Starts an HTTPS server with a new certificate, which it writes to `~/NAME.crt`."""
     run(f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
         -keyout ~/{name}.key -out ~/{name}.crt \
         -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:{",DNS:".join(HOSTS)}""")
@@ -194,6 +204,7 @@ def start_site(name: str, port: int) -> None:
 
 
 def start_internet(stack: ExitStack) -> None:
+    """Starts the site, the gateway and the vendor's proxies in the network namespace, and writes the list of proxies."""
     home = Path.home()
     assert home.name.startswith("own-list-"), "only main() may pass --isolated"
     (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
@@ -203,11 +214,13 @@ def start_internet(stack: ExitStack) -> None:
     os.environ["CURL_CA_BUNDLE"] = str(home / "site.crt")
     ThreadingHTTPServer.request_queue_size = 128
     start_site("site", 443)
-    threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", 7777), Gateway).serve_forever, daemon=True).start()
+    gateway = ThreadingHTTPServer(("127.0.0.1", 7777), Gateway)
+    threading.Thread(target=gateway.serve_forever, daemon=True).start()
     for address in EXITS:
         config = home / f"{address}.conf"
         config.write_text(f"Listen {address}\nBind {address}\nPort 8888\nConnectPort 443\nBasicAuth me {PASSWORD}\n")
-        stack.callback(subprocess.Popen(["tinyproxy", "-d", "-c", config], stdout=subprocess.DEVNULL).kill)
+        proxy = subprocess.Popen(["tinyproxy", "-d", "-c", config], stdout=subprocess.DEVNULL)
+        stack.callback(proxy.kill)
     (home / "proxies.txt").write_text("".join(f"{address}:8888:me:{PASSWORD}\r\n" for address in EXITS))
 
 
@@ -228,7 +241,9 @@ def the_spider_and_curl_use_the_list(blocks: Blocks) -> None:
     assert "3 of 3 proxies work" in output
     assert "limited by DOWNLOAD_DELAY" in output
     check_items(Path("pages.jsonl").read_text())
-    output = run(f"{ENV}trap 'kill $!; wait' EXIT\n" + blocks.take("kubectl px connect").rstrip() + " >~/exit")
+    forwarder_and_curl = blocks.take("kubectl px connect").rstrip()
+    stop_forwarder_at_end = "trap 'kill $!; wait' EXIT"
+    output = run(f"{ENV}{stop_forwarder_at_end}\n{forwarder_and_curl} >~/exit")
     assert (Path.home() / "exit").read_text() in EXITS, output
 
 
@@ -263,12 +278,17 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
     def rates() -> list[object]:
         return [site.get("status", {}).get("learnedRequestsPerSecond") for site in get("proxysites")["items"]]
 
+    def crawl_and_look_for_rate() -> bool:
+        run(f"{ENV}scrapy crawl shop -L INFO")
+        return any(rates())
+
     append(Path("project/settings.py"), blocks.take("DOWNLOAD_DELAY"))
     Site.spacing = 0.5
-    wait_for("a learned rate", lambda: run(f"{ENV}scrapy crawl shop -L INFO") and any(rates()))
+    wait_for("a learned rate", crawl_and_look_for_rate)
     Site.spacing = 0
     run(ENV + blocks.take("kubectl get proxysites"))
-    run(f"{ENV}kubectl px cool {get('proxies')['items'][0]['metadata']['name']} --site example.net --for 24h")
+    proxy_name = get("proxies")["items"][0]["metadata"]["name"]
+    run(f"{ENV}kubectl px cool {proxy_name} --site example.net --for 24h")
     # The day may end during the test.
     top = ENV + blocks.take("kubectl px top").rstrip() + " --since 2d"
     output = run(top)
@@ -291,18 +311,21 @@ def rates_cooldowns_and_usage_survive_a_stop_and_the_plain_demo(blocks: Blocks) 
 def two_starts_at_once_work_after_a_crash(_: Blocks) -> None:
     run("cd ~/proxy-operator/.demo-list; kill -KILL $(cat pids/* cluster/pid)")
     output = run(f"{DEMO} LIST=~/proxies.txt & {DEMO} LIST=~/proxies.txt; wait $!")
-    assert (output.count("== Start Kubernetes"), output.count("3 of 3 proxies work")) == (1, 2)
+    assert output.count("== Start Kubernetes") == 1
+    assert output.count("3 of 3 proxies work") == 2
     assert warnings() == []
     assert "example.net" in run(f"{ENV}kubectl get proxycooldowns")
 
 
 def the_job_crawls_with_its_service_account(blocks: Blocks) -> None:
     Path("job.yaml").write_text(blocks.take("apiVersion"))
-    run(f"{ENV}docker() {{ :; }}\n" + blocks.take("kubectl create namespace"))
+    docker_that_does_nothing = "docker() { :; }\n"
+    run(ENV + docker_that_does_nothing + blocks.take("kubectl create namespace"))
     wait_for("the pod of the Job", lambda: get("pods -n shop")["items"])
     pod = get("pods -n shop")["items"][0]
     (entrypoint,) = re.findall("^ENTRYPOINT (.*)", blocks.take("FROM"), re.MULTILINE)
     command = shlex.join(json.loads(entrypoint) + pod["spec"]["containers"][0]["args"])
+    # No kubelet runs the pod, so this gives its command the files and variables that it would have there.
     output = run(f"""{ENV}account=/var/run/secrets/kubernetes.io/serviceaccount
         mkdir -p $account; echo shop >$account/namespace; cp ~/proxy-operator/.demo-list/cluster/pki/ca.crt $account
         kubectl create token -n shop {pod["spec"]["serviceAccountName"]} >$account/token \
@@ -344,7 +367,9 @@ def each_country_gets_its_pool(blocks: Blocks) -> None:
     whole_list = "kubectl px pool create all --from-file ~/proxies.csv --dry-run=client >/dev/null"
     assert 'ignores these columns: "country"' in run(ENV + whole_list)
     output = run(ENV + blocks.take("for code"))
-    assert "ignores these columns" not in output and "2 of 2 proxies" in output and "1 of 1 proxies" in output
+    assert "ignores these columns" not in output
+    assert "2 of 2 proxies" in output
+    assert "1 of 1 proxies" in output
     check_items(Path("de.jsonl").read_text(), EXITS[::2])
 
 
@@ -375,7 +400,7 @@ STEPS: list[Callable[[Blocks], None]] = [
 ]
 
 
-def follow_pages() -> None:
+def follow_guides() -> None:
     blocks = Blocks()
     with ExitStack() as stack:
         start_internet(stack)
@@ -383,7 +408,7 @@ def follow_pages() -> None:
         for step in STEPS:
             print(f"==> {step.__name__}")
             step(blocks)
-    assert not blocks.left, f"the test does not use {blocks.left}"
+    assert not blocks.unused, f"the test does not use {blocks.unused}"
     print(f"{len(STEPS)} passed, 0 failed, 0 skipped")
 
 
@@ -407,6 +432,6 @@ def main() -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["--isolated"]:
-        follow_pages()
+        follow_guides()
     else:
         main()
