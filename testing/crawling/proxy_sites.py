@@ -15,7 +15,7 @@ def apply_site(site: Site, **spec: object) -> None:
 
 
 def site_status(site: Site) -> dict[str, Any]:
-    """It is empty if the site has no object."""
+    """Returns the status of the site's ProxySite, which is empty if there is none."""
     return administer("GET", f"proxysites/{site.host}").get("status", {})
 
 

@@ -12,7 +12,7 @@ import crawl_leases
 from .web import SECRETS
 
 HERE = Path(__file__).resolve().parent
-#: The tests of the oldest Scrapy replace it.
+#: The interpreter that runs the spider. The tests of the oldest Scrapy replace it.
 PYTHON = sys.executable
 MIDDLEWARE = {"crawl_leases.scrapy.LeaseMiddleware": 740}
 SETTINGS = {
@@ -62,11 +62,13 @@ class Run:
 
     @property
     def results(self):
+        """What the spider has recorded for each URL so far. A page has `text`, and a failure has `error`."""
         lines = (self._folder / "results.jsonl").read_text().split("\n")[:-1]
         return {result["url"]: result for result in map(json.loads, lines)}
 
     @property
     def parsed(self):
+        """The URLs whose pages the spider has got."""
         return {url for url, result in self.results.items() if "text" in result}
 
     def files_with_password(self):
@@ -75,13 +77,17 @@ class Run:
 
 
 def crawl(folder, urls, **settings):
-    """Also checks what holds for every crawl."""
+    """Runs a crawl to its end and returns its `Run`. Checks that no file has the password, and that no error went
+    unhandled.
+    """
     with Run(folder, urls, **settings) as run:
         pass
     assert run.files_with_password() == []
-    assert "never retrieved" not in run.log and "Error caught on signal handler" not in run.log
+    assert "never retrieved" not in run.log
+    assert "Error caught on signal handler" not in run.log
     return run
 
 
 def pages(base, count, kind="page"):
+    """Returns `count` URLs of the form BASE/KIND/NUMBER."""
     return [f"{base}/{kind}/{number}" for number in range(count)]

@@ -1,5 +1,8 @@
-"""The running system. KUBECONFIG is that of a crawler, and TEST_ADMIN_KUBECONFIG that of the administrator. The folder
-TEST_PIDS has a file with the process ID of each server that may be restarted."""
+"""Lets tests read and change the running system: its objects, its pools and its servers.
+
+KUBECONFIG is that of a crawler, and TEST_ADMIN_KUBECONFIG that of the administrator. The folder TEST_PIDS has a file
+with the process ID of each server that may be restarted.
+"""
 
 import json
 import os
@@ -27,7 +30,7 @@ _client = Client()
 
 @cache
 def _administrator() -> Client:
-    """The system may start after this module was imported."""
+    """The administrator's client. It is created on first use, because the system may start after this import."""
     return Client(os.environ["TEST_ADMIN_KUBECONFIG"])
 
 
@@ -60,7 +63,8 @@ def namespace():
 
 
 def _path(resource, version=GROUP_VERSION):
-    return f"/{'api' if version == 'v1' else 'apis'}/{version}/namespaces/{namespace()}/{resource}"
+    root = "api" if version == "v1" else "apis"
+    return f"/{root}/{version}/namespaces/{namespace()}/{resource}"
 
 
 def _request(client, method, path, body=b""):
@@ -68,6 +72,7 @@ def _request(client, method, path, body=b""):
 
 
 def _list(resource):
+    """Lists a resource as the crawler. The result is false while the API does not answer."""
     with suppress(OSError, EOFError):
         response = _request(_client, "GET", _path(resource))
         return response.status == 200 and json.loads(response.body)
@@ -86,6 +91,7 @@ def administer(method, resource, body=None, version=GROUP_VERSION):
 
 
 def objects(resource):
+    """Returns the objects of a resource of the lease API in the crawler's namespace, once that API answers."""
     return wait_for("the lease API", lambda: _list(resource))["items"]
 
 
@@ -118,7 +124,8 @@ def pools(web, wanted=None, specs=None, dead=()):
         "sessions": ([web.sessions], {"maxLeases": 6, "exit": {"mode": "Session", "session": session}}),
     }
     lists = {name: ({"proxies": "\n".join(urls)}, proxy) for name, (urls, proxy) in wanted.items()}
-    with listed_pools(lists, sum(url not in dead for urls, _ in wanted.values() for url in urls), specs):
+    working_proxies = sum(url not in dead for urls, _ in wanted.values() for url in urls)
+    with listed_pools(lists, working_proxies, specs):
         yield
 
 
@@ -161,7 +168,10 @@ def pod(in_namespace=None):
 
 @contextmanager
 def listed_pools(lists, size, specs=None):
-    """`lists` has the keys of the Secret and the fields of the template for each pool. Waits for `size` proxies."""
+    """Creates pools from lists in Secrets, waits for `size` proxies, and deletes the pools after the block.
+
+    `lists` has the keys of the Secret and the fields of the template for each pool.
+    """
     items = []
     for name, (keys, proxy) in lists.items():
         metadata = {"name": name}
@@ -190,7 +200,7 @@ def listed_pools(lists, size, specs=None):
 
 
 def _has_ended(process):
-    """Its ports are free only when its last thread has ended."""
+    """Whether the process with this folder in /proc has ended with all its threads. Only then are its ports free."""
     try:
         status = (process / "status").read_text()
     except OSError:

@@ -34,6 +34,8 @@ FORBIDDEN = (403, {}, "Forbidden")
 
 @dataclass
 class Visit:
+    """A request that a site has received. `address` is where it came from, which is usually an exit."""
+
     address: str
     method: str
     path: str
@@ -44,7 +46,10 @@ class Visit:
 
 @dataclass
 class Site:
-    """Has every page, but /forbidden… gets 403, /captcha… a captcha, /limited… 429 and /crash… 500."""
+    """A fake web site that records its visits. A test sets its fields to make it refuse, delay or break requests.
+
+    It greets the visitor at every path, but /forbidden… gets 403, /captcha… a captcha, /limited… 429 and /crash… 500.
+    """
 
     host: str
     http: str = ""
@@ -82,16 +87,22 @@ class Site:
         return refusal or self.page or (200, {}, f"Hello, {visit.address}.")
 
     def addresses(self):
-        """In the order of their first visits."""
+        """The addresses that have visited the site, in the order of their first visits."""
         return list(dict.fromkeys(visit.address for visit in self.visits))
 
     def ban_first(self, count=1, response=FORBIDDEN):
+        """Answers the first `count` addresses that visit the site with this response."""
         self.policy = lambda visit: response if visit.address in self.addresses()[:count] else None
 
     def break_first(self, status):
         """Breaks the first exit that is used."""
         first = {}
-        self.proxy_error = lambda exit: status if first.setdefault("exit", exit) == exit else None
+
+        def proxy_error(exit):
+            first_exit = first.setdefault("exit", exit)
+            return status if exit == first_exit else None
+
+        self.proxy_error = proxy_error
 
     def make_hostile(self, allowance):
         """One exit is broken. The first three to exceed the allowance are banned: by 403, by a captcha, and by 429 with
@@ -129,7 +140,7 @@ class Web:
         self._tls, self.certificate, _ = self_signed()
         addresses = (str(ip_address(f"127.{2 + WORKER}.0.1") + number) for number in itertools.count())
         sessions = defaultdict(lambda: next(addresses))
-        #: URLs of proxies.
+        #: The URLs of six proxies with fixed exits, and of gateways with an exit for each connection or user name.
         self.static = [self._proxy(lambda user, exit=exit: exit, exit) for exit in EXITS]
         self.rotating = self._proxy(lambda user: next(addresses))
         self.sessions = self._proxy(sessions.__getitem__)
@@ -144,6 +155,7 @@ class Web:
         return next(self._hosts)
 
     def site(self):
+        """Starts a new site on an address of its own, with HTTP and HTTPS."""
         site = Site(self.new_host())
 
         async def serve(reader, writer):
@@ -156,7 +168,8 @@ class Web:
                     if reader.at_eof() or writer.is_closing():
                         return
                 status, fields, text = site.respond(Visit(address, method, path, headers, body))
-                await asyncio.sleep(site.delay if status < 400 or site.refusal_delay is None else site.refusal_delay)
+                has_refusal_delay = status >= 400 and site.refusal_delay is not None
+                await asyncio.sleep(site.refusal_delay if has_refusal_delay else site.delay)
                 connection = fields.get("Connection") or headers.get("connection", "keep-alive")
                 _respond(writer, status, {**fields, "Connection": connection}, text)
                 if connection == "close":
@@ -181,6 +194,8 @@ class Web:
             self._names |= {(host, 80): site.http, (host, 443): site.https}
 
     def _proxy(self, exit_for, host="127.0.0.1"):
+        """Starts a proxy and returns its URL. `exit_for` gets a user name, and chooses its exit for one connection."""
+
         async def serve(reader, writer):
             exits = {}
             # A connection to a site is kept as long as that of the client, because a new one costs more than a request.
@@ -193,7 +208,8 @@ class Web:
             asyncio.current_task().add_done_callback(close_kept)
             while True:
                 method, target, headers, body = await _read(reader)
-                user, _, password = b64decode(headers.pop("proxy-authorization", "")[6:]).decode().partition(":")
+                login = headers.pop("proxy-authorization", "")[len("Basic ") :]
+                user, _, password = b64decode(login).decode().partition(":")
                 if password != PASSWORD:
                     _respond(writer, 407, {"Proxy-Authenticate": 'Basic realm="proxy"'}, "Log in")
                     continue
@@ -201,7 +217,8 @@ class Web:
                     exits[user] = exit_for(user)
                 exit = exits[user]
                 url = urlsplit(f"//{target}" if method == "CONNECT" else target)
-                if named := self._names.get((url.hostname, url.port or 80)):
+                named = self._names.get((url.hostname, url.port or 80))
+                if named:
                     url = urlsplit(named + url.path)
                 elif url.hostname[-1].isalpha():
                     _respond(writer, 502, {}, "Unknown host")
@@ -238,6 +255,8 @@ class Web:
         return f"http://me:{PASSWORD}@{host}:{self._listen(serve, host)}"
 
     def _listen(self, serve, host, tls=None):
+        """Calls `serve` for each connection to a free port of this host, and returns the port."""
+
         async def connection(reader, writer):
             self._tasks.add(asyncio.current_task())
             with suppress(OSError, EOFError, ValueError):
@@ -246,8 +265,9 @@ class Web:
             self._tasks.discard(asyncio.current_task())
 
         starting = asyncio.start_server(connection, host, 0, ssl=tls)
-        self._servers.append(asyncio.run_coroutine_threadsafe(starting, self._loop).result())
-        return self._servers[-1].sockets[0].getsockname()[1]
+        server = asyncio.run_coroutine_threadsafe(starting, self._loop).result()
+        self._servers.append(server)
+        return server.sockets[0].getsockname()[1]
 
 
 async def _read(reader):
@@ -279,6 +299,7 @@ def _respond(writer, status, headers, text):
 
 
 async def _copy(reader, writer, counts=None, exit=None):
+    """Copies a stream until it ends, and adds its bytes to `counts[exit]`."""
     with suppress(OSError):
         while True:
             data = await reader.read(65536)

@@ -1,4 +1,8 @@
-"""The npm package of clients/js, installed from its packed file, and the code blocks of docs/crawlers/nodejs.md."""
+"""Tests the npm package of clients/js, installed from its packed file, and the code blocks of docs/crawlers/nodejs.md.
+
+Most tests run a small JavaScript program with assertions. Before each request, the package asks the forwarder for a
+turn, which names the exit to use. A control request repeats a GET that has worked, to tell a refused page from a ban.
+"""
 
 import gzip
 import json
@@ -36,7 +40,7 @@ def launch_options():
 
 @contextmanager
 def started(forwarder, text, wrapper=(), **constants):
-    """Starts a program with these constants. After the block, it must end by itself, with all its assertions true."""
+    """Starts a program that sees the `constants` and `tls` as variables. After the block, it must end with success."""
     constants["tls"] = {"rejectUnauthorized": False}
     head = f'import assert from "node:assert/strict"; const {{ {", ".join(constants)} }} = {json.dumps(constants)};\n'
     file = write_program(head + text)
@@ -52,6 +56,7 @@ def started(forwarder, text, wrapper=(), **constants):
 
 
 def run(forwarder, text, **constants):
+    """Runs a program to its end, with the arguments of `started`."""
     with started(forwarder, text, **constants):
         pass
 
@@ -70,10 +75,12 @@ def forwarder(shop):
 
 @pytest.fixture
 def documented(web, shop, tmp_path):
+    """A forwarder that was started with the command in the manual."""
     yield from run_forwarder(START, web, shop, tmp_path)
 
 
 def block_case(heading, text):
+    """Returns the test case for a code block of the manual. A block that uses `page` needs a browser."""
     name = heading.replace(" ", "-")
     if "page." not in text:
         return pytest.param(text, id=name)
@@ -91,7 +98,8 @@ def test_a_code_block_works(documented, shop, text):
     file = write_program(text.replace('"eu"', '"six"'))
     output = documented.run("node", file, HTTPS_PROXY=f"http://{documented.address}", **QUIET)
     (exit,) = shop.addresses()
-    assert exit in EXITS and f"Hello, {exit}." in output.splitlines()
+    assert exit in EXITS
+    assert f"Hello, {exit}." in output.splitlines()
 
 
 def test_the_package_has_types_and_the_version_of_the_workspace_and_can_be_required():
@@ -184,7 +192,8 @@ def test_fetch_tells_a_refused_exit_from_a_forbidden_page(forwarder, shop):
 def test_fetch_rotates_through_the_pool_while_an_account_keeps_its_exit(forwarder, shop):
     shop.delay = 0.2
     text = """
-        const [crawl, account] = [leaseFetch({ tls }), leaseFetch({ tls, session: "account-7" })];
+        const crawl = leaseFetch({ tls });
+        const account = leaseFetch({ tls, session: "account-7" });
         const exits = new Set();
         while (exits.size < 5) {
             await Promise.all([account(`${site}/account`), crawl(site), crawl(site)].map(async (page) => {
@@ -231,7 +240,8 @@ def test_fetch_behaves_like_the_standard_and_repeats_a_post_only_if_that_is_safe
     assert (elsewhere.method, elsewhere.headers.get("authorization"), elsewhere.body) == ("GET", None, b"")
     assert (new.method, new.headers["authorization"], new.body) == ("POST", "secret", b"a=1")
     assert [visit.body for visit in requests_for(shop, "/order")] == [b"a=1"] * 2
-    assert (len(requests_for(shop, "/crash")), blocked.visits) == (1, [])
+    assert len(requests_for(shop, "/crash")) == 1
+    assert blocked.visits == []
 
 
 def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop):
@@ -239,11 +249,17 @@ def test_fetch_limits_its_requests_and_gives_back_the_turns_of_aborted_ones(shop
     text = """
         import { createServer } from "node:http";
         import { json } from "node:stream/consumers";
-        const [abort, posts] = [new AbortController(), []];
+        const abort = new AbortController();
+        const posts = [];
         let running = 0;
         const server = createServer(async (request, response) => {
-            if (request.method === "GET") return ++running === 16 && abort.abort(new Error("enough"));
-            response.end(JSON.stringify({ action: "Fetch", id: `${posts.push(await json(request))}`, user: "exit=a" }));
+            if (request.method === "GET") {
+                running++;
+                if (running === 16) abort.abort(new Error("enough"));
+                return;
+            }
+            posts.push(await json(request));
+            response.end(JSON.stringify({ action: "Fetch", id: `${posts.length}`, user: "exit=a" }));
         });
         await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
         const fetch = leaseFetch({ forwarder: `http://127.0.0.1:${server.address().port}` });
@@ -299,12 +315,14 @@ def test_fetch_retries_a_broken_transfer_and_crawlee_a_refusal_over_http2(web, f
             response.write("HT", () => response.destroy(new Error("broken")));
         });
         await new Promise((resolve) => server.listen(port, host, resolve).unref());
-        const [site, texts] = ["https://http2.test", []];
+        const site = "https://http2.test";
+        const texts = [];
         assert.equal(await (await leaseFetch({ tls })(`${site}/fetch`)).text(), "HTTP/1.");
         const requestHandler = ({ $ }) => void texts.push($.text());
         await leaseCrawler(CheerioCrawler, {}, { requestHandler, maxRequestRetries: 0 }).run([site]);
         assert.deepEqual(texts, ["HTTP/2."]);"""
-    run(forwarder, FETCH + CHEERIO + text, host=shop.host, port=port, pem=self_signed("http2.test")[2].decode())
+    _, _, key_and_certificate = self_signed("http2.test")
+    run(forwarder, FETCH + CHEERIO + text, host=shop.host, port=port, pem=key_and_certificate.decode())
 
 
 def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_once(forwarder, shop):
@@ -332,7 +350,8 @@ def test_cheerio_crawler_keeps_cookies_and_robots_and_gives_up_a_forbidden_page_
         await assert.rejects(mistyped.run([site]), { reason: "LeaseRefused", message: /no ProxyPool/ });"""
     run(forwarder, CHEERIO + text, site=shop.http)
     headers = requests_for(shop, "/home")[0].headers
-    assert headers["cookie"] == "user=7" and "Mozilla" in headers["user-agent"]
+    assert headers["cookie"] == "user=7"
+    assert "Mozilla" in headers["user-agent"]
     assert cooldowns(shop) == set()
 
 
@@ -363,9 +382,8 @@ def test_a_client_that_would_ignore_the_proxy_is_refused(forwarder, shop):
 
 
 def test_lists_and_extra_requests_of_crawlee_use_leases(forwarder, shop):
-    shop.policy = lambda visit: {"/list": (200, {}, f"{shop.http}/1\n{shop.https}/2"), "/gone": (404, {}, "")}.get(
-        visit.path
-    )
+    answers = {"/list": (200, {}, f"{shop.http}/1\n{shop.https}/2"), "/gone": (404, {}, "")}
+    shop.policy = lambda visit: answers.get(visit.path)
     text = """
         const labels = [];
         const crawler = leaseCrawler(CheerioCrawler, {}, {
@@ -429,7 +447,8 @@ def test_each_browser_context_keeps_an_exit_of_its_own(shop):
         const browser = await chromium.launch(launchOptions);
         const open = async (options) => (await leaseContext(browser, options)).newPage();
         const read = async (page) => (await page.goto(site)).text();
-        const [first, second] = [await open({ site: host }), await open()];
+        const first = await open({ site: host });
+        const second = await open();
         const exits = [await read(first), await read(second)];
         assert.match(exits.join(), /Hello.*Hello/);
         assert.notEqual(...exits);
@@ -472,4 +491,5 @@ def test_crawlee_and_scrapy_share_a_rate_and_a_ban(web, shop, tmp_path):
         wait_for("a learned rate", lambda: site_status(shop).get("learnedRequestsPerSecond"))
         header, *rows = kubectl("get", "proxysites").splitlines()
         (row,) = (row for row in rows if row.startswith(f"{shop.host} "))
-        assert 0 < float(row[header.index("LEARNED") :].split()[0]) <= 2
+        learned_rate = float(row[header.index("LEARNED") :].split()[0])
+        assert 0 < learned_rate <= 2

@@ -1,4 +1,7 @@
-"""The npm package meets known and unknown block pages."""
+"""Tests what the npm package does with known and unknown block pages.
+
+The mark of a response is its header `px-block`, which names the known block that it is.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -36,6 +39,7 @@ LOADERS = {
             return urls.map((url) => results[url]);
         }""",
 }
+#: Gives a program `warned()`, which returns the package's warnings so far.
 WARNINGS = """
     const warnings = [];
     process.on("warning", ({ name, message }) => name === "LeaseWarning" && warnings.push(message));
@@ -74,7 +78,8 @@ def test_if_every_exit_is_challenged_one_warning_says_so_and_pages_fail_quickly(
         assert.match((await warned()).join("\\n"), /^.*kasada.*every exit.*Only a browser.*$/);"""
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 200))
-    assert len(shop.visits) <= 400 and cooldowns(shop) == set()
+    assert len(shop.visits) <= 400
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize(("served", "reach"), [("/", "for some pages, through"), ("/robots.txt", "through")])
@@ -98,7 +103,8 @@ def test_if_every_exit_is_blocked_a_client_of_plain_http_gets_marked_pages(shop,
 
     with connect("six") as forwarder, ThreadPoolExecutor(16) as threads:
         assert set(threads.map(get, pages(shop.http, 200))) == {"imperva"}
-    assert len(shop.visits) <= 400 and cooldowns(shop) == set()
+    assert len(shop.visits) <= 400
+    assert cooldowns(shop) == set()
     (warning,) = [line for line in capfd.readouterr().err.splitlines() if shop.host in line]
     assert "(imperva) through every exit" in warning
 
@@ -112,7 +118,9 @@ def test_a_session_gets_a_challenge_at_once_and_keeps_its_exit(shop, loader, cap
         assert.match((await warned()).join("\\n"), /^.*your program gets this page.*$/);"""
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 8), site=shop.https)
-    assert (len(shop.visits), len(shop.addresses()), cooldowns(shop)) == (9, 1, set())
+    assert len(shop.visits) == 9
+    assert len(shop.addresses()) == 1
+    assert cooldowns(shop) == set()
     assert "pages failed" not in capfd.readouterr().err
 
 
@@ -165,7 +173,8 @@ def test_a_block_page_is_not_taken_for_an_empty_robots_txt(shop):
     with connect("six") as forwarder:
         text = "await load(urls, {}, { respectRobotsTxtFile: true });"
         run(forwarder, LOADERS["crawlee"] + text, urls=[f"{shop.https}/private", f"{shop.https}/public"])
-    assert requests_for(shop, "/public") and not requests_for(shop, "/private")
+    assert requests_for(shop, "/public")
+    assert not requests_for(shop, "/private")
 
 
 @pytest.mark.parametrize(
@@ -190,4 +199,5 @@ def test_an_unknown_block_causes_a_warning_with_a_rule_that_works(shop, answer, 
     with connect("six", "--keep-exits") as forwarder:
         run(forwarder, WARNINGS + LOADERS["fetch"] + text, urls=pages(shop.https, 80))
     errors = capfd.readouterr().err
-    assert "may be block pages" in errors and ("If your crawl logs in" in errors) == (answer[0] != 418)
+    assert "may be block pages" in errors
+    assert ("If your crawl logs in" in errors) == (answer[0] != 418)

@@ -30,7 +30,8 @@ LOADERS = {
                 minConcurrency: 2,
                 maxConcurrency: 2,
                 async requestHandler({ request, response }) {
-                    assert(++running <= 2);
+                    running++;
+                    assert(running <= 2);
                     results[request.url] = response.statusCode;
                     await new Promise(setImmediate).then(() => each(request.url)).finally(() => running--);
                 },
@@ -70,7 +71,12 @@ def test_the_summary_counts_banned_proxies_without_pacing(shop, capfd):
 
 @pytest.mark.parametrize(("is_dead", "verdict"), [(True, "No proxy gets a page"), (False, "refuses every request")])
 def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead, verdict):
+    def read_log_and_find_verdict():
+        log.append(capfd.readouterr().err)
+        return verdict in "".join(log)
+
     def fail_with(answer):
+        """Returns a policy that gives this answer after 20 visits, until the log has the verdict."""
         return lambda _: answer if len(shop.visits) >= 20 and verdict not in "".join(log) else None
 
     log = []
@@ -79,7 +85,7 @@ def test_the_log_names_a_site_that_fails_for_the_last_page(shop, capfd, is_dead,
     shop.proxy_error = fail_with(503 if is_dead else None)
     text = LOADERS["fetch"] + "for (const url of urls) assert.deepEqual(await load([url]), [200]);"
     with connect("six") as forwarder, started(forwarder, text, urls=pages(shop.https, 21)):
-        wait_for("the verdict", lambda: log.append(capfd.readouterr().err) or verdict in "".join(log))
+        wait_for("the verdict", read_log_and_find_verdict)
 
 
 def test_a_redirect_is_no_page_in_the_summary_which_can_be_turned_off(shop, capfd):
@@ -104,7 +110,8 @@ def test_pages_wait_for_a_vendor_and_the_warning_quotes_it(shop, pool, scheme, s
         shop.proxy_error = lambda _: None
     # A 402 may be the site's own, so each of the eight pages may get one control request through to it.
     assert 9 <= len(shop.visits) <= 9 + (8 if status == 402 else 0)
-    assert (cooldowns(shop), site_status(shop).get("refusals")) == (set(), None)
+    assert cooldowns(shop) == set()
+    assert site_status(shop).get("refusals") is None
 
 
 @each_library
@@ -113,7 +120,8 @@ def test_the_pages_of_a_dead_host_fail_with_the_answer_of_the_proxy(shop, loader
     text = "for (const result of await load(urls)) assert.match(result, /the proxy answers 503 Status/);"
     with connect("six") as forwarder:
         run(forwarder, loader + text, urls=pages(shop.https, 40))
-    assert shop.proxy_errors <= 2 * 40 and cooldowns(shop) == set()
+    assert shop.proxy_errors <= 2 * 40
+    assert cooldowns(shop) == set()
 
 
 @each_library
@@ -121,9 +129,9 @@ def test_a_redirect_to_a_refusal_counts_against_the_exit_that_was_redirected(sho
     def policy(visit):
         if visit.path.startswith("/sorry"):
             return 429, {}, "Unusual traffic"
-        return (
-            (302, {"Location": f"/sorry?continue={visit.path}"}, "") if visit.address == shop.addresses()[0] else None
-        )
+        if visit.address == shop.addresses()[0]:
+            return 302, {"Location": f"/sorry?continue={visit.path}"}, ""
+        return None
 
     shop.policy = policy
     with connect("six") as forwarder:
@@ -151,7 +159,11 @@ def test_a_page_outlasts_an_outage_that_redirects_every_page(shop):
 def test_pages_that_wait_for_a_budget_hold_up_no_others(web, shop, loader):
     text = """
         let good = 0;
-        const results = await load(urls, (url) => url.includes("good") && ++good === 10 && console.log("good"));
+        const results = await load(urls, (url) => {
+            if (!url.includes("good")) return;
+            good++;
+            if (good === 10) console.log("good");
+        });
         assert.deepEqual(results, [200, ...Array(4).fill(403), ...Array(10).fill(200)]);"""
     urls = [shop.https, *pages(shop.https, 4, "forbidden"), *pages(shop.https, 10, "good")]
     shop.page = PAGE

@@ -1,4 +1,8 @@
-"""The npm package keeps to a program's limits while pages wait, and notices when Crawlee lacks a protected name."""
+"""Tests that the npm package keeps to a program's own limits while pages wait, and notices when Crawlee lacks a name.
+
+The package asks the forwarder for a turn before each request, and polls while the answer is "Wait". It also uses some
+protected members of Crawlee's classes, which a new version may rename.
+"""
 
 import pytest
 from test_nodejs import CHEERIO, FETCH, run
@@ -10,15 +14,23 @@ STAND_IN = """
     import { createServer } from "node:http";
     import { json } from "node:stream/consumers";
     import { setLog } from "crawl-leases";
-    const [reports, warnings] = [[], []];
+    const reports = [];
+    const warnings = [];
     setLog((line) => warnings.push(line));
-    let [turns, polls, mustWait] = [0, 0, () => false];
+    let turns = 0;
+    let polls = 0;
+    let mustWait = () => false;
     let answer = (response) => response.setHeader("content-type", "text/html").end("Hello");
     const server = createServer(async (request, response) => {
         if (!request.url.endsWith("/turn")) return answer(response);
         const { id = `${++turns}`, target, ...report } = await json(request);
-        target ? polls++ : reports.push(report);
-        const action = !target ? "Stop" : mustWait() ? "Wait" : "Fetch";
+        let action = "Stop";
+        if (target) {
+            polls++;
+            action = mustWait() ? "Wait" : "Fetch";
+        } else {
+            reports.push(report);
+        }
         response.end(JSON.stringify({ action, id, user: "exit=a", seconds: action === "Wait" ? 0.01 : 0 }));
     });
     await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
@@ -26,6 +38,13 @@ STAND_IN = """
     const urls = Array.from({ length: 12 }, (_, page) => `${forwarder}/${page}`);"""
 CRAWLER = """
     import { RequestList } from "@crawlee/cheerio";
+    // Lets all pages wait from now on, and resolves when each URL has asked for its turn.
+    const holdUntilAllWait = () => new Promise((resolve) => {
+        mustWait = () => {
+            if (turns >= urls.length) resolve();
+            return true;
+        };
+    });
     const newCrawler = (options, type = CheerioCrawler) => leaseCrawler(type, { forwarder }, {
         maxConcurrency: 1, maxRequestRetries: 0, requestHandler() {}, ...options,
     });"""
@@ -46,10 +65,11 @@ def test_a_pause_waits_for_the_pages_that_wait_and_the_program_can_change_its_co
     """Crawlee pauses like this after Ctrl-C."""
     crawl("""
         const crawler = newCrawler({ autoscaledPoolOptions: { maybeRunIntervalSecs: 0.01 } });
-        const allWait = new Promise((resolve) => (mustWait = () => turns < urls.length || !resolve()));
+        const allWait = holdUntilAllWait();
         const run = crawler.run(urls);
         await allWait;
-        const [pool, lastPoll] = [crawler.autoscaledPool, polls + 200];
+        const pool = crawler.autoscaledPool;
+        const lastPoll = polls + 200;
         mustWait = () => polls < lastPoll;
         pool.maxConcurrency = 2;
         await pool.pause();
@@ -62,10 +82,13 @@ def test_pages_that_wait_when_a_run_is_aborted_stay_in_the_queue():
     crawl("""
         const retryCounts = [];
         const crawler = newCrawler({ requestHandler: ({ request }) => void retryCounts.push(request.retryCount) });
-        const allWait = new Promise((resolve) => (mustWait = () => turns < urls.length || !resolve()));
+        const allWait = holdUntilAllWait();
         await Promise.all([crawler.run(urls), allWait.then(() => crawler.autoscaledPool.abort())]);
         const lastPoll = polls + 2 * urls.length;
-        mustWait = () => !assert(polls <= lastPoll, "the pages go on waiting");
+        mustWait = () => {
+            assert(polls <= lastPoll, "the pages go on waiting");
+            return true;
+        };
         while (crawler.autoscaledPool.currentConcurrency || !reports.length) await new Promise(setImmediate);
         mustWait = () => false;
         await crawler.run([], { purgeRequestQueue: false });
@@ -84,7 +107,10 @@ def test_a_timeout_names_the_time_that_the_program_has_set():
 def test_a_download_that_breaks_off_before_crawlee_reads_it_fails():
     crawl("""
         let download;
-        answer = (response) => (download = response).setHeader("content-type", "application/zip").write("PK");
+        answer = (response) => {
+            download = response;
+            response.setHeader("content-type", "application/zip").write("PK");
+        };
         const breakOff = ({ response }) => new Promise((resolve) => {
             response.socket.once("close", () => setImmediate(resolve));
             download.destroy();
@@ -96,7 +122,9 @@ def test_a_download_that_breaks_off_before_crawlee_reads_it_fails():
 def test_a_post_with_a_server_error_is_repeated_only_if_the_error_handler_asks_for_that():
     crawl("""
         answer = (response) => response.writeHead(500).end();
-        const errorHandler = ({ request }) => void (request.retryCount === 0 && (request.noRetry = false));
+        const errorHandler = ({ request }) => {
+            if (request.retryCount === 0) request.noRetry = false;
+        };
         await newCrawler({ maxRequestRetries: 5, errorHandler }).run([{ url: urls[0], method: "POST" }]);
         assert.equal(turns, 2);""")
 
@@ -119,7 +147,7 @@ def test_the_log_names_the_option_for_a_large_download():
     run("", FETCH + STAND_IN + text)
 
 
-#: Crawlee goes on using its member `name`, but we cannot see that any more.
+#: A crawler that hides its member `name` from our package, while Crawlee itself goes on using it.
 RENAMED = """
     class Renamed extends CheerioCrawler {
         constructor(options) {
@@ -140,7 +168,9 @@ def test_a_crawler_is_refused_if_it_lacks_a_name_that_keeps_requests_on_their_pr
 @pytest.mark.parametrize("name", ["navigationTimeoutMillis", "requestHandlerTimeoutMillis", "_runRequestHandler"])
 def test_a_crawler_that_lacks_another_name_works_with_one_warning(name):
     text = """
-        const [crawler] = [newCrawler({}, Renamed), newCrawler({}, Renamed)];
+        const crawler = newCrawler({}, Renamed);
+        // A second crawler must not repeat the warning.
+        newCrawler({}, Renamed);
         assert.equal(warnings.length, 1);
         assert.match(warnings[0], RegExp(`has no ${name}, so`));
         assert.deepEqual([(await crawler.run([urls[0]])).requestsFinished, turns], [1, 1]);"""

@@ -31,7 +31,8 @@ def test_the_option_concurrency_is_named_only_while_pages_wait_for_it(shop, craw
     shop.delay = 2
     urls = pages(shop.http, 64)
     log = crawl(urls)
-    assert "Raise the option concurrency" in log and "nothing to do" not in log
+    assert "Raise the option concurrency" in log
+    assert "nothing to do" not in log
     assert "concurrency" not in crawl(urls, concurrency=64)
 
 
@@ -41,7 +42,8 @@ def test_a_full_pool_is_one_line_and_no_problem_of_its_sites(web, shop, crawl):
     assert "None of them has a problem. The speed is limited by the " in log
     # On a busy machine, the API may really be slower than the pool.
     assert "raise their maxLeases" in log or "the lease API, which" in log
-    assert log.count("Summary") == 1 and "LeaseWarning" not in log
+    assert log.count("Summary") == 1
+    assert "LeaseWarning" not in log
 
 
 @pytest.mark.parametrize(
@@ -52,7 +54,9 @@ def test_a_full_pool_is_one_line_and_no_problem_of_its_sites(web, shop, crawl):
 def test_a_crawl_that_may_use_only_one_exit_is_not_told_to_add_proxies(shop, crawl, flags, options, advice):
     apply_site(shop, maxRequestsPerSecondPerExit=4)
     log = crawl(pages(shop.http, 30), *flags, **options)
-    assert advice in log and "more proxies" not in log and "concurrency" not in log
+    assert advice in log
+    assert "more proxies" not in log
+    assert "concurrency" not in log
 
 
 def test_named_sessions_that_wait_for_each_other_are_told_why(web, shop, capfd):

@@ -1,4 +1,8 @@
-"""What the npm package sends when it repeats a request or tests an exit, and what it does with a bad URL."""
+"""Tests what the npm package sends when it repeats a request or tests an exit, and what it does with a bad URL.
+
+To test an exit, the forwarder asks for a control request, which repeats a GET that has worked. An anonymous one has no
+cookies or login, and may ask for the site's front page.
+"""
 
 import itertools
 
@@ -29,7 +33,9 @@ STAND_IN = """
     import { createServer } from "node:http";
     import { text } from "node:stream/consumers";
     import { LeaseError } from "crawl-leases";
-    const [reports, visits, script] = [[], [], []];
+    const reports = [];
+    const visits = [];
+    const script = [];
     let protocol = 3;
     let answer = () => [200, {}];
     const server = createServer(async (request, response) => {
@@ -47,12 +53,14 @@ STAND_IN = """
         const visit = { method: request.method, url: request.url, headers: request.headers, body };
         visits.push(visit);
         const [status, headers] = answer(visit);
-        status ? response.writeHead(status, { "content-type": "text/html", ...headers }).end() : response.destroy();
+        if (status) response.writeHead(status, { "content-type": "text/html", ...headers }).end();
+        else response.destroy();
     });
     await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve).unref());
     const forwarder = `http://127.0.0.1:${server.address().port}`;
     const site = "http://shop.test";
-    const [stop, anonymous] = [{ action: "Stop" }, { action: "Control", anonymous: true }];
+    const stop = { action: "Stop" };
+    const anonymous = { action: "Control", anonymous: true };
     const frontPage = { ...anonymous, frontPage: true };"""
 
 
@@ -60,7 +68,8 @@ def require_cookie(shop, status, pages_per_cookie=1000):
     """The site refuses a request that lacks its present cookie, and sets that."""
 
     def policy(visit):
-        cookie = f"key={sum(not it.was_refused for it in shop.visits[:-1]) // pages_per_cookie}"
+        served_pages = sum(not earlier.was_refused for earlier in shop.visits[:-1])
+        cookie = f"key={served_pages // pages_per_cookie}"
         if cookie in visit.headers.get("cookie", ""):
             return None
         return status, {"Set-Cookie": f"{cookie}; Path=/", "Retry-After": "0"}, "Again"
@@ -88,7 +97,8 @@ def test_a_jar_above_fetch_gets_the_cookie_of_a_refusal(forwarder, shop, status,
         const fetch = withJar(leased);
         for (const url of urls) assert.equal((await load(fetch, url, 2)).at(-1), 200);"""
     run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 10))
-    assert len(shop.visits) == 10 + refused and cooldowns(shop) == set()
+    assert len(shop.visits) == 10 + refused
+    assert cooldowns(shop) == set()
 
 
 def test_pages_that_began_without_the_cookie_get_their_refusals_too(forwarder, shop):  # noqa: F811
@@ -98,7 +108,8 @@ def test_pages_that_began_without_the_cookie_get_their_refusals_too(forwarder, s
         const statuses = await Promise.all(urls.map((url) => load(fetch, url, 2)));
         assert.deepEqual(statuses, urls.map(() => [429, 200]));"""
     run(forwarder, FETCH + PROGRAM + text, urls=pages(shop.https, 40))
-    assert len(shop.visits) < 100 and cooldowns(shop) == set()
+    assert len(shop.visits) < 100
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize("way", ["in-turn", "at-once", "in-turn-with-jar"])
@@ -128,7 +139,8 @@ def test_the_session_of_crawlee_gets_the_cookie_of_a_refusal(forwarder, shop, st
         const crawler = leaseCrawler(CheerioCrawler, { deadline: 20 }, { maxRequestRetries: 0, requestHandler });
         assert.equal((await crawler.run(urls)).requestsFinished, urls.length);"""
     run(forwarder, CHEERIO + text, urls=pages(shop.https, 10))
-    assert len(shop.visits) <= 20 and cooldowns(shop) == set()
+    assert len(shop.visits) <= 20
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize("hook", ["navigation", "got"])

@@ -1,4 +1,8 @@
-"""Ordinary programs for requests, httpx, aiohttp, curl_cffi, Crawlee and Playwright."""
+"""Tests that ordinary programs get the same results with our adapters as through one plain proxy.
+
+The programs are in testing/ordinary/programs/adapters, and use requests, httpx, aiohttp, curl_cffi, Crawlee and
+Playwright. `routes` adds the pages that they crawl to a Flask app.
+"""
 
 import gzip
 import json

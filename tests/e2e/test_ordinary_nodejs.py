@@ -1,4 +1,8 @@
-"""Ordinary programs for fetch and Crawlee get the same results with the npm package as through a plain proxy."""
+"""Tests that ordinary programs for fetch and Crawlee get the same results with the npm package as through a plain
+proxy.
+
+The programs are in testing/ordinary/programs/nodejs. The functions here add the pages that they crawl to a Flask app.
+"""
 
 import itertools
 import json

@@ -1,4 +1,7 @@
-"""Ordinary spiders get the same results with our middleware as through one plain proxy."""
+"""Tests that ordinary spiders get the same results with our middleware as through one plain proxy.
+
+The spiders are in testing/ordinary/programs/spiders. The functions here add the pages that they crawl to a Flask app.
+"""
 
 import gzip
 import signal
@@ -23,7 +26,9 @@ def categories(shop):
     @shop.get("/category/<int:number>")
     def category(number):
         time.sleep(PAGE_SECONDS)
-        return links(f"/category/{other}" for other in [0, *range(3 * number + 1, min(3 * number + 4, 121))])
+        # The 121 categories form a tree. Each links to the root and to its three children.
+        children = range(3 * number + 1, min(3 * number + 4, 121))
+        return links(f"/category/{other}" for other in [0, *children])
 
 
 def products(shop):

@@ -14,7 +14,7 @@ from crawling.web import DIRECT, Web
 from crawl_leases.requests import LeaseSession
 
 pytestmark = [pytest.mark.group("crashes"), pytest.mark.alone]
-SECONDS = int(os.environ.get("TEST_OUTAGE_SECONDS", 0))
+OUTAGE_SECONDS = int(os.environ.get("TEST_OUTAGE_SECONDS", 0))
 
 
 def test_crawlers_that_start_in_an_outage_say_so_and_wait_until_ctrl_c(shop, tmp_path):
@@ -24,11 +24,12 @@ def test_crawlers_that_start_in_an_outage_say_so_and_wait_until_ctrl_c(shop, tmp
             wait_for("the reason", lambda: "the lease API is not available" in run.log)
             run.process.send_signal(signal.SIGINT)
         assert waiting.result(90).status_code == 200
-    assert run.results == {} and len(shop.visits) == 1
+    assert run.results == {}
+    assert len(shop.visits) == 1
 
 
 # `make test-outage` sets the variable.
-if SECONDS:
+if OUTAGE_SECONDS:
 
     @pytest.mark.parametrize(("server", "pace"), [("lease-apiserver", True), ("kube-apiserver", False)])
     def test_a_long_outage_loses_no_page_and_no_ban(server, pace, web, shop, tmp_path):
@@ -41,7 +42,7 @@ if SECONDS:
             wait_for("all exits", lambda: len(shop.addresses()) == 6)
             with killed(server):
                 shop.ban_first(2)
-                time.sleep(SECONDS)
+                time.sleep(OUTAGE_SECONDS)
                 assert "the lease API is not available" in run.log
                 assert run.parsed.isdisjoint(later)
         assert run.parsed == set(urls + later)
@@ -55,6 +56,6 @@ if SECONDS:
         """The crawls rotate through real squids. Their leases expire meanwhile, and their logins with them."""
         with compared_crawls(web) as comparison:
             with killed(server):
-                time.sleep(SECONDS)
+                time.sleep(OUTAGE_SECONDS)
             comparison.wait_for_pages(150)
             comparison.check_losses()

@@ -1,4 +1,7 @@
-"""A program never waits for a lease that it holds itself. The fixture `shop` fails if a test leaves one behind."""
+"""Tests that a program never waits for a lease that it holds itself, and that it releases its leases.
+
+Its `LeaseSession` objects share leases when exits are scarce. The fixture `shop` fails if a test leaves a lease behind.
+"""
 
 import gc
 import os
@@ -18,7 +21,7 @@ from crawl_leases.requests import LeaseSession
 
 WITH_COOKIE = (200, {"Set-Cookie": "visitor=1"}, "Hello")
 ENVIRONMENT = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-ONE_PAGE = "import sys, crawl_leases.requests as it; it.LeaseSession('one').get(sys.argv[1])"
+ONE_PAGE = "import sys, crawl_leases.requests as adapter; adapter.LeaseSession('one').get(sys.argv[1])"
 WORKERS = """
 import multiprocessing, sys
 from crawl_leases.requests import LeaseSession
@@ -41,6 +44,7 @@ def test_more_sessions_than_exits_share_leases_and_no_login_moves(shop, caplog):
     shop.page = WITH_COOKIE
     with ExitStack() as stack:
         sessions = [stack.enter_context(LeaseSession("six", wait=20)) for _ in range(10)]
+        # All sessions fetch two pages. In the third round, the first six close instead.
         for open_from in (0, 0, 6):
             for number, session in enumerate(sessions):
                 if number >= open_from:
@@ -131,8 +135,10 @@ from crawl_leases import _background
 from crawl_leases.requests import LeaseSession
 
 def work():
-    (session := LeaseSession("six")).get(sys.argv[1])
-    pool, submit = session.get_adapter("http://")._adapter._crawl().pool, _background.submit
+    session = LeaseSession("six")
+    session.get(sys.argv[1])
+    pool = session.get_adapter("http://")._adapter._crawl().pool
+    submit = _background.submit
 
     def interrupt(coroutine):
         _background.submit = submit
@@ -147,4 +153,5 @@ def work():
 multiprocessing.get_context("fork").Process(target=work).start()
 """
     subprocess.run([sys.executable, "-c", program, shop.http], env=ENVIRONMENT, check=True, timeout=120)
-    assert shop.visits and not objects("proxyleases")
+    assert shop.visits
+    assert not objects("proxyleases")

@@ -48,7 +48,7 @@ NEEDS_HAPROXY = pytest.mark.needs("haproxy")
         pytest.param(Nginx(2, 2, status=429), 20, id="nginx-429", marks=NEEDS_NGINX),
         pytest.param(Nginx(2, 2), 80, id="nginx-503", marks=NEEDS_NGINX),
         pytest.param(Haproxy(4, 2), 80, id="haproxy-deny", marks=NEEDS_HAPROXY),
-        # Cut connections count only once most exits get three in a row. That takes about 50, and more on busy cores.
+        # Cut connections count as refusals only once most exits have had three in a row. That takes about 50 requests.
         pytest.param(Haproxy(4, 2, "reject"), 120, id="haproxy-reject", marks=NEEDS_HAPROXY),
     ],
 )
@@ -56,6 +56,7 @@ def test_an_unchanged_spider_crawls_a_site_behind_a_limiter_and_kubectl_shows_it
     shop, two_exits, tmp_path, limiter, most_refused
 ):
     def shown_rate():
+        """The rate in the column LEARNED of `kubectl get proxysites`, or None if the site has no row."""
         lines = kubectl("get", "proxysites").splitlines()
         row = next((line for line in lines if line.startswith(f"{shop.host} ")), None)
         return row and float(row[lines[0].index("LEARNED") :].split()[0])
@@ -170,7 +171,9 @@ def test_a_ceiling_holds_while_crawlers_join_and_are_killed_and_the_server_resta
     # The leases of the killed crawlers would stay in the list for another minute.
     kubectl("delete", "proxyleases", "--all", "--wait=false")
     # Three processes run at a time. A stall of the machine can also delay one request of each exit into the period.
-    assert most_within(10, limit.hits) <= 1.05 * ceiling * 10 + 3 + exits
+    period_seconds = 10
+    processes = 3
+    assert most_within(period_seconds, limit.hits) <= 1.05 * ceiling * period_seconds + processes + exits
 
 
 @pytest.mark.group("slow")

@@ -1,4 +1,7 @@
-"""The rule in the warning about an unknown block works as it is printed."""
+"""When a client suspects an unknown block page, its warning has the code of a rule that recognises the page.
+
+These tests paste that rule into a second crawl, as a user would, and check that it gets all pages.
+"""
 
 import gzip
 import re
@@ -15,6 +18,8 @@ each_block = pytest.mark.parametrize("block", ["body", "json", "redirect"])
 
 
 def send_block(shop, block, is_blocked):
+    """Answers the visits that `is_blocked` chooses with a block page of the kind "body", "json" or "redirect"."""
+
     def policy(visit):
         if visit.path.startswith("/blocked"):
             return 200, {}, "<title>Go away</title>"

@@ -1,4 +1,7 @@
-"""Waiting cannot mend these failures, so the program gets them after a few requests."""
+"""Tests failures that waiting cannot mend, such as a bad certificate. The program must get them after a few requests.
+
+A control request repeats a GET that has recently worked. If it works again, the failure belongs to the page.
+"""
 
 import asyncio
 
@@ -21,6 +24,7 @@ UNAVAILABLE = (503, {}, "Unavailable")
 
 
 async def get_verified(library, url):
+    """Fetches the URL and verifies the site's certificate, which is self-signed."""
     match library:
         case "aiohttp":
             async with lease_session(LeaseMiddleware("six")) as session:
@@ -38,6 +42,7 @@ async def get_verified(library, url):
 
 @pytest.fixture
 def tunnels(shop):
+    """A list that gets the exit of each request that a proxy receives for the site."""
     exits = []
     shop.proxy_error = exits.append
     return exits
@@ -72,12 +77,17 @@ def test_a_402_belongs_to_its_page_in_node(shop, options, capfd):
         assert.deepEqual([paid.status, await paid.text(), (await fetch(url)).status], [402, "Pay", 200]);"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + text, url=shop.http, options=options)
-    assert len(requests_for(shop, "/paid")) == 3 and "LeaseWarning" not in capfd.readouterr().err
+    assert len(requests_for(shop, "/paid")) == 3
+    assert "LeaseWarning" not in capfd.readouterr().err
 
 
 @pytest.mark.group("more-crawls")
 def test_a_used_link_is_no_evidence_against_an_exit(shop):
-    shop.policy = lambda visit: FORBIDDEN if "link" in visit.path and requests_for(shop, visit.path)[1:] else None
+    def policy(visit):
+        is_used_link = "link" in visit.path and len(requests_for(shop, visit.path)) > 1
+        return FORBIDDEN if is_used_link else None
+
+    shop.policy = policy
     with LeaseSession("six") as session:
         assert [session.get(shop.http + path).status_code for path in ("/link1", "/crash", "/link2")] == [200, 500, 200]
     assert len(requests_for(shop, "/crash")) == 6
@@ -102,5 +112,6 @@ def test_a_bad_certificate_and_a_503_are_final_in_node(web, shop, tunnels, capfd
         assert.equal((await fetch(down)).status, 503);"""
     with connect("six") as forwarder:
         run(forwarder, FETCH + text, untrusted=shop.https, down=down.http)
-    assert len(tunnels) == len(set(tunnels)) == 2 and len(down.visits) == 6
+    assert len(tunnels) == len(set(tunnels)) == 2
+    assert len(down.visits) == 6
     assert "so check the certificate" in capfd.readouterr().err

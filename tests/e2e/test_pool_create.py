@@ -1,4 +1,7 @@
-"""`kubectl px pool create` with a gateway and with a price, and what the other commands say about such pools."""
+"""Tests `kubectl px pool create` with a gateway and with a price, and what the other commands say about such pools.
+
+A line is one entry in a vendor's list of proxies. A `Meter` stands in front of a proxy and counts its bytes.
+"""
 
 import json
 import re
@@ -29,6 +32,7 @@ SESSIONS = "--gateway={{username}}-session-{{session}}"
 
 
 def template(pool: str) -> dict[str, Any]:
+    """Returns the spec that the pool gives to its members."""
     return json.loads(kubectl("get", "proxypool", pool, "-o", "json"))["spec"]["template"]["spec"]
 
 
@@ -40,7 +44,8 @@ def patch_template(pool: str, **fields: object) -> None:
 def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None:
     why = ["why", "--pool=line", f"--site={shop.host}"]
     with created_pool("line", web.sessions) as output:
-        assert ADVICE in output and "GATEWAY=" in output
+        assert ADVICE in output
+        assert "GATEWAY=" in output
         wait_for_slots("line", 20)
         assert ADVICE not in px(*why)
         with LeaseSession("line") as session:
@@ -63,6 +68,7 @@ def test_one_flag_turns_a_slow_line_into_a_gateway(web: Web, shop: Site) -> None
 @pytest.mark.group("slow")
 def test_the_kind_of_gateway_can_change_and_other_settings_stay(web: Web) -> None:
     def create(*flags: str) -> tuple[object, object]:
+        """Creates the pool again with these flags, and returns `exit` and `maxLeases` of its members."""
         assert ADVICE not in create_pool("kinds", web.rotating, "--timeout=0", *flags)
         return template("kinds")["exit"], template("kinds").get("maxLeases")
 
@@ -107,7 +113,8 @@ def test_three_commands_estimate_the_bytes_that_probes_really_use(web: Web, shop
         real = probes * DAY_SECONDS / template("paid")["healthCheck"]["healthyIntervalSeconds"]
         for text in output, px("doctor", "paid"), px("top"), px("top", "--by=site,pool"):
             assert estimated_bytes(text, "paid") == pytest.approx(real, rel=0.05)
-            assert "which costs 0.004" in text and "kubectl patch" not in text
+            assert "which costs 0.004" in text
+            assert "kubectl patch" not in text
         assert json.loads(kubectl("px", "top", "--pool=paid", "-o", "json")) == []
 
 

@@ -1,4 +1,4 @@
-"""A vendor that refuses tunnels, with each library."""
+"""Tests what each library does when a vendor's proxy refuses to open a tunnel, closes the connection or hangs."""
 
 import asyncio
 from collections import Counter
@@ -15,9 +15,12 @@ from test_crawls import IN_BROWSER, browser  # noqa: F401
 from crawl_leases.requests import LeaseSession
 
 pytestmark = [pytest.mark.group("more-crawls"), pytest.mark.filterwarnings("ignore:Unverified HTTPS")]
+#: The vendor's response when the account has no traffic left. It quotes the login, which no log may show.
 USED_UP = f"HTTP/1.1 407 TRAFFIC_EXHAUSTED\r\nX-Error-Description: top up {SECRETS[1]}\r\n"
 USED_UP += "Content-Length: 0\r\nConnection: close\r\n\r\n"
+#: How logs and errors must quote that response.
 QUOTED = "the proxy answered 407 TRAFFIC_EXHAUSTED (X-Error-Description: top up ***"
+#: An answer that is no complete response, so the client waits for more.
 HANG = "It sends no more than this."
 #: The number of refusals that a page gets, with its backoff, before any library would close an idle connection.
 MANY = 7
@@ -26,7 +29,7 @@ POOL = {"CRAWL_LEASES_POOL": "vendor"}
 
 
 class Vendor:
-    """One line in front of a usual proxy. Only the connections for the site of a test count, not the probes."""
+    """A proxy in front of a working one, which can refuse connections for the test's site. It lets probes through."""
 
     def __init__(self, web):
         #: Returns None, or what to send in place of a tunnel. An empty text closes the connection.
@@ -35,38 +38,44 @@ class Vendor:
         self.refusals = 0
         #: By host, because a library of an earlier test may still have a connection.
         self._open = Counter()
-        self.urls = [self._line(web, urlsplit(web.static[0]))]
+        self.urls = [self._relay_to(web, urlsplit(web.static[0]))]
 
     @property
     def open(self):
+        """The number of open connections to the test's site."""
         return self._open[self.host]
 
-    def _line(self, web, proxy):
+    def _relay_to(self, web, proxy):
         async def serve(reader, writer):
             head = await reader.readuntil(b"\r\n\r\n")
-            counts = f"{self.host}:".encode() in head.partition(b"\r\n")[0]
-            answer = self.answer() if counts else None
+            is_for_site = f"{self.host}:".encode() in head.partition(b"\r\n")[0]
+            answer = self.answer() if is_for_site else None
             if answer is not None:
                 self.refusals += 1
                 writer.write(answer.encode())
+                # After an answer, the connection stays open until the client sends something or closes it.
                 await reader.read(1 if answer else 0)
                 return
             from_proxy, to_proxy = await asyncio.open_connection(proxy.hostname, proxy.port)
             to_proxy.write(head)
             host = self.host
-            self._open[host] += counts
+            if is_for_site:
+                self._open[host] += 1
             await asyncio.gather(_copy(reader, to_proxy), _copy(from_proxy, writer))
-            self._open[host] -= counts
+            if is_for_site:
+                self._open[host] -= 1
 
         return f"http://me:{PASSWORD}@{proxy.hostname}:{web._listen(serve, proxy.hostname)}"
 
     def refuse(self, *answers):
+        """Gives the next connections these answers, and lets later ones through."""
         answers = iter(answers)
         self.answer = lambda: next(answers, None)
 
 
 @pytest.fixture(scope="module")
 def lines(web):
+    """The vendor behind the pool `vendor`, which all tests of a module share."""
     vendor = Vendor(web)
     with pools(web, {"vendor": (vendor.urls, {})}):
         yield vendor
@@ -74,6 +83,7 @@ def lines(web):
 
 @pytest.fixture
 def vendor(lines, shop):
+    """The shared vendor, reset for this test's site."""
     lines.answer = lambda: None
     lines.host = shop.host
     lines.refusals = 0
@@ -85,8 +95,10 @@ def test_a_form_outlasts_refused_tunnels_and_arrives_once(library, vendor, shop,
     vendor.refuse(USED_UP, "", USED_UP)
     with client(library, "vendor", retries=1) as fetch:
         assert fetch(f"{shop.https}/form", b"order") == 200
-    assert [visit.body for visit in shop.visits] == [b"order"] and cooldowns(shop) == set()
-    assert ("answered 407" if library == "crawlee" else QUOTED) in caplog.text and SECRETS[1] not in caplog.text
+    assert [visit.body for visit in shop.visits] == [b"order"]
+    assert cooldowns(shop) == set()
+    assert ("answered 407" if library == "crawlee" else QUOTED) in caplog.text
+    assert SECRETS[1] not in caplog.text
 
 
 @each_library
@@ -108,7 +120,8 @@ def test_a_form_is_not_sent_again_after_a_503_or_a_failed_tunnel_behind_its_redi
         # Crawlee cannot retry the redirect alone.
         with suppress(Exception):
             fetch(f"{shop.http}/form", b"order")
-    assert vendor.refusals == 1 and [visit.body for visit in shop.visits if visit.body] == [b"busy", b"order"]
+    assert vendor.refusals == 1
+    assert [visit.body for visit in shop.visits if visit.body] == [b"busy", b"order"]
 
 
 @each_library
@@ -131,8 +144,11 @@ def test_scrapy_uses_no_retry_for_a_tunnel_that_is_refused_closed_or_hangs(vendo
     vendor.refuse(USED_UP, "", HANG)
     url = f"{shop.https}/form"
     run = crawl(tmp_path, [(url, {"method": "POST"})], **POOL, DOWNLOAD_TIMEOUT=3, RETRY_TIMES=0, **settings)
-    assert run.parsed == {url} and len(shop.visits) == 1 and cooldowns(shop) == set()
-    assert QUOTED in run.log and run.log.count("the proxy opened no tunnel") >= 2
+    assert run.parsed == {url}
+    assert len(shop.visits) == 1
+    assert cooldowns(shop) == set()
+    assert QUOTED in run.log
+    assert run.log.count("the proxy opened no tunnel") >= 2
 
 
 def test_scrapy_gives_the_answer_to_the_errback(vendor, shop, tmp_path):
@@ -144,7 +160,8 @@ def test_scrapy_gives_the_answer_to_the_errback(vendor, shop, tmp_path):
 def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_path):
     vendor.answer = lambda: USED_UP if vendor.open and vendor.refusals < MANY else None
     urls = pages(shop.https, 1) + pages(shop.http, 1)
-    assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls) and 0 < vendor.refusals < MANY
+    assert crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, **POOL).parsed == set(urls)
+    assert 0 < vendor.refusals < MANY
 
 
 @pytest.mark.group("browsers")
@@ -153,15 +170,18 @@ def test_scrapy_closes_idle_tunnels_at_a_limit_of_connections(vendor, shop, tmp_
 def test_a_browser_tells_a_refused_tunnel_from_the_site(vendor, shop, tmp_path, browser, answer):  # noqa: F811
     vendor.refuse(answer, answer)
     run = crawl(tmp_path, [(shop.https, IN_BROWSER)], **browser, **POOL)
-    assert len(run.parsed) == 1 and " the proxy " in run.log
+    assert len(run.parsed) == 1
+    assert " the proxy " in run.log
 
 
 def test_only_the_retry_middleware_sends_a_form_again_after_a_timeout(shop, tmp_path):
     shop.delay = 2
     run = crawl(tmp_path, [(shop.https, {"method": "POST"})], DOWNLOAD_TIMEOUT=1, RETRY_TIMES=1)
-    assert len(shop.visits) == 2 and not run.parsed
+    assert len(shop.visits) == 2
+    assert not run.parsed
 
 
 def test_the_retry_middleware_adds_no_attempts_at_a_host_that_is_down(shop, tmp_path):
     run = crawl(tmp_path, pages(shop.https, 100, "crash"))
-    assert len(run.results) == 100 and "retry/count" not in run.log
+    assert len(run.results) == 100
+    assert "retry/count" not in run.log

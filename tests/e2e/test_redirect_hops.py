@@ -1,4 +1,7 @@
-"""The page behind a redirect fails for a moment. Its link may work only once, or put an item into a cart."""
+"""Tests that a client retries only the failed hop of a redirect, which is the request for the redirect's target.
+
+It must not ask for the first URL again, because that link may work only once, or put an item into a cart.
+"""
 
 import asyncio
 
@@ -34,6 +37,7 @@ def fail_behind_links(shop, status, times):
 
 
 def assert_only_hops_were_retried(shop, count, times):
+    """Checks that each of `count` links was requested once, and its file retried `times` times through the same exit."""
     for number in range(count):
         [link] = requests_for(shop, f"/link/{number}")
         retries = requests_for(shop, f"/file/{number}")[1 : times + 1]

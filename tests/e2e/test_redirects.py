@@ -1,4 +1,4 @@
-"""Sites that ban with a redirect to their ban page."""
+"""Tests sites that ban an exit by redirecting it to a ban page. A hop is the request for the target of a redirect."""
 
 import asyncio
 
@@ -23,11 +23,9 @@ def ban_by_redirect(shop, location):
 
     def policy(visit):
         is_banned = len(shop.visits) > 1 and visit.address == shop.addresses()[0]
-        return (
-            (302, {"Location": location.format(visit.path)}, "")
-            if is_banned and visit.path.startswith("/page")
-            else None
-        )
+        if is_banned and visit.path.startswith("/page"):
+            return 302, {"Location": location.format(visit.path)}, ""
+        return None
 
     shop.policy = policy
 
@@ -125,14 +123,17 @@ def test_a_form_is_not_sent_again_if_the_page_after_it_is_refused(library, shop)
 
 def send_to_block_page(shop, location):
     """The first two exits get a redirect to a page that answers 429 to everybody."""
-    shop.policy = lambda visit: (
-        (302, {"Location": location.format(visit.path)}, "")
-        if visit.address in shop.addresses()[:2] and visit.path.startswith("/page")
-        else None
-    )
+
+    def policy(visit):
+        if visit.address in shop.addresses()[:2] and visit.path.startswith("/page"):
+            return 302, {"Location": location.format(visit.path)}, ""
+        return None
+
+    shop.policy = policy
 
 
 def assert_no_rate(shop):
+    """Checks that the server has not taken the block page's 429 for a rate limit."""
     assert "learned" not in str(site_status(shop)).lower(), site_status(shop)
     assert cooldowns(shop) <= set(shop.addresses()[:2])
 
@@ -186,8 +187,11 @@ def test_the_caller_sees_the_url_of_the_page_after_a_block_page_on_another_host(
     block_page = f"{web.site().http}/limited"
 
     def policy(visit):
-        location = block_page if len(shop.visits) == 1 else {"/page/old": "new"}.get(visit.path)
-        return location and (302, {"Location": location}, "")
+        if len(shop.visits) == 1:
+            return 302, {"Location": block_page}, ""
+        if visit.path == "/page/old":
+            return 302, {"Location": "new"}, ""
+        return None
 
     shop.policy = policy
     assert fetch(shop.http + path) == f"{shop.http}/page/new"

@@ -37,6 +37,7 @@ CHEAP = 4
 
 
 def programs(pattern):
+    """Returns the files of all releases that match this pattern, relative to tests/released."""
     return [str(file.relative_to(RELEASED)) for file in sorted(RELEASED.glob(f"*/{pattern}"))]
 
 
@@ -105,7 +106,8 @@ def site_urls(sites):
     """The environment variables with the URLs of the sites that the program names."""
     yield {variable: f"{site.https if 'HTTPS' in variable else site.http}/" for variable, site in sites.items()}
     for variable, site in sites.items():
-        assert bool(site.visits) != variable.startswith("BLOCKED"), variable
+        expects_visits = not variable.startswith("BLOCKED")
+        assert bool(site.visits) == expects_visits, variable
         assert DIRECT not in site.addresses(), variable
 
 
@@ -206,7 +208,8 @@ def test_a_released_script_replaces_machines(shop: Site, tmp_path: Path, name: s
         kubectl("delete", "proxypool", "vms", "--ignore-not-found")
         kubectl("delete", "proxies", "--selector", "crawl.example.com/pool=vms")
         kubectl("delete", "secret", "vms", "--ignore-not-found")
-    assert shop.visits and DIRECT not in shop.addresses()
+    assert shop.visits
+    assert DIRECT not in shop.addresses()
 
 
 def browser_options() -> str:

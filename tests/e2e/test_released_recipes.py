@@ -27,6 +27,8 @@ _numbers = itertools.count()
 
 @dataclass
 class Recipe:
+    """A code block of an earlier manual, and a regular expression for its output."""
+
     heading: str
     language: str
     text: str
@@ -40,9 +42,11 @@ def each_recipe(group):
     """Runs a test with each recipe that a release has in recipes/GROUP.md."""
     recipes = {}
     for name in programs(f"recipes/{group}.md"):
+        release = name.partition("/")[0]
+        # Each recipe is followed by a block with its expected output.
         blocks = list(code_blocks(RELEASED / name))
         for block, (heading, _, expected) in zip(blocks[::2], blocks[1::2], strict=True):
-            recipes[f"{name.partition('/')[0]}-{heading}"] = Recipe(*block, expected)
+            recipes[f"{release}-{heading}"] = Recipe(*block, expected)
     assert recipes, f"no release has recipes/{group}.md"
     return pytest.mark.parametrize("recipe", list(recipes.values()), ids=list(recipes))
 
@@ -52,6 +56,7 @@ def each_example(pattern):
 
 
 def with_pool(text, pool):
+    """Replaces the pool `eu` of a recipe."""
     return re.sub(r"\beu\b", pool, text)
 
 
@@ -173,7 +178,8 @@ def test_a_released_loop_in_go_gets_the_pages_that_are_not_forbidden(
     for kind in ["BANNING", "BUSY"]:
         site = start_site(web, kind)
         recipe.check(forwarder.run(*command, *(f"{site.http}/{path}" for path in ["first", "forbidden", "last"])))
-        assert site.visits[0].was_refused and DIRECT not in site.addresses()
+        assert site.visits[0].was_refused
+        assert DIRECT not in site.addresses()
 
 
 def run_with_npm_package(forwarder: Forwarder, text: str) -> str:

@@ -1,4 +1,7 @@
-"""A retry and a control request are what the library would send now, with its present cookies and a new signature."""
+"""Tests that a request which a client repeats has the present cookies and a new signature, as a new one would.
+
+A client repeats a request to retry it, or as a control request, which tests an exit with a GET that has worked before.
+"""
 
 import asyncio
 import itertools
@@ -21,7 +24,7 @@ from crawl_leases.httpx import AsyncLeaseTransport, LeaseTransport
 from crawl_leases.requests import LeaseAdapter, LeaseSession
 
 pytestmark = [pytest.mark.group("slow"), pytest.mark.filterwarnings("ignore:Unverified HTTPS", "ignore:Setting per")]
-#: Crawlee has a jar only with a session.
+#: Runs a test with each library that has a cookie jar. Crawlee has one only with a session.
 each_jar = pytest.mark.parametrize("library", [name for name in LIBRARIES if name != "crawlee"])
 #: A page that would be retried for minutes ends after this number of seconds.
 DEADLINE = 20
@@ -40,11 +43,13 @@ def cookies_of(visit):
 
 
 def demand_cookie(status):
+    """Returns a policy that refuses a request without the cookie `key`, and sets that cookie in the refusal."""
     refusal = status, {"Set-Cookie": "key=1; Path=/", "Retry-After": "0"}, "Again"
     return lambda visit: None if "key=1" in cookies_of(visit) else refusal
 
 
 def own_session(**options):
+    """Returns a plain session of requests with our adapter mounted."""
     session = requests.Session()
     session.mount("http://", LeaseAdapter("six", **options))
     session.mount("https://", session.get_adapter("http://"))
@@ -57,7 +62,8 @@ def test_the_cookie_of_a_refusal_is_sent_back(library, status, shop, named):
     shop.policy = demand_cookie(status)
     with client(library, "six", deadline=DEADLINE) as fetch:
         assert [fetch(url) for url in pages(named, 3)] == [200] * 3
-    assert len(shop.visits) == 4 and cooldowns(shop) == set()
+    assert len(shop.visits) == 4
+    assert cooldowns(shop) == set()
 
 
 def test_crawlee_sends_the_cookie_of_a_refusal_back(shop, named):
@@ -74,7 +80,8 @@ def test_scrapy_sends_the_cookie_of_a_refusal_back(status, shop, named, tmp_path
     shop.policy = demand_cookie(status)
     assert crawl(tmp_path, pages(named, 10), CRAWL_LEASES_DEADLINE=DEADLINE).parsed == set(pages(named, 10))
     # Pages that left before the first cookie came are refused once, which may cause control requests.
-    assert sum(visit.was_refused for visit in shop.visits) <= 10 and cooldowns(shop) == set()
+    assert sum(visit.was_refused for visit in shop.visits) <= 10
+    assert cooldowns(shop) == set()
 
 
 @each_jar
@@ -130,7 +137,7 @@ def test_without_a_jar_in_reach_the_program_gets_a_new_cookie_once(shop):
 
 
 def accept_each_nonce_once(shop):
-    """Every second page crashes twice."""
+    """Makes the site refuse a nonce that it has seen before. Pages 1 and 3 also fail twice with 500."""
 
     def nonces(visit):
         return [visit.headers["x-nonce"]] if "x-nonce" in visit.headers else parse_qs(urlsplit(visit.path).query)["n"]
@@ -170,7 +177,8 @@ def test_auth_signs_each_attempt(library, sign, is_for_session, shop):
     with sessions[library]() as session:
         session.auth = sign if is_for_session else None
         arguments = {} if is_for_session else {"auth": sign}
-        arguments |= {} if library == "httpx" else {"verify": False}
+        if library != "httpx":
+            arguments["verify"] = False
         assert [session.get(url, **arguments).status_code for url in pages(shop.https, 4)] == [200] * 4
     assert sum(visit.was_refused for visit in shop.visits) == 4, "only the crashes"
 
@@ -178,7 +186,8 @@ def test_auth_signs_each_attempt(library, sign, is_for_session, shop):
 def test_a_control_request_is_signed_anew(shop):
     with LeaseSession("one", retries=1) as session:
         statuses = [session.get(f"{shop.http}/{path}", auth=sign_header).status_code for path in ("good", "forbidden")]
-    assert statuses == [200, 403] and sum(visit.path == "/good" for visit in shop.visits) > 1
+    assert statuses == [200, 403]
+    assert sum(visit.path == "/good" for visit in shop.visits) > 1
     assert len({visit.headers["x-nonce"] for visit in shop.visits}) == len(shop.visits)
 
 
@@ -218,7 +227,8 @@ def test_a_signature_that_cannot_be_renewed_counts_against_no_exit(shop):
     accept_each_nonce_once(shop)
     with httpx.Client(transport=LeaseTransport("six", deadline=DEADLINE), auth=Locked()) as session:
         assert [session.get(url).status_code for url in pages(shop.http, 3)] == [200, 403, 200]
-    assert sum(visit.path == "/page/0" for visit in shop.visits) == 1 and cooldowns(shop) == set()
+    assert sum(visit.path == "/page/0" for visit in shop.visits) == 1
+    assert cooldowns(shop) == set()
 
 
 @pytest.mark.parametrize("library", ["requests", "httpx"])
@@ -226,12 +236,14 @@ def test_digest_authentication_counts_on(library, shop):
     def policy(visit):
         if "authorization" not in visit.headers:
             return 401, {"WWW-Authenticate": 'Digest realm="shop", nonce="1", qop="auth"'}, "Log in"
-        return (500, {}, "Oops") if next(signed) == 0 else None
+        number = next(signed)
+        return (500, {}, "Oops") if number == 0 else None
 
     signed = itertools.count()
     shop.policy = policy
     is_httpx = library == "httpx"
-    with httpx.Client(transport=LeaseTransport("six")) if is_httpx else LeaseSession("six") as session:
+    session = httpx.Client(transport=LeaseTransport("six")) if is_httpx else LeaseSession("six")
+    with session:
         auth = (httpx.DigestAuth if is_httpx else requests.auth.HTTPDigestAuth)("me", "secret")
         assert session.get(shop.http, auth=auth).status_code == 200
     assert ["nc=00000002" in visit.headers["authorization"] for visit in shop.visits[1:]] == [False, True]
@@ -246,9 +258,11 @@ def test_the_retry_of_a_hop_to_another_host_is_not_signed(library, shop, web):
     other = web.site()
     shop.policy = lambda visit: (302, {"Location": other.http}, "")
     other.policy = demand_cookie(500)
-    is_httpx = library == "httpx"
-    with (
-        httpx.Client(transport=LeaseTransport("six"), follow_redirects=True) if is_httpx else LeaseSession("six") as it
-    ):
-        assert it.get(shop.http, auth=sign).status_code == 200
-    assert len(other.visits) == 2 and not any("authorization" in visit.headers for visit in other.visits)
+    if library == "httpx":
+        session = httpx.Client(transport=LeaseTransport("six"), follow_redirects=True)
+    else:
+        session = LeaseSession("six")
+    with session:
+        assert session.get(shop.http, auth=sign).status_code == 200
+    assert len(other.visits) == 2
+    assert not any("authorization" in visit.headers for visit in other.visits)

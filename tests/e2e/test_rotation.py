@@ -1,4 +1,8 @@
-"""Crawls that rotate. The benchmarks `rate-limit` and `replicas` have the large pools, and the default times."""
+"""Tests crawls that rotate, which means that their leases move from exit to exit. The stay on one exit is a visit.
+
+An exit that a crawl has found bad is on trial when the server hands it out again to test it. These tests shorten the
+visits. The benchmarks `rate-limit` and `replicas` have the large pools and the default times.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -23,7 +27,7 @@ EXITS = [f"127.0.{1 + WORKER}.{number}" for number in range(201, 207)]
 
 @pytest.fixture(scope="module", autouse=True)
 def pool(web):
-    """These exits are its own, because a crawl avoids those that the sessions of other tests remember."""
+    """Creates a pool with exits of its own, because a crawl avoids those that the sessions of other tests remember."""
     with pools(web, {POOL: ([web._proxy(lambda _, exit=exit: exit, exit) for exit in EXITS], {"maxLeases": 1})}):
         yield
 
@@ -35,6 +39,9 @@ def short_visits(monkeypatch):
 
 
 def fetch(session, url, count=1):
+    """Fetches `count` pages in parallel, and checks them. Returns True, so that a wait can crawl on and then test
+    something.
+    """
     with ThreadPoolExecutor(count) as threads:
         assert all(list(threads.map(session.get, pages(url, count))))
     return True
@@ -71,11 +78,12 @@ def test_the_retries_of_a_bad_page_do_not_move_a_crawl_that_has_logged_in(shop):
 def test_a_crawl_of_one_host_keeps_the_connections_of_the_exits_that_it_returns_to(shop, monkeypatch):
     def returns_to_exit():
         response = session.get(shop.https, verify=False)
-        assert pools_by_exit.setdefault(response.text, response.raw._pool) is response.raw._pool
-        return len(pools_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
+        first_connections = connections_by_exit.setdefault(response.text, response.raw._pool)
+        assert first_connections is response.raw._pool
+        return len(connections_by_exit) > 2 and shop.visits[-1].address == shop.visits[0].address
 
     monkeypatch.setattr(routes, "MAX_ROUTES", 0)
-    pools_by_exit = {}
+    connections_by_exit = {}
     with LeaseSession(POOL, rotate=True, max_leases=1) as session:
         wait_for("the first exit again", returns_to_exit)
 
@@ -125,7 +133,8 @@ def test_a_crawl_that_rotates_finds_a_ban(shop):
     shop.delay = 0.2
     with LeaseSession(POOL, max_leases=2) as session:
         # If the server moves the lease away, it returns to the exit once a minute, so the cooldown takes two.
-        assert wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), 300) == {EXITS[3]}
+        banned = wait_for("the cooldown", lambda: fetch(session, shop.http, 4) and cooldowns(shop), timeout=300)
+        assert banned == {EXITS[3]}
 
 
 @pytest.mark.group("slow")
@@ -147,7 +156,7 @@ def test_a_crawl_leaves_a_slow_exit_and_the_next_crawl_does_not_get_it(shop, mon
 
 
 def make_bad_exit(shop: Site) -> str | None:
-    """A crawl gets this exit on trial a minute later."""
+    """Rotates a lease away from its exit, and returns that exit. A crawl gets it on trial a minute later."""
     with lease(POOL, target=shop.host) as proxy:
         bad = proxy.exit_ip
         proxy.rotate()
@@ -169,9 +178,10 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
     monkeypatch.setattr(rotation, "VISIT_REQUESTS", 1)
     bad = make_bad_exit(shop)
     with LeaseSession(POOL, rotate=True, max_leases=1) as session, ExitStack() as others:
-        wait_for("the trial", rotates_to_bad_exit, 300)
-        for _ in [] if has_other else EXITS[1:]:
-            others.enter_context(lease(POOL, target=shop.host))
+        wait_for("the trial", rotates_to_bad_exit, timeout=300)
+        if not has_other:
+            for _ in EXITS[1:]:
+                others.enter_context(lease(POOL, target=shop.host))
         assert session.post(shop.http).ok
     assert (bad not in shop.addresses()) == has_other
 
@@ -181,20 +191,20 @@ def test_a_post_avoids_an_exit_on_trial_unless_no_other_is_free(
 def test_a_post_avoids_an_exit_on_trial_in_node(shop: Site) -> None:
     def hang(exit: str) -> float:
         if exit == bad:
-            tests.append(exit)
+            trials.append(exit)
             return 300
         return 0.2
 
     bad = make_bad_exit(shop)
-    tests = list[str]()
+    trials = list[str]()
     shop.latency = hang
     start = FETCH + "const fetch = leaseFetch({ tls });"
     gets = "while ((await fetch(url)).ok);"
     posts = 'for (let n = 0; n < 10; n++) assert.ok((await fetch(url, { method: "POST" })).ok);'
     with connect(POOL) as forwarder, started(forwarder, start + gets, url=shop.https):
         try:
-            wait_for("the trial", lambda: tests, 300)
+            wait_for("the trial", lambda: trials, timeout=300)
             run(forwarder, start + posts, url=shop.https)
-            assert tests == [bad]
+            assert trials == [bad]
         finally:
             shop.page = 404, {}, "the end"

@@ -78,9 +78,15 @@ def python_client(web, folder, site, wait, ttl):
 
 @pytest.fixture(params=[forwarder_client, python_client], ids=["forwarder", "python"])
 def start(request, web, shop, pool, tmp_path):
-    """Starts a client, and returns a function that sends one request for a pool and a session."""
+    """Yields a function that starts a client. That returns `get(pool, session)`, which fetches a page and returns its
+    exit.
+    """
     with ExitStack() as clients:
-        yield lambda wait=WAIT, ttl=300: clients.enter_context(request.param(web, tmp_path, shop, wait, ttl))
+
+        def start_client(wait=WAIT, ttl=300):
+            return clients.enter_context(request.param(web, tmp_path, shop, wait, ttl))
+
+        yield start_client
 
 
 @pytest.fixture

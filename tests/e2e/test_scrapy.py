@@ -29,4 +29,4 @@ def test_a_spider_gets_all_pages_of_a_site_that_bans(leases: Leases, site: str, 
     visits = json.load(urlopen(f"{site}visitors"))
     used = Counter(page["exit_ip"] for page in pages)
     assert set(used) == set(visits)
-    assert used.most_common(1)[0][1] == 60
+    assert max(used.values()) == 60

@@ -1,4 +1,7 @@
-"""Scrapy's download handlers, their kinds of responses, and versions of them that lack a private name."""
+"""Tests our middleware with Scrapy's download handlers and their kinds of responses.
+
+The middleware uses some private names of the handlers, so other tests check what it does if a new version lacks one.
+"""
 
 import gzip
 import re
@@ -16,7 +19,7 @@ import crawl_leases
 
 CHOOSES_LATER = {"DOWNLOADER_MIDDLEWARES": MIDDLEWARE | {"crawling.spider.ChoosesHandler": 950}}
 EPOLL = {"TWISTED_REACTOR": "twisted.internet.epollreactor.EPollReactor"}
-#: It is too large for a block page, and Scrapy decompresses it in a thread.
+#: The body of a page. It is too large for a block page, and Scrapy decompresses it in a thread.
 LARGE = Random(1).randbytes(30_000).hex()
 
 
@@ -31,7 +34,8 @@ def test_a_named_browser_uses_the_leased_exits(shop, browser, tmp_path):  # noqa
     named = {"browser": browser.pop("DOWNLOAD_HANDLERS")["https"]}
     urls = with_named_handler(shop, "browser", IN_BROWSER)
     run = crawl(tmp_path, urls, DOWNLOAD_HANDLERS_BY_NAME=named, ROBOTSTXT_OBEY=True, **browser, **CHOOSES_LATER)
-    assert len(run.parsed) == 2 and set(shop.addresses()) <= set(EXITS)
+    assert len(run.parsed) == 2
+    assert set(shop.addresses()) <= set(EXITS)
     assert not any("proxy-authorization" in visit.headers for visit in shop.visits)
 
 
@@ -45,7 +49,8 @@ def test_known_named_handlers_use_the_leased_exits_despite_no_proxy(shop, tmp_pa
     }
     urls = [(f"{shop.http}/{name}", {"download_handler": name, "impersonate": "chrome"}) for name in [*named, "https"]]
     run = crawl(tmp_path, urls, DOWNLOAD_HANDLERS_BY_NAME=named)
-    assert len(run.parsed) == len(urls) and set(shop.addresses()) <= set(EXITS)
+    assert len(run.parsed) == len(urls)
+    assert set(shop.addresses()) <= set(EXITS)
 
 
 def test_an_unknown_named_handler_sends_only_requests_that_want_no_proxy(shop, tmp_path):
@@ -66,10 +71,11 @@ def test_the_login_of_the_lease_replaces_one_in_proxy_headers(shop, tmp_path):
 @pytest.mark.group("more-crawls")
 @pytest.mark.parametrize("settings", [{}, EPOLL], ids=["asyncio", "epoll"])
 def test_a_rule_reads_large_compressed_pages(shop, tmp_path, settings):
-    shop.page, ban = (
-        (200, {"Content-Encoding": "gzip"}, gzip.compress(it.encode())) for it in (LARGE, f"{LARGE} captcha")
-    )
-    shop.ban_first(response=ban)
+    def compressed(text):
+        return 200, {"Content-Encoding": "gzip"}, gzip.compress(text.encode())
+
+    shop.page = compressed(LARGE)
+    shop.ban_first(response=compressed(f"{LARGE} captcha"))
     run = crawl(tmp_path, pages(shop.https, 8), **settings)
     assert [result.get("text") == LARGE for result in run.results.values()] == [True] * 8
 
@@ -94,7 +100,8 @@ def test_a_control_request_leaves_the_body_file_of_its_page_alone(shop, tmp_path
     urls = [(f"{shop.https}/good", {"body_file": "good"}), f"{shop.https}/forbidden"]
     run = crawl(tmp_path, urls, CONCURRENT_REQUESTS=1, CRAWL_LEASES_PACE=False)
     assert "crawl_leases/control_requests" in run.log
-    assert (tmp_path / "good").read_text() == run.results[urls[0][0]]["text"] and not list(temporary.iterdir())
+    assert (tmp_path / "good").read_text() == run.results[f"{shop.https}/good"]["text"]
+    assert not list(temporary.iterdir())
 
 
 def lose_name(folder, name):
@@ -112,16 +119,21 @@ def warnings_about_names(run):
 @pytest.mark.parametrize("name", ["_get_handler", "_pool", "_wrappedEndpoint", "_timeout", "_timeouts"])
 def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor, shop, tmp_path, name):  # noqa: F811
     def outcome():
+        """Sends a form past two refused tunnels. Returns the number of warnings, and the stats with the middleware's
+        verdicts.
+        """
         vendor.refuse(USED_UP, "HTTP/1.1 502 Bad Gateway\r\n\r\n")
         # A form is sent again only if it is certain that the site has not got it.
         run = crawl(tmp_path, [(f"{shop.https}/form", {"method": "POST"})], **POOL, RETRY_TIMES=0)
-        assert run.parsed and set(re.findall(r"the proxy answered (\d+)", run.log)) == {"407", "502"}
+        assert run.parsed
+        assert set(re.findall(r"the proxy answered (\d+)", run.log)) == {"407", "502"}
         return len(warnings_about_names(run)), re.findall(r"'crawl_leases/verdict/.*", run.log)
 
     # A 502 has another verdict once the server knows that the host has worked, so both crawls must begin with that.
     outcome()
     warnings, verdicts = outcome()
-    assert warnings == 0 and verdicts
+    assert warnings == 0
+    assert verdicts
     lose_name(tmp_path, name)
     assert outcome() == (1, verdicts)
 
@@ -132,7 +144,8 @@ def test_a_missing_private_name_causes_one_warning_and_changes_no_verdict(vendor
 def test_a_browser_sends_nothing_without_a_name_that_its_proxy_needs(shop, browser, tmp_path, name):  # noqa: F811
     lose_name(tmp_path, name)
     (result,) = crawl(tmp_path, [(shop.https, IN_BROWSER)], **browser).results.values()
-    assert name in result["error"] and shop.visits == []
+    assert name in result["error"]
+    assert shop.visits == []
 
 
 @pytest.mark.group("browsers")
@@ -142,4 +155,6 @@ def test_a_browser_crawls_with_one_warning_without_another_name(shop, browser, t
     lose_name(tmp_path, name)
     shop.ban_first()
     run = crawl(tmp_path, [(shop.https, IN_BROWSER)], PLAYWRIGHT_MAX_CONTEXTS=1, **browser)
-    assert run.parsed and len(warnings_about_names(run)) == 1 and DIRECT not in shop.addresses()
+    assert run.parsed
+    assert len(warnings_about_names(run)) == 1
+    assert DIRECT not in shop.addresses()

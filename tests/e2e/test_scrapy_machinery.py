@@ -13,8 +13,9 @@ from crawling.web import FORBIDDEN
 pytestmark = pytest.mark.group("more-crawls")
 
 LIMITED = (429, {"Retry-After": "1"}, "Slow down")
-CLOSED = (429, {"Retry-After": "100"}, "Come back later")
+LONG_PAUSE = (429, {"Retry-After": "100"}, "Come back later")
 REACTORS = ["twisted.internet.asyncioreactor.AsyncioSelectorReactor", "twisted.internet.epollreactor.EPollReactor"]
+#: The middlewares of a crawl that closes its spider as soon as all requests have left the scheduler.
 CLOSES_AT_ONCE = {**MIDDLEWARE, "crawling.spider.ClosesSpider": 1}
 needs_scrapy_2_20 = pytest.mark.skipif(scrapy.version_info < (2, 20), reason="this is new in Scrapy 2.20")
 
@@ -33,7 +34,8 @@ def test_a_stop_finishes_the_pages_that_have_left_the_scheduler(shop, tmp_path, 
     shop.ban_first(1, refusal)
     urls = pages(shop.http, 12)
     run = crawl(tmp_path, urls, DOWNLOADER_MIDDLEWARES=CLOSES_AT_ONCE, TWISTED_REACTOR=reactor)
-    assert run.parsed == set(urls) and "dropped" not in run.log
+    assert run.parsed == set(urls)
+    assert "dropped" not in run.log
     assert all(result["meta"]["lease_exit_ip"] in result["text"] for result in run.results.values())
 
 
@@ -45,37 +47,42 @@ def test_a_stop_waits_for_a_proxy_that_is_busy_with_a_slow_download(shop, tmp_pa
 
 
 def test_a_stop_counts_the_pages_that_it_drops(shop, tmp_path):
-    shop.policy = lambda visit: CLOSED
+    shop.policy = lambda visit: LONG_PAUSE
     run = crawl(tmp_path, pages(shop.http, 12), DOWNLOADER_MIDDLEWARES=CLOSES_AT_ONCE, CRAWL_LEASES_STOP_WAIT=2)
-    assert "'crawl_leases/dropped': 12" in run.log and "'crawl_leases/gave_up': 12" in run.log
-    assert "WARNING: the stop has dropped 12 " in run.log and "raise CRAWL_LEASES_STOP_WAIT" in run.log
+    assert "'crawl_leases/dropped': 12" in run.log
+    assert "'crawl_leases/gave_up': 12" in run.log
+    assert "WARNING: the stop has dropped 12 " in run.log
+    assert "raise CRAWL_LEASES_STOP_WAIT" in run.log
     assert "12 pages dropped at the stop" in run.log.splitlines()[-1]
 
 
 def test_a_job_folder_saves_pages_at_a_stop_but_not_their_files(web, shop, tmp_path):
     closed = web.site()
-    closed.policy = lambda visit: CLOSED
-    shop.policy = lambda visit: CLOSED if visit.path.startswith("/file") else None
+    closed.policy = lambda visit: LONG_PAUSE
+    shop.policy = lambda visit: LONG_PAUSE if visit.path.startswith("/file") else None
     product = (f"{shop.http}/product", {"files": [f"{shop.http}/file/0"], "inline": f"{shop.http}/file/1"})
     files = {"ITEM_PIPELINES": {"scrapy.pipelines.files.FilesPipeline": 1}, "FILES_STORE": "files"}
     urls = pages(closed.http, 3)
     with Run(tmp_path, [product, *urls], JOBDIR="job", CRAWL_LEASES_STOP_WAIT=2, **files) as run:
         wait_for("the product", lambda: closed.visits and run.parsed)
         run.process.send_signal(signal.SIGTERM)
-    assert "'crawl_leases/dropped': 2" in run.log and "healthy" not in run.log
+    assert "'crawl_leases/dropped': 2" in run.log
+    assert "healthy" not in run.log
     assert all(f"WARNING: the request for {url} is dropped" in run.log for url in pages(shop.http, 2, "file"))
-    assert "'scheduler/unserializable'" not in run.log and run.results.keys().isdisjoint(urls)
+    assert "'scheduler/unserializable'" not in run.log
+    assert run.results.keys().isdisjoint(urls)
 
 
 @needs_scrapy_2_20
 def test_a_second_ctrl_c_ends_the_wait(shop, tmp_path):
-    shop.policy = lambda visit: CLOSED
+    shop.policy = lambda visit: LONG_PAUSE
     with Run(tmp_path, pages(shop.http, 12), CRAWL_LEASES_STOP_WAIT=1000) as run:
         wait_for("a refusal", lambda: shop.visits)
         run.process.send_signal(signal.SIGINT)
         wait_for("the stop", lambda: "Closing spider" in run.log)
         run.process.send_signal(signal.SIGINT)
-    assert "Spider closed (shutdown)" in run.log and "raise CRAWL_LEASES_STOP_WAIT" not in run.log
+    assert "Spider closed (shutdown)" in run.log
+    assert "raise CRAWL_LEASES_STOP_WAIT" not in run.log
 
 
 def test_a_throttled_crawl_does_not_peek_into_its_queues(shop, tmp_path):
@@ -91,10 +98,12 @@ def test_a_throttled_crawl_does_not_peek_into_its_queues(shop, tmp_path):
 def test_retries_from_a_job_folder_obey_the_duplicates_filter(shop, tmp_path):
     shop.policy = lambda visit: LIMITED
     run = crawl(tmp_path, pages(shop.http, 4), JOBDIR="job", DOWNLOADER_MIDDLEWARES=CLOSES_AT_ONCE)
-    assert run.results == {} and "dropped" not in run.log
+    assert run.results == {}
+    assert "dropped" not in run.log
     shop.policy = lambda visit: None if visit.path == "/target" else redirect("/target")
     run = crawl(tmp_path, [], JOBDIR="job")
-    assert run.parsed == {f"{shop.http}/target"} and "'dupefilter/filtered': 3" in run.log
+    assert run.parsed == {f"{shop.http}/target"}
+    assert "'dupefilter/filtered': 3" in run.log
 
 
 @pytest.mark.parametrize("job_folder", [None, "job"])
@@ -109,7 +118,8 @@ def test_a_chain_that_starts_again_passes_only_its_own_redirects(shop, tmp_path,
 
     shop.policy = policy
     run = crawl(tmp_path, [shop.http + path for path in ("/seen", "/a", "/b")], JOBDIR=job_folder)
-    assert run.parsed == {f"{shop.http}/seen", f"{shop.http}/a2"} and "'dupefilter/filtered': 1" in run.log
+    assert run.parsed == {f"{shop.http}/seen", f"{shop.http}/a2"}
+    assert "'dupefilter/filtered': 1" in run.log
     keys = {key for result in run.results.values() for key in result["meta"] if key.startswith("lease_")}
     assert keys <= {"lease_exit_ip", "lease_retries"}
 
@@ -118,19 +128,21 @@ def test_a_chain_that_starts_again_passes_only_its_own_redirects(shop, tmp_path,
 def test_scrapy_adds_only_the_retries_above_ours(shop, tmp_path, retry_times, retried):
     urls = [*pages(shop.https, 5), f"{shop.https}/crash", f"{shop.https}/forbidden"]
     run = crawl(tmp_path, urls, CRAWL_LEASES_RETRY_TIMES=2, RETRY_TIMES=retry_times, RETRY_HTTP_CODES=[403, 500])
-    assert set(re.findall(r"Retrying <GET .*/(\w+)>", run.log)) == retried and len(run.results) == len(urls)
+    assert set(re.findall(r"Retrying <GET .*/(\w+)>", run.log)) == retried
+    assert len(run.results) == len(urls)
 
 
 def test_a_spider_that_asks_for_robots_txt_ends_although_it_gets_only_a_ban_page(shop, tmp_path):
     shop.policy = lambda visit: (200, {}, "Solve this captcha") if visit.path == "/robots.txt" else None
     urls = pages(shop.http, 20)
     run = crawl(tmp_path, [f"{shop.http}/robots.txt", *urls], ROBOTSTXT_OBEY=True, CRAWL_LEASES_RETRY_TIMES=1)
-    assert run.parsed == set(urls) and "dont_obey_robotstxt" not in str(run.results)
+    assert run.parsed == set(urls)
+    assert "dont_obey_robotstxt" not in str(run.results)
 
 
 def test_the_limit_on_memory_holds_while_another_site_waits(web, shop, tmp_path):
     waiting = web.site()
-    waiting.policy = lambda visit: CLOSED
+    waiting.policy = lambda visit: LONG_PAUSE
     shop.page = (200, {}, "x" * 500_000)
     urls = pages(shop.http, 60)
     slow = [(url, {"seconds": 1}) for url in urls]

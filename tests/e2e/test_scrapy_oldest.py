@@ -42,8 +42,10 @@ def oldest(monkeypatch):
 
 def test_it_has_all_private_names_and_ignores_the_name_of_a_handler(shop, tmp_path):
     run = crawl(tmp_path, [(shop.https, {"download_handler": "unknown"})])
-    assert f"Scrapy {NEEDED['scrapy']['scrapy']}.0 started" in run.log and not warnings_about_names(run)
-    assert run.parsed and set(shop.addresses()) <= set(EXITS)
+    assert f"Scrapy {NEEDED['scrapy']['scrapy']}.0 started" in run.log
+    assert not warnings_about_names(run)
+    assert run.parsed
+    assert set(shop.addresses()) <= set(EXITS)
 
 
 def test_a_tunnel_that_is_refused_closed_or_hangs_costs_no_retry(vendor, shop, tmp_path):  # noqa: F811

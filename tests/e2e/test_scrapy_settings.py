@@ -1,4 +1,7 @@
-"""Scrapy with slots of its own, and with proxies that cannot take every request."""
+"""Tests how our middleware works with Scrapy's own limits, and with sites or proxies that cannot take every request.
+
+A slot here is a download slot of Scrapy, which has a delay and a concurrency. The log must name what limits a crawl.
+"""
 
 import signal
 
@@ -20,8 +23,8 @@ def test_the_settings_of_a_slot_apply_to_each_exit(web, shop, tmp_path):
     shop.policy = lambda visit: (403, {}, "Once") if len(shop.visits) == 1 else None
     middlewares = {**MIDDLEWARE, "crawling.spider.ReadsSlot": 800}
     run = crawl(tmp_path, urls, DOWNLOAD_SLOTS=slots, DOWNLOADER_MIDDLEWARES=middlewares)
-    for urls, expected in ((by_host, [0.02, 1]), (own, [0.03, 2]), (other, [0, 8])):
-        assert [run.results[url]["meta"]["slot"] for url in urls] == [expected] * 5
+    for urls, delay, concurrency in ((by_host, 0.02, 1), (own, 0.03, 2), (other, 0, 8)):
+        assert [run.results[url]["meta"]["slot"] for url in urls] == [[delay, concurrency]] * 5
     assert {run.results[url]["meta"]["download_slot"] for url in own} == {"gentle"}
 
 
@@ -33,7 +36,8 @@ def test_requests_that_wait_for_their_turn_do_not_starve_another_site(web, shop,
     with Run(tmp_path, urls, CRAWL_LEASES_MAX=2, CRAWL_LEASES_STOP_WAIT=1, JOBDIR=job_folder) as run:
         wait_for("the site without a limit", lambda: len(fast.visits) == 100, timeout=45)
         run.process.send_signal(signal.SIGINT)
-    assert len(shop.visits) <= 4 and all("text" in result for result in run.results.values())
+    assert len(shop.visits) <= 4
+    assert all("text" in result for result in run.results.values())
 
 
 @pytest.mark.parametrize("obeys_robots_txt", [False, True])
@@ -69,7 +73,8 @@ def test_each_host_is_checked_against_the_target_lists(web, shop, tmp_path):
     with pools(web, wanted):
         run = crawl(tmp_path, urls)
     assert run.parsed == {f"http://{hosts[1]}/denies", f"http://{hosts[0]}/allows"}
-    assert len(shop.visits) == 2 and len(run.results) == 4
+    assert len(shop.visits) == 2
+    assert len(run.results) == 4
     assert all("NoProxyAvailable" in result["error"] for result in run.results.values() if "error" in result)
 
 
@@ -78,8 +83,11 @@ def test_a_blocked_site_causes_one_error_and_other_sites_go_on(web, shop, tmp_pa
     others = pages(web.site().http, 5)
     run = crawl(tmp_path, pages(shop.http, 20) + others)
     (error,) = [line for line in run.log.splitlines() if "ERROR:" in line]
-    assert shop.host in error and "Traceback" not in run.log
-    assert run.parsed == set(others) and len(run.results) == 25 and shop.visits == []
+    assert shop.host in error
+    assert "Traceback" not in run.log
+    assert run.parsed == set(others)
+    assert len(run.results) == 25
+    assert shop.visits == []
 
 
 def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(web, shop, tmp_path):
@@ -91,7 +99,8 @@ def test_the_log_names_a_limiting_setting_and_a_crawl_delay_without_a_ceiling(we
     run = crawl(tmp_path, pages(shop.http, 80) + pages(with_ceiling.http, 3), CRAWL_LEASES_MAX=2, **settings)
     assert run.log.count("limited by DOWNLOAD_DELAY = 0.05 and CONCURRENT_REQUESTS_PER_DOMAIN = 1") == 1
     (warning,) = [line for line in run.log.splitlines() if "has a Crawl-delay" in line]
-    assert f"{shop.host} " in warning and "maxRequestsPerSecond to 0.25" in warning
+    assert f"{shop.host} " in warning
+    assert "maxRequestsPerSecond to 0.25" in warning
 
 
 def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(shop, tmp_path):
@@ -107,7 +116,8 @@ def test_the_log_names_a_limiting_setting_although_the_site_refuses_some_exits(s
 def test_the_log_ends_with_the_delay_that_limits_a_few_pages_at_a_gateway(shop, tmp_path):
     run = crawl(tmp_path, pages(shop.http, 14), CRAWL_LEASES_POOL="rotating", DOWNLOAD_DELAY=0.3, CONCURRENT_REQUESTS=1)
     last = run.log.splitlines()[-1]
-    assert f"Summary of {shop.host}: 14 pages" in last and "is limited by DOWNLOAD_DELAY = 0.3" in last
+    assert f"Summary of {shop.host}: 14 pages" in last
+    assert "is limited by DOWNLOAD_DELAY = 0.3" in last
 
 
 @pytest.mark.parametrize(("ceiling", "delay", "lines"), [(100, 0.05, 1), (5, 0.01, 0)])

@@ -1,6 +1,8 @@
-"""A few short cases of the benchmark `failures`, without its gates about time.
+"""Runs a few short cases of the benchmark `failures`, in which a seed draws a client and the failures of a site and its
+proxies.
 
-To look into a failure, run its seed alone: make bench BENCH=failures SEEDS=17
+A gate is a check that our client's crawl must pass, often in comparison with a simple round robin. These tests leave out the gates about
+time. To look into a failure, run its seed alone: `make bench BENCH=failures SEEDS=17`.
 """
 
 from pathlib import Path
@@ -14,7 +16,7 @@ from crawling.system import objects, wait_for
 
 pytestmark = pytest.mark.group("more-crawls")
 
-#: These crawls need less than a minute, so only one that hangs is stopped.
+#: The seconds after which a crawl is stopped. These crawls need less than a minute, unless they hang.
 TIME_LIMIT = 300
 
 
@@ -24,7 +26,10 @@ def check(seed: int, folder: Path) -> None:
     round_robin = with_round_robin(case, folder / "round-robin", TIME_LIMIT)
     findings = judge(case, ours, round_robin)
     failed_gates = [finding.text for finding in findings if finding.is_gate and not finding.is_about_time]
-    assert (ours.lost, ours.was_stopped, failed_gates) == (0, False, []), f"{case}; the logs are in {folder}"
+    details = f"{case}; the logs are in {folder}"
+    assert ours.lost == 0, details
+    assert not ours.was_stopped, details
+    assert failed_gates == [], details
     wait_for("the release of all leases", lambda: not objects("proxyleases"))
 
 

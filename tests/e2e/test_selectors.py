@@ -105,10 +105,12 @@ def test_the_option_selector_replaces_the_pool_in_node(shop: Site) -> None:
 def test_why_explains_proxies_without_a_pool(shop: Site) -> None:
     kubectl("px", "cool", "single-us", "--site", shop.host, "--for=1h")
     answer = kubectl("px", "why", "-l", "country", "--site", shop.host)
-    assert "A lease can get 1 of 2 proxies" in answer and "kubectl px forgive -l 'country'" in answer
+    assert "A lease can get 1 of 2 proxies" in answer
+    assert "kubectl px forgive -l 'country'" in answer
     assert "single-eu" in kubectl("px", "why")
     answer = kubectl("px", "why", "-l", "country=asia", "--site", shop.host)
-    assert "No proxy matches the selector" in answer and "has no members" not in answer
+    assert "No proxy matches the selector" in answer
+    assert "has no members" not in answer
     with pytest.raises(subprocess.CalledProcessError) as failure:
         kubectl("px", "why", "single-eu", stderr=subprocess.STDOUT)
     assert "is a Proxy and not a pool" in failure.value.output

@@ -24,6 +24,7 @@ def hosts(web, shop, domain):
 
 @contextmanager
 def session_with(web, exits, **spec):
+    """Yields a session for a new pool with this number of exits, whose members have this spec."""
     name = f"subdomains-{uuid.uuid4().hex[:8]}"
     with pools(web, {name: (web.static[:exits], spec)}), LeaseSession(name, wait=20) as session:
         yield session
@@ -33,7 +34,9 @@ def test_most_pages_need_no_lease_of_their_own(web, hosts, caplog):
     caplog.set_level("DEBUG", "crawl_leases")
     with session_with(web, 2) as session:
         assert {session.get(f"http://{host}/").status_code for host in 10 * hosts} == {200}
-    assert 0 < sum(" has Exit(" in line for line in caplog.messages) < 30
+    # The debug log has such a line whenever a lease gets an exit.
+    leases_taken = sum(" has Exit(" in line for line in caplog.messages)
+    assert 0 < leases_taken < 30
     assert "None of them has a problem" in caplog.text
 
 

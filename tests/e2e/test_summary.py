@@ -19,6 +19,8 @@ def px(*arguments: str) -> str:
 
 
 def wait_for_state(site: Site, state: str) -> dict[str, object]:
+    """Waits until `kubectl px top` shows a running crawl of the site in this state, and returns its row."""
+
     def find() -> list[dict[str, object]]:
         crawls = json.loads(px("top", "--by=crawl", f"--site={site.host}", "-o", "json"))
         return [crawl for crawl in crawls if crawl["state"] == state and crawl["pagesPerSecond"]]
@@ -32,21 +34,25 @@ def test_a_healthy_crawl_gets_no_advice_and_its_bans_are_no_rate_limit(shop: Sit
     with Crawler("requests", shop.https, pool="six"):
         verdict = str(wait_for_state(shop, "Healthy")["verdict"])
         why = px("why", "six", f"--site={shop.host}")
-        assert why.startswith(verdict) and "raise" not in why and why.count("\nsix-") == 6
+        assert why.startswith(verdict)
+        assert "raise" not in why
+        assert why.count("\nsix-") == 6
 
         shop.policy = lambda visit: FORBIDDEN if visit.address in EXITS[:4] else None
         verdict = str(wait_for_state(shop, "MostlyBanned")["verdict"])
         assert "has banned 4 of 6 proxies (403)" in verdict
         wait_for("the sentence in top", lambda: verdict in px("top", f"--site={shop.host}"))
     table = px("top", "--by=site", f"--site={shop.host}")
-    assert "403" in table.split() and "RATE" not in table
+    assert "403" in table.split()
+    assert "RATE" not in table
 
 
 def assert_names_401(site: Site) -> None:
     verdict = str(wait_for_state(site, "Mostly4xx")["verdict"])
     assert "(401)" in verdict
     for text in px("why", "six", f"--site={site.host}"), px("top", f"--site={site.host}"):
-        assert verdict in text and "% (401)" in text
+        assert verdict in text
+        assert "% (401)" in text
 
 
 def test_a_crawl_with_an_expired_key_is_not_healthy(shop: Site) -> None:
@@ -83,4 +89,5 @@ def test_a_status_that_only_some_pages_have_is_named(shop: Site) -> None:
         for number in range(30):
             session.get(f"{shop.http}/{number % 5}")
     for text in px("why", "six", f"--site={shop.host}"), px("top", f"--site={shop.host}"):
-        assert "% (418)" in text and "nothing to do" not in text
+        assert "% (418)" in text
+        assert "nothing to do" not in text

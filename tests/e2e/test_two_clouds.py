@@ -46,6 +46,7 @@ def fake_cloud(*flags: str) -> Iterator[str]:
 
 
 def machines(url: str, token: str, key: str) -> list[Any]:
+    """Lists the machines in a fake cloud. `key` is the field of the response that has them."""
     response = requests.get(url, headers={"Authorization": f"Bearer {token}"}, timeout=60)
     response.raise_for_status()
     return response.json()[key]
@@ -208,8 +209,10 @@ def test_a_pool_that_follows_short_crawls_buys_one_machine_once_it_takes_the_doc
             cluster.run("kubectl wait proxypool eu -n crawlers --for=jsonpath={.spec.replicas}=0 --timeout=2m")
 
         def advice(pattern: str) -> str:
+            """Waits until the doctor's output matches this pattern, and returns the match."""
             doctor = "kubectl px doctor -n crawlers || true"
-            return wait_for(pattern, lambda: re.search(pattern, cluster.run(doctor)))[0]
+            found = wait_for(pattern, lambda: re.search(pattern, cluster.run(doctor)))
+            return found.group()
 
         def bought_machines() -> int:
             return len(requests.get(f"{hetzner}/fake/created", timeout=60).json())

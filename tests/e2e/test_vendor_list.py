@@ -18,7 +18,14 @@ def test_a_crawl_loses_no_page_while_the_vendor_serves_errors(web, shop, tmp_pat
     proxies = web.static[:4]
     # Each download gets the next response, and the last one stays.
     responses = ["\n".join(proxies)]
-    vendor.policy = lambda visit: (200, {}, responses.pop(0) if len(responses) > 1 else responses[0])
+
+    def serve_list(_visit):
+        body = responses[0]
+        if len(responses) > 1:
+            responses.pop(0)
+        return 200, {}, body
+
+    vendor.policy = serve_list
     billing = f"https://{vendor.host}:9"
     errors = [
         json.dumps({"error": "key expired", "url": billing}),
