@@ -33,5 +33,5 @@ def with_session(url):
 
 @app.task
 def with_asyncio():
-    """While it runs, all greenlets see its loop. So it must run alone."""
+    """Runs an event loop. All greenlets see that loop while it runs, so no other task may run at the same time."""
     return asyncio.run(asyncio.sleep(0, "done"))

@@ -1,5 +1,6 @@
 // The crawlers of endless.py for Node.js: node endless.mjs LIBRARY URL OPTIONS
 const CONCURRENCY = 16;
+/** The number of pages that Crawlee always has in its queue. */
 const BACKLOG = 200;
 /** The client without reports retries a page as often as the Python adapters do. */
 const RETRIES = 5;
@@ -9,7 +10,7 @@ const { proxyUrls, ...options } = JSON.parse(json);
 const tls = { rejectUnauthorized: false };
 let pages = 0;
 const nextPage = () => `${site}/${pages++}`;
-const lose = (url, error) => console.log(`${error}`.split(/[\r\n]/)[0], "for url:", url);
+const printLostPage = (url, error) => console.log(`${error}`.split(/[\r\n]/)[0], "for url:", url);
 
 function crawlWithFetch(fetch, retries) {
   const load = async (url) => {
@@ -17,10 +18,15 @@ function crawlWithFetch(fetch, retries) {
     await response.arrayBuffer();
     if (!response.ok) throw new Error(response.status);
   };
-  const retry = (url, left) => load(url).catch((error) => (left ? retry(url, left - 1) : lose(url, error)));
-  Array.from({ length: CONCURRENCY }, async () => {
+  const retry = (url, left) =>
+    load(url).catch((error) => {
+      if (left) return retry(url, left - 1);
+      printLostPage(url, error);
+    });
+  const work = async () => {
     for (;;) await retry(nextPage(), retries);
-  });
+  };
+  for (let worker = 0; worker < CONCURRENCY; worker++) work();
 }
 
 if (library === "fetch") {
@@ -43,7 +49,7 @@ if (library === "fetch") {
     autoscaledPoolOptions: { desiredConcurrency: CONCURRENCY },
     requestHandler: addPage,
     failedRequestHandler({ request }, error) {
-      lose(request.url, error);
+      printLostPage(request.url, error);
       return addPage();
     },
   };

@@ -26,24 +26,28 @@ THREADS = 20
 BACKLOG = 200
 #: The usual limit on open files.
 OPEN_FILES = 1024
-#: Each of these has a `LeaseSession` for threads.
+#: The libraries whose adapter has a `LeaseSession` for threads.
 ADAPTERS = ("requests", "curl_cffi")
-#: These are in endless.mjs.
+#: The crawlers that are in endless.mjs.
 NODE_LIBRARIES = ("fetch", "fetch-no-reports", "cheerio", "crawlee-list")
 
 
 class Crawler:
+    """A crawler in a process of its own. Use it in a `with` statement, which stops it."""
+
     def __init__(self, library: str, url: str, kubeconfig: str | None = None, **options: object) -> None:
         """`library` is `scrapy`, `crawlee-tiers`, or in ADAPTERS or NODE_LIBRARIES. `options` are its settings."""
         self._folder = tempfile.TemporaryDirectory()
         self._lost = Path(self._folder.name, "lost")
         self._log = Path(self._folder.name, "log")
-        command = [sys.executable, "-u", "-m", __name__, library, url, json.dumps(options)]
+        program = [sys.executable, "-u", "-m", __name__]
         if library in NODE_LIBRARIES:
             # The crawlers in Python import this module too, and must not load the test system.
             from .node import write_program
 
-            command[:4] = ["node", str(write_program(Path(__file__).with_suffix(".mjs").read_text()))]
+            script = write_program(Path(__file__).with_suffix(".mjs").read_text())
+            program = ["node", str(script)]
+        command = [*program, library, url, json.dumps(options)]
         # With this variable, a benchmark measures the source of another release.
         source = os.environ.get("BENCH_CLIENT_SOURCE", CLIENT_SOURCE)
         environment = {
@@ -72,6 +76,7 @@ class Crawler:
         self.process.wait()
 
     def check(self) -> None:
+        """Fails if the crawler has ended."""
         assert self.process.poll() is None, f"the crawler has ended: {self.log[-3000:]}"
 
     @property
@@ -85,7 +90,10 @@ class Crawler:
 
     @property
     def peak_mebibytes(self) -> float:
-        return int(Path(f"/proc/{self.process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        _, _, after_label = status.partition("VmHWM:")
+        kibibytes = int(after_label.split()[0])
+        return kibibytes / 1024
 
     @property
     def processor_seconds(self) -> float:
@@ -94,7 +102,9 @@ class Crawler:
 
 def processor_seconds_of(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    user_ticks = int(fields[11])
+    system_ticks = int(fields[12])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
@@ -115,6 +125,7 @@ def _crawl_with_scrapy(url: str, settings: dict[str, Any]) -> None:
 
         async def start(self):
             backlog = max(BACKLOG, self.settings.getint("CONCURRENT_REQUESTS"))
+            # With one start URL, the first page links to the whole backlog. Each later page has one link.
             self.links = backlog if settings.get("ONE_START_URL") else 1
             for _ in range(1 + backlog - self.links):
                 yield self.next_page()
@@ -170,7 +181,8 @@ def _crawl_with_crawlee(url: str, options: dict[str, Any]) -> None:
     async def add_page(context, error=None):
         if error:
             print(type(error).__name__, "for url:", context.request.url)
-        await (await crawler.get_request_manager()).add_request(next(urls))
+        queue = await crawler.get_request_manager()
+        await queue.add_request(next(urls))
 
     crawler = HttpCrawler(
         request_handler=add_page,
@@ -188,4 +200,5 @@ if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, OPEN_FILES))
     crawls = {"scrapy": _crawl_with_scrapy, "crawlee-tiers": _crawl_with_crawlee}
     crawls |= {library: partial(_crawl_with_threads, library) for library in ADAPTERS}
-    crawls[sys.argv[1]](sys.argv[2], json.loads(sys.argv[3]))
+    chosen_library, site_url, options_json = sys.argv[1:]
+    crawls[chosen_library](site_url, json.loads(options_json))

@@ -1,4 +1,8 @@
-"""Programs that gevent patches: greenlets.py PROGRAM URL MOMENT. The moment says when the patch comes."""
+"""Programs that gevent patches: greenlets.py PROGRAM URL MOMENT.
+
+PROGRAM names a function below. MOMENT says when the patch comes: `first`, `after-import` of our client, or
+`after-lease`.
+"""
 
 import asyncio
 import logging
@@ -53,7 +57,7 @@ def share():
             gevent.event.Event().wait()
 
     with lease("one", ttl=10) as proxy:
-        # Django refuses queries if there is one.
+        # Django refuses queries in a thread that has a running event loop.
         assert asyncio._get_running_loop() is None
         assert asyncio.run(in_asyncio())
         waiting = gevent.spawn(wait_for_slot)
@@ -117,7 +121,8 @@ def fork():
             stack.pop_all()
             assert LeaseSession("six").get(url).ok
             sys.exit()
-        assert os.waitpid(child, 0)[1] == 0
+        _, status = os.waitpid(child, 0)
+        assert status == 0
         assert lease_object(proxy.exit.lease_name).phase == "Bound"
 
 

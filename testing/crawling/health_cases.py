@@ -1,4 +1,8 @@
-"""Turns the cases of testing/health-cases.json into steps like those of testing/log-cases.json."""
+"""Turns the cases of testing/health-cases.json into steps like those of testing/log-cases.json.
+
+A case counts what has happened in a crawl, such as its pages, errors and refusals, and names the crawl's state. A step
+is an event that a test feeds to a client's log, `count` times and `every` few seconds.
+"""
 
 import json
 from collections import Counter
@@ -12,9 +16,13 @@ REFUSAL = {"kind": "Forbidden", "proxy": "eu-1", "answer": "status 403", "name":
 
 def _steps(case: Counter[str]) -> list[dict[str, Any]]:
     def exits(kind: str) -> list[str | None]:
+        """Names as many exits of this kind as the case has. Without any, it returns one unknown exit."""
         return [f"{kind}-{number}" for number in range(case[kind])] or [None]
 
     def page(number: int) -> dict[str, Any]:
+        """The step for one page. The first pages are the ones that had to wait for a rate, and those with an error
+        status.
+        """
         limit = {"by": "SitePerExit", "requestsPerSecond": 1, "heldBack": number < case["heldBack"]}
         exit = exits("working")[number % max(1, case["working"])]
         return {"count": 1, "status": 401 if number < case["errorPages"] else 200, "limit": limit, "exits": [exit]}

@@ -19,7 +19,7 @@ HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 
 
 class Limiter(Limit):
-    """Its process prints a line for each request: when it has ended, its seconds, its path and its status."""
+    """A real rate limiter in a process. It prints a line for each request: when it ended, its seconds, path and status."""
 
     scheme = "https"
 
@@ -33,7 +33,9 @@ class Limiter(Limit):
 
     @property
     def hits(self) -> list[Hit]:
-        *lines, self._unread = (self._unread + self._log.read()).split("\n")
+        text = self._unread + self._log.read()
+        # The last line may still be incomplete.
+        *lines, self._unread = text.split("\n")
         # HAProxy also logs the TLS handshakes with which Crawlee only asks for the protocol.
         self._hits += (self.read(line) for line in lines if line != "error")
         return sorted(self._hits)
@@ -51,7 +53,8 @@ class Limiter(Limit):
 
         with tempfile.TemporaryDirectory() as name:
             folder = Path(name)
-            (folder / "site.pem").write_bytes(self_signed()[2])
+            _, _, key_and_certificate = self_signed()
+            (folder / "site.pem").write_bytes(key_and_certificate)
             command = self.prepare(folder, site, port)
             log = folder / "hits.log"
             assert command[0], f"{type(self).__name__} is not installed (see hack/proxy-servers.sh)"
@@ -73,7 +76,8 @@ class Nginx(Limiter):
     def __init__(self, rate: int = 1, burst: int = 0, *, status: int = 503, connections: int | None = None) -> None:
         super().__init__()
         self._rate = rate
-        self._rule = f"limit_req zone=rates {f'burst={burst} nodelay' if burst else ''}; limit_req_status {status};"
+        burst_option = f"burst={burst} nodelay" if burst else ""
+        self._rule = f"limit_req zone=rates {burst_option}; limit_req_status {status};"
         if connections:
             self._rule = f"limit_conn connections {connections};"
 

@@ -28,7 +28,8 @@ def most_within(seconds: float, hits: list[Hit]) -> int:
 
 
 def _too_many(retry_after: float | None) -> Response:
-    return 429, {} if retry_after is None else {"Retry-After": str(math.ceil(retry_after))}, "Slow down"
+    headers = {} if retry_after is None else {"Retry-After": str(math.ceil(retry_after))}
+    return 429, headers, "Slow down"
 
 
 class Limit:
@@ -63,6 +64,7 @@ class Limit:
         yield site.http
 
     def refusal_of(self, visit: Visit, now: float) -> Response | None:
+        """Returns the refusal for a visit, because of its address or its page, or None if the site serves it."""
         return self.refusal(visit.address, now) or (FORBIDDEN if self.forbids(visit.path) else None)
 
     def refusal(self, address: str, now: float) -> Response | None:
@@ -78,6 +80,7 @@ class Bucket(Limit):
         self._burst = burst
         self._retry_after = retry_after
         self._shared = shared
+        #: For each key: its tokens, and when they were counted.
         self._buckets: dict[str, tuple[float, float]] = {}
 
     def refusal(self, address: str, now: float) -> Response | None:
@@ -149,7 +152,8 @@ class BanningWindow(Window):
         super().__init__(count, seconds, penalty=math.inf, says_when=False)
 
     def refusal(self, address: str, now: float) -> Response | None:
-        return super().refusal(address, now) and FORBIDDEN
+        refusal = super().refusal(address, now)
+        return FORBIDDEN if refusal else None
 
     def figures(self) -> list[tuple[str, float, float | None]]:
         return [("exits banned", sum(map(bool, self._closed_until.values())), None)]

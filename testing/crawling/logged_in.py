@@ -20,6 +20,8 @@ LIBRARIES = ("requests", "httpx", "aiohttp", "crawlee", "curl_cffi", "scrapy")
 
 
 class Worker:
+    """One of these programs in its process. Use it in a `with` statement, which stops it."""
+
     def __init__(self, library, url, pool, *, token=None, **options):
         """With a `token`, it sends that in an Authorization header. `options` are those of the library's adapter."""
         self._folder = tempfile.TemporaryDirectory()
@@ -55,6 +57,7 @@ class Worker:
         return self._log.read_text()
 
     def wait(self):
+        """Waits for the successful end of the program, and returns `pages`."""
         assert self.process.wait(120) == 0
         return self.pages
 

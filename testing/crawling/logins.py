@@ -1,4 +1,8 @@
-"""The protocol of docs/reference/logins.md, and a real squid that checks a login for each lease."""
+"""The protocol of docs/reference/logins.md, and a real squid that checks a login for each lease.
+
+A binding is one assignment of a proxy to a lease, and its token is a rising number. Its login is signed with the
+machine's key. A list tells the machine which tokens are still live. The service is the program that receives lists.
+"""
 
 import hmac
 import json

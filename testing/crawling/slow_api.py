@@ -29,6 +29,7 @@ class Faults:
 
 
 def _has_exchange(body: bytes) -> bool:
+    """Whether a request, or an item of its batch, asks to exchange the exit of a lease for another one."""
     request = json.loads(body or b"{}")
     items = request.get("items", [{"body": request}])
     return any("rotation" in it["body"].get("spec", {}) and not it.get("dryRun") for it in items)
@@ -42,13 +43,15 @@ class SlowApi:
         self.dropped = 0
         self._faults = faults
         self._random = random.Random(1)
+        #: When the latest request leaves the queue.
         self._free_at = 0.0
         config = own_kubeconfig()
         cluster = config["clusters"][0]["cluster"]
         self._server = urlsplit(cluster["server"])
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._tls.load_verify_locations(cadata=b64decode(cluster["certificate-authority-data"]).decode())
-        config["clusters"][0]["cluster"] = {"server": f"http://127.0.0.1:{web._listen(self._serve, '127.0.0.1')}"}
+        port = web._listen(self._serve, "127.0.0.1")
+        config["clusters"][0]["cluster"] = {"server": f"http://127.0.0.1:{port}"}
         kubeconfig.write_text(json.dumps(config))
 
     async def _serve(self, client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:

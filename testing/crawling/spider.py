@@ -42,6 +42,8 @@ class ChoosesHandler:
 
 
 class IgnoresProxy(HTTP11DownloadHandler):
+    """A download handler that sends each request without its proxy."""
+
     async def download_request(self, request):
         return await super().download_request(request.replace(meta={}, headers={}))
 
@@ -75,7 +77,8 @@ class CountsRequests(ReadsSlot):
 
     def process_response(self, request, response):
         downloader = self.crawler.engine.downloader
-        request.meta["counts"] = len(downloader.active), sum(len(it.transferring) for it in downloader.slots.values())
+        downloading = sum(len(slot.transferring) for slot in downloader.slots.values())
+        request.meta["counts"] = len(downloader.active), downloading
         return response
 
 
@@ -102,12 +105,19 @@ class ClosesSpider:
 
 
 class NotesPeeks(PickleFifoDiskQueue):
+    """A queue on disk that creates the file `peeked` if somebody peeks into it."""
+
     def peek(self):
         Path("peeked").touch()
         return super().peek()
 
 
 class ListSpider(scrapy.Spider):
+    """The spider. These keys in a request's `meta` make its callback do more.
+
+    `seconds` makes it wait, `files` gives URLs to the files pipeline, and `inline` is a URL that it downloads itself.
+    """
+
     name = "list"
     urls = json.loads(Path("urls.json").read_text())
     custom_settings = json.loads(Path("settings.json").read_text())
@@ -118,23 +128,28 @@ class ListSpider(scrapy.Spider):
             yield scrapy.Request(url, method=meta.get("method", "GET"), meta=meta, errback=self.failed)
 
     async def parse(self, response):
-        if page := response.meta.get("playwright_page"):
+        page = response.meta.get("playwright_page")
+        if page:
             await page.close()
-        if seconds := response.meta.get("seconds"):
+        seconds = response.meta.get("seconds")
+        if seconds:
             self.in_callbacks += 1
             response.meta["in_callbacks"] = self.in_callbacks
             await asyncio.sleep(seconds)
             self.in_callbacks -= 1
         file = getattr(response, "body_file", None)
         self.record(response.request, text=Path(file).read_text() if file else response.text)  # noqa: ASYNC240
-        if files := response.meta.get("files"):
+        files = response.meta.get("files")
+        if files:
             yield {"file_urls": files}
-        if url := response.meta.get("inline"):
+        url = response.meta.get("inline")
+        if url:
             await self.crawler.engine.download_async(scrapy.Request(url))
 
     async def failed(self, failure):
         result = {"error": repr(failure.value)}
-        if page := failure.request.meta.get("playwright_page"):
+        page = failure.request.meta.get("playwright_page")
+        if page:
             result["url_in_browser"] = await page.evaluate("location.href")
             await page.close()
         self.record(failure.request, **result)

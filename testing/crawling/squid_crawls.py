@@ -1,4 +1,7 @@
-"""Endless crawls that rotate through three squids, and their comparison with the same crawls through one password."""
+"""Runs endless crawls that rotate through three real squid servers.
+
+A comparison runs the same crawls through squids with a login for each lease, and through squids with one password.
+"""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -13,11 +16,11 @@ from .web import DIRECT, Site, Web
 
 #: `fetch` is the client for Node.js, which uses the forwarder.
 LIBRARIES = ("scrapy", "requests", "fetch")
-#: A crawl needs fewer exits than the pool has, so it always finds another one to rotate to.
+#: The requests that a crawl sends at a time. It needs fewer exits than the pool has, so it can always rotate.
 CONCURRENCY = 2
 #: The usual time for a page, in seconds.
 PAGE_SECONDS = 0.5
-#: A crawl may wait for several minutes after an outage.
+#: The longest wait for further pages. A crawl may pause for several minutes after an outage.
 PATIENCE_SECONDS = 400
 
 

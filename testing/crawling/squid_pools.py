@@ -15,7 +15,7 @@ from .system import administer, kubectl, objects, reserve_port, wait_for
 from .web import WORKER
 
 API_VERSION = "crawl.example.com/v1alpha1"
-#: Every crawler of a test can have all exits at once, and the end of a test does not wait for leases.
+#: The spec of each proxy. Every crawler can have all exits at once, and the end of a test does not wait for leases.
 MEMBER = {"mode": "External", "maxLeases": 32, "drainTimeoutSeconds": 1}
 USER = "crawler"
 
@@ -27,7 +27,9 @@ class PasswordSquid(Squid):
         template = (REPOSITORY / "config/cloud-init/squid.yaml").read_text()
 
         def embedded_file(marker: str) -> str:
-            text = textwrap.dedent(template.partition(f"<<'{marker}'\n")[2].partition(f"    {marker}\n")[0])
+            _, _, after_start = template.partition(f"<<'{marker}'\n")
+            here_document, _, _ = after_start.partition(f"    {marker}\n")
+            text = textwrap.dedent(here_document)
             return text.replace("/etc/squid", str(self.root))
 
         settings = embedded_file("CONFIG")
@@ -71,14 +73,15 @@ class Machine:
         return self.squid.address[0]
 
     def urls_used_for(self, hosts: set[str]) -> set[str]:
-        """Returns the proxy URL of each binding that the machine's log shows with one of these hosts."""
+        """Returns the proxy URL of each login that the machine's log shows with one of these hosts."""
         bindings = {(uid, token) for _, _, _, uid, token, host, *_ in self.squid.log() if host in hosts}
         logins = (binding_login(self.key, uid, int(token)) for uid, token in bindings)
         return {f"http://{login.user}:{login.password}@{self.address}:{self.squid.address[1]}" for login in logins}
 
     def refusals_for(self, host: str) -> int:
         """Returns how many requests for this host have got 407, although they had a login."""
-        return sum(fields[5:7] == [host, "407"] for fields in self.squid.log())
+        hosts_and_statuses = [fields[5:7] for fields in self.squid.log()]
+        return hosts_and_statuses.count([host, "407"])
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Pools that `kubectl px pool create` makes, and a vendor who counts the bytes of their lines."""
+"""Creates pools with `kubectl px pool create`, and counts the bytes that their vendor would charge for."""
 
 import asyncio
 import re
@@ -20,6 +20,7 @@ class Meter:
 
     def __init__(self, web: Web, proxy: str) -> None:
         self.connections = 0
+        #: While this is set, the meter answers 407, as a vendor does whose traffic is used up.
         self.is_down = False
         #: The bytes of each connection, by its number.
         self.counts: Counter[int] = Counter()
@@ -31,6 +32,7 @@ class Meter:
         return self.counts.total()
 
     def lines(self, count: int) -> str:
+        """Returns a vendor's list with `count` proxies, which all lead through this meter."""
         return "".join(f"127.0.0.1:{self._port}:line{number}:{self._behind.password}\n" for number in range(count))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -47,7 +49,7 @@ class Meter:
 
 
 def px(*arguments: str, lines: str | None = None) -> str:
-    """Returns both outputs."""
+    """Runs `kubectl px` with `lines` as its input, and returns its output and its errors."""
     return kubectl("px", *arguments, input=lines, stderr=subprocess.STDOUT)
 
 
@@ -57,7 +59,7 @@ def create_pool(name: str, lines: str, *flags: str) -> str:
 
 @contextmanager
 def created_pool(name: str, lines: str, *flags: str) -> Iterator[str]:
-    """Yields the output of the command."""
+    """Creates a pool for the block, and yields the output of the command."""
     try:
         yield create_pool(name, lines, *flags)
     finally:

@@ -11,7 +11,7 @@ from .web import FORBIDDEN, Site
 
 #: The number of proxies of each kind in a cheap list. The dead ones have no listener, and all others pass their probes.
 CHEAP_LIST = {"good": 35, "slow": 20, "hangs": 5, "fails": 5, "comes and goes": 5, "dead": 30}
-#: A request that hangs outlasts every crawl.
+#: The delay of a request that hangs. It outlasts every crawl.
 HANG_SECONDS = 3600
 
 
@@ -55,7 +55,9 @@ class CheapList(Limit):
 
     def _fails(self, exit: str) -> bool:
         if self._kinds[exit] == "comes and goes":
-            return (time.time() + Random(exit).uniform(0, 60)) % 60 < 30
+            # Each such exit fails for half of every minute, and has its own offset.
+            offset = Random(exit).uniform(0, 60)
+            return (time.time() + offset) % 60 < 30
         return self._kinds[exit] == "fails" and self._random.random() < 0.3
 
     def _latency(self, exit: str) -> float:

@@ -45,6 +45,8 @@ class Program:
 
 @dataclass
 class Result:
+    """What a program has done: its printed lines, the hashes of its files, its exit codes, and its actions on the site."""
+
     items: list[str]
     files: dict[str, str]
     exit_codes: list[int]
@@ -66,11 +68,12 @@ def each_case(programs):
 
 
 def compare(web, program, condition):
-    """Returns the result of the run with our client."""
+    """Checks that the program gets the same result with our client under this condition of the site, and returns it."""
     if program not in _plain_results:
         _plain_results[program] = _run(web, program, Condition.HEALTHY, {"PLAIN_PROXY": web.static[0]})
     expected = _plain_results[program]
-    assert expected.exit_codes[-1] == program.exit_code and (expected.items or expected.files), expected.log
+    assert expected.exit_codes[-1] == program.exit_code, expected.log
+    assert expected.items or expected.files, expected.log
     with ExitStack() as stack:
         variables = {"POOL": POOL}
         if _is_javascript(program):

@@ -9,6 +9,8 @@ KNOWN_BLOCKS = Path(__file__).resolve().parents[3] / "config/known-blocks.json"
 
 
 class Answer(NamedTuple):
+    """A response of a site or a proxy. With the status 0, it stands for a failure without a response."""
+
     status: int
     reason: str
     headers: dict[str, str] = {}
@@ -17,6 +19,7 @@ class Answer(NamedTuple):
     #: Only a page from the table of known blocks has these. Its `code` is the name of the block.
     body: str | None = None
     title: str = ""
+    #: What gets a crawler past the block, such as "browser".
     helps: str = ""
 
     def __str__(self) -> str:
@@ -76,7 +79,9 @@ def _bright_data(status: int, reason: str, code: str) -> Answer:
 
 
 class Software(NamedTuple):
-    """What a proxy answers if it gets nothing from the site. A flaky proxy says the same for its own faults."""
+    """A kind of proxy server, with its answers when it gets nothing from the site. A flaky one also gives them for its
+    own faults.
+    """
 
     name: str
     no_name: Answer
@@ -91,8 +96,18 @@ SOFTWARE = [
         _squid(503, "Service Unavailable", "ERR_CONNECT_FAIL 111"),
         _squid(502, "Bad Gateway", "ERR_ZERO_SIZE_OBJECT 0"),
     ),
-    Software("tinyproxy", *[_tinyproxy(500, "Unable to connect")] * 2, _tinyproxy(503, "Could not retrieve headers")),
-    Software("Proxy-Status", *map(_rfc_9209, ["dns_error", "connection_refused", "connection_terminated"])),
+    Software(
+        "tinyproxy",
+        no_name=_tinyproxy(500, "Unable to connect"),
+        no_connection=_tinyproxy(500, "Unable to connect"),
+        no_response=_tinyproxy(503, "Could not retrieve headers"),
+    ),
+    Software(
+        "Proxy-Status",
+        no_name=_rfc_9209("dns_error"),
+        no_connection=_rfc_9209("connection_refused"),
+        no_response=_rfc_9209("connection_terminated"),
+    ),
     Software("bare 502", BAD_GATEWAY, BAD_GATEWAY, BAD_GATEWAY),
 ]
 LOG_IN = Answer(407, "Proxy Authentication Required")

@@ -1,4 +1,9 @@
-"""Draws a case from a seed. The seed's remainder chooses a theme, so that a few seeds in a row cover all of them."""
+"""Draws the cases of the benchmark `failures` from seeds.
+
+A case describes one crawl: its client, its pool, and the failures of its site and its proxies. A behaviour is a
+function that adds one such failure, and a theme lists the behaviours to draw from. The seed's remainder chooses the
+theme, so that a few seeds in a row cover all themes. A broad crawl fetches one page from each of many hosts.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -33,7 +38,7 @@ class Outage(NamedTuple):
 
 
 class Share(NamedTuple):
-    """A share of the exits or of the requests gets this answer."""
+    """An answer that a share of the exits or of the requests gets."""
 
     share: float
     answer: Answer
@@ -43,7 +48,7 @@ class Share(NamedTuple):
 
 
 class RateLimit(NamedTuple):
-    """It applies to each address. Without a burst, it counts the requests in a window of ten seconds."""
+    """A rate limit for each address. Without a burst, it counts the requests in a window of ten seconds."""
 
     rate: float
     burst: int | None
@@ -53,6 +58,8 @@ class RateLimit(NamedTuple):
 
 
 class Flakiness(NamedTuple):
+    """Which share of the proxies is unreliable, and how likely each is to fail a connection or to cut a response."""
+
     share_of_proxies: float
     failed_connects: float
     cuts: float
@@ -93,14 +100,17 @@ class Case:
     max_connections: int | None = None
 
     def __str__(self) -> str:
-        pool = f"{self.pool} gateway" if self.is_gateway else f"{self.pool} exit{'s' * (self.exits > 1)}"
+        exits = "exits" if self.exits > 1 else "exit"
+        pool = f"{self.pool} gateway" if self.is_gateway else f"{self.pool} {exits}"
         site = " and ".join(self.site_traits) or "refuses nothing"
         proxies = f"{self.proxy_trait or 'perfect'} ({self.software.name})"
         return f"{self.client}, {self.scheme}, {pool}; site: {site}; proxies: {proxies}"
 
     @property
     def adapter_options(self) -> dict[str, int]:
-        """A call waits for a new host that answers 503 without Retry-After only if the program asks for that."""
+        """The client's options. It waits for a new host that answers 503 without Retry-After only if it is given
+        `wait`.
+        """
         is_unexplained = self.outage and self.outage.answer == answers.UNAVAILABLE and not self.outage.after_pages
         return {"wait": 300} if is_unexplained else {}
 
@@ -110,12 +120,14 @@ class Case:
 
     @property
     def exits(self) -> int:
-        """A gateway counts as one."""
+        """The number of proxies in the pool. A gateway counts as one."""
         return 1 if self.is_gateway else int(self.pool)
 
     @property
     def unblocked(self) -> "Case | None":
-        """If a known block of some exits is all that is wrong, this is the same crawl through the other exits."""
+        """The same crawl through only the exits that are not blocked. It is None unless a known block is all that is
+        wrong.
+        """
         has_blocked_exits = self.block and self.banned
         has_other_faults = self.proxy_trait or len(self.site_traits) > 1
         if not has_blocked_exits or has_other_faults or self.is_gateway:
@@ -138,11 +150,12 @@ Behaviour = Callable[[Case, Random], str | None]
 
 def _outage(case: Case, chance: Random, answer: Answer, after_pages: int) -> Outage:
     is_long = case.may_be_long and chance.random() < LONG_OUTAGE_SHARE
-    return Outage(answer, after_pages, chance.randint(120, LONGEST_OUTAGE) if is_long else chance.randint(5, 60))
+    seconds = chance.randint(120, LONGEST_OUTAGE) if is_long else chance.randint(5, 60)
+    return Outage(answer, after_pages, seconds)
 
 
 def _vendor_answer(case: Case, chance: Random, choices: list[Answer]) -> Answer:
-    """Over plain HTTP, no client could tell the other answers from those of the site."""
+    """Draws a vendor's answer. Over plain HTTP, it draws only one that a client can tell from an answer of the site."""
     return chance.choice([one for one in choices if case.scheme == "https" or one.shows_its_author or not one.status])
 
 
@@ -192,7 +205,7 @@ def block_page(case: Case, chance: Random) -> str | None:
 
 
 def _challenge(chance: Random, statuses: Sequence[int]) -> Answer:
-    """Each status is equally likely, however many examples the table has for it."""
+    """Draws a known challenge. Each status is equally likely, however many examples the table has for it."""
     status = chance.choice(statuses)
     pages = answers.block_pages()
     return chance.choice([page for page in pages if page.status == status and page.helps in ("browser", "either")])
@@ -227,7 +240,8 @@ def rate_limit(case: Case, chance: Random) -> str:
     kinds = [answers.TOO_MANY, answers.TOO_MANY_FOR_NOW, answers.FORBIDDEN, answers.UNAVAILABLE, answers.CUT]
     limit = RateLimit(rate, chance.choice([None, 1, 2, 5]), chance.choice(kinds))
     case.rate_limit = limit
-    return f"{limit.answer} above {rate:.1f} a second ({f'burst {limit.burst}' if limit.burst else 'window'})"
+    kind = f"burst {limit.burst}" if limit.burst else "window"
+    return f"{limit.answer} above {rate:.1f} a second ({kind})"
 
 
 def overload(case: Case, chance: Random) -> str:
@@ -276,7 +290,7 @@ def connection_limit(case: Case, chance: Random) -> str:
 
 
 class Theme(NamedTuple):
-    """One behaviour is drawn from each of the first three fields."""
+    """A family of cases. One behaviour is drawn from each of `site`, `second_site` and `proxies`."""
 
     site: Sequence[Behaviour]
     second_site: Sequence[Behaviour]
@@ -322,8 +336,11 @@ BLOCK_THEMES = {
 def draw(seed: int) -> Case:
     themes = BLOCK_THEMES if seed in BLOCK_SEEDS else THEMES
     clients = CLIENTS[:3] if seed < BLOCK_SEEDS.start else CLIENTS
-    turn, number = divmod(seed, len(themes))
-    return draw_from(list(themes.values())[number], seed, clients[(turn + number) % len(clients)])
+    cycle, position = divmod(seed, len(themes))
+    theme = list(themes.values())[position]
+    # In each cycle through the themes, a theme gets the next client.
+    client = clients[(cycle + position) % len(clients)]
+    return draw_from(theme, seed, client)
 
 
 def draw_from(theme: Theme, seed: int, client: str) -> Case:
@@ -341,6 +358,7 @@ def draw_from(theme: Theme, seed: int, client: str) -> Case:
     )
 
     def add(choices: Sequence[Behaviour]) -> tuple[Behaviour, str]:
+        """Draws behaviours until one suits the case, and returns it with its description."""
         while True:
             behaviour = chance.choice(choices)
             trait = behaviour(case, chance)
@@ -349,7 +367,9 @@ def draw_from(theme: Theme, seed: int, client: str) -> Case:
 
     _, case.proxy_trait = add(theme.proxies)
     first, trait = add(theme.site)
-    case.site_traits += filter(None, [trait])
+    if trait:
+        case.site_traits.append(trait)
     _, trait = add([one for one in theme.second_site if one is not first or one is nothing])
-    case.site_traits += filter(None, [trait])
+    if trait:
+        case.site_traits.append(trait)
     return case

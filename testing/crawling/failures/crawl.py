@@ -1,4 +1,7 @@
-"""Runs one crawl of a case, with our client or with round robin, and keeps its logs in a folder."""
+"""Runs one crawl of a case of the benchmark `failures`, and keeps its logs in a folder.
+
+Each case is crawled with our client, and for comparison with round robin, which takes the next proxy for each attempt.
+"""
 
 import json
 import math
@@ -60,7 +63,9 @@ class Crawl:
 
     @property
     def lost(self) -> int:
-        """A good page counts only if the site has served it, and the program has got exactly that."""
+        """The number of good pages that are missing. One has come only if the site served it, and the program got
+        exactly that.
+        """
         site = self.network.site
         texts = {url: result["text"] for url, result in self.results.items() if result.get("status") == 200}
         return sum(url not in site.served or texts.get(url) != text_of(url) for url in site.good)
@@ -74,13 +79,14 @@ class Crawl:
     def requests(self) -> int:
         """The attempts that have reached the site, or that a proxy has answered."""
         site = self.network.site
-        return len(site.log) + sum(
-            bool(entry.answer.status) for entry in self.network.log if entry.target in site.hosts
-        )
+        from_proxies = [entry for entry in self.network.log if entry.target in site.hosts and entry.answer.status]
+        return len(site.log) + len(from_proxies)
 
 
 def with_round_robin(case: Case, folder: Path, time_limit: float, settings: dict[str, Any] | None = None) -> Crawl:
-    """The `settings` are those of Scrapy. They can put another middleware in the place of round robin."""
+    """Crawls the case without our client. `settings` are Scrapy's, and can put another middleware in place of round
+    robin.
+    """
     with Network(case) as network:
         proxies = network.proxy_urls
         crawl = Crawl(network)
@@ -106,7 +112,9 @@ def with_our_client(case: Case, folder: Path, time_limit: float) -> Crawl:
 
 
 def read_last_status(case: Case, crawl: Crawl) -> None:
-    """A rate from the last seconds of a crawl appears in the ProxySite only later."""
+    """Reads the learned rate once more, because one from the last seconds of a crawl appears in the ProxySite only
+    later.
+    """
     if not case.site_traits:
         time.sleep(STATUS_SECONDS)
         _read_rate(crawl)
@@ -123,7 +131,9 @@ def _address(proxy: str) -> str:
 
 
 def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
-    """Rates, cooldowns and demand come and go, so they are read throughout the crawls whose gates need them."""
+    """Notes the present rate, cooldowns and demand. They come and go, so this runs throughout the crawls that are
+    judged by them.
+    """
     site = crawl.network.site
     if case.site_traits and not case.closed:
         return
@@ -140,7 +150,9 @@ def _ask_server(case: Case, crawl: Crawl, pool: str) -> None:
 
 @contextmanager
 def _pool(case: Case, network: Network) -> Iterator[str]:
-    """Unlike `system.pools`, this does not mind that other pools come, go and fail meanwhile."""
+    """Creates the case's pool and yields its name. Unlike `system.pools`, it does not mind other pools that come and
+    go.
+    """
     name = f"seed-{case.seed}-{uuid.uuid4().hex[:6]}"
     gateway = {"maxLeases": 100, "exit": GATEWAY_EXITS[case.pool]} if case.is_gateway else {}
     source = {"listFrom": {"secretRef": {"name": name, "key": "proxies"}}}
@@ -192,7 +204,7 @@ def _process(command: list[Any], environment: dict[str, str], **streams: Any) ->
 
 @contextmanager
 def _forwarder(pool: str, environment: dict[str, str], log: IO[str]) -> Iterator[str]:
-    """Unlike `node.connect`, this keeps the forwarder's log."""
+    """Runs a forwarder and yields its URL. Unlike `node.connect`, this keeps its log."""
     port = reserve_port()
     command = ["kubectl-px", "connect", f"--pool={pool}", f"--listen=127.0.0.1:{port}", "--listen-without-auth=none"]
 
@@ -208,7 +220,9 @@ def _forwarder(pool: str, environment: dict[str, str], log: IO[str]) -> Iterator
 
 @cache
 def _node_program() -> Path:
-    """If the Python client is from another checkout, the npm package of that checkout lies nearest to the program."""
+    """Installs the crawler for Node.js. If the Python client is from another checkout, it gets that checkout's npm
+    package.
+    """
     program = write_program((HERE / "crawlers.mjs").read_text())
     if SOURCE != CLIENT_SOURCE:
         package = program.parent / "node_modules/crawl-leases"
@@ -227,6 +241,9 @@ def _run(
     time_limit: float,
     sample: Callable[[], None],
 ) -> None:
+    """Runs the job's crawler until it ends or reaches the time limit, and fills `crawl`. Calls `sample` about once a
+    second.
+    """
     site = crawl.network.site
     job_file = Path(log.name).with_name("job.json")
     job_file.write_text(json.dumps(job | {"urls": site.urls}))
@@ -243,7 +260,9 @@ def _run(
                 crawl.results[result["url"]] = result | {"at": round(site.now, 2)}
 
     with _process(command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process:
-        assert process.stdout.readline(), f"the crawler has not started; see {log.name}"
+        # The crawler prints a line when it is ready, and begins when it reads one.
+        ready_line = process.stdout.readline()
+        assert ready_line, f"the crawler has not started; see {log.name}"
         crawl.network.start()
         print(file=process.stdin, flush=True)
         reader = threading.Thread(target=read_results, daemon=True)
@@ -254,8 +273,8 @@ def _run(
         is_complete = len(crawl.results) == len(site.urls)
         crawl.was_stopped = reader.is_alive() and not is_complete
         crawl.exit_status = 0 if reader.is_alive() else process.wait()
-        last = max((result["at"] for result in list(crawl.results.values())), default=math.inf)
-        crawl.seconds = last if is_complete else min(site.now, time_limit)
+        last_result_at = max((result["at"] for result in list(crawl.results.values())), default=math.inf)
+        crawl.seconds = last_result_at if is_complete else min(site.now, time_limit)
         process.terminate()
         reader.join(10)
         process.kill()

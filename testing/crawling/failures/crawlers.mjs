@@ -15,6 +15,7 @@ async function load(url) {
   }
 }
 
+// The empty line says that the crawler is ready. It begins when it reads a line.
 console.log();
 await once(process.stdin, "data");
 process.stdin.destroy();

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-#: As many requests as Scrapy sends at a time.
+#: The number of threads, which is the number of requests that Scrapy sends at a time.
 THREADS = 16
 LOG_FORMAT = "%(asctime)s [%(name)s] %(levelname)s: %(message)s"
 TIME_FORMAT = "%H:%M:%S"
@@ -27,7 +27,7 @@ def _wait_for_start() -> None:
     sys.stdin.readline()
 
 
-def _hand_over(url: str, **result: object) -> None:
+def _print_result(url: str, **result: object) -> None:
     sys.stdout.write(json.dumps({"url": url, **result}) + "\n")
     sys.stdout.flush()
 
@@ -54,10 +54,10 @@ def _crawl_with_scrapy(job: dict[str, Any]) -> None:
                 yield Request(url, errback=self.failed, cb_kwargs={"url": url})
 
         def parse(self, response: Any, url: str) -> None:
-            _hand_over(url, status=response.status, text=response.text)
+            _print_result(url, status=response.status, text=response.text)
 
         def failed(self, failure: Any) -> None:
-            _hand_over(failure.request.cb_kwargs["url"], error=repr(failure.value))
+            _print_result(failure.request.cb_kwargs["url"], error=repr(failure.value))
 
     settings = {"LOG_LEVEL": "INFO", "TELNETCONSOLE_ENABLED": False, "REMOTE_CONTROL_ENABLED": False}
     if "proxies" in job:
@@ -74,15 +74,15 @@ def _crawl_with_scrapy(job: dict[str, Any]) -> None:
 
 
 def _crawl_with_threads(job: dict[str, Any]) -> None:
-    """The adapters for requests and curl_cffi are used in the same way."""
+    """Crawls with the adapter for requests or for curl_cffi, which are used in the same way."""
     adapter = importlib.import_module(f"crawl_leases.{job['client']}")
 
     def fetch(url: str) -> None:
         try:
             response = session.get(url, verify=False)
-            _hand_over(url, status=response.status_code, text=response.text)
+            _print_result(url, status=response.status_code, text=response.text)
         except Exception as error:
-            _hand_over(url, error=repr(error))
+            _print_result(url, error=repr(error))
 
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
     warnings.filterwarnings("ignore", "Unverified HTTPS request")
@@ -97,9 +97,9 @@ async def _crawl_with_async_curl(job: dict[str, Any]) -> None:
     async def fetch(url: str) -> None:
         try:
             response = await session.get(url, verify=False)
-            _hand_over(url, status=response.status_code, text=response.text)
+            _print_result(url, status=response.status_code, text=response.text)
         except Exception as error:
-            _hand_over(url, error=repr(error))
+            _print_result(url, error=repr(error))
 
     logging.basicConfig(level=logging.INFO, format=LOG_FORMAT, datefmt=TIME_FORMAT)
     async with AsyncLeaseSession(job["pool"], **job["options"]) as session:

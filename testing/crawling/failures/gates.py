@@ -1,4 +1,8 @@
-"""Judges our crawl of a case. A failed gate fails the benchmark, and a missed goal is only reported."""
+"""Judges how our client has crawled a case of the benchmark `failures`, often in comparison with round robin.
+
+A finding is something that went wrong. It is either a failed gate, which fails the benchmark, or a missed goal, which
+is only reported. A closed host is one that refuses every request.
+"""
 
 import re
 from collections.abc import Iterator
@@ -22,7 +26,7 @@ CONNECTION_REFUSED = r"connection ?(was )?refused|ECONNREFUSED"
 class Finding(NamedTuple):
     text: str
     is_gate: bool = True
-    #: Such a finding depends on the speed of the machine, so tests ignore it.
+    #: Whether the finding depends on the speed of the machine. Tests ignore those that do.
     is_about_time: bool = False
 
 
@@ -42,7 +46,7 @@ def judge(case: Case, ours: Crawl, round_robin: Crawl, unblocked: Crawl | None =
         findings.append(Finding(text, is_gate=False, is_about_time=True))
     if case.forbidden_share and len(case.site_traits) == 1:
         site = ours.network.site
-        # Control requests count too.
+        # This includes control requests, which repeat a good page to test an exit.
         cost = (len(site.log) - len(site.served)) / len(site.forbidden)
         if cost > 2.5:
             findings.append(Finding(f"{cost:.1f} requests for each forbidden page", is_gate=False))
@@ -70,7 +74,8 @@ def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> I
     is_gate = case.pool != "1" and not case.vendor_outage
     if ours.learned_rate:
         yield Finding(f"learned a rate of {ours.learned_rate:.2f}", is_gate)
-    if cooldowns := ours.cooldowns - ours.network.dead:
+    cooldowns = ours.cooldowns - ours.network.dead
+    if cooldowns:
         yield Finding(f"{len(cooldowns)} working exits in cooldown", is_gate)
     if is_gate:
         speed = round_robin.seconds / ours.seconds
@@ -79,6 +84,7 @@ def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> I
 
 
 def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
+    """Checks that the log quotes the vendor's answer, and that the crawl is at full speed again soon after the outage."""
     site = ours.network.site
     answer = case.vendor_outage.answer
     if answer == answers.NO_LISTENER:
@@ -103,7 +109,9 @@ def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
 def _known_block(case: Case, ours: Crawl, unblocked: Crawl | None) -> Iterator[Finding]:
     site = ours.network.site
     block = case.block
-    if any(entry.answer == block for entry in site.log) and block.code not in ours.log and block.title not in ours.log:
+    was_met = any(entry.answer == block for entry in site.log)
+    is_named = block.code in ours.log or block.title in ours.log
+    if was_met and not is_named:
         yield Finding(f"the log does not name {block.code}")
     # If every exit is blocked, most clients hand over the last response, so that a program can answer it.
     if ours.false_pages and not case.closed:
@@ -127,9 +135,11 @@ def _closed_host(case: Case, ours: Crawl) -> Iterator[Finding]:
     attempts = len(site.log) / len(site.urls)
     if attempts > 1.2:
         yield Finding(f"{attempts:.2f} attempts a page", is_gate=attempts > 2)
-    if cooldowns := ours.cooldowns - ours.network.dead:
+    cooldowns = ours.cooldowns - ours.network.dead
+    if cooldowns:
         yield Finding(f"{len(cooldowns)} exits in cooldown")
-    if times := ours.demand_times:
+    times = ours.demand_times
+    if times:
         # An AutoScaler may rightly replace dead proxies.
         text = f"demand for a machine between {times[0]:.0f} and {times[-1]:.0f} s"
         yield Finding(text, is_gate=not case.dead_proxies)

@@ -35,7 +35,9 @@ def _is_loopback(host: str) -> bool:
 
 
 class Network(Proxies):
-    """Everything works until `start` is called, so that the pool can become ready."""
+    """Serves the site and the proxies of a case. Everything works until `start` is called, so that the pool can become
+    ready.
+    """
 
     def __init__(self, case: Case) -> None:
         block = next(_numbers) % 256
@@ -65,6 +67,7 @@ class Network(Proxies):
             reservation.close()
 
     def start(self) -> None:
+        """Starts the clock of the crawl, and with it the failures."""
         self.site.started = time.monotonic()
         asyncio.run_coroutine_threadsafe(self._open_and_close_ports(), self._loop).result()
 
@@ -92,7 +95,7 @@ class Network(Proxies):
         self._loop.set_exception_handler(lambda *_: None)
 
     async def _open_and_close_ports(self) -> None:
-        """A vendor that is down also closes the tunnels that it has."""
+        """Makes exactly the proxies listen that should do so now. A vendor that is down also closes its tunnels."""
         async with self._ports_lock:
             if self.vendor_failure():
                 for writer in self._connections:
@@ -111,10 +114,11 @@ class Network(Proxies):
         exits: dict[str, str] = {}
         while True:
             method, target, headers, body = await _read(reader)
-            user, _, password = b64decode(headers.pop("proxy-authorization", "")[6:]).decode().partition(":")
+            login = headers.pop("proxy-authorization", "")[len("Basic ") :]
+            user, _, password = b64decode(login).decode().partition(":")
             url = urlsplit(f"//{target}" if method == "CONNECT" else target)
-            others = 0 if writer in self._connections else len(self._connections)
-            refusal = self.refusal(proxy, others) if password == PASSWORD else answers.LOG_IN
+            other_connections = 0 if writer in self._connections else len(self._connections)
+            refusal = self.refusal(proxy, other_connections) if password == PASSWORD else answers.LOG_IN
             if refusal:
                 self.log.append(Entry(self.site.now, proxy, url.hostname, refusal))
                 return await _refuse(writer, refusal)
@@ -127,18 +131,19 @@ class Network(Proxies):
                 return await _refuse(writer, route)
             await asyncio.sleep(CONNECT_SECONDS)
             from_site, to_site = await asyncio.open_connection(*route, local_addr=(exit, 0))
-            back = _ToClient(writer, partial(self.cuts, proxy, url.hostname))
+            to_client = _ToClient(writer, partial(self.cuts, proxy, url.hostname))
             try:
                 if method == "CONNECT":
                     writer.write(b"HTTP/1.1 200 Connection established\r\n\r\n")
-                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, back))
+                    await asyncio.gather(_copy(reader, to_site), _copy(from_site, to_client))
                     return None
-                _write(to_site, f"{method} {url._replace(scheme='', netloc='').geturl()} HTTP/1.1", headers, body)
+                path = url._replace(scheme="", netloc="").geturl()
+                _write(to_site, f"{method} {path} HTTP/1.1", headers, body)
                 try:
                     _, status, fields, body = await _read(from_site)
                 except (OSError, EOFError):
                     return await _refuse(writer, self.case.software.no_response)
-                _write(back, f"HTTP/1.1 {status} Status", fields, body)
+                _write(to_client, f"HTTP/1.1 {status} Status", fields, body)
             finally:
                 to_site.close()
 

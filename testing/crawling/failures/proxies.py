@@ -15,6 +15,8 @@ CONNECT_SECONDS = 0.05
 
 
 class Proxies:
+    """The proxies of a case. It draws which of them are banned, dead or flaky, and owns the site behind them."""
+
     def __init__(self, case: Case, addresses: list[str], first_gateway_exit: str, site_name: str) -> None:
         self.case = case
         self._chance = Random(f"proxies {case.seed}")
@@ -31,6 +33,7 @@ class Proxies:
         self.log: list[Entry] = []
 
     def _some(self, share: float) -> set[str]:
+        """Draws this share of the proxies. The spared one is among them only if all are."""
         if share == 1:
             return set(self.addresses)
         others = [address for address in self.addresses if address != self._spared]
@@ -38,10 +41,13 @@ class Proxies:
 
     def _is_banned(self, exit: str) -> bool:
         if self.case.is_gateway:
-            return Random(f"{self.case.seed} {exit.split('.')[2:]}").random() < self.case.banned.share
+            # Only the end of the address counts, because its beginning differs between workers.
+            chance = Random(f"{self.case.seed} {exit.split('.')[2:]}")
+            return chance.random() < self.case.banned.share
         return exit in self._banned
 
     def vendor_failure(self) -> Answer | None:
+        """The answer of all proxies while the vendor is down, or else None."""
         outage = self.case.vendor_outage
         return outage.answer if not self.case.max_connections and self.site.is_in(outage) else None
 
@@ -55,9 +61,12 @@ class Proxies:
         return proxy in self._flaky and self.site.now >= 0
 
     def refusal(self, proxy: str, other_connections: int) -> Answer | None:
-        """Probes get the same answers as crawlers. For a connection that is already open, no others count."""
+        """Returns the proxy's answer if it refuses a request, also a probe. `other_connections` is 0 on an open
+        connection.
+        """
         case = self.case
-        if failure := self.vendor_failure() or self._own_failure(proxy):
+        failure = self.vendor_failure() or self._own_failure(proxy)
+        if failure:
             return failure
         is_limited = case.max_connections and self.site.is_in(case.vendor_outage)
         if is_limited and other_connections >= case.max_connections:
@@ -67,11 +76,13 @@ class Proxies:
         return None
 
     def exit(self, proxy: str, user: str) -> str:
+        """Returns the address from which a new connection of this user leaves the proxy."""
         if self.case.pool == "rotating":
             return next(self._gateway_exits)
         return self._sessions[user] if self.case.pool == "sessions" else proxy
 
     def cuts(self, proxy: str, host: str) -> bool:
+        """Draws whether the proxy cuts the response that it is passing on, and logs it if so."""
         if not self._is_flaky(proxy) or self._chance.random() >= self.case.flakiness.cuts:
             return False
         self.log.append(Entry(self.site.now, proxy, host, answers.CUT))

@@ -41,7 +41,9 @@ def text_of(url: str) -> str:
 
 
 def send(writer: asyncio.StreamWriter, answer: Answer, text: str = "", **headers: str) -> None:
-    headers |= answer.headers if answer.body is not None else {"Content-Type": "text/html", **answer.headers}
+    if answer.body is None:
+        headers["Content-Type"] = "text/html"
+    headers |= answer.headers
     _write(writer, f"HTTP/1.1 {answer.status} {answer.reason}", headers, text.encode())
 
 
@@ -80,12 +82,15 @@ class Site:
         return time.monotonic() - self.started
 
     def end_of(self, outage: Outage) -> float:
-        """It is infinite until the outage has begun."""
+        """When the outage ends, in seconds since the start of the crawl. This is infinite until the outage has begun."""
         if len(self.served) < outage.after_pages:
             return math.inf
-        return [0, *self.served.values()][outage.after_pages] + outage.seconds
+        times_of_pages = list(self.served.values())
+        start = times_of_pages[outage.after_pages - 1] if outage.after_pages else 0
+        return start + outage.seconds
 
     def is_in(self, outage: Outage | None) -> bool:
+        """Whether this outage has begun and not yet ended."""
         return outage is not None and 0 <= self.now < self.end_of(outage) < math.inf
 
     def _failure_for_all(self, host: str) -> Answer | None:
@@ -102,7 +107,8 @@ class Site:
 
     def _refusal(self, exit: str, host: str, path: str, url: str) -> Answer | None:
         case = self._case
-        if failure := self._failure_for_all(host):
+        failure = self._failure_for_all(host)
+        if failure:
             return failure
         if path.startswith(BLOCK_PAGE):
             return answers.TOO_MANY
@@ -115,6 +121,9 @@ class Site:
         return answers.FORBIDDEN if url in self.forbidden else None
 
     async def _make_page(self) -> Answer:
+        """Takes the time for a page. An overloaded server has a queue, and its front, a reverse proxy, may give up on
+        it.
+        """
         seconds = self._case.page_seconds
         if not self._case.capacity:
             return await asyncio.sleep(seconds, answers.OK)

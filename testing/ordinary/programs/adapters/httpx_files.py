@@ -20,7 +20,6 @@ with httpx.Client(base_url=SITE, default_encoding="cp1251", timeout=60, **httpx_
     with client.stream("GET", "/moved/302/feed", follow_redirects=True) as response:
         print(list(response.iter_lines()), response.history)
     events = set()
-    response = client.get(
-        "/digest", auth=httpx.DigestAuth("a", "b"), extensions={"trace": lambda it, _: events.add(it)}
-    )
+    extensions = {"trace": lambda event, _: events.add(event)}
+    response = client.get("/digest", auth=httpx.DigestAuth("a", "b"), extensions=extensions)
     print(response.text, "http11.receive_response_body.complete" in events, sorted(response.request.extensions))

@@ -18,7 +18,9 @@ const streaming = await newCrawler(FileDownload, {
   async streamHandler({ request, response, stream, abortDownload }) {
     if (request.url.includes("endless")) return once(stream, "data").then(abortDownload);
     let percent;
-    stream.on("downloadProgress", (progress) => ({ percent } = progress));
+    stream.on("downloadProgress", (progress) => {
+      percent = progress.percent;
+    });
     await pipeline(stream, createWriteStream(`files/${basename(request.url)}`));
     print(request.url, response.statusCode, response.downloadProgress.transferred, percent);
   },

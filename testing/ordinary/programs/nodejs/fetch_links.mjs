@@ -23,8 +23,8 @@ const links = [
 for (const [link, init] of links) {
   try {
     const response = await fetch(new URL(link, site), init);
-    for (const it of [response.clone().clone(), response])
-      print(link, it.url, it.status, it.statusText, it.ok, it.redirected, it.type, await it.text());
+    for (const copy of [response.clone().clone(), response])
+      print(link, copy.url, copy.status, copy.statusText, copy.ok, copy.redirected, copy.type, await copy.text());
   } catch (error) {
     print(link, error.name, error.message, error.cause?.code ?? error.cause?.message);
   }
