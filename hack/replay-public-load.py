@@ -60,7 +60,11 @@ def build_autoscaler(target: int, **fields: object) -> str:
 
 
 def tune(program: str, autoscaler: str, load: Load, ready_after: int) -> tuple[list[float], bool]:
-    """Returns the missing capacity of the unseen parts, and whether a forecast is recommended."""
+    """Replays the load, and returns the missing capacity and whether a forecast is recommended.
+
+    The capacity is that of the parts which the tuning has not seen. It has four figures: for the default HPA, the tuned
+    HPA, our settings as given, and ours tuned.
+    """
     load = [(time, value) for time, value in load if time <= 14 * DAY]
     scale = PEAK_REPLICAS * CAPACITY / max(value for _, value in load)
     with tempfile.TemporaryDirectory() as folder:
@@ -105,7 +109,8 @@ def compare_preset(program: str, traces: dict[str, Load]) -> None:
     for name, load in traces.items():
         for ready_after in READY_AFTER_SECONDS:
             autoscaler = build_autoscaler(USUAL_TARGET, preset={"readyAfterSeconds": ready_after})
-            (default_hpa, tuned_hpa, preset, _), _ = tune(program, autoscaler, load, ready_after)
+            missing, _ = tune(program, autoscaler, load, ready_after)
+            default_hpa, tuned_hpa, preset, _ = missing
             figures = f"{default_hpa:.2f} | {compare(preset, default_hpa, digits=2)} | {tuned_hpa:.2f}"
             print(f"| {name} | {ready_after} s | {figures} |", flush=True)
 

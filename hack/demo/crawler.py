@@ -33,6 +33,7 @@ class Crawl:
         self.results: list[bool] = []
 
     def record(self, response: Response) -> None:
+        """Notes a response. The session calls it as its rule for bans, so it also sees those that are retried."""
         self.responses.append((response.status_code, response.text))
 
     def next_path(self) -> str:
@@ -44,7 +45,8 @@ class Crawl:
     def fetch_pages(self) -> None:
         while not self.stop.is_set():
             try:
-                self.results.append(self.session.get(self.url + self.next_path()).ok)
+                response = self.session.get(self.url + self.next_path())
+                self.results.append(response.ok)
             except RequestException:
                 self.results.append(False)
 

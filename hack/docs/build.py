@@ -33,16 +33,25 @@ LINK = re.compile(r"`[^`]*`|(?<=\]\()([^):# ]+)(#[^) ]*)?(?=\))")
 
 
 def point_to_repository(link: re.Match[str], page: Path) -> str:
-    if not link[1] or (file := (page.parent / link[1]).resolve()) in FILES:
-        return link[0]
+    """Returns the new target of a match of LINK. Only a link to a file outside the site changes."""
+    path, anchor = link.groups(default="")
+    if not path:
+        return link.group()
+    file = (page.parent / path).resolve()
+    if file in FILES:
+        return link.group()
     if not file.exists():
-        sys.exit(f"error: {page.relative_to(REPOSITORY)} links to {link[1]}, which does not exist")
-    return f"{SOURCE_PLACEHOLDER}/{file.relative_to(REPOSITORY)}{link[2] or ''}"
+        sys.exit(f"error: {page.relative_to(REPOSITORY)} links to {path}, which does not exist")
+    return f"{SOURCE_PLACEHOLDER}/{file.relative_to(REPOSITORY)}{anchor}"
 
 
 def adapt(page: Path) -> str:
-    """Unlike GitHub, Zensical needs four spaces for the blocks of a list item, and a mark for Markdown inside HTML."""
+    """Returns a page's text as Zensical needs it.
+
+    Unlike GitHub, Zensical needs four spaces for the blocks of a list item, and a mark for Markdown inside HTML.
+    """
     lines = []
+    # The indentation of the code block that the line is in, or None outside of one.
     fence_indent = None
     for line in page.read_text().splitlines():
         spaces = len(line) - len(line.lstrip(" "))
@@ -53,13 +62,15 @@ def adapt(page: Path) -> str:
             line = LINK.sub(lambda link: point_to_repository(link, page), line)
             line = line.replace("<details>", "<details markdown>")
             # In a table, only GitHub needs a backslash before a | in code.
-            line = re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), line) if line.startswith("|") else line
-        lines.append(" " * (4 - indent if indent in (2, 3) else 0) + line)
+            if line.startswith("|"):
+                line = re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), line)
+        missing_spaces = 4 - indent if indent in (2, 3) else 0
+        lines.append(" " * missing_spaces + line)
     return "\n".join(lines) + "\n"
 
 
 def navigation_entry(path: str) -> object:
-    """The pages of the kinds are listed below their index."""
+    """Returns a page's entry in the navigation. The index of the kinds becomes a section with their pages."""
     kinds = re.findall(r"\]\((kinds/\w+\.md)\)", (REPOSITORY / path).read_text())
     is_index = path == "docs/reference/fields.md"
     return {"Kinds": [path, *(f"docs/reference/{kind}" for kind in kinds)]} if is_index else path

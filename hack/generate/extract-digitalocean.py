@@ -83,6 +83,7 @@ class Extract:
         return kept
 
     def follow(self, reference: str, file: Path) -> Any:
+        """Copies what a `$ref` in this file names. For a model, it stores the copy and returns a reference to it."""
         path, _, pointer = reference.partition("#")
         target = (file.parent / path).resolve() if path else file
         node = load(target)
@@ -91,7 +92,8 @@ class Extract:
         copied = self.copy(node, target)
         if pointer or target.parent.name != "models":
             return copied
-        if self.schemas.setdefault(target.stem, copied) != copied:
+        stored = self.schemas.setdefault(target.stem, copied)
+        if stored != copied:
             sys.exit(f"two models are named {target.stem}")
         return {"$ref": f"#/components/schemas/{target.stem}"}
 
@@ -101,7 +103,8 @@ def flatten(schema: Node, models: Node, *, inline: bool = False) -> Node:
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         return flatten(models[name], models) if inline else {"$ref": name}
-    if alternatives := schema.get("oneOf") or schema.get("anyOf"):
+    alternatives = schema.get("oneOf") or schema.get("anyOf")
+    if alternatives:
         flat = [flatten(each, models, inline=True) for each in alternatives]
         # Of the requests and responses for one droplet and for several, the first is for one.
         return flat[0] if "oneOf" in schema and flat[0].get("type") == "object" else {}
@@ -135,7 +138,9 @@ def to_parameter(parameter: Node) -> Node:
 
 
 def to_discovery(paths: Node, models: Node) -> tuple[list[Node], Node]:
-    """Returns the methods, and the schemas that they need."""
+    """Returns the methods and the schemas that they need, in the notation of Google's discovery documents that the
+    fakes read.
+    """
     methods = []
     schemas = {name: flatten(model, models) for name, model in models.items()}
     roots = []
@@ -146,7 +151,8 @@ def to_discovery(paths: Node, models: Node) -> tuple[list[Node], Node]:
             method["parameters"] = {each["name"]: to_parameter(each) for each in operation.get("parameters", [])}
             success = next(each for code, each in operation["responses"].items() if code.startswith("2"))
             for key, message in (("request", operation.get("requestBody", {})), ("response", success)):
-                if schema := message.get("content", {}).get(JSON, {}).get("schema"):
+                schema = message.get("content", {}).get(JSON, {}).get("schema")
+                if schema:
                     method[key] = f"{name}_{key}"
                     schemas[method[key]] = flatten(schema, models, inline=True)
                     roots.append(method[key])

@@ -22,14 +22,14 @@ PARAMETER_KEYS = ("location", "required", "type", "format", "pattern", "enum", "
 
 
 def document():
-    asked = ["go", "mod", "download", "-json", f"{MODULE}@{VERSION}"]
-    folder = json.loads(subprocess.run(asked, check=True, capture_output=True).stdout)["Dir"]
+    command = ["go", "mod", "download", "-json", f"{MODULE}@{VERSION}"]
+    folder = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)["Dir"]
     with open(f"{folder}/{DOCUMENT}", encoding="utf-8") as file:
         return json.load(file)
 
 
 def schema(node):
-    """`requiredBy` lists the methods that need a property."""
+    """Returns the parts of a schema that the fakes need. Its `requiredBy` lists the methods that need a property."""
     kept = {key: node[key] for key in SCHEMA_KEYS if key in node}
     if "properties" in kept:
         kept["properties"] = {name: schema(each) for name, each in kept["properties"].items()}
@@ -43,6 +43,7 @@ def schema(node):
 
 
 def references(node):
+    """Yields the names of the schemas that a schema refers to."""
     if "$ref" in node:
         yield node["$ref"]
     for each in node.get("properties", {}).values():

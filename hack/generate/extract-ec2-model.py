@@ -24,16 +24,20 @@ ACTIONS = (
     "RunInstances",
     "TerminateInstances",
 )
-# Longer enumerations, such as the instance types, become strings.
+# The most values that an enumeration keeps. Longer ones, such as the instance types, become strings.
 MAX_VALUES = 150
 
 
 def wire_name(name: str, member: dict[str, str], is_request: bool) -> str:
     location = member.get("locationName", name)
-    return member.get("queryName", location[0].upper() + location[1:]) if is_request else location
+    if not is_request:
+        return location
+    capitalised = location[0].upper() + location[1:]
+    return member.get("queryName", capitalised)
 
 
 def tree(shapes: dict[str, Any], name: str, is_request: bool) -> Any:
+    """Converts the shape with this name, which is a type in AWS's model, and all shapes inside it."""
     shape = shapes[name]
     if shape["type"] == "structure":
         members = shape["members"].items()

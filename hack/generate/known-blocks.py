@@ -137,7 +137,9 @@ def python_row(block: Json, sign: Json) -> str:
 
 
 def typescript_row(block: Json, sign: Json) -> str:
-    return f"  {json.dumps({'block': {key: block[key] for key in ('name', 'title', 'helps')}, **sign})},\n"
+    head = {key: block[key] for key in ("name", "title", "helps")}
+    row = {"block": head, **sign}
+    return f"  {json.dumps(row)},\n"
 
 
 def rust_row(block: Json, sign: Json) -> str:
@@ -146,6 +148,7 @@ def rust_row(block: Json, sign: Json) -> str:
     return f"    Sign {{ block: Block {{ {head} }}, {', '.join(fields)} }},\n"
 
 
+#: For each copy: its path, its template, and the function that writes the row of one sign.
 COPIES = [
     ("clients/python/src/crawl_leases/_blocks/table.py", PYTHON, python_row),
     ("clients/js/src/block-table.ts", TYPESCRIPT, typescript_row),
@@ -154,6 +157,7 @@ COPIES = [
 
 
 def find_mistake(block: Json) -> str | None:
+    """Returns what is wrong with an entry of the table, or None. A sign is one way to recognise the entry's block page."""
     if set(block) != BLOCK_FIELDS or not all(block.values()):
         return f"give it exactly the fields {', '.join(sorted(BLOCK_FIELDS))}, and leave none of them empty"
     if not re.fullmatch("[a-z0-9][a-z0-9-]{0,39}", block["name"]):
@@ -164,9 +168,12 @@ def find_mistake(block: Json) -> str | None:
         return "title and signs must be printable ASCII"
     for given in block["signs"]:
         sign: Json = EMPTY_SIGN | given
-        if any(type(value) is not type(EMPTY_SIGN.get(key)) for key, value in given.items()) or not sign["statuses"]:
+        has_wrong_type = any(type(value) is not type(EMPTY_SIGN.get(key)) for key, value in given.items())
+        if has_wrong_type or not sign["statuses"]:
             return f"a sign needs statuses, and can have only these fields and types: {json.dumps(EMPTY_SIGN)}"
-        if (sign["value"] and not sign["header"]) or bool(sign["tag"]) != bool(sign["attribute"]):
+        value_lacks_header = sign["value"] and not sign["header"]
+        has_only_tag_or_attribute = bool(sign["tag"]) != bool(sign["attribute"])
+        if value_lacks_header or has_only_tag_or_attribute:
             return "value needs header, and tag and attribute need each other"
         if sign["unless"] and not sign["tag"]:
             return "unless needs tag"

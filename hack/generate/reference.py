@@ -65,10 +65,13 @@ def type_of(schema: Schema) -> str:
 
 
 def limits_of(schema: Schema) -> Iterator[str]:
-    if values := [f"`{value}`" for value in schema.get("enum", []) if value is not None]:
+    """Yields a sentence for each limit that a schema sets for its value."""
+    values = [f"`{value}`" for value in schema.get("enum", []) if value is not None]
+    if values:
         yield f"One of {', '.join(values)}."
     for low_key, high_key, unit in LIMITS:
-        low, high = (int(schema[key]) if key in schema else None for key in (low_key, high_key))
+        low = int(schema[low_key]) if low_key in schema else None
+        high = int(schema[high_key]) if high_key in schema else None
         if low is not None and low == high:
             yield f"Exactly {low}{unit}."
         elif low is not None and high is not None:
@@ -97,6 +100,7 @@ def validation_rules(schema: Schema, path: str = "") -> Iterator[str]:
 
 
 def field_rows(schema: Schema, path: str = "") -> Iterator[list[str]]:
+    """Yields a row with the path, type, default and meaning of each field in a schema, at any depth."""
     if "items" in schema:
         yield from field_rows(schema["items"], f"{path}[]")
     if isinstance(schema.get("additionalProperties"), dict):
@@ -128,7 +132,8 @@ def kind_page(kind: str, about: str, schema: Schema) -> str:
     ]
     for section, rows in groupby(field_rows(schema), key=lambda row: row[0].strip("`").partition(".")[0]):
         parts += [f"## {section}", table(["field", "type", "default", "meaning"], list(rows))]
-    if rules := list(validation_rules(schema)):
+    rules = list(validation_rules(schema))
+    if rules:
         parts += ["## Validation", "An object is refused if it breaks one of these rules:", "\n".join(rules)]
     return "\n\n".join(parts) + "\n"
 
@@ -161,7 +166,7 @@ def kind_pages(programs: Path) -> Iterator[tuple[str, str]]:
 
 
 def flag_row(name: str, text: str) -> list[str]:
-    """`text` is what clap's long help has below the name."""
+    """Returns a flag's row with its name, default and meaning. `text` is what clap's long help has below the name."""
     text = re.sub(r"^ +- ([\w-]+):", r"; `\1`:", text, flags=re.MULTILINE)
     text = " ".join(text.split()).replace(" ; `", "; `").replace("Possible values:;", "Values:")
     notes = dict(re.findall(r"\[(default|env|possible values): (.*?)\](?= \[|$)", text))
@@ -205,7 +210,8 @@ def program_names() -> list[str]:
 
 def flags_page(programs: Path) -> str:
     found = [list(commands(programs / name)) for name in program_names()]
-    parts = ["# Flags", NOTICE, "`--help` has the same, and examples.", links([program[0][0] for program in found])]
+    titles = [title for (title, _), *_ in found]
+    parts = ["# Flags", NOTICE, "`--help` has the same, and examples.", links(titles)]
     for (title, section), *subcommands in found:
         parts += [f"## {title}", section]
         for subtitle, subsection in subcommands:

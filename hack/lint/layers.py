@@ -118,7 +118,7 @@ RULES: list[tuple[str, Layers | Below | NoCircle]] = [
 
 
 def read_modules(sources: Path) -> Modules:
-    """Leaves out the root of the crate, which may import everything."""
+    """Reads the modules of a crate. It leaves out the tests and the root of the crate, which may import everything."""
     modules = {}
     for file in sorted(sources.rglob("*.rs")):
         parts = file.relative_to(sources).with_suffix("").parts
@@ -183,7 +183,7 @@ def module_of(path: RustPath, modules: Modules) -> RustPath:
 
 
 def unknown_names(names: list[str], modules: Modules) -> Iterator[str]:
-    """A rule would silently stop guarding a module that is renamed."""
+    """Reports the names that are no modules. Otherwise a rule would silently stop guarding a module that is renamed."""
     for name in names:
         if (name,) not in modules:
             yield f"there is no module {name}; correct the rule in hack/lint/layers.py"

@@ -31,10 +31,13 @@ CONTROL_PLANE = ["etcd", "etcdutl", "kube-apiserver", "kube-controller-manager",
 
 
 def get_control_plane() -> None:
-    """Call this after the needs of the tests, so that it finds the pinned programs that they have compiled."""
+    """Gets Kubernetes. Call this after the needs of the tests, so that it finds the pinned programs that they have
+    compiled.
+    """
     os.environ["KUBEBUILDER_ASSETS"] = output_of("hack/setup/prebuilt.sh")
     paths = output_of(str(TARGET / "debug/devcluster"), "build", *CONTROL_PLANE).splitlines()
-    print(output_of(next(path for path in paths if path.endswith("/kube-apiserver")), "--version"), flush=True)
+    kube_apiserver = next(path for path in paths if path.endswith("/kube-apiserver"))
+    print(output_of(kube_apiserver, "--version"), flush=True)
 
 
 def run(groups: list[str], only: re.Pattern[str], is_listing: bool, results: Results) -> None:
@@ -81,7 +84,8 @@ def main() -> None:
         sys.exit(f"error: ONLY must be a regular expression: {error}")
     if JOBS < 1:
         sys.exit("error: TEST_JOBS must be 1 or more")
-    if missing := missing_tools():
+    missing = missing_tools()
+    if missing:
         sys.exit(f"error: install these tools, which the tests need: {', '.join(missing)} (see README.md#try-it)")
 
     results = Results(skips_fail=os.environ.get("CI") == "true")

@@ -131,7 +131,8 @@ def run_all(jobs: list[Job], results: Results, progress: Progress) -> None:
     running: list[RunningJob] = []
     while waiting or running:
         while waiting and len(running) < JOBS:
-            running.append(RunningJob(waiting.pop(0), results))
+            next_job = waiting.pop(0)
+            running.append(RunningJob(next_job, results))
         left = sum(len(job.tests) for job in waiting) + sum(job.tests_left for job in running)
         names = ", ".join(started.job.program.name for started in running)
         progress.state = f"{total - left} of {total} have ended, {results.failed} failed; running {names}"

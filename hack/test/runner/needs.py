@@ -28,6 +28,7 @@ def missing_tools() -> list[str]:
 
 
 def set_up(*command: str) -> str | None:
+    """Runs a command that installs something, and returns a message if it fails."""
     status = subprocess.call(command, cwd=REPOSITORY, stdout=subprocess.DEVNULL)
     return f"{' '.join(command)} has failed" if status else None
 
@@ -62,7 +63,8 @@ def nss_wrapper() -> str | None:
 
 def npm_packages() -> str | None:
     script = "hack/setup/node-modules.sh"
-    if missing := program("node")() or program("npm")():
+    missing = program("node")() or program("npm")()
+    if missing:
         return missing
     failure = set_up(script)
     if failure:
@@ -71,13 +73,18 @@ def npm_packages() -> str | None:
 
 
 def newest_node() -> str | None:
-    if missing := program("micromamba")():
+    missing = program("micromamba")()
+    if missing:
         return missing
     return set_up("hack/setup/node-newest.sh")
 
 
 def fabric8() -> str | None:
-    return debian("maven", program("mvn"))() or set_up("hack/setup/fabric8.sh")
+    install_maven = debian("maven", program("mvn"))
+    missing = install_maven()
+    if missing:
+        return missing
+    return set_up("hack/setup/fabric8.sh")
 
 
 def oldest_scrapy() -> str | None:

@@ -45,8 +45,10 @@ class Program:
 
 def marks_of_ignored(test: str, reason: str) -> Marks | None:
     """Reads the reason in the attribute `ignore` of a Rust test. Returns None if something else runs the test."""
-    if found := re.search(r"\bgroup: ([\w-]+)(?:; needs: (.+))?$", reason):
-        return Marks([found[1]], found[2].split(", ") if found[2] else [])
+    found = re.search(r"\bgroup: ([\w-]+)(?:; needs: (.+))?$", reason)
+    if found:
+        group, needs = found.groups()
+        return Marks([group], needs.split(", ") if needs else [])
     if "runs it" in reason:
         return None
     raise SelectionError(f'nothing runs {test}; give it a reason like #[ignore = "group: slow; needs: go, jq"]')

@@ -33,11 +33,13 @@ def name_of(item: pytest.Item) -> str:
 
 
 def marks_of(item: pytest.Item, all_names: set[str]) -> Marks:
+    """Returns a test's groups and needs. The cases that a `group` mark lists in `main` stay out of that group."""
     groups: list[str] = []
     for mark in item.iter_markers("group"):
         main_cases = {f"{name_of(item).partition('[')[0]}[{case}]" for case in mark.kwargs.get("main", [])}
         # Otherwise a case that is renamed would leave `make test` unnoticed.
-        if unknown := main_cases - all_names:
+        unknown = main_cases - all_names
+        if unknown:
             raise pytest.UsageError(f"there is no case {min(unknown)}; correct `main` in the mark of this test")
         if name_of(item) not in main_cases:
             groups += mark.args
@@ -48,11 +50,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     names = set(map(name_of, items))
     for item in items:
         item.user_properties.append((NAME_PROPERTY, name_of(item)))
-    if file := config.option.write_marks:
-        Path(file).write_text(json.dumps({name_of(item): asdict(marks_of(item, names)) for item in items}))
-    if file := config.option.chosen:
-        chosen = set(json.loads(Path(file).read_text()))
-        if lost := chosen - names:
+    if config.option.write_marks:
+        marks = {name_of(item): asdict(marks_of(item, names)) for item in items}
+        Path(config.option.write_marks).write_text(json.dumps(marks))
+    if config.option.chosen:
+        chosen = set(json.loads(Path(config.option.chosen).read_text()))
+        lost = chosen - names
+        if lost:
             raise pytest.UsageError(f"{min(lost)} was not found again; give it an ID that is the same in each run")
         items[:] = [item for item in items if name_of(item) in chosen]
 

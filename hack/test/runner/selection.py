@@ -11,9 +11,11 @@ class SelectionError(Exception):
 
 
 def select(tests: dict[str, Marks], wanted: list[str], only: re.Pattern[str]) -> list[str]:
+    """Returns the tests in the `wanted` groups whose names match `only`. It first checks the marks of all tests."""
     for test, marks in tests.items():
         for kind, names, known in [("group", marks.groups, GROUPS), ("need", marks.needs, list(NEEDS))]:
-            if unknown := set(names) - set(known):
+            unknown = set(names) - set(known)
+            if unknown:
                 raise SelectionError(f"{test} has the unknown {kind} {min(unknown)}; choose from {' '.join(known)}")
     matching = {test: marks.group for test, marks in tests.items() if only.search(test)}
     selected = [test for test, group in matching.items() if group in wanted]
@@ -25,5 +27,5 @@ def select(tests: dict[str, Marks], wanted: list[str], only: re.Pattern[str]) ->
 
 
 def reason_to_skip(marks: Marks) -> str | None:
-    """Installs what the test needs, if that is possible."""
+    """Installs what a test needs if that is possible, and returns why the first missing need is missing, or None."""
     return next(filter(None, map(why_missing, marks.needs)), None)

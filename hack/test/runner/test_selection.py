@@ -75,4 +75,6 @@ def test_pytest_tells_the_marks_of_each_case_and_runs_the_chosen_ones(tmp_path: 
 def test_missing_tools_are_named_before_anything_is_compiled(tmp_path: Path) -> None:
     command = [sys.executable, str(REPOSITORY / "hack/test/run-tests.py")]
     done = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True)
-    assert done.returncode == 1 and "openssl" in done.stderr and "Compile" not in done.stderr
+    assert done.returncode == 1
+    assert "openssl" in done.stderr
+    assert "Compile" not in done.stderr
