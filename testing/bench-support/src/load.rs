@@ -95,12 +95,17 @@ struct Client {
     after: String,
 }
 
+/// A create that has succeeded after the warm-up.
+struct CountedCreate {
+    answered_at: Duration,
+    took: Duration,
+}
+
 /// What one client has sent, and how it was answered.
 #[derive(Default)]
 struct Tally {
     sent: usize,
-    /// When each counted create was answered, and how long it took.
-    answered: Vec<(Duration, Duration)>,
+    answered: Vec<CountedCreate>,
     failed: usize,
     first_failure: Option<anyhow::Error>,
 }
@@ -218,6 +223,7 @@ fn name_of(prefix: &str, client: usize, number: usize) -> String {
     format!("{prefix}-{client}-{number}")
 }
 
+/// Creates objects one after the other, until `end` or until the clients have used up `budget`.
 async fn one_client(
     mut client: Client,
     index: usize,
@@ -245,21 +251,23 @@ async fn one_client(
             Ok(_) => {
                 let answered_at = clock.elapsed();
                 if sent_at >= counted_from {
-                    tally
-                        .answered
-                        .push((answered_at, answered_at.saturating_sub(sent_at)));
+                    tally.answered.push(CountedCreate {
+                        answered_at,
+                        took: answered_at.saturating_sub(sent_at),
+                    });
                 }
             },
             Err(error) => {
                 tally.failed += 1;
                 tally.first_failure.get_or_insert(error);
-                // A broken subject must not spin, and its measurement is void already.
+                // The measurement is void already, and going on would flood a broken server.
                 return tally;
             },
         }
     }
 }
 
+/// Computes the figures of a measurement. It fails if a create has failed, or if too little was measured.
 fn sample_of(tallies: Vec<Tally>, counted_from: Duration) -> Result<Sample> {
     let failed: usize = tallies.iter().map(|tally| tally.failed).sum();
     let mut answered = Vec::new();
@@ -274,15 +282,19 @@ fn sample_of(tallies: Vec<Tally>, counted_from: Duration) -> Result<Sample> {
         "only {} creates were counted",
         answered.len()
     );
-    let last = answered.iter().map(|(at, _)| *at).max().unwrap_or_default();
-    let took = last.saturating_sub(counted_from);
+    let last_answered_at = answered
+        .iter()
+        .map(|create| create.answered_at)
+        .max()
+        .unwrap_or_default();
+    let took = last_answered_at.saturating_sub(counted_from);
     ensure!(
         took >= Duration::from_millis(100),
         "measured for {took:?} only: enlarge the fleet"
     );
     let mut times: Vec<f64> = answered
         .iter()
-        .map(|(_, took)| took.as_secs_f64() * 1000.0)
+        .map(|create| create.took.as_secs_f64() * 1000.0)
         .collect();
     times.sort_by(f64::total_cmp);
     Ok(Sample {

@@ -68,8 +68,8 @@ pub fn require_disk(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the machine is idle, `patience` at most: what watchers and collectors still do for the last
-/// subject must not slow the next.
+/// Waits until the machine is idle, but no longer than `patience`. Otherwise the work that is left from one
+/// measurement would slow the next.
 pub async fn wait_until_quiet(patience: Duration, clock: &Arc<dyn Clock>) -> Result<()> {
     let end = clock.elapsed() + patience;
     let mut before = processor_times()?;

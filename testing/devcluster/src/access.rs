@@ -18,7 +18,8 @@ use crate::error::{Error, Result};
 use crate::kubeconfig::Credential;
 use crate::unavailable::RetryUnavailable;
 
-/// A token must outlast the longest run of the tests, which can take hours on a slow machine.
+/// The lifetime of a token. It must outlast the longest run of the tests, which can take hours on a slow
+/// machine.
 const TOKEN_LIFETIME_SECONDS: i64 = 24 * 3600;
 
 /// A client for `kubeconfig`. It returns every error that a server answers with, and repeats only the
@@ -142,7 +143,7 @@ impl Cluster {
     }
 }
 
-/// Replaces anything but letters, digits, `.` and `-` with `_`.
+/// Joins the parts to a file name, in which `_` replaces anything but letters, digits, `.` and `-`.
 fn file_name(parts: &[&str]) -> String {
     let safe = |c: char| {
         if c.is_ascii_alphanumeric() || matches!(c, '.' | '-') {

@@ -135,7 +135,7 @@ impl Cluster {
     ) -> Result<()> {
         let name = format!("{version}.{group}");
         let services: Api<APIService> = Api::all(self.client().await?);
-        let mut last = String::new();
+        let mut last_problem = String::new();
         let waited = wait_for(
             &format!("APIService {name} to be available"),
             timeout,
@@ -144,7 +144,7 @@ impl Cluster {
                 let service = match services.get(&name).await {
                     Ok(service) => service,
                     Err(error) => {
-                        last = error.to_string();
+                        last_problem = error.to_string();
                         return Ok(None);
                     },
                 };
@@ -159,9 +159,10 @@ impl Cluster {
                     return Ok(None);
                 };
                 if available.status == "True" {
-                    return Ok(self.aggregator_routes(group, version).await?.then_some(()));
+                    let is_routed = self.aggregator_routes(group, version).await?;
+                    return Ok(is_routed.then_some(()));
                 }
-                last = available.message.unwrap_or_default();
+                last_problem = available.message.unwrap_or_default();
                 Ok(None)
             },
         )
@@ -170,7 +171,7 @@ impl Cluster {
             Err(Error::Timeout { what, waited, .. }) => Err(Error::Timeout {
                 what,
                 waited,
-                detail: format!(": {last}"),
+                detail: format!(": {last_problem}"),
             }),
             outcome => outcome,
         }

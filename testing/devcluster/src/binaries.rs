@@ -21,6 +21,7 @@ use download::Release;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(15);
 
+/// A program of Kubernetes, etcd or Helm that tests can ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Binary {
     Etcd,
@@ -36,6 +37,7 @@ pub enum Binary {
     Helm,
 }
 
+/// A pinned Go module from which binaries are built.
 struct Module {
     name: &'static str,
     go_mod: &'static str,
@@ -75,7 +77,7 @@ static HELM: Module = Module {
 };
 
 impl Binary {
-    /// In the order of the build.
+    /// All binaries, in the order in which they are built.
     pub const ALL: [Self; 8] = [
         Self::Etcd,
         Self::KubeApiserver,
@@ -160,7 +162,7 @@ struct Store {
     assets: Option<PathBuf>,
     cache: Option<PathBuf>,
     releases: Vec<Release>,
-    /// `None` where no usable Go is installed.
+    /// The version of Go, once it was needed. It is `None` where no usable Go is installed.
     go_version: OnceCell<Option<String>>,
 }
 
@@ -178,7 +180,7 @@ impl Binaries {
         .ensure(wanted)
     }
 
-    /// Returns `None` if the binary was not requested.
+    /// Returns the path of a binary, or `None` if it was not requested.
     pub fn get(&self, binary: Binary) -> Option<&Path> {
         self.paths.get(&binary).map(PathBuf::as_path)
     }
@@ -205,8 +207,8 @@ impl Store {
             let cache = self.cache.as_deref().ok_or(Error::NoCacheFolder)?;
             // Another process may have installed them while this one waited for the lock.
             let _lock = lock(cache)?;
-            if let Some(failure) = download::download(&self.releases, &self.missing(wanted), cache)?
-            {
+            let failure = download::download(&self.releases, &self.missing(wanted), cache)?;
+            if let Some(failure) = failure {
                 say(&format!("{failure}; building instead"));
             }
             build::build(&self.missing(wanted), cache)?;
@@ -224,10 +226,11 @@ impl Store {
         missing
     }
 
+    /// Looks for a binary in the user's assets, then among the downloads, and then among the builds.
     fn find(&self, binary: Binary) -> Option<PathBuf> {
-        let is_there =
+        let find_in =
             |folder: PathBuf| Some(folder.join(binary.name())).filter(|path| path.is_file());
-        if let Some(path) = self.assets.clone().and_then(is_there) {
+        if let Some(path) = self.assets.clone().and_then(find_in) {
             return Some(path);
         }
         let cache = self.cache.as_deref()?;
@@ -235,13 +238,13 @@ impl Store {
             .releases
             .iter()
             .find(|release| release.binary == binary);
-        if let Some(path) = release.and_then(|release| is_there(release.folder(cache))) {
+        if let Some(path) = release.and_then(|release| find_in(release.folder(cache))) {
             return Some(path);
         }
         let go_version = self
             .go_version
             .get_or_init(|| build::go_version(cache, &[binary]).ok());
-        is_there(build::folder(
+        find_in(build::folder(
             binary.module(),
             go_version.as_deref()?,
             cache,
@@ -249,6 +252,7 @@ impl Store {
     }
 }
 
+/// Locks the cache against other processes until the returned file is dropped.
 fn lock(cache: &Path) -> Result<File> {
     create_folder(cache)?;
     let path = cache.join("binaries.lock");
@@ -290,14 +294,14 @@ fn run(command: &mut Command, doing: &str) -> std::io::Result<(ExitStatus, Strin
                 ));
             }
         });
-        let mut said = String::new();
+        let mut error_output = String::new();
         let read = child.stderr.take().map_or(Ok(0), |mut stderr| {
-            std::io::Read::read_to_string(&mut stderr, &mut said)
+            std::io::Read::read_to_string(&mut stderr, &mut error_output)
         });
         let status = child.wait();
         drop(done);
         read?;
-        Ok((status?, said))
+        Ok((status?, error_output))
     })
 }
 

@@ -34,7 +34,9 @@ pub(crate) const CA: &str = "ca";
 #[derive(Debug)]
 pub struct Cluster {
     dir: PathBuf,
+    /// Whether `dir` is a temporary folder, which is normally deleted at the end.
     temporary: bool,
+    /// Whether the start has failed, so that the logs must stay.
     keep: bool,
     group: ProcessGroup,
     binaries: Binaries,
@@ -160,7 +162,7 @@ impl Cluster {
         let client = self.client().await?;
         let starting = tokio::time::timeout(DEADLINE, async {
             self.wait_for_apiserver(&client).await?;
-            // It exits if the API server is not ready within ten seconds.
+            // The controller manager exits if the API server is not ready within ten seconds.
             let manager = self.spawn("kube-controller-manager", manager)?;
             self.wait_for_controllers(&client, &manager).await?;
             Ok::<_, Error>(manager)
@@ -208,18 +210,18 @@ impl Cluster {
         self.processes.iter().try_for_each(Process::check_running)
     }
 
-    /// Has `kubeconfig`, `pki/`, `logs/` and `etcd/`.
+    /// The folder of the cluster. It has `kubeconfig`, `pki/`, `logs/` and `etcd/`.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Has `ca.crt`, `front-proxy-ca.crt`, `front-proxy-client.crt`, `front-proxy-client.key` and
-    /// more.
+    /// The folder of certificates and keys, such as `ca.crt`, `front-proxy-ca.crt` and
+    /// `front-proxy-client.key`.
     pub fn pki_folder(&self) -> PathBuf {
         self.dir.join(PKI_FOLDER)
     }
 
-    /// Has a `<name>.log` for each process.
+    /// The folder with a `<name>.log` for each process.
     pub fn log_folder(&self) -> &Path {
         self.group.log_folder()
     }
@@ -234,6 +236,7 @@ impl Cluster {
         &self.etcd_url
     }
 
+    /// The port of kube-apiserver, which was reserved first.
     pub(crate) fn port(&self) -> u16 {
         self.ports.lock().first().map_or(0, ReservedPort::number)
     }
@@ -290,7 +293,7 @@ impl Cluster {
         self.path_of(binary).map(Command::new)
     }
 
-    /// Use [`Self::kubectl_as`] unless you need other environment variables.
+    /// The path of kubectl. Use [`Self::kubectl_as`] unless you need other environment variables.
     pub fn kubectl_path(&self) -> Result<&Path> {
         self.path_of(Binary::Kubectl)
     }

@@ -16,7 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The first start may have to build the binaries.
+/// The time limit of `up`. The first start may have to build the binaries.
 const UP_TIMEOUT: Duration = Duration::from_hours(1);
 const DOWN_TIMEOUT: Duration = Duration::from_mins(3);
 
@@ -223,7 +223,7 @@ pub(crate) fn print_kubeconfig(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without `component`, prints all logs.
+/// Prints the log of a component, or all logs if none is named.
 pub(crate) fn print_logs(dir: &Path, component: Option<&str>) -> anyhow::Result<()> {
     let files = Files::new(dir)?;
     let folder = files.dir.join("logs");
@@ -276,7 +276,7 @@ fn remove_if_there(path: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Ignores that a reader such as `head` has closed the pipe.
+/// Prints a line, and ignores that a reader such as `head` has closed the pipe.
 fn print_line(text: &str) {
     use std::io::Write as _;
     writeln!(std::io::stdout(), "{text}").unwrap_or_default();

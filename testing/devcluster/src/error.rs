@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-/// Messages contain the remedy if there is one.
+/// Why a cluster or one of its processes has failed. Messages contain the remedy if there is one.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -11,7 +11,7 @@ pub(crate) enum Credential<'a> {
     Token(&'a str),
 }
 
-/// The context is called `devcluster`.
+/// Returns the text of a kubeconfig with one context, which is called `devcluster`.
 pub(crate) fn build_kubeconfig(
     server: &str,
     ca: &str,

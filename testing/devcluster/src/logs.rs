@@ -51,7 +51,8 @@ impl LogFile {
         last_lines(&self.text(), lines)
     }
 
-    fn unprinted(&self) -> String {
+    /// Returns the last lines that no earlier call has returned, and marks the whole log as printed.
+    fn take_unprinted(&self) -> String {
         let text = self.text();
         let from = self.printed.swap(text.len(), Ordering::Relaxed);
         last_lines(text.get(from..).unwrap_or_default(), LINES_ON_PANIC)
@@ -73,9 +74,9 @@ pub(crate) fn print_on_panic(group: &Arc<Shared>) {
     groups.push(Arc::downgrade(group));
     drop(groups);
     HOOK.call_once(|| {
-        let before = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            before(info);
+            previous_hook(info);
             print_all();
         }));
     });
@@ -96,7 +97,7 @@ fn print_all() {
             continue;
         };
         for log in logs.iter() {
-            let text = log.unprinted();
+            let text = log.take_unprinted();
             if !text.is_empty() {
                 eprintln!(
                     "--- end of the log of {} ({}) ---\n{text}",
@@ -118,11 +119,11 @@ mod tests {
         let log = LogFile::new("x", folder.path());
         let lines: Vec<String> = (0..100).map(|i| format!("line {i}")).collect();
         fs::write(log.path(), lines.join("\n")).unwrap();
-        let printed = log.unprinted();
+        let printed = log.take_unprinted();
         assert!(
             printed.starts_with("line 60\n") && printed.ends_with("line 99"),
             "{printed}"
         );
-        assert_eq!(log.unprinted(), "");
+        assert_eq!(log.take_unprinted(), "");
     }
 }

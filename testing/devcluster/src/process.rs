@@ -20,8 +20,9 @@ use crate::error::{Error, Result};
 use crate::logs::{self, LogFile};
 use crate::wait::{DEADLINE, wait_for};
 
-/// `$1` is a folder to delete at the end, or empty. If the shell reads a line, it keeps the folder.
-/// It ignores SIGTERM, so that it also deletes the folder if all processes get that signal at once.
+/// The script of the reaper. `$1` is a folder to delete at the end, or empty. If the shell reads a line, it
+/// keeps the folder. It ignores SIGTERM, so that it also deletes the folder if all processes get that signal at
+/// once.
 const REAPER: &str = r#"
 trap '' TERM
 while read -r line; do keep=$line; done
@@ -168,7 +169,7 @@ impl Process {
         self.log.text()
     }
 
-    /// `None` while it runs.
+    /// Returns the exit status, or `None` while the process runs.
     pub fn exit_status(&self) -> Result<Option<ExitStatus>> {
         self.child
             .lock()
@@ -225,7 +226,7 @@ impl Process {
             .map_err(|source| self.failed("wait for", source))
     }
 
-    /// Does nothing if the process has exited.
+    /// Sends a signal, unless the process has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         // The lock prevents that the child is reaped and its process ID reused.
         let mut child = self.child.lock();

@@ -187,6 +187,7 @@ impl Api {
         self.check(schema, value, at)
     }
 
+    /// Checks a value against its schema. `at` is the path of the value, for error messages.
     fn check(&self, schema: &Schema, value: &Value, at: &str) -> Result<(), String> {
         if schema.nullable && value.is_null() {
             return Ok(());
@@ -291,7 +292,8 @@ impl Limits {
                 ));
             }
         }
-        let number = |limit: &Option<String>| limit.as_ref().and_then(|l| l.parse::<i64>().ok());
+        let number =
+            |limit: &Option<String>| limit.as_ref().and_then(|digits| digits.parse::<i64>().ok());
         let below = |limit: i64| text.parse::<i64>().is_ok_and(|value| value < limit);
         let above = |limit: i64| text.parse::<i64>().is_ok_and(|value| value > limit);
         if number(minimum).is_some_and(below) || number(maximum).is_some_and(above) {

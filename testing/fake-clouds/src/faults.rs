@@ -26,7 +26,7 @@ pub struct Script {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SoldOut {
     pub machine_type: String,
-    /// `None`: all zones.
+    /// The zone that it applies to. With `None`, it applies to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
@@ -66,21 +66,23 @@ impl Default for Settings {
     }
 }
 
+/// A fault, and the calls that get it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rule {
-    /// `None`: all calls.
+    /// The kind of calls that it applies to. With `None`, it applies to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub op: Option<Op>,
-    /// `None`: all zones.
+    /// The zone that it applies to. With `None`, it applies to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The number of calls that it applies to. `None`: no limit.
+    /// The number of calls that it applies to. With `None`, there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<u32>,
     pub fault: Fault,
 }
 
+/// The kind of a call. `Operation` reads the progress of an earlier call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Op {
@@ -159,7 +161,7 @@ impl ActiveScript {
         }
     }
 
-    /// Keeps the settings if the script has none.
+    /// Replaces the faults and the sold-out types, and also the settings if the script has any.
     pub(crate) fn apply(&mut self, script: Script) {
         let Script {
             settings,

@@ -28,7 +28,7 @@ impl Journal {
         self.violations.lock().push(what);
     }
 
-    /// Returns `None` for other paths.
+    /// Answers a request for one of the two paths above, and returns `None` for other paths.
     pub(crate) fn answer(&self, request: &Request) -> Option<FakeResponse> {
         match (&request.verb, request.path.as_str()) {
             (&Verb::GET, "/fake/calls") => {

@@ -1,4 +1,4 @@
-//! The main function of both programs.
+//! The main function of the programs `fake-gce` and `fake-hetzner`.
 
 use std::io::Write;
 use std::net::SocketAddr;

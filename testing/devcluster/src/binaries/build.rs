@@ -36,6 +36,7 @@ pub(super) fn folder(module: &Module, go_version: &str, cache: &Path) -> PathBuf
     cache.join("bin").join(key(module, go_version))
 }
 
+/// Returns a folder name with a hash of everything that determines the binaries of a module.
 fn key(module: &Module, go_version: &str) -> String {
     let mut hash = Sha256::new();
     let platform = format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH);
@@ -54,6 +55,7 @@ fn key(module: &Module, go_version: &str) -> String {
     format!("{}-{hex}", module.name)
 }
 
+/// Writes the files of a module into the cache unless they are there, and returns their folder.
 fn write_sources(module: &Module, cache: &Path) -> Result<PathBuf> {
     let folder = cache.join("src").join(key(module, ""));
     create_folder(&folder)?;
@@ -64,11 +66,12 @@ fn write_sources(module: &Module, cache: &Path) -> Result<PathBuf> {
         if fs::read_to_string(&path).is_ok_and(|present| present == text) {
             continue;
         }
-        let mut new =
+        let mut temporary =
             tempfile::NamedTempFile::new_in(&folder).map_err(Error::file("write", &path))?;
-        std::io::Write::write_all(&mut new, text.as_bytes())
+        std::io::Write::write_all(&mut temporary, text.as_bytes())
             .map_err(Error::file("write", &path))?;
-        new.persist(&path)
+        temporary
+            .persist(&path)
             .map_err(|error| Error::file("write", &path)(error.error))?;
     }
     Ok(folder)
@@ -110,8 +113,10 @@ pub(super) fn go_version(cache: &Path, binaries: &[Binary]) -> Result<String> {
     let is_new_enough =
         parse_go_version(&version).is_some_and(|numbers| numbers >= MINIMUM_GO_NUMBERS);
     if !output.status.success() || !is_new_enough {
-        let said = String::from_utf8_lossy(&output.stderr);
-        let found = format!("{version} {}", said.trim()).trim().to_owned();
+        let error_output = String::from_utf8_lossy(&output.stderr);
+        let found = format!("{version} {}", error_output.trim())
+            .trim()
+            .to_owned();
         return Err(Error::GoTooOld {
             minimum: MINIMUM_GO,
             found,
@@ -170,7 +175,7 @@ fn build_one(binary: Binary, cache: &Path, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn is_network_trouble(said: &str) -> bool {
+fn is_network_trouble(error_output: &str) -> bool {
     [
         "dial tcp",
         "no such host",
@@ -181,7 +186,7 @@ fn is_network_trouble(said: &str) -> bool {
         "proxyconnect",
     ]
     .iter()
-    .any(|sign| said.contains(sign))
+    .any(|sign| error_output.contains(sign))
 }
 
 #[cfg(test)]

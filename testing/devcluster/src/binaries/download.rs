@@ -19,7 +19,8 @@ pub(super) struct Release {
 }
 
 impl Release {
-    /// Each line has a platform, a binary, a checksum and a URL.
+    /// Reads the releases for this platform from a list. Each line has a platform, a binary, a checksum and a
+    /// URL.
     pub(super) fn of_this_platform(list: &str) -> Vec<Self> {
         let platform = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
         list.lines()
@@ -139,7 +140,7 @@ fn fetch(files: &BTreeMap<PathBuf, &str>) -> std::result::Result<(), String> {
     }
 }
 
-/// Returns the standard output.
+/// Runs a command, and returns its standard output or a message about its failure.
 fn run_tool(command: &mut Command) -> std::result::Result<String, String> {
     let name = command.get_program().to_string_lossy().into_owned();
     match command.output() {

@@ -10,8 +10,9 @@ use super::network::PodNetwork;
 use super::volumes::Volumes;
 use crate::error::{Error, Result};
 
-/// Arguments: root folder, programs, /etc/hosts, user, group, `ro` or `rw`, whether there is a single user,
-/// three for each volume, `--`, and the command.
+/// The script that builds a container's root folder and runs its command there. Its arguments are the root
+/// folder, the programs, /etc/hosts, the user, the group, `ro` or `rw`, and whether there is a single user.
+/// Then follow the source, the mount path and the mode of each volume, `--`, and the command.
 const START: &str = r#"
 set -eu
 root=$1 programs=$2 hosts=$3 user=$4 group=$5 mode=$6 single_user=$7
@@ -48,7 +49,7 @@ exec chroot "$root" setpriv --reuid "$user" --regid "$group" --groups "$group" \
     --no-new-privs --inh-caps=-all --ambient-caps=-all --bounding-set=-all "$@"
 "#;
 
-/// Returns the command that starts the container. `folder` is empty.
+/// Returns the command that starts the container. `folder` is an empty folder that becomes its root.
 pub(super) fn build_command(
     pod: &Pod,
     container: &Container,

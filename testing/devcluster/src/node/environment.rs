@@ -23,7 +23,7 @@ impl Environment {
         Ok(Self { variables })
     }
 
-    /// Replaces `$(NAME)`.
+    /// Replaces each `$(NAME)` in the text with the value of that variable.
     pub(super) fn expand(&self, text: &str) -> String {
         self.variables
             .iter()

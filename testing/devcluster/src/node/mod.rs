@@ -160,8 +160,9 @@ impl Kubelet {
         }
         if !self.pods.contains_key(&uid) {
             self.started += 1;
-            let started = RunningPod::prepare(&self.cluster, &self.client, pod, self.started);
-            self.pods.insert(uid.clone(), started.await?);
+            let prepared =
+                RunningPod::prepare(&self.cluster, &self.client, pod, self.started).await?;
+            self.pods.insert(uid.clone(), prepared);
         }
         let Some(running) = self.pods.get_mut(&uid) else {
             return Ok(());
@@ -175,7 +176,7 @@ impl Kubelet {
     }
 }
 
-/// Does what the scheduler would do.
+/// Assigns a pod to this node, as the scheduler would.
 async fn bind(api: &Api<Pod>, pod: &Pod) -> Result<()> {
     let name = pod.name_any();
     let binding = json!({

@@ -38,7 +38,7 @@ pub(super) struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Each pod needs another number.
+    /// Creates the network namespace of a pod. Its name and address come from `number`, which must be unique.
     pub(super) fn create(number: u16) -> Result<Self> {
         let [high, low] = number.to_be_bytes();
         let network = Self {

@@ -23,9 +23,9 @@ pub(super) struct RunningPod {
     network: PodNetwork,
     volumes: Volumes,
     folder: PathBuf,
-    /// Sidecars first.
+    /// Its containers in the order of their start, so the sidecars come first.
     containers: Vec<RunningContainer>,
-    /// When its processes are killed.
+    /// When its processes are killed. This is set once the pod is being stopped.
     deadline: Option<Instant>,
     /// The status that was written last.
     pub(super) reported: Option<Value>,
@@ -122,7 +122,8 @@ impl RunningPod {
         Ok(self.status())
     }
 
-    /// Lets the processes end. Returns whether all have.
+    /// Sends SIGTERM at the first call, and SIGKILL at calls after the grace period. Returns whether all
+    /// processes have ended.
     pub(super) fn stop(&mut self) -> Result<bool> {
         const GRACE: Duration = Duration::from_secs(30);
         let processes = || self.containers.iter().filter_map(|c| c.process.as_ref());

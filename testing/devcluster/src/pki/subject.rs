@@ -3,6 +3,9 @@
 //! Kubernetes reads a user's groups from the organisations, but rcgen supports only one. So this
 //! replaces the subject in the encoded certificate (RFC 5280, 4.1). Supports P-256 with SHA-256
 //! only.
+//!
+//! The encoding is DER, in which each element has a tag, a length and its content. `tbs` is the part of a
+//! certificate that is to be signed.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,10 +13,12 @@ use rcgen::{KeyPair, SigningKey as _};
 
 use crate::error::{Error, Result};
 
+/// This and the next three are tags of DER.
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 const UTF8_STRING: u8 = 0x0c;
 const BIT_STRING: u8 = 0x03;
+/// This and the next one are the encoded object identifiers of a subject's attributes.
 const ORGANIZATION: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x0a];
 const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 /// Index of the subject in a v3 TBSCertificate.
@@ -36,6 +41,7 @@ pub(super) fn with_subject(
         .get_mut(SUBJECT_FIELD)
         .ok_or(Error::Encoding("no subject"))? = &subject;
     let tbs = encode(SEQUENCE, &fields.concat())?;
+    // A bit string begins with the number of its unused bits.
     let mut signature = vec![0];
     signature.extend(authority.sign(&tbs)?);
     let signature = encode(BIT_STRING, &signature)?;
@@ -84,15 +90,18 @@ fn measure(der: &[u8]) -> Result<(usize, usize)> {
     Ok((header, header + content))
 }
 
+/// Returns the content of the first element.
 fn content(der: &[u8]) -> Result<&[u8]> {
     let (header, whole) = measure(der)?;
     Ok(&der[header..whole])
 }
 
+/// Splits a series of elements into the single ones.
 fn elements(mut der: &[u8]) -> Result<Vec<&[u8]>> {
     let mut found = Vec::new();
     while !der.is_empty() {
-        let (element, rest) = der.split_at(measure(der)?.1);
+        let (_, whole) = measure(der)?;
+        let (element, rest) = der.split_at(whole);
         found.push(element);
         der = rest;
     }

@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use crate::stub;
 use crate::support::{TIMEOUT, create, create_pod, namespace};
 
-/// Never dropped; the reaper stops it when this process ends.
+/// Returns the control plane of these tests. It is never dropped, and ends with this process.
 async fn cluster() -> &'static Cluster {
     static CLUSTER: OnceCell<Cluster> = OnceCell::const_new();
     CLUSTER

@@ -24,6 +24,7 @@ fn build(folder: &Path, go: Option<&str>) -> Command {
     command
 }
 
+/// Runs a build that must fail, and returns its standard error.
 fn failure(go: Option<&str>) -> String {
     let folder = tempfile::tempdir().unwrap();
     let output = build(folder.path(), go).output().unwrap();
@@ -104,7 +105,9 @@ fn several_processes_build_each_binary_once_and_show_progress() {
     ));
     let mut running: Vec<_> = Vec::new();
     for _ in 0..3 {
-        let mut command = build(folder.path(), running.is_empty().then_some(script.as_str()));
+        // Only the first call writes the script, which the other processes then find.
+        let go = running.is_empty().then_some(script.as_str());
+        let mut command = build(folder.path(), go);
         command
             .stdout(std::process::Stdio::piped())
             .stderr(std::process::Stdio::piped());

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::support::{TIMEOUT, cluster};
 
-/// Returns false for zombies, too.
+/// Whether the process exists and is no zombie.
 fn is_alive(pid: i32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
         !stat
@@ -80,6 +80,7 @@ fn components(dir: &Path) -> Vec<i32> {
 #[ignore = "group: own-control-plane"]
 async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() {
     let folder = tempfile::tempdir().unwrap();
+    // Runs the command, and returns whether it has succeeded, its output and its errors.
     let devcluster = |args: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_devcluster"))
             .arg("--dir")
@@ -94,11 +95,12 @@ async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() 
             text(&output.stderr),
         )
     };
-    let (failed, _, remedy) = devcluster(&["kubeconfig"]);
-    assert!(!failed && remedy.contains("devcluster up"), "{remedy}");
+    let (succeeded, _, remedy) = devcluster(&["kubeconfig"]);
+    assert!(!succeeded, "{remedy}");
+    assert!(remedy.contains("devcluster up"), "{remedy}");
 
-    let (started, how, error) = devcluster(&["up"]);
-    assert!(started, "{how}{error}");
+    let (started, instructions, error) = devcluster(&["up"]);
+    assert!(started, "{instructions}{error}");
     let pids = components(folder.path());
     assert!(
         pids.len() >= 3 && pids.iter().all(|&pid| is_alive(pid)),
@@ -108,15 +110,16 @@ async fn a_cluster_started_by_the_command_ends_with_its_owner_and_can_restart() 
     kill(Pid::from_raw(owner.parse().unwrap()), Signal::SIGKILL).unwrap();
     wait_until_gone(&pids).await;
 
-    let (started, how, error) = devcluster(&["up"]);
-    assert!(started, "{how}{error}");
+    let (started, instructions, error) = devcluster(&["up"]);
+    assert!(started, "{instructions}{error}");
     let pids = components(folder.path());
-    let (again, same, _) = devcluster(&["up"]);
-    assert!(again && same.starts_with("Already running"), "{same}");
+    let (succeeded, said, _) = devcluster(&["up"]);
+    assert!(succeeded, "{said}");
+    assert!(said.starts_with("Already running"), "{said}");
     let (_, kubeconfig, _) = devcluster(&["kubeconfig"]);
     assert!(
-        how.contains(kubeconfig.trim()) && Path::new(kubeconfig.trim()).is_file(),
-        "{how}"
+        instructions.contains(kubeconfig.trim()) && Path::new(kubeconfig.trim()).is_file(),
+        "{instructions}"
     );
     let (_, log, _) = devcluster(&["logs", "kube-apiserver"]);
     assert!(log.contains("Serving securely"), "{log}");

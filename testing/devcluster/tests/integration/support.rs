@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 /// Timeout for operations that usually take seconds.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(3);
 
-/// Never dropped; the reaper stops it when this process ends.
+/// Returns the shared control plane. It is never dropped, and ends with this process.
 pub(crate) async fn cluster() -> &'static Cluster {
     static CLUSTER: OnceCell<Cluster> = OnceCell::const_new();
     CLUSTER

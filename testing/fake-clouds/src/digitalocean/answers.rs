@@ -59,7 +59,8 @@ impl From<InjectedError> for ApiError {
     }
 }
 
-/// A new droplet has no addresses yet. Later its private address comes before the public one.
+/// Returns a droplet as the API shows it. A new one has no addresses yet. Later its private address comes
+/// before the public one.
 pub(super) fn droplet(droplet: &Droplet, status: &str, tags: &[String]) -> Value {
     let address =
         |ip: &str, kind| json!({"ip_address": ip, "netmask": "255.255.0.0", "type": kind});

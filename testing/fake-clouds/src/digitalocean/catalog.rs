@@ -1,5 +1,5 @@
 //! The sizes, images and SSH keys that the fake offers, and the rules for a create that no schema expresses. The
-//! description has no messages for these rules, so they follow public error reports.
+//! API's OpenAPI description has no messages for these rules, so they follow public error reports.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,8 @@ const IMAGES: [(u64, Option<&str>, &[&str]); 3] = [
 /// The ID and the fingerprint of the team's SSH key.
 const SSH_KEY: (u64, &str) = (512_189, "3b:16:bf:e4:8b:00:8b:b8:59:8c:a9:d3:f0:19:45:fa");
 
-/// A size lists only the regions in which it can be created now. `is_sold_out` gets a slug and a region.
+/// Returns all sizes. Each lists only the regions in which it can be created now. `is_sold_out` gets a slug and
+/// a region.
 pub(super) fn sizes(is_sold_out: impl Fn(&str, &str) -> bool) -> Vec<Value> {
     let show = |(slug, disk, offered_in): (&str, u32, &[&str])| {
         let regions: Vec<_> = offered_in

@@ -16,7 +16,9 @@ const HOUR: Duration = Duration::from_hours(1);
 
 /// The requests of the last hour, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Limit(VecDeque<Now>);
+pub(super) struct Limit {
+    requests: VecDeque<Now>,
+}
 
 /// Whether a request is refused, and the values of the headers of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,30 +27,32 @@ pub(super) struct Usage {
     remaining: usize,
     /// When the oldest request stops counting.
     reset: Timestamp,
-    /// Only the limit per minute sets this header.
+    /// The seconds in `Retry-After`. Only the limit per minute sets this header.
     retry_after: Option<u64>,
 }
 
 impl Limit {
+    /// Counts a request, unless one of the limits refuses it.
     pub(super) fn take(&mut self, now: Now) -> Usage {
         let age = |request: &Now| now.elapsed.saturating_sub(request.elapsed);
-        self.0.retain(|request| age(request) < HOUR);
-        let blocking = self.0.iter().rev().nth(PER_MINUTE - 1);
+        self.requests.retain(|request| age(request) < HOUR);
+        // The next request has to wait until this one is a minute old.
+        let blocking = self.requests.iter().rev().nth(PER_MINUTE - 1);
         let wait = blocking
             .map(|request| MINUTE.saturating_sub(age(request)))
             .filter(|wait| !wait.is_zero());
-        let is_refused = wait.is_some() || self.0.len() >= PER_HOUR;
+        let is_refused = wait.is_some() || self.requests.len() >= PER_HOUR;
         if !is_refused {
-            self.0.push_back(now);
+            self.requests.push_back(now);
         }
         Usage {
             is_refused,
             remaining: if is_refused {
                 0
             } else {
-                PER_HOUR - self.0.len()
+                PER_HOUR - self.requests.len()
             },
-            reset: self.0.front().unwrap_or(&now).wall + HOUR,
+            reset: self.requests.front().unwrap_or(&now).wall + HOUR,
             retry_after: wait.map(|wait| wait.as_secs().max(1)),
         }
     }

@@ -100,6 +100,7 @@ impl DigitalOcean {
         state.setup.take_fault(op, &region)
     }
 
+    /// Does what the call asks for. With `fails`, a create is accepted, but its action fails later.
     async fn carry_out(
         &self,
         call: &Call<'_>,
@@ -281,22 +282,22 @@ impl Fake for DigitalOcean {
     }
 }
 
-/// Returns an empty text if the call does not have the parameter.
+/// Returns a parameter of the call, or an empty text if it has none.
 fn parameter<'a>(call: &'a Call<'_>, name: &str) -> &'a str {
     call.parameters.get(name).map_or("", String::as_str)
 }
 
-/// Returns 0 if the call does not have the parameter.
+/// Returns a numeric parameter of the call, or 0 if it has none.
 fn number(call: &Call<'_>, name: &str) -> u64 {
     parameter(call, name).parse().unwrap_or_default()
 }
 
-/// Returns an empty text if there is no such field.
+/// Returns the text in a field, which is empty if there is no such field.
 fn text<'a>(body: &'a Value, field: &str) -> &'a str {
     body.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Returns no items if there is no such field.
+/// Returns the list in a field, which is empty if there is no such field.
 fn items<'a>(body: &'a Value, field: &str) -> &'a [Value] {
     let items = body.get(field).and_then(Value::as_array);
     items.map_or(&[], Vec::as_slice)

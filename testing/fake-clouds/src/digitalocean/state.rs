@@ -125,7 +125,7 @@ impl State {
             .filter(move |it| !it.is_gone && it.created.elapsed + lag <= now.elapsed)
     }
 
-    /// No status shows that a droplet is being deleted.
+    /// Returns the status that the API shows. No status shows that a droplet is being deleted.
     pub(super) fn status(&self, droplet: &Droplet, now: Now) -> &'static str {
         if droplet.fails || now.elapsed < droplet.created.elapsed + self.setup.settings.boot() {
             "new"
@@ -136,7 +136,7 @@ impl State {
         }
     }
 
-    /// Tags are applied after the droplet has been created.
+    /// Returns the tags that a droplet has now. It gets them only some time after its creation.
     pub(super) fn tags_of(&self, droplet: &Droplet, now: Now) -> Vec<String> {
         let lag = Duration::from_millis(self.team.tags_lag_milliseconds);
         if now.elapsed < droplet.created.elapsed + lag {
@@ -149,7 +149,7 @@ impl State {
         self.tags_of(droplet, now).iter().any(|each| each == tag)
     }
 
-    /// An action that has failed gives no reason.
+    /// Returns the action that creates a droplet, as the API shows it. One that has failed gives no reason.
     pub(super) fn action(&self, id: u64, now: Now) -> Option<Value> {
         let droplet = self.droplets.values().find(|it| it.action() == id)?;
         let status = match (self.status(droplet, now), droplet.is_gone) {
@@ -163,7 +163,7 @@ impl State {
         }))
     }
 
-    /// Names need not be unique, and tags that do not exist are created.
+    /// Creates a droplet, and those of its tags that do not exist. Names need not be unique.
     pub(super) fn create(
         &mut self,
         request: Value,
@@ -199,7 +199,7 @@ impl State {
         Ok(droplet)
     }
 
-    /// Returns the droplet, unless its deletion has begun before.
+    /// Begins to delete a droplet and returns it, or returns `None` if its deletion has begun before.
     pub(super) fn delete(&mut self, id: u64, now: Now) -> Result<Option<Droplet>, ApiError> {
         let droplet = self.droplet(id).ok_or_else(ApiError::not_found)?;
         if self.status(droplet, now) == "new" {
@@ -224,7 +224,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns `None` if there is no such droplet.
+    /// Switches a droplet off. Returns `None` if there is no such droplet.
     pub(super) fn switch_off(&mut self, id: u64) -> Option<()> {
         self.droplets.get_mut(&id)?.is_off = true;
         Some(())

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use super::ApiError;
 use super::wire::{items, text};
 
-/// Opens the ports from 1024 to one range of addresses.
+/// A security group that opens the ports from 1024 to one range of addresses.
 pub const GROUP: &str = "sg-00000000000000001";
-/// Opens every port to everybody.
+/// A security group that opens every port to everybody.
 pub const OPEN_GROUP: &str = "sg-00000000000000002";
-/// Opens SSH to everybody, and all other ports only to its own members.
+/// A security group that opens SSH to everybody, and all other ports only to its own members.
 pub const CLOSED_GROUP: &str = "sg-00000000000000003";
 /// Like [`GROUP`], but in another network than the subnets.
 pub const FOREIGN_GROUP: &str = "sg-00000000000000004";
@@ -68,7 +68,8 @@ pub(super) fn instance_types() -> Vec<Value> {
     types.map(each).into()
 }
 
-/// The newest images are the wrong ones: one has backports, and a stranger has published the other.
+/// Returns all images. The two newest are traps for a client: one has backports, and a stranger has published
+/// the other.
 pub(super) fn images() -> Vec<Value> {
     let each = |(number, owner, name, month): (u8, &str, &str, u8)| {
         json!({
@@ -143,7 +144,7 @@ fn properties<'a>(thing: &'a Value, filter: &str) -> Option<Vec<&'a str>> {
     })
 }
 
-/// In a filter, `*` matches any characters, and `?` matches one or none.
+/// Whether a value matches the pattern of a filter, in which `*` matches any characters, and `?` one or none.
 fn matches(pattern: &[u8], value: &[u8]) -> bool {
     let shorter = value.get(1..);
     match pattern {

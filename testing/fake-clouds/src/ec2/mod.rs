@@ -255,7 +255,8 @@ impl Ec2 {
         })
     }
 
-    /// Finds an instance for an action that the documented policy allows only with a tag. An unknown instance has none.
+    /// Finds an instance for an action that the documented policy allows only on instances with our tag. An
+    /// unknown instance has no tag, so the error says that the caller is not authorized.
     fn find_own(&self, region: &str, id: &Value) -> Result<Value, ApiError> {
         let visible = self.state.lock().visible(region, self.now());
         let found = visible.into_iter().find(|each| each["instanceId"] == *id);
@@ -315,6 +316,7 @@ impl Ec2 {
 
     /// Begins to shut an instance down, and stops its proxy.
     async fn end(&self, id: &str, reason: &str) {
+        // Only the first call for an instance gets its zone, so the proxy is stopped once.
         let zone = self.state.lock().instance(id).and_then(|instance| {
             let is_first = instance.end(reason, self.now());
             is_first.then(|| instance.zone.clone())
@@ -451,14 +453,13 @@ impl Fake for Ec2 {
         };
         if call.parameters["DryRun"] == "true" {
             let is_launch = call.action == "RunInstances";
-            let checked = is_launch.then(|| catalog::check_launch(&call.region, &call.parameters));
+            let launch_error = if is_launch {
+                catalog::check_launch(&call.region, &call.parameters).err()
+            } else {
+                None
+            };
             let allowed = || ApiError::new(412, "DryRunOperation", "Request would have succeeded.");
-            return CallEnd::Respond(
-                checked
-                    .and_then(Result::err)
-                    .unwrap_or_else(allowed)
-                    .answer(),
-            );
+            return CallEnd::Respond(launch_error.unwrap_or_else(allowed).answer());
         }
         self.journal.record_call(&call.action);
         let (op, zone) = self.classify(&call);

@@ -17,13 +17,13 @@ pub(super) struct Instance {
     pub(super) region: String,
     pub(super) zone: String,
     pub(super) request: Value,
-    /// `None` after it has been given back.
+    /// Its public address. It is `None` if it has none, or has given it back.
     pub(super) address: Option<String>,
     pub(super) is_stopped: bool,
     launched: Now,
     /// When it began to shut down, and the code of the reason.
     ended: Option<(Now, String)>,
-    /// It was accepted, but will be terminated before it runs.
+    /// The error with which it is terminated before it runs, although its launch was accepted.
     pub(super) failure: Option<OperationError>,
 }
 
@@ -147,7 +147,8 @@ impl State {
         visible.map(|each| each.show(settings, now)).collect()
     }
 
-    /// Returns the instance, and whether it is new. A client token counts for its zone.
+    /// Launches an instance, and returns it and whether it is new. A repeated request with the same client
+    /// token in the same zone gets the earlier instance.
     pub(super) fn launch(
         &mut self,
         (region, zone): (&str, &str),
@@ -159,11 +160,8 @@ impl State {
         let token = &request["ClientToken"];
         let has_token =
             |each: &&Instance| each.zone == zone && each.request["ClientToken"] == *token;
-        if let Some(earlier) = self
-            .instances
-            .iter()
-            .find(has_token)
-            .filter(|_| !token.is_null())
+        if !token.is_null()
+            && let Some(earlier) = self.instances.iter().find(has_token)
         {
             let code = if earlier.request != *request {
                 "IdempotentParameterMismatch"

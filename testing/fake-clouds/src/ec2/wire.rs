@@ -35,7 +35,8 @@ fn child<'a>(node: &'a mut Value, part: &str) -> Option<&'a mut Value> {
     list.get_mut(number.checked_sub(1)?)
 }
 
-/// Checks a request or a response against its tree in the model.
+/// Checks a request or a response against its tree in the model. `at` is its path, for error messages. In the
+/// model, an object with the key `item` is a list, an array has the allowed values, and a string names a type.
 pub(super) fn check(model: &Value, value: &Value, at: &str) -> Result<(), String> {
     let is_valid = match (model, value) {
         (Value::Object(members), Value::Object(fields)) if !members.contains_key("item") => {
@@ -100,12 +101,12 @@ pub(super) fn to_xml(value: &Value) -> String {
     xml
 }
 
-/// Returns an empty text if the value is missing.
+/// Returns the text of a value, which is empty if the value is missing.
 pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Returns an empty list if the value is missing.
+/// Returns the items of a list, which is empty if the value is missing.
 pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }

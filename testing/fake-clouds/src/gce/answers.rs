@@ -79,7 +79,7 @@ impl From<InjectedError> for ApiError {
     }
 }
 
-/// Compute Engine returns times in its own time zone.
+/// Formats a time as Compute Engine does, in its own time zone.
 fn time(at: Timestamp) -> String {
     let zone = Offset::from_hours(-8).map_or(TimeZone::UTC, TimeZone::fixed);
     at.to_zoned(zone)
@@ -91,6 +91,7 @@ fn zone_url(project: &str, zone: &str) -> String {
     format!("{SERVICE}/projects/{project}/zones/{zone}")
 }
 
+/// Returns an instance as the API shows it: its request, and the fields that Compute Engine adds.
 pub(super) fn instance(instance: &Instance, status: &str) -> Value {
     let Instance {
         id,

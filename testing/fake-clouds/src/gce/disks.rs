@@ -11,7 +11,8 @@ const UNSUPPORTED: [(&[&str], &str); 3] = [
     (&["c4", "c4a", "n4", "n4d"], "pd-"),
 ];
 
-/// An insert without a disk type always passes, because Compute Engine then chooses by the series.
+/// Checks that the machine type can use the boot disk. An insert without a disk type always passes, because
+/// Compute Engine then chooses by the series.
 pub(super) fn check_fits_machine(instance: &Value) -> Result<(), ApiError> {
     let name = |at: &str| {
         let path = instance.pointer(at).and_then(Value::as_str);

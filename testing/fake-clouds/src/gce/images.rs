@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::answers::ApiError;
 
-/// Google builds these images without cloud-init (GoogleCloudPlatform/compute-image-tools).
+/// The path of Debian's images. Google builds them without cloud-init
+/// (GoogleCloudPlatform/compute-image-tools).
 const DEBIAN: &str = "projects/debian-cloud/global/images/";
 const UBUNTU: &str = "projects/ubuntu-os-cloud/global/images/";
 
@@ -20,7 +21,8 @@ const FAMILIES: [(&str, &[&str]); 2] = [
     ),
 ];
 
-/// An insert with a retired or mistyped family gets a 404, not a failed operation.
+/// Checks that the family of a public boot image exists. A retired or mistyped one gets a 404, not a failed
+/// operation.
 pub(super) fn check_exists(instance: &Value) -> Result<(), ApiError> {
     let image = boot_image(instance);
     for (project, families) in FAMILIES {

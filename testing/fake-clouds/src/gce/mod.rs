@@ -146,7 +146,8 @@ impl Gce {
         }
     }
 
-    /// Compute Engine accepts the insert of a sold-out type, and lets its operation fail.
+    /// Returns the failure for an insert of a sold-out type. Compute Engine accepts such an insert, and lets
+    /// its operation fail.
     fn stockout(&self, call: &Call<'_>, body: &Value) -> Option<OperationError> {
         let machine_type = body["machineType"].as_str()?.rsplit('/').next()?;
         let is_sold_out = self
@@ -251,13 +252,13 @@ impl Gce {
     }
 
     fn list(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
-        let asked = |name| call.parameters.get(name).map(String::as_str);
-        let text = asked("filter").unwrap_or_default();
+        let requested = |name| call.parameters.get(name).map(String::as_str);
+        let text = requested("filter").unwrap_or_default();
         let filter = Filter::read(text).ok_or_else(|| {
             ApiError::invalid(format!("Invalid value for field 'filter': '{text}'."))
         })?;
         // The client library always sends the parameter. If it is empty, return the first page.
-        let after = match asked("pageToken").filter(|token| !token.is_empty()) {
+        let after = match requested("pageToken").filter(|token| !token.is_empty()) {
             None => 0,
             Some(token) => token
                 .strip_prefix("after-")
@@ -267,7 +268,7 @@ impl Gce {
         let project = parameter(call, "project");
         let zone = parameter(call, "zone");
         let state = self.state.lock();
-        let wanted = asked("maxResults").and_then(|n| n.parse().ok());
+        let wanted = requested("maxResults").and_then(|n| n.parse().ok());
         let size = wanted
             .unwrap_or(MAX_RESULTS)
             .min(MAX_RESULTS)
@@ -304,8 +305,8 @@ impl Gce {
     fn console(&self, call: &Call<'_>, now: Now) -> Result<Value, ApiError> {
         let state = self.state.lock();
         let instance = find_instance(&state, call, now)?;
-        let asked = call.parameters.get("start");
-        let start = asked.and_then(|start| start.parse().ok());
+        let requested = call.parameters.get("start");
+        let start = requested.and_then(|start| start.parse().ok());
         Ok(answers::console(instance, start.unwrap_or_default()))
     }
 
@@ -328,7 +329,8 @@ impl Gce {
         }
     }
 
-    /// The responses of RFC 6749, sections 5.1 and 5.2. By section 6, a refresh cannot add a scope to those of the login.
+    /// Answers a request for an OAuth token (RFC 6749, sections 5.1 and 5.2). By section 6, a refresh cannot
+    /// add a scope to those of the login.
     fn token(&self, request: &Request) -> FakeResponse {
         self.journal.record_call("token");
         let scopes = request.body.as_ref().and_then(|it| it["scope"].as_str());
@@ -348,7 +350,7 @@ impl Gce {
     }
 
     fn handle_test_request(&self, request: &Request) -> FakeResponse {
-        let asked = |name: &str| {
+        let requested = |name: &str| {
             let pair = request.query.iter().find(|(key, _)| key == name);
             pair.map(|(_, value)| value.as_str()).unwrap_or_default()
         };
@@ -379,9 +381,9 @@ impl Gce {
             },
             (&Verb::POST, "/fake/preempt") => {
                 let mut state = self.state.lock();
-                let key = asked("instance");
+                let key = requested("instance");
                 let now = self.now();
-                let instance = state.named(asked("project"), asked("zone"), key, now);
+                let instance = state.named(requested("project"), requested("zone"), key, now);
                 let id = instance.map(|instance| instance.id);
                 let was_preempted = match id {
                     Some(id) => state.preempt(id, now),
@@ -396,8 +398,8 @@ impl Gce {
             (&Verb::PUT, "/fake/console") => {
                 let mut state = self.state.lock();
                 let now = self.now();
-                let key = asked("instance");
-                let instance = state.named(asked("project"), asked("zone"), key, now);
+                let key = requested("instance");
+                let instance = state.named(requested("project"), requested("zone"), key, now);
                 if let Some(id) = instance.map(|instance| instance.id) {
                     state.set_console(id, request.text.clone());
                     ok()

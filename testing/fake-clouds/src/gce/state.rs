@@ -10,6 +10,8 @@ use serde_json::Value;
 use crate::faults::{ActiveScript, OperationError, Script};
 use crate::now::Now;
 
+/// The record of an insert or a delete, from which a client reads its progress. `target` is the ID of its
+/// instance.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) id: u64,
@@ -42,6 +44,7 @@ struct Stop {
     at: Duration,
 }
 
+/// An instance. Each `Duration` here is a moment on the monotonic clock, like `Now::elapsed`.
 #[derive(Clone, Debug)]
 pub(super) struct Instance {
     pub(super) id: u64,
@@ -66,11 +69,11 @@ pub(super) struct State {
     pub(super) keys: Option<Vec<String>>,
     /// The HTTP status of the token endpoint.
     pub(super) token_status: u16,
-    /// The oldest comes first.
+    /// The instances by their IDs, so the oldest comes first.
     instances: BTreeMap<u64, Instance>,
     operations: Vec<Operation>,
     last_id: u64,
-    /// Also has deleted instances.
+    /// All instances that were ever created, including the deleted ones.
     created_instances: Vec<CreatedInstance>,
 }
 
@@ -225,13 +228,14 @@ impl State {
         })
     }
 
+    /// Finds the operation that an earlier request with this ID has started.
     pub(super) fn requested(&self, project: &str, request_id: &str) -> Option<&Operation> {
         self.operations.iter().find(|operation| {
             operation.project == project && operation.request_id.as_deref() == Some(request_id)
         })
     }
 
-    /// With a failure, creates only the operation.
+    /// Creates an instance, and returns the operation of that. With a failure, it creates only the operation.
     pub(super) fn insert(
         &mut self,
         (project, zone, name): (&str, &str, &str),
@@ -281,8 +285,8 @@ impl State {
         let ends = now.elapsed + self.setup.settings.stop();
         let instance = self.instances.get_mut(&id)?;
         // A repeated delete ends at the same time as the first one.
-        let begun = instance.stop.filter(|stop| stop.end == End::Delete);
-        let stop = begun.unwrap_or(Stop {
+        let earlier_delete = instance.stop.filter(|stop| stop.end == End::Delete);
+        let stop = earlier_delete.unwrap_or(Stop {
             end: End::Delete,
             begun: now.elapsed,
             at: ends,

@@ -13,7 +13,7 @@ const IMAGES: [&str; 3] = ["debian-12", "debian-13", "ubuntu-24.04"];
 const SSH_KEYS: [(u64, &str); 2] = [(2323, "ops"), (104_857_600, "2024")];
 pub(super) const LOCATIONS: [&str; 6] = ["fsn1", "nbg1", "hel1", "ash", "hil", "sin"];
 
-/// Returns the invalid field and the error message.
+/// Checks a request to create a server. An error has the invalid field and the message.
 pub(super) fn check(body: &Value) -> Result<(), (&'static str, String)> {
     let name = text(body, "name");
     let label = "[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?";
@@ -132,7 +132,8 @@ mod tests {
         ] {
             let mut body = good();
             body[field] = value.clone();
-            assert_eq!(check(&body).unwrap_err().0, field, "{value}");
+            let (invalid_field, _) = check(&body).unwrap_err();
+            assert_eq!(invalid_field, field, "{value}");
         }
         let mut longest = good();
         longest["user_data"] = json!("x".repeat(32 * 1024));

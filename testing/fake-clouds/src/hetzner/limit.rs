@@ -29,12 +29,12 @@ impl Limit {
     pub(super) fn take(&mut self, limit: u32, now: Now) -> Result<LimitStatus, LimitStatus> {
         let time_per_request = HOUR / limit.max(1);
         let full_at = self.full_at.max(now.elapsed);
-        let after = full_at + time_per_request;
-        if after.saturating_sub(now.elapsed) > HOUR {
+        let next_full_at = full_at + time_per_request;
+        if next_full_at.saturating_sub(now.elapsed) > HOUR {
             return Err(status(limit, full_at, time_per_request, now));
         }
-        self.full_at = after;
-        Ok(status(limit, after, time_per_request, now))
+        self.full_at = next_full_at;
+        Ok(status(limit, next_full_at, time_per_request, now))
     }
 }
 

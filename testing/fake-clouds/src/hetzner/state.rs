@@ -19,6 +19,7 @@ pub(super) enum Access {
     ReadWrite,
 }
 
+/// A task of the cloud for a server, such as its start, from which a client reads its progress.
 #[derive(Clone, Debug)]
 pub(super) struct Action {
     pub(super) id: u64,
@@ -105,7 +106,7 @@ impl State {
         self.servers.get(&id)
     }
 
-    /// Names are unique in a project.
+    /// Finds the server with this name, which is unique in a project.
     pub(super) fn named(&self, name: &str) -> Option<&Server> {
         self.servers.values().find(|server| server.name == name)
     }
@@ -118,8 +119,8 @@ impl State {
         server.accepted + self.setup.settings.reads_lag() <= now.elapsed
     }
 
-    /// Between "initializing" and "starting", a server is "off": one action creates it, and another
-    /// one starts it.
+    /// Returns the status that the API shows. Between "initializing" and "starting", a server is "off", because
+    /// one action creates it and another one starts it.
     pub(super) fn status(&self, server: &Server, now: Now) -> &'static str {
         let boot = self.setup.settings.boot();
         let age = now.elapsed.saturating_sub(server.accepted);
@@ -204,8 +205,9 @@ impl State {
             });
         }
         self.servers.insert(id, server.clone());
-        let created = if failed { boot } else { boot / 3 };
-        let mut actions = vec![self.start("create_server", id, created, failure.clone(), now)];
+        let creation_time = if failed { boot } else { boot / 3 };
+        let mut actions =
+            vec![self.start("create_server", id, creation_time, failure.clone(), now)];
         actions.push(self.start("start_server", id, boot, failure, now));
         (server, actions)
     }
@@ -259,7 +261,7 @@ impl State {
     }
 }
 
-/// Returns an empty text if there is no such field.
+/// Returns the text in a field, which is empty if there is no such field.
 pub(super) fn text(body: &Value, field: &str) -> String {
     let text = body.get(field).and_then(Value::as_str);
     text.unwrap_or_default().to_owned()

@@ -30,12 +30,18 @@ async fn call(fake: &Hetzner, request: Request) -> (u16, Value) {
     answer(fake, request).await.into_parts()
 }
 
+async fn status_of(fake: &Hetzner, request: Request) -> u16 {
+    let (status, _) = call(fake, request).await;
+    status
+}
+
 async fn get(fake: &Hetzner, path: &str, query: &[(&str, &str)]) -> (u16, Value) {
     call(fake, Request::new(Verb::GET, path, query, None)).await
 }
 
-async fn no_violations(fake: &Hetzner) {
-    assert_eq!(get(fake, "/fake/violations", &[]).await.1, json!([]));
+async fn assert_no_violations(fake: &Hetzner) {
+    let (_, violations) = get(fake, "/fake/violations", &[]).await;
+    assert_eq!(violations, json!([]));
 }
 
 #[tokio::test]
@@ -68,14 +74,12 @@ async fn a_server_is_created_started_and_deleted_by_actions() {
     assert_eq!(seen, wanted);
     let (status, _) = call(&fake, Request::new(Verb::DELETE, &path, &[], None)).await;
     assert_eq!(status, 200);
-    assert_eq!(
-        get(&fake, &path, &[]).await.1["server"]["status"],
-        "deleting"
-    );
+    let (_, deleting) = get(&fake, &path, &[]).await;
+    assert_eq!(deleting["server"]["status"], "deleting");
     clock.advance(Duration::from_secs(1));
     let (status, gone) = get(&fake, &path, &[]).await;
     assert_eq!((status, &gone["error"]["code"]), (404, &json!("not_found")));
-    no_violations(&fake).await;
+    assert_no_violations(&fake).await;
 }
 
 #[tokio::test]
@@ -88,10 +92,10 @@ async fn a_name_is_used_once_in_a_project_until_its_server_is_gone() {
     assert_eq!((status, code), (409, &json!("uniqueness_error")));
     let path = format!("/v1/servers/{}", created["server"]["id"]);
     call(&fake, Request::new(Verb::DELETE, &path, &[], None)).await;
-    assert_eq!(call(&fake, create("a")).await.0, 409);
+    assert_eq!(status_of(&fake, create("a")).await, 409);
     clock.advance(Duration::from_secs(1));
-    assert_eq!(call(&fake, create("a")).await.0, 201);
-    no_violations(&fake).await;
+    assert_eq!(status_of(&fake, create("a")).await, 201);
+    assert_no_violations(&fake).await;
 }
 
 #[tokio::test]
@@ -101,6 +105,7 @@ async fn a_list_has_pages_names_and_labels() {
     for name in ["a", "b", "c"] {
         call(&fake, create(name)).await;
     }
+    // Returns the names on a page, and the number of the next page.
     let names = async |query: &[(&str, &str)]| {
         let (_, list) = get(&fake, "/v1/servers", query).await;
         let servers = list["servers"].as_array().unwrap();
@@ -113,15 +118,17 @@ async fn a_list_has_pages_names_and_labels() {
             list["meta"]["pagination"]["next_page"].clone(),
         )
     };
-    assert_eq!(names(&[("name", "b")]).await.0, json!(["b"]));
-    assert_eq!(names(&[("label_selector", "team==y")]).await.0, json!([]));
+    let (by_name, _) = names(&[("name", "b")]).await;
+    assert_eq!(by_name, json!(["b"]));
+    let (by_label, _) = names(&[("label_selector", "team==y")]).await;
+    assert_eq!(by_label, json!([]));
     let first = names(&[("label_selector", "team==x"), ("per_page", "2")]).await;
     assert_eq!(first, (json!(["a", "b"]), json!(2)));
     let second = names(&[("per_page", "2"), ("page", "2")]).await;
     assert_eq!(second, (json!(["c"]), json!(null)));
     let (status, _) = get(&fake, "/v1/servers", &[("per_page", "51")]).await;
     assert_eq!(status, 422);
-    no_violations(&fake).await;
+    assert_no_violations(&fake).await;
 }
 
 #[tokio::test]
@@ -147,7 +154,7 @@ async fn requests_that_violate_the_description_are_refused_and_recorded() {
         (Request::new(Verb::GET, "/v1/datacenters", &[], None), 404),
     ] {
         let path = request.path.clone();
-        assert_eq!(call(&fake, request).await.0, wanted, "{path}");
+        assert_eq!(status_of(&fake, request).await, wanted, "{path}");
     }
     let (_, violations) = get(&fake, "/fake/violations", &[]).await;
     assert_eq!(violations.as_array().unwrap().len(), 7, "{violations}");
@@ -190,8 +197,9 @@ async fn the_rate_limit_is_in_every_answer_and_is_enforced() {
         assert_eq!(answer.header("ratelimit-limit"), Some("2"));
         assert_eq!(answer.header("ratelimit-remaining"), Some(remaining));
         assert!(answer.header("x-correlation-id").is_some());
-        assert_eq!(answer.into_parts().0, wanted);
+        let (status, _) = answer.into_parts();
+        assert_eq!(status, wanted);
     }
     clock.advance(Duration::from_mins(30));
-    assert_eq!(call(&fake, list()).await.0, 200);
+    assert_eq!(status_of(&fake, list()).await, 200);
 }
