@@ -157,7 +157,7 @@ COPIES = [
 
 
 def find_mistake(block: Json) -> str | None:
-    """Returns what is wrong with an entry of the table, or None. A sign is one way to recognise the entry's block page."""
+    """Returns what is wrong with a table entry, or None. A sign is one way to recognise the entry's block page."""
     if set(block) != BLOCK_FIELDS or not all(block.values()):
         return f"give it exactly the fields {', '.join(sorted(BLOCK_FIELDS))}, and leave none of them empty"
     if not re.fullmatch("[a-z0-9][a-z0-9-]{0,39}", block["name"]):

@@ -42,7 +42,7 @@ def check_call(call: MethodContext) -> Type:
 
 
 def check_owner(checker: CheckerPluginInterface, holder: Type, field: str, place: Context) -> None:
-    """Reports an error unless the module that is being checked defines the class of `holder`, whose field it changes."""
+    """Reports an error unless the checked module defines the class of `holder`, whose field it changes."""
     assert isinstance(checker, TypeChecker)
     instance = get_proper_type(holder)
     if isinstance(instance, Instance):

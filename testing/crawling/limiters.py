@@ -19,7 +19,7 @@ HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 
 
 class Limiter(Limit):
-    """A real rate limiter in a process. It prints a line for each request: when it ended, its seconds, path and status."""
+    """A real rate limiter in a process. It prints a line per request: when it ended, its seconds, path and status."""
 
     scheme = "https"
 

@@ -45,7 +45,7 @@ class Program:
 
 @dataclass
 class Result:
-    """What a program has done: its printed lines, the hashes of its files, its exit codes, and its actions on the site."""
+    """What a program has done: its printed lines, its files' hashes, its exit codes, and its actions on the site."""
 
     items: list[str]
     files: dict[str, str]

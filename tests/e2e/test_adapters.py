@@ -72,10 +72,7 @@ def client(library, pool, **options):
             case "async curl_cffi":
                 session = AsyncLeaseSession(pool, verify=False, rule=captcha, **options)
         is_sync = library in ("requests", "httpx", "curl_cffi")
-        if is_sync:
-            session = stack.enter_context(session)
-        else:
-            session = runner.run(stack.enter_async_context(session))
+        session = stack.enter_context(session) if is_sync else runner.run(stack.enter_async_context(session))
 
         async def fetch(method, url, body):
             match library:

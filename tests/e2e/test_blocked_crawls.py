@@ -86,10 +86,7 @@ def client(library, pool="six", **options):
                 kind = CurlSession if library == "curl_cffi" else AsyncLeaseSession
                 session = kind(pool, verify=False, **{"raise_refused": False} | options)
         is_sync = library in ("requests", "httpx", "curl_cffi")
-        if is_sync:
-            session = stack.enter_context(session)
-        else:
-            session = runner.run(stack.enter_async_context(session))
+        session = stack.enter_context(session) if is_sync else runner.run(stack.enter_async_context(session))
 
         async def fetch(url, method="GET", headers=None, *, stream=False):
             match library:

@@ -69,7 +69,7 @@ def launch_arguments():
 
 
 def trust_flag(web):
-    """Returns the flag that makes Chromium trust the sites. It caches nothing if it merely ignores a certificate error."""
+    """Returns the flag that makes Chromium trust the sites. It caches nothing if it only ignores certificate errors."""
     key = x509.load_pem_x509_certificate(web.certificate).public_key()
     digest = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()
     return f"--ignore-certificate-errors-spki-list={b64encode(digest).decode()}"

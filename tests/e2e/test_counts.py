@@ -1,4 +1,4 @@
-"""Compares the usage that the server has counted with the requests that a site has seen, and the bytes in its tunnels."""
+"""Compares the usage that the server counted with the requests that a site saw, and the bytes in its tunnels."""
 
 import asyncio
 import gzip

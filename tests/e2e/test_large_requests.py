@@ -76,7 +76,7 @@ def batch(spec: str) -> Request:
 
 
 def requests() -> Iterator[tuple[str, Request]]:
-    """Yields hostile requests with their names. Most shapes come as large as a body may be, and just within `VALUES`."""
+    """Yields named hostile requests. Most shapes come as large as a body may be, and just within `VALUES`."""
     lists = "[" * 50 + "]" * 50
     objects = '{"":' * 49 + "0" + "}" * 49
     selectors = {

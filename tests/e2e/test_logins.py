@@ -251,7 +251,7 @@ def store_file() -> Path:
 
 
 def check_that_new_leases_revive_none(holder: Holder, old: list[str]) -> None:
-    """Checks that the old URLs stay refused after each machine has got at least as many new bindings as it had before."""
+    """Checks that the old URLs stay refused after each machine has at least as many new bindings as it had before."""
     holder.lease("new")
     for _ in range(2 * len(old)):
         holder.rotate("new")

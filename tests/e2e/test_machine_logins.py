@@ -175,7 +175,7 @@ class Machine:
         return put_list(self.server.address, probe_login(KEY, UID, LIST_HOST), body)
 
     def send_list(self, last: int | None, live: tuple[int, ...] = (), uid: str = UID, **fields: Any) -> None:
-        """Sends the next list, with the last token given out and the live ones, and checks that the machine accepts it."""
+        """Sends the next list, with the last issued token and the live ones, and checks that the machine accepts it."""
         serial = next(self._serials)
         assert self.put(signed_list(KEY, login_list(uid, serial, last, live, **fields))) == receipt(serial)
 

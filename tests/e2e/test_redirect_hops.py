@@ -37,7 +37,7 @@ def fail_behind_links(shop, status, times):
 
 
 def assert_only_hops_were_retried(shop, count, times):
-    """Checks that each of `count` links was requested once, and its file retried `times` times through the same exit."""
+    """Checks that each of `count` links was requested once, and its file retried `times` times on the same exit."""
     for number in range(count):
         [link] = requests_for(shop, f"/link/{number}")
         retries = requests_for(shop, f"/file/{number}")[1 : times + 1]

@@ -1,8 +1,9 @@
 """Runs a few short cases of the benchmark `failures`, in which a seed draws a client and the failures of a site and its
 proxies.
 
-A gate is a check that our client's crawl must pass, often in comparison with a simple round robin. These tests leave out the gates about
-time. To look into a failure, run its seed alone: `make bench BENCH=failures SEEDS=17`.
+A gate is a check that our client's crawl must pass, often in comparison with a simple round robin. These tests
+leave out the gates about time. To look into a failure, run its seed alone:
+`make bench BENCH=failures SEEDS=17`.
 """
 
 from pathlib import Path

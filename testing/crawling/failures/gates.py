@@ -84,7 +84,7 @@ def _site_that_refuses_nothing(case: Case, ours: Crawl, round_robin: Crawl) -> I
 
 
 def _vendor_outage(case: Case, ours: Crawl) -> Iterator[Finding]:
-    """Checks that the log quotes the vendor's answer, and that the crawl is at full speed again soon after the outage."""
+    """Checks that the log quotes the vendor's answer, and that the crawl regains full speed soon after the outage."""
     site = ours.network.site
     answer = case.vendor_outage.answer
     if answer == answers.NO_LISTENER:

@@ -82,7 +82,7 @@ class Site:
         return time.monotonic() - self.started
 
     def end_of(self, outage: Outage) -> float:
-        """When the outage ends, in seconds since the start of the crawl. This is infinite until the outage has begun."""
+        """When the outage ends, in seconds since the start of the crawl. It is infinite until the outage begins."""
         if len(self.served) < outage.after_pages:
             return math.inf
         times_of_pages = list(self.served.values())

@@ -204,7 +204,7 @@ def start_site(name: str, port: int) -> None:
 
 
 def start_internet(stack: ExitStack) -> None:
-    """Starts the site, the gateway and the vendor's proxies in the network namespace, and writes the list of proxies."""
+    """Starts the site, the gateway and the vendor's proxies in the network namespace, and writes the proxy list."""
     home = Path.home()
     assert home.name.startswith("own-list-"), "only main() may pass --isolated"
     (home / "hosts").write_text(f"127.0.0.1 localhost {' '.join(HOSTS)}\n")
