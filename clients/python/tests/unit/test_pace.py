@@ -92,7 +92,7 @@ def test_a_refusal_after_which_the_exit_has_worked_counts_without_a_pause():
     assert keeper.report(4)["pace"]["evidence"]["hasPassed"]
 
 
-@pytest.mark.parametrize(("worked_from", "is_witness"), [(0.5, False), (1.5, True)])
+@pytest.mark.parametrize(("worked_from", "other_exit_worked"), [(0.5, False), (1.5, True)])
 def test_only_a_request_that_began_after_the_refusal_shows_that_another_exit_works(worked_from, other_exit_worked):
     keeper = keeper_with(None)
     keeper.refuse(Refusal(0, 1, 403, is_unexplained=True, worked_from=worked_from), 2)
