@@ -72,7 +72,7 @@ async fn an_unhealthy_instance_is_replaced_with_a_longer_wait_each_time() {
     let waiting = wait_until(&proxies, "p", "the backoff", withheld("RemediationBackoff")).await;
     assert_eq!(provider_id(&waiting), provider_id(&second));
     let message = &waiting.condition(c::WITHHELD).unwrap().message;
-    assert!(message.contains("replaced 1 times"), "{message}");
+    assert!(message.contains("replaced 1 time within"), "{message}");
     assert_eq!(env.instances_of(&first).await.len(), 2);
 }
 
