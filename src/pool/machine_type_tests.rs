@@ -3,10 +3,12 @@
 //! is a zone.
 
 use crawl_api::conditions as c;
+use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PlacementPolicy, ProxyPool};
 use crawl_api::proxy::{Phase, Proxy};
 use crawl_api::stock::OutOfStock;
 use jiff::Timestamp;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::deletion_order::{self, Purpose};
@@ -216,4 +218,18 @@ fn an_update_that_deletes_first_begins_with_the_machine_that_it_can_buy_again() 
     let (state, _) = state_with_placements(&pool, &members, &exhausted, 0);
     let choice = deletion_order::choose(&state, Purpose::Replace, 1);
     assert_eq!(choice.members[0].name, "running-0");
+}
+
+#[test]
+fn an_owner_is_not_advised_to_replace_dearer_members_that_leave_anyway() {
+    let pool = default_or_dearer(1);
+    let mut dearer = running(&pool, 1, Some("cpx12"));
+    let since = Timestamp::UNIX_EPOCH.to_string();
+    dearer
+        .annotations_mut()
+        .insert(ANNOTATION_SURPLUS_SINCE.into(), since);
+    let members = [running(&pool, 0, Some("cx23")), dearer];
+    let text = message(&pool, &members, c::PLACEMENTS_MET).unwrap();
+    assert!(text.contains("namely running-1 (surplus)."), "{text}");
+    assert!(text.contains("You need not replace them"), "{text}");
 }

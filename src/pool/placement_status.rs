@@ -60,11 +60,16 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     let mut names: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let mut price = 0;
     let mut preferred_price = 0;
+    let mut are_all_surplus = true;
     // Members that the pool no longer needs count too, because it reuses them before it creates any.
     for member in state.live_members() {
         let later = member.placement.filter(|index| *index > preferred_index);
         if let Some(later) = later.filter(|_| member.readiness != Readiness::NeverProvisioned) {
-            names.entry(later).or_default().push(member.name.clone());
+            let is_surplus = state.surplus.iter().any(|it| it.member.name == member.name);
+            are_all_surplus &= is_surplus;
+            let mark = if is_surplus { " (surplus)" } else { "" };
+            let marked_name = format!("{}{mark}", member.name);
+            names.entry(later).or_default().push(marked_name);
             price = limits::sum([price, member.price]);
             preferred_price = limits::sum([preferred_price, preferred.price()]);
         }
@@ -88,7 +93,9 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
         Some(_) => c::REASON_DEARER_PLACEMENT,
         None => c::REASON_LATER_PLACEMENT,
     };
-    let advice = if preferred.exhausted {
+    let advice = if are_all_surplus {
+        "You need not replace them, because the pool deletes surplus members unless it needs them again".into()
+    } else if preferred.exhausted {
         advice_after_a_recent_refusal()
     } else {
         "They stay until you replace them. Begin with one, because the preferred placement may still have no room".into()
