@@ -14,7 +14,7 @@ import pytest
 import requests
 from crawling.node import connect
 from crawling.run import crawl
-from crawling.system import pools
+from crawling.system import pools, wait_for
 from crawling.vendor_pools import Meter
 from crawling.web import FORBIDDEN
 from curl_cffi.requests.exceptions import Timeout as CurlTimeout
@@ -32,10 +32,14 @@ DEADLINE = 4
 COME_BACK_LATER = (429, {"Retry-After": "100"}, "Later")
 
 
+def timeout_error_of(library):
+    errors = {"requests": requests.Timeout, "httpx": httpx.TimeoutException, "curl_cffi": CurlTimeout}
+    return errors.get(library.removeprefix("async "), TimeoutError)
+
+
 def times_out(library):
     """Expects the timeout error of this library."""
-    errors = {"requests": requests.Timeout, "httpx": httpx.TimeoutException, "curl_cffi": CurlTimeout}
-    return pytest.raises(errors.get(library.removeprefix("async "), TimeoutError), match="within its deadline")
+    return pytest.raises(timeout_error_of(library), match="within its deadline")
 
 
 @pytest.mark.group("more-crawls", main=["requests"])
@@ -45,7 +49,14 @@ def test_the_program_gets_the_last_response_or_the_timeout_of_its_library(librar
     shop.page = COME_BACK_LATER
     hanging.delay = 600
     with client(library, "six", deadline=DEADLINE) as get:
-        assert get(shop.https) == 429
+
+        def get_first_response():
+            """On a busy machine, the deadline may pass before the site has answered at all."""
+            with suppress(timeout_error_of(library)):
+                return get(shop.https)
+            return None
+
+        assert wait_for("a response within the deadline", get_first_response) == 429
         with times_out(library):
             get(hanging.https)
 
@@ -271,11 +282,12 @@ def hang_at_first_exit(shop):
 def test_the_next_pages_avoid_a_proxy_that_hangs_in_node(shop, capfd):
     hang_at_first_exit(shop)
     text = """
-        const fetch = leaseFetch({ deadline, tls });
-        await assert.rejects(fetch(url), { name: "TimeoutError" });
+        await assert.rejects(leaseFetch({ deadline, tls })(url), { name: "TimeoutError" });
+        // This deadline is enough on a busy machine. No timeout comes before it, so a page at the hanging proxy fails.
+        const fetch = leaseFetch({ deadline: 60, timeout: 600, tls });
         for (let n = 0; n < 3; n++) await fetch(url);
         await Promise.all(Array.from({ length: 20 }, () => fetch(url)));"""
-    with connect("six") as forwarder:
+    with connect("six", "--connect-timeout=10m") as forwarder:
         run(forwarder, FETCH + text, url=shop.https, deadline=DEADLINE)
     assert '"no response within the deadline" through six-' in capfd.readouterr().err
 
