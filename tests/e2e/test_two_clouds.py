@@ -172,7 +172,7 @@ def test_the_page_of_hetzner_is_no_dead_end_while_its_default_type_is_sold_out(t
             placements = [{"zone": "nbg1", "machineType": "cx23"}, {"zone": "fsn1", "machineType": "cpx12"}]
             sell_out(hetzner, {"machineType": "cx23"}, {"machineType": "cpx12"})
             change_pool(replicas=5, placements=placements)
-            wait_for("the remedy", lambda: " has cax11, cx33" in conditions()["Ready"])
+            wait_for("the remedy", lambda: "order cax11, cx33" in conditions()["Ready"])
             assert "outside its placements" not in conditions().get("PlacementsMet", "")
             doctor = "kubectl px doctor --pool crawlers/eu"
             advice = wait_for(
