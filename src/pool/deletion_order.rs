@@ -20,8 +20,12 @@ const EQUALLY_URGENT_WITHIN: SignedDuration = SignedDuration::from_mins(1);
 /// Why members have to leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
+    /// The pool has too many members.
     Shrink,
+    /// An update deletes old members whose successors it has created.
     Replace,
+    /// An update deletes old members first, because it has no room for their successors.
+    MakeRoom,
 }
 
 impl Purpose {
@@ -29,7 +33,7 @@ impl Purpose {
     pub(super) fn admits(self, member: &Member) -> bool {
         match self {
             Self::Shrink => !member.is_paused,
-            Self::Replace => {
+            Self::Replace | Self::MakeRoom => {
                 member.is_leaving() && member.outdated != Some(Outdated::BannedButKept)
             },
         }
@@ -50,6 +54,7 @@ pub(super) struct Choice<'a> {
 struct Rank {
     is_drained: Reverse<bool>,
     readiness: Readiness,
+    makes_room: Reverse<bool>,
     due: Option<Timestamp>,
     frees_quota: Reverse<bool>,
     freed_money: Reverse<Price>,
@@ -70,8 +75,10 @@ struct SortKey<'a> {
 /// Chooses the members that leave. Each of these rules decides only among the members that are equal so far:
 ///
 /// 1. Drained members go first, and then those that are not ready.
-/// 2. In a rolling update, the member that has waited longest for its replacement goes first.
-/// 3. An outdated member goes first if it frees a quota that its successor needs. In a spread, the same holds for money.
+/// 2. In a rolling update, the member that has waited longest for its replacement goes first. An
+///    update that has to make room begins at the provider where a deletion can do that.
+/// 3. In an update or a spread, an outdated member goes first if its own placement has reached a
+///    quota. When a spread is updated and lacks money, dearer members go first.
 /// 4. Idle members go first, then those in the fullest placement of a spread, and then those with fewer leases.
 /// 5. Outdated members go first, and then those in the least preferred placement.
 /// 6. Members whose paid time ends soonest go first, and then older ones.
@@ -88,7 +95,8 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
     let is_spread = state.spread.is_some();
     let lacks_money =
         state.headroom.placements.len() < placement::candidates(&state.placements).len();
-    let is_replaced = purpose == Purpose::Replace;
+    let is_replaced = purpose != Purpose::Shrink;
+    let quota_counts = is_spread || is_replaced;
     let money_counts = is_spread && is_replaced && lacks_money;
     let rank = |it: &Member| {
         let due = it.due_since.filter(|_| is_replaced);
@@ -97,9 +105,10 @@ pub(super) fn choose(state: &PoolState, purpose: Purpose, count: usize) -> Choic
         Rank {
             is_drained: Reverse(it.is_drained),
             readiness: it.readiness,
+            makes_room: Reverse(purpose == Purpose::MakeRoom && state.may_free_quota(it)),
             // All members that fall due until `equally_urgent_until` get that same time.
             due: due.and_then(|at| Some(at).max(equally_urgent_until)),
-            frees_quota: Reverse(it.outdated.is_some() && is_at_quota),
+            frees_quota: Reverse(quota_counts && it.outdated.is_some() && is_at_quota),
             freed_money: Reverse(if money_counts { it.price } else { 0 }),
         }
     };

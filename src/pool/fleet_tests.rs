@@ -12,6 +12,7 @@ use crawl_api::conditions::{self as c, ConditionUpdate};
 use crawl_api::names::ANNOTATION_SURPLUS_SINCE;
 use crawl_api::pool::{PoolPlacement, ProxyPool};
 use crawl_api::proxy::{Phase, Proxy, ProxyStatus};
+use crawl_api::stock::OutOfStock;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -24,6 +25,8 @@ use super::state::PoolState;
 use super::tests::{at, cache, known_leases, pool, provisioned};
 use super::{act, read, status};
 
+mod quotas;
+
 /// A pool and its members. Only the exhausted placements and `status.deleteFirst` last from one pass to the next.
 struct Fleet {
     pool: ProxyPool,
@@ -31,6 +34,8 @@ struct Fleet {
     leased: BTreeSet<String>,
     /// How many instances a zone can have.
     quotas: BTreeMap<&'static str, usize>,
+    /// The zones that sell no instance, although the quota has room.
+    sold_out: BTreeSet<&'static str>,
     exhausted: ExhaustedPlacements,
     /// How many members the pool has ever created. It is also the clock for their creation times:
     /// the member with the number n is created at second n.
@@ -63,6 +68,14 @@ fn fail(proxy: &mut Proxy) {
     );
 }
 
+/// Lets the cloud refuse the instance of a member. Only the message tells a lack of stock from a quota.
+fn refuse(proxy: &mut Proxy, message: String) {
+    let mut status = ProxyStatus::default();
+    let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, message);
+    c::set(&mut status.conditions, refused, None, at(0));
+    proxy.status = Some(status);
+}
+
 impl Fleet {
     fn new(spec: Value) -> Self {
         let mut fleet = Self {
@@ -70,6 +83,7 @@ impl Fleet {
             proxies: BTreeMap::new(),
             leased: BTreeSet::new(),
             quotas: BTreeMap::new(),
+            sold_out: BTreeSet::new(),
             exhausted: ExhaustedPlacements::default(),
             created: 0,
             creates_left: usize::MAX,
@@ -195,11 +209,12 @@ impl Fleet {
         let Some(proxy) = self.proxies.values_mut().find(|it| it.status.is_none()) else {
             return false;
         };
-        if proxy.zone().is_some_and(|zone| full.contains_key(zone)) {
-            let mut status = ProxyStatus::default();
-            let refused = ConditionUpdate::new(c::PROVISIONED, false, c::REASON_QUOTA_EXCEEDED, "");
-            c::set(&mut status.conditions, refused, None, at(0));
-            proxy.status = Some(status);
+        let zone = proxy.zone().unwrap_or_default().to_owned();
+        if self.sold_out.contains(zone.as_str()) {
+            let stock = OutOfStock::new(&zone, Some("small"));
+            refuse(proxy, format!("cannot create it: {stock}: request 17"));
+        } else if full.contains_key(zone.as_str()) {
+            refuse(proxy, "the quota is used up".into());
         } else if self.creates_left == 0 {
             return false;
         } else {

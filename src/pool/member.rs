@@ -108,6 +108,8 @@ pub(super) struct Member {
     pub patch: Option<MemberPatch>,
     /// Its status describes an earlier spec, so it may turn out not to be ready.
     pub has_outdated_status: bool,
+    /// The name of the provider that runs its instance.
+    pub provider: Option<String>,
     /// Which of the pool's placements it is in.
     pub placement: Option<usize>,
     /// Where it runs, if the pool has placements and it is in none of them.
@@ -209,6 +211,7 @@ impl Member {
             later_requests: (0..requests.len())
                 .filter(|index| !requests[*index].precedes(proxy))
                 .collect(),
+            provider: proxy.spec.provider.clone(),
             is_drained: proxy.spec.drain,
             is_paused: proxy.spec.paused,
             patch,

@@ -62,10 +62,11 @@ fn describe_later_placements(state: &PoolState) -> Option<(&'static str, String)
     let mut preferred_price = 0;
     let mut are_all_surplus = true;
     // Members that the pool no longer needs count too, because it reuses them before it creates any.
-    for member in state.live_members() {
+    let needed = state.members.iter().map(|member| (member, false));
+    let surplus = state.surplus.iter().map(|it| (&it.member, true));
+    for (member, is_surplus) in needed.chain(surplus) {
         let later = member.placement.filter(|index| *index > preferred_index);
         if let Some(later) = later.filter(|_| member.readiness != Readiness::NeverProvisioned) {
-            let is_surplus = state.surplus.iter().any(|it| it.member.name == member.name);
             are_all_surplus &= is_surplus;
             let mark = if is_surplus { " (surplus)" } else { "" };
             let marked_name = format!("{}{mark}", member.name);

@@ -148,7 +148,12 @@ pub(super) fn plan(state: &PoolState) -> Action {
         Step::Create(count) => create(state, count), // row: roll, surge
         Step::Delete(count) => {
             let delete = |members| Action::Delete(DeletionReason::Outdated, members);
-            choose(state, Purpose::Replace, count, delete)
+            let purpose = if rollout.delete_first {
+                Purpose::MakeRoom
+            } else {
+                Purpose::Replace
+            };
+            choose(state, purpose, count, delete)
         }, // row: roll, retire
     }
 }

@@ -8,8 +8,9 @@
 //! In this file, *old* members are those that have to be replaced, and *new* members are all
 //! others. *Successors* are the new members whose health shows whether the update works. A *surge*
 //! creates members beyond `replicas`. If the cloud or a limit has no room for that, the rollout
-//! *deletes first*. `status.deleteFirst` remembers this until the rollout ends, because trying
-//! again for each member would cost a refused create and a wait.
+//! *deletes first*. `status.deleteFirst` remembers this, because trying again for each member would
+//! cost a refused create and a wait. The rollout surges again when the remaining old members are
+//! at another provider than the quota, because their deletion would make no room.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +90,8 @@ impl Rollout {
         let (old, new): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_leaving());
         // A rollout that deletes first ends only when the last deleted member is replaced.
         let missing = members.len() + expected < desired;
-        let in_progress = !old.is_empty() || (state.delete_first && missing);
+        let awaits_successor = state.delete_first && missing;
+        let in_progress = !old.is_empty() || awaits_successor;
         let room = if in_progress {
             let spares = state.surplus.iter().filter(|it| it.is_spare());
             room_for_successors(state).saturating_add(spares.count())
@@ -99,8 +101,10 @@ impl Rollout {
         let are_all_paused = headroom.limited_by == Some(LimitedBy::PausedPlacements);
         let has_surged = instances > desired;
         let is_limited = room == 0 && !has_surged && !are_all_paused;
-        let cannot_surge = is_limited || is_surge_refused(state, &new);
-        let delete_first = in_progress && (state.delete_first || cannot_surge);
+        let lacks_quota = state.delete_first || is_surge_refused(state, &new);
+        let deletion_makes_room = old.iter().any(|member| state.may_free_quota(member));
+        let delete_first =
+            in_progress && (is_limited || awaits_successor || (lacks_quota && deletion_makes_room));
         let surge = if delete_first || old.is_empty() {
             0
         } else {

@@ -54,6 +54,8 @@ pub(super) struct PoolState {
     pub outdated_paused_terminating: usize,
     /// How far each entry of `replaceRequests` has come.
     pub requests: Vec<RequestProgress>,
+    /// The provider of new members, unless their placement names another.
+    pub template_provider: Option<String>,
     pub placements: Vec<PlacementState>,
     /// The weights of the placements, or `None` if these are an order of preference.
     pub spread: Option<Spread>,
@@ -146,6 +148,7 @@ impl PoolState {
                 None => 0,
             },
             price_per_hour: limits::price_per_hour(placements, &prices),
+            template_provider: pool.spec.template.spec.provider.clone(),
             placements: placements.clone(),
             spread: Spread::of(pool),
             strategy: pool.spec.strategy.clone(),
@@ -183,6 +186,22 @@ impl PoolState {
             .placement
             .filter(|index| !self.placements[*index].placement.paused);
         open.unwrap_or(usize::MAX)
+    }
+
+    /// Whether deleting this member may free a quota for a new one. A quota belongs to one
+    /// provider, so the member must be at a provider that has reached its quota, or at the only
+    /// provider that new members can have.
+    pub(super) fn may_free_quota(&self, member: &Member) -> bool {
+        let is_at_template_provider = member.provider == self.template_provider;
+        if self.placements.is_empty() {
+            return is_at_template_provider;
+        }
+        let has_same_provider = |state: &PlacementState| match &state.placement.provider {
+            Some(provider) => member.provider.as_ref() == Some(provider),
+            None => is_at_template_provider,
+        };
+        let mut at_quota = self.placements.iter().filter(|it| it.has_reached_quota);
+        at_quota.any(has_same_provider) || self.placements.iter().all(has_same_provider)
     }
 
     /// How many members one reconciliation creates, changes or deletes at most.
