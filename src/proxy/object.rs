@@ -32,7 +32,7 @@ pub(super) fn termination_cause(proxy: &Proxy) -> Option<TerminationCause> {
 
 /// Whether the instance is being created, replaced or deleted, according to the object.
 pub(super) fn is_in_transition(proxy: &Proxy) -> bool {
-    is_deleting(proxy) || provider_id(proxy).is_none() || termination_cause(proxy).is_some()
+    is_deleting(proxy) || !proxy.has_instance() || termination_cause(proxy).is_some()
 }
 
 /// Whether an instance may exist although the provider does not show it: the provider has just
@@ -44,7 +44,7 @@ pub(super) fn may_become_visible(
     now: Timestamp,
 ) -> bool {
     let status = proxy.status.as_ref();
-    if provider_id(proxy).is_some() {
+    if proxy.has_instance() {
         status.is_some_and(|status| status.operation.is_some())
             || attempt::is_recent(proxy, consistency_delay, now)
     } else if has_unique_names {

@@ -20,9 +20,7 @@ use crate::providers::Provider;
 
 /// Whether this Proxy has an instance that its deletion would leave behind.
 pub(crate) fn has_lost_finalizer(proxy: &Proxy) -> bool {
-    object::provider_id(proxy).is_some()
-        && !object::is_deleting(proxy)
-        && !object::has_finalizer(proxy)
+    proxy.has_instance() && !object::is_deleting(proxy) && !object::has_finalizer(proxy)
 }
 
 /// Restores a lost finalizer, or else a lost hash, and returns whether it has written anything. The

@@ -163,7 +163,7 @@ async fn read_provider(
 /// its Secrets even while it is paused or its provider fails, because its pool must know whether it
 /// is outdated.
 fn is_member_with_instance(proxy: &Proxy) -> bool {
-    proxy.pool().is_some() && object::provider_id(proxy).is_some()
+    proxy.pool().is_some() && proxy.has_instance()
 }
 
 /// Reads the credentials that the spec asks for. A Proxy that is being deleted usually needs none.

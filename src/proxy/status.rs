@@ -251,8 +251,7 @@ impl Builder<'_> {
         let Pass {
             proxy, observed, ..
         } = *self.pass;
-        let keeps_instance =
-            object::provider_id(proxy).is_some() && self.status.provider_id.is_some();
+        let keeps_instance = proxy.has_instance() && self.status.provider_id.is_some();
         let is_replaceable = keeps_instance && proxy.pool().is_some();
         if is_replaceable && observed.request.is_none() {
             // This pass has nothing to compare.
