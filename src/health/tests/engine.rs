@@ -330,32 +330,44 @@ async fn proxies_that_hang_leave_half_of_the_probe_slots_to_healthy_ones() {
         max_concurrent_probes: 8,
         ..args()
     };
-    let mut harness = Harness::with(64, args).await;
+    let channel_capacity = 64;
+    let mut harness = Harness::with(channel_capacity, args).await;
+    // With this timeout, the probes that hang keep their slots until the healthy proxy is due again.
+    let with_long_timeout = |mut proxy: MonitoredProxy| {
+        proxy.health_check.timeout_seconds = 300;
+        proxy
+    };
     let good = harness
         .create_instance("good", None, Behaviour::Normal)
         .await;
-    harness.first_verdict(proxy("good", good)).await;
+    harness
+        .first_verdict(with_long_timeout(proxy("good", good)))
+        .await;
     let (address, mut connections) = fake_proxies::hanging().await;
     for index in 0..20 {
         let hanging = proxy(&format!("hanging-{index}"), http_endpoint(address));
-        harness.add(hanging).await;
+        harness.add(with_long_timeout(hanging)).await;
     }
     harness.clock.advance(Duration::from_secs(1));
     for _ in 0..4 {
         connections.recv().await.expect("probed");
     }
-    // Sixteen wait for a slot and so do not sleep. The healthy proxy is probed in the meantime.
+    // Four probes wait for their timeout, and the healthy proxy for its next probe. The other
+    // sixteen proxies wait for a slot, and so do not sleep.
     until(async || harness.clock.sleepers() == 5).await;
+
+    // Within one interval, only the probe of the healthy proxy can end.
     let before = harness.ended_probes();
-    for _ in 0..3 {
-        harness.clock.advance(Duration::from_secs(1));
-    }
+    harness.clock.advance(Duration::from_secs(30));
+    until(async || harness.ended_probes() > before).await;
+    assert_eq!(harness.engine.verdict("good").unwrap().healthy, Some(true));
     assert!(
         connections.try_recv().is_err(),
         "half of the slots are in use"
     );
-    assert!(harness.ended_probes() <= before, "no probe has ended");
-    harness.clock.advance(Duration::from_secs(2));
+
+    // The four probes time out, and free their slots.
+    harness.clock.advance(Duration::from_mins(5));
     for _ in 0..4 {
         connections.recv().await.expect("the next four");
     }
