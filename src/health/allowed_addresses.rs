@@ -15,10 +15,12 @@ pub(super) struct AllowedAddresses {
     exceptions: Arc<[IpNet]>,
 }
 
+/// The network `a.b.c.d/prefix`.
 const fn v4(a: u8, b: u8, c: u8, d: u8, prefix: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(a, b, c, d), prefix)
 }
 
+/// The network `first:second::/prefix`.
 const fn v6(first: u16, second: u16, prefix: u8) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::new(first, second, 0, 0, 0, 0, 0, 0), prefix)
 }
@@ -51,6 +53,7 @@ const GLOBAL_UNICAST: Ipv6Net = v6(0x2000, 0, 3);
 const NOT_PUBLIC_V6: [Ipv6Net; 3] = [v6(0x2001, 0, 23), v6(0x2001, 0x0db8, 32), v6(0x3fff, 0, 20)];
 
 impl AllowedAddresses {
+    /// Allows all public addresses, and also those in the networks `exceptions`.
     pub(super) fn public_and(exceptions: Vec<IpNet>) -> Self {
         Self {
             exceptions: exceptions.into(),

@@ -18,7 +18,7 @@ use url::Url;
 
 use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 
-/// The bindings of proxies, by the UID of each. A binding is one lease's use of one proxy, and has a login of its own.
+/// The bindings of each proxy, by the proxy's UID. A binding is one lease's use of one proxy, and has a login of its own.
 pub type BindingsByProxy = HashMap<String, Bindings>;
 
 /// Where the health engine reads client reports, and which logins are live.
@@ -60,7 +60,8 @@ enum FailuresSinceSuccess {
 }
 
 impl ReportOverride {
-    /// Whether reports can outweigh this new failure too. They can for at most `limit`.
+    /// Whether reports can outweigh this new failure together with the earlier ones. `limit` is the longest time for
+    /// which reports may keep a proxy healthy.
     pub(crate) fn is_possible(
         &self,
         url: &Url,
@@ -176,6 +177,7 @@ mod tests {
             };
             history.record(&url("a"), &outcome, at(second));
         }
+        // Reports were first needed at second 1,000, and the limit is 300 seconds.
         assert!(is_possible(&history, 1299));
         assert!(!is_possible(&history, 1300));
         assert!(!history.is_possible(&url("a"), &ProbeFailure::TimedOut, Duration::ZERO, at(1000)));
@@ -185,6 +187,7 @@ mod tests {
     fn a_report_is_recent_for_one_interval_plus_the_step_of_its_time() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let interval = Duration::from_secs(30);
+        // `REPORT_STEP` adds 15 seconds to the interval.
         assert!(is_recent(at(100), interval, at(145)));
         assert!(!is_recent(at(100), interval, at(146)));
         assert!(is_recent(at(100), interval, at(90)), "clocks differ");

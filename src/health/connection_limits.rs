@@ -1,8 +1,10 @@
 //! Recognises that a vendor refuses our probes only because crawlers use all connections that the account allows.
 //!
-//! Each vendor has its own words for that, so we compare proxies instead. If a proxy carries traffic although its probes are
-//! refused, the same refusal says nothing about any proxy of its pool. A proxy that is really refused still becomes unhealthy,
-//! because the proxies with traffic pass their probes or get another answer.
+//! Each vendor words this refusal differently, so we look at traffic instead. If crawlers get pages through a proxy while its
+//! probes are refused, that answer must mean "too many connections". The same answer then does not count against any proxy
+//! of the pool.
+//!
+//! A proxy that is refused for another cause still becomes unhealthy, because no proxy with traffic gets the same answer.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -35,7 +37,8 @@ impl ConnectionLimits {
         interval: Duration,
         now: Timestamp,
     ) -> bool {
-        // The evidence must last until the next probe of that proxy, although reports arrive late and are stored in steps.
+        // The traffic must count until this proxy's next probe, one `interval` later. Reports arrive late, and the lease API
+        // updates their time only once in each `REPORT_STEP`, so two steps are added.
         let explained_by_this_proxy_until =
             last_success.and_then(|time| time.checked_add(interval + REPORT_STEP * 2).ok());
         let mut limits = self.0.lock();

@@ -1,5 +1,6 @@
 //! Direct probes: the same request without the proxy, to find out whether the proxy or the target has
-//! failed.
+//! failed. The *target* is the server that a probe requests. An *echo target* is one of ours, which
+//! answers with the address that the request came from.
 //!
 //! A response is cached for a short time and serves all proxies. A URL is never requested twice at once.
 
@@ -35,6 +36,7 @@ pub(super) enum FailureOrigin {
     Unknown,
 }
 
+/// Sends direct probes, and caches their responses by URL.
 pub(super) struct DirectProber {
     prober: Prober,
     clock: Arc<dyn Clock>,
@@ -151,6 +153,7 @@ impl DirectProber {
                 Ok(cached) => cached
                     .as_ref()
                     .is_some_and(|cached| now.saturating_sub(cached.received) < OWN_IP_MAX_AGE),
+                // The entry is locked, so it is in use.
                 Err(_) => true,
             };
             cache.retain(|_, entry| Arc::strong_count(entry) > 1 || is_fresh(entry));

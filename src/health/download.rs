@@ -1,4 +1,5 @@
-//! Downloads a file from a URL that a user chose, with the address rules and the CAs of probes.
+//! Downloads a file from a URL that a user chose, such as a vendor's list of proxies. It connects only to the addresses
+//! that probes may connect to, and trusts the same certificate authorities.
 //!
 //! Errors never contain the URL or the response, because both may have passwords.
 
@@ -92,6 +93,7 @@ impl Downloader {
             let Some(location) = location.filter(|_| response.status().is_redirection()) else {
                 return read_body(response).await;
             };
+            // A redirect may keep the scheme, or change it to https.
             url = location
                 .to_str()
                 .ok()

@@ -56,6 +56,7 @@ impl Engine {
         )
     }
 
+    /// Like [`Self::new`], but the channel of [`VerdictChanges`] has room for `capacity` changes.
     pub(super) fn with_capacity(
         clock: Arc<dyn Clock>,
         metrics: &Registry,
@@ -158,6 +159,7 @@ impl Engine {
             for (uid, signals) in probe_loops.proxies.take_without_probe_loop() {
                 tasks.spawn(Arc::clone(&probe_loops).run(uid, signals));
             }
+            // A machine with a login for each lease also gets a task that tells it the live logins.
             for (proxy, ended) in probe_loops.proxies.take_without_list_task() {
                 tasks.spawn(Arc::clone(&probe_loops).send_lists(proxy, ended));
             }

@@ -115,8 +115,8 @@ fn parse(path: &Path, bytes: Vec<u8>) -> Result<Reader<Vec<u8>>, GeoIpError> {
         source: Box::new(source),
     };
     let reader = Reader::from_source(bytes).map_err(parse_error)?;
-    // A tree without cycles has one network more than nodes. Some more are possible, because
-    // several parents may share a subtree.
+    // A cycle in the search tree would make the loop below endless, so the networks are counted. A tree
+    // has one network more than it has nodes. The factor 3 leaves room for subtrees with several parents.
     let nodes = usize::try_from(reader.metadata().node_count).unwrap_or(usize::MAX);
     let max_networks = nodes.saturating_mul(3);
     let mut decoded = HashSet::new();
@@ -153,7 +153,7 @@ fn locate(reader: &Reader<Vec<u8>>, ip: IpAddr) -> Result<ExitLocation, MaxMindD
 fn decode_location(found: &LookupResult<'_, Vec<u8>>) -> Result<ExitLocation, MaxMindDbError> {
     let asn: Option<u32> = found.decode_path(&path!["autonomous_system_number"])?;
     let country: Option<String> = found.decode_path(&path!["country", "iso_code"])?;
-    // The code becomes the value of a label.
+    // Only a code of two capital letters is accepted, because it becomes the value of a label.
     let is_code = |text: &String| text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase());
     Ok(ExitLocation {
         country: country.filter(is_code),

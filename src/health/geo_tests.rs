@@ -132,6 +132,7 @@ async fn only_regular_files_of_limited_size_are_read() {
     let geoip = GeoIp::open(std::slice::from_ref(&file)).unwrap().unwrap();
     std::fs::File::create(&file)
         .unwrap()
+        // This makes a sparse file of 1 TiB.
         .set_len(1 << 40)
         .unwrap();
     geoip.reload().await;

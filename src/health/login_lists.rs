@@ -5,8 +5,9 @@
 //! so that an older list cannot replace it. A failure is shown in the condition LoginsOutdated. It never counts as a failed probe,
 //! because an unhealthy machine would be replaced and lose its address.
 //!
-//! The task polls the bindings instead of watching them, because each answer then shows that they are current, and the
-//! released role allows it. It sends no bindings unless it has read them, because an empty list would end every lease.
+//! The task polls the bindings instead of watching them. Each answer then proves that they are current, and the operator
+//! needs no RBAC permission beyond those of earlier releases. If the read fails, the list leaves the bindings out, because
+//! an empty set of bindings would end every lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +44,14 @@ fn end_of_round(now: Duration) -> Duration {
 struct Machine {
     proxy: MonitoredProxy,
     settings: LoginSettings,
-    /// The highest serial that was sent to the machine, or that it has named.
+    /// The highest serial that was sent to the machine, or that the machine has confirmed in an answer.
     serial: i64,
     /// The last list that the machine has accepted, and the monotonic time of that.
     accepted: Option<(LoginList, Duration)>,
 }
 
 impl Machine {
+    /// Builds the list for this machine. `bindings` is `None` if they could not be read.
     fn list(&self, bindings: Option<Bindings>) -> LoginList {
         let mut list = LoginList::default();
         list.proxy_uid.clone_from(&self.proxy.uid);
@@ -102,7 +104,7 @@ impl ProbeLoops {
         loop {
             let result = self.bring_up_to_date(machine, bindings).await;
             let now = self.clock.elapsed();
-            // A machine that boots or is down has a condition for that.
+            // The problem is shown only for a healthy machine. If it boots or is down, the condition Healthy says so.
             let problem = result.err().filter(|_| self.proxies.is_healthy(&uid));
             if problem.is_none() {
                 up_to_date_at = now;

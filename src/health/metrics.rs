@@ -1,7 +1,7 @@
 //! Metrics of the health engine. Each pool has series for the probes of all its members, and so do the
 //! Proxies of a namespace that have no pool. Each proxy also has series of its own, unless they are turned off.
 //!
-//! The series are built from plain numbers at each scrape. The vectors of the library would keep a copy of the
+//! The series are built from plain numbers at each scrape. The metric vectors of the `prometheus` crate would keep a copy of the
 //! help text and of all labels for every proxy.
 
 use std::collections::{BTreeMap, HashMap};
@@ -21,8 +21,8 @@ use super::probe_outcome::{ProbeFailure, ProbeOutcome};
 use super::thresholds::ProbeTime;
 use crate::metrics::probes::{PoolSeries, ProbeCounts, ProbeFamilies, ProxySeries};
 
-/// The shortest time for which a proxy counts as refusing its credentials after it has refused them. So one which
-/// refuses only some probes raises the alert too.
+/// After a proxy has refused its login, it counts as refusing for at least this time, even if later probes succeed.
+/// So a proxy that refuses only some probes raises the alert too.
 const REFUSAL_COUNTS_FOR: Duration = Duration::from_mins(5);
 /// The time without the end of a probe after which a proxy counts as unprobed.
 const UNPROBED_AFTER: Duration = Duration::from_mins(10);
@@ -46,7 +46,7 @@ struct Shared {
 struct State {
     /// Only pools that have members.
     pools: HashMap<Arc<PoolKey>, Pool>,
-    /// The id of the latest member.
+    /// The id of the member that was added last. Each new member gets the next number.
     last_id: u64,
 }
 
@@ -150,7 +150,7 @@ impl ProxyMetrics {
         }
     }
 
-    /// A proxy that needs no probe does not count as unprobed.
+    /// Records that a probe was skipped on purpose, so that the proxy does not count as unprobed.
     pub(super) fn probe_skipped(&self, now: Duration) {
         let mut state = self.shared.state.lock();
         let pool = state.pools.get_mut(&self.pool);
@@ -193,7 +193,7 @@ impl Drop for ProxyMetrics {
 }
 
 impl State {
-    /// Returns the key of the pool, which all its members share.
+    /// Adds a member to a pool. Returns the key of the pool, which all its members share.
     fn insert(&mut self, namespace: &str, pool: &str, id: u64, member: Member) -> Arc<PoolKey> {
         let pool = self.pools.entry(Arc::new(PoolKey {
             namespace: namespace.into(),

@@ -33,6 +33,7 @@ struct Harness {
     metrics: Metrics,
 }
 
+/// Values for `per_proxy`, which says whether each proxy has series of its own.
 const WITH_PROXY_SERIES: bool = true;
 const ONLY_POOL_SERIES: bool = false;
 /// The number of series that a proxy has after a successful probe.
@@ -52,6 +53,7 @@ impl Harness {
         }
     }
 
+    /// Adds a proxy in the namespace `a`. Dropping the result removes it.
     fn add(&self, name: &str, pool: Option<&str>) -> ProxyMetrics {
         self.metrics.add(&ObjectRef::new(name).within("a"), pool)
     }

@@ -29,11 +29,11 @@ use super::secret_users::SecretUsers;
 use super::thresholds::{LatencyUpdates, ProbeHistory, ProbeTime, Thresholds};
 use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy, OutdatedLogins};
 
-/// The shortest time between two publications of a flapping verdict.
+/// The shortest time between two publications of a *flapping* verdict, which keeps changing between healthy and unhealthy.
 const FLAPPING_PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between two probes of a refused login that has never worked, because some vendors lock the account
-/// after several attempts. New credentials are tried without this backoff. So is a login that has worked, because its
-/// account is probably used up, and may get a top-up at any moment.
+/// after several attempts. This backoff does not delay the first probe with new credentials. Nor does it apply to a login
+/// that has worked before: its account is probably used up, and may get a top-up at any moment.
 const AUTH_RETRY_INTERVAL: Duration = Duration::from_mins(5);
 /// The longest time between two probes of a proxy that is starting.
 const STARTING_INTERVAL: Duration = Duration::from_secs(3);
@@ -64,6 +64,7 @@ struct Entry {
     proxy: MonitoredProxy,
     pool: Option<String>,
     history: ProbeHistory,
+    /// Whether successful traffic of clients may outweigh the failed probes.
     report_override: ReportOverride,
     published: HealthVerdict,
     published_at: Option<Duration>,
@@ -177,7 +178,8 @@ impl Entry {
         self.signals.changed.notify_one();
     }
 
-    /// Begins or ends the time without probes, after a probe was recorded.
+    /// Decides after a probe whether the next ones are skipped because of `healthyIntervalSeconds`. If a proxy that was
+    /// skipping probes has failed, this counts it in `failures`.
     fn plan_skips(&mut self, outcome: &ProbeOutcome, failures: &mut PoolFailures, now: Duration) {
         let Some(seconds) = self.proxy.health_check.healthy_interval_seconds else {
             return;
@@ -310,7 +312,8 @@ impl MonitoredProxies {
             .is_some_and(|entry| entry.published.healthy == Some(true))
     }
 
-    /// The namespace of the proxy, if only reported errors would be a reason to probe it now.
+    /// Returns the namespace of the proxy if its next probe may be skipped: `healthyIntervalSeconds` has not passed, and
+    /// its pool shows no outage. The caller then reads the errors that crawlers have reported in that namespace.
     pub(super) fn namespace_if_skipping(&self, uid: &str, now: Duration) -> Option<String> {
         let entries = self.entries.lock();
         let entry = entries.get(uid)?;
@@ -333,7 +336,7 @@ impl MonitoredProxies {
     ) -> Option<Duration> {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(uid)?;
-        // Old errors leave the count, so a lower number may hide new ones.
+        // Any other number causes a probe, even a lower one: old errors expire from the count, and may hide new ones.
         let before = std::mem::replace(&mut entry.reported_errors, errors);
         if errors.is_some() && errors != before {
             return None;
@@ -435,7 +438,7 @@ impl MonitoredProxies {
         }
         let correlated_failure = match correlated_failure {
             None if entry.is_unhealthy() => users.failure_of_vendor(&entry.proxy),
-            known => known,
+            unchanged => unchanged,
         };
         let correlation_changed = entry.history.set_correlated_failure(correlated_failure);
         if changed || correlation_changed {

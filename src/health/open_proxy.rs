@@ -2,7 +2,8 @@
 //!
 //! The spec cannot tell, because an image or a template may ignore the credentials that it is given.
 //!
-//! An open proxy stays leasable, because the operator cannot see an allowlist that makes it safe.
+//! Such a proxy is called *open*, and gets the condition Open. It can still be leased, because a firewall that the operator
+//! does not know of may keep strangers out.
 
 use std::time::Duration;
 
@@ -13,11 +14,13 @@ use super::probe_loop::ProbeLoops;
 use super::probe_outcome::ProbeFailure;
 use super::types::MonitoredProxy;
 
-/// How often a proxy is tested again after it has refused such a request. An open one is tested after each probe.
+/// The time until the next test of a proxy that has refused a request without a password. An open proxy is tested after
+/// each probe.
 pub(super) const RETEST_INTERVAL: Duration = Duration::from_hours(1);
 
 impl ProbeLoops {
-    /// Returns whether the proxy is open to everybody, or `None` if there is no news. A probe of `url` has just succeeded.
+    /// Returns whether the proxy is open to everybody, or `None` if no test is due or the test has shown nothing. Call it
+    /// after a probe of `url` has succeeded.
     pub(super) async fn is_open(&self, proxy: &MonitoredProxy, url: &Url) -> Option<bool> {
         if !proxy.must_need_password {
             return Some(false);
@@ -29,7 +32,8 @@ impl ProbeLoops {
         if !self.proxies.is_open_test_due(&proxy.uid, now) {
             return None;
         }
-        // Leases must not wait for this test. If the verdict cannot be published now, the probe loop does it later.
+        // Publish the result of the probe first, so that leases need not wait for this test. If that is not possible now,
+        // the probe loop does it later.
         let _is_published = self.proxies.publish(&proxy.uid, now);
         let anonymous = MonitoredProxy {
             credentials: None,
@@ -47,7 +51,8 @@ impl ProbeLoops {
                 | ProbeFailure::Connect(_),
             ) => None,
             Err(failure) => {
-                // A passing fault of the target must not clear the condition for an hour.
+                // Only a refusal shows that an open proxy was mended. Otherwise a brief fault of the probed server would
+                // remove the condition Open until the next test, an hour later.
                 let verdict = self.proxies.published_verdict(&proxy.uid);
                 let was_open = verdict.is_some_and(|verdict| verdict.is_open);
                 if was_open && !is_refusal(&failure) {

@@ -79,7 +79,7 @@ impl ProbeLoops {
         let _removed = removed.run_until_cancelled(probe_forever).await;
     }
 
-    /// When to probe a proxy that is new or has changed: within its interval, and at the latest after `max_delay`.
+    /// Returns when to probe a proxy that is new or has changed: within its interval, and at the latest after `max_delay`.
     fn due_within(&self, max_delay: Duration, uid: &str) -> Duration {
         let interval = self.proxies.interval_if_decided(uid);
         let delay = interval.map_or(MAX_DELAY_WITHOUT_VERDICT, |interval| {
@@ -128,6 +128,8 @@ impl ProbeLoops {
                 bytes: 0,
             },
         };
+
+        // Record the probe. After a success, also test whether the proxy is open, which means that it needs no password.
         let outcome = probe.outcome.clone();
         let working_url = probe.url.clone().filter(|_| outcome.failure().is_none());
         self.proxies.record(uid, revision, probe);
@@ -293,8 +295,8 @@ impl ProbeLoops {
     }
 }
 
-/// Removes the exit of a probe if other connections have other exits. Otherwise each probe would write the
-/// status, and leases would count for an exit that they do not have.
+/// Removes the exit IP from the result of a probe through a gateway, where each connection may have another exit.
+/// Otherwise each probe would write the status, and leases would count for an exit that they do not have.
 fn without_changing_exit(success: ProbeSuccess, proxy: &MonitoredProxy, url: &Url) -> ProbeSuccess {
     if proxy.exit.is_static() || success.exit_ip.is_none() {
         return success;

@@ -88,7 +88,7 @@ pub(crate) enum ProbeFailure {
          addresses and to networks in its flag --allow-proxy-cidrs"
     )]
     AddressNotAllowed,
-    /// A SOCKS5 proxy gives no answer that could be quoted.
+    /// The proxy refuses the login. The value is its response, or `None` for SOCKS5, which has no text to quote.
     #[error(
         "the proxy refuses the login{}: check the account at the vendor, and the credentials in its list or in the \
          Secret of spec.auth. At a gateway with sessions, also check the template",
@@ -158,7 +158,7 @@ impl ProbeFailure {
         }
     }
 
-    /// The message, with the URL that was probed if another one may work.
+    /// The message of the failure. It names the probed URL if a probe of another URL might succeed.
     pub(crate) fn describe(&self, url: Option<&Url>) -> String {
         let is_before_request = matches!(
             self,
@@ -227,7 +227,7 @@ impl ProbeFailure {
         self.may_come_from_target()
     }
 
-    /// Whether both probes got a response, and it was wrong in the same way.
+    /// Whether this failure and `other` both come from a response that was wrong in the same way.
     pub(crate) fn is_same_wrong_response(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::UnexpectedStatus(ours), Self::UnexpectedStatus(theirs)) => {
@@ -259,6 +259,7 @@ impl ProbeFailure {
             word.chars()
                 .all(|it| it.is_alphabetic() || "_-,.:".contains(it))
         };
+        // The first word of the quotation is the status code.
         let phrase: Vec<_> = quotation
             .split(' ')
             .skip(1)

@@ -1,4 +1,5 @@
-//! Limits how many probes run at once, and so the number of open sockets.
+//! Limits how many probes run at once, and so the number of open sockets. Each running probe holds one *slot*, which
+//! has nothing to do with the slots of leases.
 //!
 //! Proxies that are not healthy get at most half of the slots. A healthy proxy therefore finds a slot
 //! even if all others hang until they time out.
@@ -54,7 +55,7 @@ mod tests {
     use crate::health::Args;
     use crate::health::schedule::next_due;
 
-    /// A probe takes a second, and that of a dead proxy takes the default timeout.
+    /// No probe may wait long for its slot. A healthy probe takes a second, and that of a dead proxy takes the default timeout.
     #[tokio::test(start_paused = true)]
     async fn the_default_slots_serve_10_000_proxies_of_which_a_tenth_hang() {
         let check = crawl_api::proxy::HealthCheck::default();

@@ -12,9 +12,9 @@ use super::shared_reads::SharedReads;
 
 /// The shortest time between two reads of the reported errors of a namespace.
 const ERRORS_MAX_AGE: Duration = Duration::from_secs(10);
-/// The number of proxies of a pool that suggest an outage of their vendor, if they stop working and no probe succeeds in
-/// between. All must then become unhealthy quickly: a crawler waits for a lease without a time limit, but gives up a page
-/// after five minutes of failing proxies.
+/// If this number of a pool's proxies stop working, and no probe succeeds in between, their vendor probably has an outage.
+/// No proxy of the pool skips probes then, so that all become unhealthy quickly. That saves pages: a crawler waits for a
+/// lease without a time limit, but gives up a page after five minutes of failing proxies.
 const PROXIES_FOR_OUTAGE: u32 = 3;
 
 /// How many requests of crawlers have recently got no response, by the UID of the proxy. All probe loops of a namespace share

@@ -6,7 +6,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-/// The first time after `after` at which this proxy is due, if it is probed once per `interval`.
+/// The first time after `after` at which this proxy is due, if it is probed once per `interval`. Both
+/// times are monotonic.
 pub(super) fn next_due(uid: &str, interval: Duration, after: Duration) -> Duration {
     let interval = interval.as_nanos().max(1);
     let mut hasher = DefaultHasher::new();
@@ -24,6 +25,7 @@ mod tests {
 
     #[test]
     fn probes_are_spread_over_the_interval() {
+        // On average, 10 of the 300 proxies are due in each of the 30 seconds.
         let mut due_in_second = [0; 30];
         for index in 0..300 {
             let due = next_due(&format!("uid-{index}"), INTERVAL, INTERVAL * 7);

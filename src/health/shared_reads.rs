@@ -1,4 +1,5 @@
-//! Lets the tasks of all proxies in a namespace share one read of the lease API.
+//! Lets the tasks of all proxies in a namespace share one read of the lease API. `login_lists` reads the live logins in this
+//! way, and `rare_probes` the errors that crawlers have reported.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ impl<T> Default for SharedReads<T> {
 }
 
 impl<T> SharedReads<T> {
-    /// The cell that the first task fills, while the others wait for it. If a new cell is needed, it lasts until `expires`.
+    /// Returns the cell for the answer about this namespace. Each caller uses `get_or_init` on it, so the first one reads, and
+    /// the others wait for that answer. If the last cell has expired, this creates a new one that lasts until `expires`.
     pub(super) fn cell(
         &self,
         namespace: &str,

@@ -19,7 +19,7 @@ use super::types::{CorrelatedFailure, HealthVerdict, MonitoredProxy, OutdatedLog
 
 /// The shortest time between two changes between healthy and unhealthy, however small the thresholds are.
 const MIN_TIME_BETWEEN_CHANGES: Duration = Duration::from_secs(5);
-/// The most changes within [`FLAPPING_WINDOW`] that do not count as flapping.
+/// A proxy is *flapping* if it changes between healthy and unhealthy more often than this within [`FLAPPING_WINDOW`].
 const MAX_STEADY_CHANGES: usize = 5;
 const FLAPPING_WINDOW: Duration = Duration::from_mins(10);
 
@@ -66,7 +66,7 @@ impl Thresholds {
 /// writing them all would add to that load.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyUpdates {
-    /// The monotonic time at which a whole burst is allowed again.
+    /// The limit is a token bucket, and this is the monotonic time at which the bucket is full again.
     full_at: Duration,
 }
 
@@ -108,7 +108,7 @@ pub(crate) struct ProbeHistory {
     verdict: HealthVerdict,
     successes_in_a_row: u32,
     failures_in_a_row: u32,
-    /// The refusals since the last success that were put down to the vendor's limit on connections.
+    /// How many refusals since the last success were explained by the vendor's limit on connections.
     refusals_at_limit: u32,
     /// The [kind of answer](ProbeFailure::kind_of_answer) that the latest failure had.
     latest_answer: String,
@@ -129,7 +129,8 @@ pub(crate) struct ProbeHistory {
     check_has_changed: bool,
     average_latency: Option<Duration>,
     latency_updated: Option<Duration>,
-    /// The probes that agree with the verdict, since that or the health check last changed.
+    /// The traffic from which the verdict's `probe_bytes` is computed. It counts the successful probes of a healthy proxy
+    /// or the failed ones of an unhealthy proxy, since its health or its health check last changed.
     traffic: TrafficSum,
     /// Start of the wait for the first success.
     monitored_since: Timestamp,
@@ -178,6 +179,7 @@ impl ProbeHistory {
         &self.verdict
     }
 
+    /// Whether the proxy is undecided and still within its start period, in which its machine may be booting.
     pub(crate) fn is_starting(&self, start_period: Duration, now: ProbeTime) -> bool {
         self.verdict.healthy.is_none() && self.monitored_for(now) < start_period
     }
@@ -187,7 +189,8 @@ impl ProbeHistory {
         time.try_into().unwrap_or_default()
     }
 
-    /// Whether a probe has succeeded with the present credentials. The latency says so, because it survives a restart.
+    /// Whether a probe has succeeded with the present credentials. Only a success sets the latency, and the latency
+    /// survives a restart in the status, so it serves as the proof.
     pub(crate) fn login_has_worked(&self) -> bool {
         self.verdict.latency.is_some() && !self.login_is_new
     }
@@ -282,7 +285,7 @@ impl ProbeHistory {
             // Only a lasting change is shown. Causes that alternate, or request IDs in the answers, would write the status
             // after each probe.
             let is_same_cause = self.verdict.reason == reason
-                && self.unhealthy_cause.is_none_or(|known| known == cause);
+                && self.unhealthy_cause.is_none_or(|earlier| earlier == cause);
             let has_new_message = self.verdict.message != message;
             let has_new_answer = has_new_message
                 && self.latest_answer != self.quoted_answer
@@ -491,7 +494,8 @@ impl ProbeHistory {
         self.verdict.is_open = is_open;
     }
 
-    /// Keeps the first message of a reason, because the texts of errors may differ each time.
+    /// Records why the machine's list of logins is outdated, if it is. While the reason stays the same, its first message
+    /// is kept, because the texts of errors may differ each time.
     pub(crate) fn set_outdated_logins(&mut self, outdated: Option<OutdatedLogins>) {
         let shown = &mut self.verdict.outdated_logins;
         if shown.as_ref().map(|it| &it.reason) != outdated.as_ref().map(|it| &it.reason) {
@@ -526,7 +530,8 @@ impl ProbeHistory {
         self.successes_in_a_row = 0;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         if failure.may_be_connection_limit() {
-            // The refusals have outlasted the traffic, so the earlier ones were real too.
+            // The proxy still refuses probes, but no traffic explains that any more. So the earlier refusals, which the
+            // limit on connections seemed to explain, count as failures too.
             let earlier = std::mem::take(&mut self.refusals_at_limit);
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(earlier);
         }

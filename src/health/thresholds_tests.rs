@@ -167,6 +167,7 @@ fn the_time_of_a_change_is_the_end_of_the_last_probe_that_was_needed() {
     let mut history = new_history();
     record_all(&mut history, DEFAULTS, "++rrrr");
     let verdict = history.verdict();
+    // Probes are ten seconds apart, so the third failure is at second 40.
     assert_eq!(verdict.since, at(40).wall);
     assert_eq!(verdict.last_probe, Some(at(40).wall));
 }
@@ -187,6 +188,7 @@ fn a_new_exit_ip_changes_the_verdict_and_a_missing_one_does_not() {
 
 #[test]
 fn the_latency_is_updated_after_a_minute_if_it_changed_much() {
+    // Each row has the first latency and the later one, in milliseconds.
     for (first, then, is_updated) in [
         // Much is more than 20 ms and more than half.
         (10, 29, false),
@@ -383,6 +385,7 @@ fn only_an_unhealthy_proxy_has_a_correlated_failure() {
     assert_eq!(history.verdict().correlated_failure, None);
 }
 
+/// The thresholds of a proxy whose machine has ten minutes to boot.
 const NEW_INSTANCE: Thresholds = Thresholds {
     start_period: Duration::from_mins(10),
     ..DEFAULTS

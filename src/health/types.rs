@@ -29,7 +29,7 @@ pub struct MonitoredProxy {
     pub logins: Option<LoginSettings>,
     /// Whether nothing but a password keeps strangers out. The engine then tests that the proxy needs one.
     pub must_need_password: bool,
-    /// Whether all clients have the same exit as probes.
+    /// Whether the proxy has one exit, or is a gateway whose connections have different exits.
     pub exit: Exit,
     /// Name of the Secret with the credentials, in the namespace of the Proxy.
     pub credentials_secret: Option<String>,
@@ -50,8 +50,9 @@ pub struct MonitoredProxy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginSettings {
     pub key: SigningKey,
-    /// The hosts of the spec's target lists.
+    /// The hosts in `spec.allowedTargets`.
     pub allowed_targets: Vec<String>,
+    /// The hosts in `spec.deniedTargets`.
     pub denied_targets: Vec<String>,
     /// Whether the machine keeps running when the Proxy is deleted. It is then told that all logins have ended.
     pub outlives_proxy: bool,
@@ -71,7 +72,7 @@ impl MonitoredProxy {
         self.logins.as_ref().map(|logins| &logins.key)
     }
 
-    /// Whether probes of the other proxy log in as those of this one do.
+    /// Whether both proxies are probed with the same credentials or key.
     pub(super) fn has_same_login(&self, other: &Self) -> bool {
         self.credentials == other.credentials && self.key() == other.key()
     }

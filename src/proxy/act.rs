@@ -145,7 +145,8 @@ fn reserve_budget(
             retry_after: failure.retry_after,
         });
     }
-    // If a probe target is down, all proxies are unhealthy at once. Those that have worked before probably still do.
+    // If a probe target is down, all proxies are unhealthy at once. A proxy that has worked
+    // before probably still works. Only a successful probe sets the latency.
     let correlated = proxy.condition(conditions::CORRELATED);
     let is_probe_target_down = correlated.is_some_and(|condition| {
         condition.status == "True" && condition.reason == conditions::REASON_DIRECT_PROBE_FAILED
@@ -219,6 +220,7 @@ impl Executor<'_> {
         Api::namespaced(self.ctx.client.clone(), &namespace)
     }
 
+    /// Remembers the resourceVersion that a write has returned, because the next write must name it.
     fn record_write(&mut self, resource_version: Option<String>) {
         let states = &self.ctx.states;
         states.record_write(self.proxy, resource_version.as_deref());
@@ -256,6 +258,7 @@ impl Executor<'_> {
         Ok(Effect::Nothing)
     }
 
+    /// Copies the credentials that the instance accepts into a Secret that the Proxy owns.
     async fn keep_credentials(&self) {
         if let Some(credentials) = self.observed.instance_credentials.clone() {
             instance_credentials::keep(self.ctx, self.proxy, self.observed, credentials).await;
@@ -298,15 +301,17 @@ impl Executor<'_> {
         Ok(Effect::Nothing)
     }
 
-    /// Writes the metadata that the Secret with the credentials lacks. It does not if the instance
-    /// may be outdated, because the status of such a Proxy has to keep naming the present version
-    /// of the Secret.
+    /// Restores the metadata that ties the Secret with the credentials to this Proxy. This is skipped
+    /// if the instance may be outdated: the write would give the Secret a new resourceVersion, but
+    /// the status of an outdated instance keeps naming the old one.
     async fn mark_secret(&self) {
         if !instance::may_be_outdated(self.proxy, self.observed) {
             secrets::write_missing_marks(&self.ctx.client, self.proxy, &self.observed.auth).await;
         }
     }
 
+    /// Creates the instance, and records the result in the budgets. If the provider fails, the
+    /// error is put into `self.failure`.
     async fn create(&mut self) -> Result<Effect, Error> {
         let (Some(request), Some(provider)) =
             (&self.observed.request, self.ctx.provider_of(self.proxy))
@@ -474,7 +479,8 @@ impl Executor<'_> {
             self.ctx.budgets.record_lost(self.proxy, &*self.ctx.clock);
         }
         self.failure = self.read_operation_error().await;
-        // An instance that was only missing from an answer may appear again.
+        // Only a lack of quota proves that the create has made no instance. Otherwise the instance
+        // may just have been missing from an answer, so later passes must search for it.
         let class = self.failure.as_ref().map(|failure| failure.class);
         let creates = if class == Some(ErrorClass::Quota) {
             Creates::Inherited
@@ -511,6 +517,8 @@ impl Executor<'_> {
         }
     }
 
+    /// Lets the deletion of the Proxy finish. With `deletionPolicy: Abandon`, it first records the
+    /// instance that stays at the provider.
     async fn remove_finalizer(&mut self) -> Result<Effect, Error> {
         let abandoned = self.proxy.spec.deletion_policy == DeletionPolicy::Abandon;
         if !abandoned {

@@ -56,6 +56,7 @@ struct Cloud {
 }
 
 impl Cloud {
+    /// The instances that reads show. A new one appears a second before [`DELAY`] has passed.
     fn visible(&self) -> Vec<Instance> {
         let lag = DELAY.saturating_sub(Duration::from_secs(1));
         let mut instances = self.instances.lock().clone();
@@ -195,6 +196,7 @@ impl Test {
         self.cloud.server.read(self.names[0])
     }
 
+    /// The attempt number of each create that the cloud has received, in their order.
     fn attempts(&self) -> Vec<u32> {
         self.cloud.attempts.lock().clone()
     }
@@ -273,7 +275,7 @@ async fn after_a_refusal_the_next_attempt_follows_without_the_delay() {
 
 #[tokio::test]
 async fn a_create_that_waits_for_the_rate_limit_stores_no_attempt() {
-    // The first ten use up the burst.
+    // The rate limit below allows a burst of ten creates, so the eleventh Proxy, `p`, has to wait.
     let names = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "p"];
     let mut test = Test::new(names, &[]).await;
     let limits = Limits {
@@ -379,6 +381,7 @@ async fn an_instance_that_is_being_deleted_is_neither_preempted_nor_used_again()
     for shown in [InstanceState::Stopped, InstanceState::Running] {
         let mut test = replacing(shown).await;
         let mut reverted = Proxy::clone(&test.proxy());
+        // The spec gets its original port back while the instance is being deleted.
         reverted.spec.port = 3128;
         test.cloud.server.put(&reverted);
         test.step().await;

@@ -5,8 +5,10 @@
 //! The functions here do no I/O, and [`budget_state`](super::budget_state) provides their input.
 //!
 //! An action that a budget holds back is shown in its own condition, `Withheld`, because a reason
-//! in `Provisioned` or `Healthy` would hide why the instance is in its state. `kubectl px resume`
-//! acknowledges a mass deletion with a time and not with a switch, which somebody would leave on.
+//! in `Provisioned` or `Healthy` would hide why the instance is in its state.
+//!
+//! After a mass deletion, the user allows creates again with `kubectl px resume`. That command
+//! records a time, `resumed_at`, and earlier losses no longer count. A switch might be left on.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -17,20 +19,20 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use runtime_kit::plural::count;
 
-/// Of this number of proxies, one may be unavailable while working instances are replaced. Even a
-/// smaller fleet may have one.
+/// While working instances are replaced, one in `DISRUPTION_SHARE` proxies of a fleet may be
+/// unavailable, and always at least one.
 const DISRUPTION_SHARE: usize = 10;
-/// Of this number of proxies, one may fail before unhealthy instances are no longer replaced. Even
-/// a smaller fleet may have one.
+/// Unhealthy instances are replaced only while at most one in `REMEDIATION_SHARE` proxies of a fleet
+/// fails. A single failing proxy is always within this limit.
 const REMEDIATION_SHARE: usize = 5;
-/// Of this number of proxies, one may lose its instance within [`LOSS_WINDOW`] before lost
-/// instances are no longer created again.
+/// An instance is *lost* if something other than the operator has deleted it. Lost instances are
+/// created again only while at most one in `LOSS_SHARE` proxies of a fleet has lost its instance.
 const LOSS_SHARE: usize = 5;
 /// The smallest number of losses that can stop new creates.
 const LOSS_MINIMUM: usize = 3;
-/// How long a lost instance counts after another one was created.
+/// How long a loss still counts against [`LOSS_SHARE`] if the proxy already has a new instance.
 pub(super) const LOSS_WINDOW: Duration = Duration::from_mins(10);
-/// How long a failed instance of a proxy counts.
+/// How long an entry of `status.instanceFailures` is kept, and delays the next replacement.
 pub(super) const FAILURE_WINDOW: SignedDuration = SignedDuration::from_hours(1);
 /// The window of `limits.createsPerHour`.
 pub(super) const CREATES_WINDOW: Duration = Duration::from_hours(1);
@@ -79,17 +81,17 @@ pub(super) struct Fleet {
 }
 
 impl FleetMember {
-    /// Losses up to `resumed_at` do not count.
+    /// Reads the member's state from the status of its Proxy. Losses up to `resumed_at` do not count.
     pub(super) fn new(proxy: &Proxy, resumed_at: Option<Timestamp>) -> Self {
-        let is = |type_, status| {
+        let has_status = |type_, status| {
             proxy
                 .condition(type_)
                 .is_some_and(|condition| condition.status == status)
         };
         Self {
             uid: proxy.uid().unwrap_or_default(),
-            available: is(c::READY, "True"),
-            failing: is(c::HEALTHY, "False") || has_failed_since_ready(proxy),
+            available: has_status(c::READY, "True"),
+            failing: has_status(c::HEALTHY, "False") || has_failed_since_ready(proxy),
             lost: lost_at(proxy).is_some_and(|at| resumed_at.is_none_or(|resumed| at > resumed)),
         }
     }
@@ -215,7 +217,10 @@ fn check_backoff(failures: &[InstanceFailure], now: Timestamp) -> Result<(), Wit
     let Some(last) = times.iter().max() else {
         return Ok(());
     };
-    let exponent = u32::try_from(times.len() + 1).unwrap_or(u32::MAX).min(6);
+    let max_exponent = 6; // 2^6 is 64 minutes
+    let exponent = u32::try_from(times.len() + 1)
+        .unwrap_or(u32::MAX)
+        .min(max_exponent);
     let pause = SignedDuration::from_mins(1_i64 << exponent);
     let due = last.checked_add(pause).unwrap_or(Timestamp::MAX);
     let left = due.duration_since(now);

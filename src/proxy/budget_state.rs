@@ -25,8 +25,8 @@ use super::failed_creates::{CreateFailure, FailedCreates, Place};
 /// How long a reserved replacement counts if the object never shows it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size up to which a fleet's members are counted again for each one that waits. In a larger
-/// fleet that would take too long, so the result is reused.
+/// The largest fleet whose members are counted anew for each request for a budget. In a larger
+/// fleet that would take too long, so a denial is reused for [`DENIAL_LASTS`].
 const SMALL_FLEET: usize = 100;
 /// How long a large fleet reuses the result that a budget is used up, unless its pool changes.
 const DENIAL_LASTS: Duration = Duration::from_secs(1);
@@ -190,10 +190,11 @@ impl Budgets {
         result
     }
 
-    /// The withheld members that should be reconciled after a change of their pool. After a new
-    /// spec or `kubectl px resume`, these are all. A new status matters only to those that wait for
-    /// other members, and makes room for few, so a large pool wakes only some. The others try again
-    /// at their next poll.
+    /// The withheld members that should be reconciled after a change of their pool.
+    ///
+    /// A new spec or `kubectl px resume` wakes all withheld members. A new status of the pool only
+    /// helps members that wait for other members, and only a few can then proceed. So a large pool
+    /// wakes at most [`SMALL_FLEET`] of these, and the rest try again at their next poll.
     pub(super) fn members_to_wake(&self, pool: &ProxyPool) -> Vec<ObjectRef<Proxy>> {
         let key = FleetKey {
             namespace: pool.namespace(),
@@ -221,7 +222,8 @@ impl Budgets {
         members
     }
 
-    /// Ends the reservation of a replacement that the object shows.
+    /// Ends the reservation of a replacement. The status of the Proxy shows the replacement by now,
+    /// so it counts without a reservation.
     pub(super) fn confirm_replacement(&self, proxy: &Proxy) {
         self.edit(proxy, |state, uid| {
             state.replacing.remove(&uid);
@@ -292,6 +294,7 @@ impl Budgets {
         });
     }
 
+    /// Calls `change` with the state of this proxy's fleet and with the proxy's UID.
     fn edit(&self, proxy: &Proxy, change: impl FnOnce(&mut BudgetState, String)) {
         let mut states = self.states.lock();
         let state = states.entry(FleetKey::of(proxy)).or_default();
@@ -366,7 +369,8 @@ impl BudgetState {
             .retain(|_, (at, _)| within(*at, budget::LOSS_WINDOW));
         self.creating
             .retain(|_, at| within(*at, budget::CREATES_WINDOW));
-        // The first entry is about the oldest. Checking all of them each time would take too long.
+        // Checking all entries of `created` each time would take too long. They are roughly in the
+        // order of their times, so the list is cleaned only when its first entry has expired.
         let is_recent = |(at, _): &(Duration, String)| within(*at, budget::CREATES_WINDOW);
         if !self.created.first().is_none_or(is_recent) {
             self.created.retain(is_recent);

@@ -98,6 +98,7 @@ fn two_passes_cannot_reserve_the_same_place_and_a_reservation_expires() {
     let clock = clock();
     let reserve = |index: usize| try_reserve(&budgets, &members[index], Budget::Replace, &clock);
     assert_eq!(reserve(0), None);
+    // In a pool of three, only one member may be replaced at a time.
     assert_eq!(reserve(1), Some("DisruptionBudget"));
     assert_eq!(reserve(0), None, "the same one may ask again");
     clock.advance(RESERVATION_TIMEOUT);
@@ -135,6 +136,7 @@ fn a_mass_deletion_stops_creates_until_the_pool_is_resumed() {
         annotations.insert(names::ANNOTATION_RESUME.into(), text.into());
         reserve(&budgets(&pool, &members))
     };
+    // 00:01:40 is second 100, when the instances were lost.
     assert_eq!(resumed("1970-01-01T00:01:40Z"), None);
     assert_eq!(
         resumed("1970-01-01T00:01:39Z"),
@@ -151,6 +153,7 @@ fn a_loss_counts_for_ten_minutes_after_a_new_instance_was_created() {
     let clock = clock();
     let reserve = || try_reserve(&budgets, &members[0], Budget::Create, &clock);
     assert_eq!(reserve(), None);
+    // With these two, three members have lost an instance, which is the least that stops creates.
     budgets.record_lost(&members[1], &clock);
     budgets.record_lost(&members[2], &clock);
     assert_eq!(reserve(), Some("MassExternalDeletion"));
@@ -192,8 +195,10 @@ fn a_refused_create_does_not_count() {
     let fail = |failure| budgets.record_create_failure(&members[0], failure, clock.elapsed());
     assert_eq!(reserve(0), None);
     assert_eq!(reserve(1), Some("CreateLimit"));
+    // The create is refused at once, which frees the one create that the limit allows.
     fail(CreateFailure::Refused);
     assert_eq!(reserve(0), None);
+    // The next create is accepted, and refused later.
     budgets.record_created(&members[0]);
     assert_eq!(reserve(1), Some("CreateLimit"));
     fail(CreateFailure::Refused);
@@ -268,6 +273,7 @@ fn a_new_status_of_a_large_pool_wakes_few_members_and_a_new_spec_wakes_all() {
         let mut pool = pool(None);
         let members = waiting_members(reason);
         let budgets = budgets(&pool, &members);
+        // The first call sees a new generation of the pool. The second one stands for a new status.
         for generation in 1..3 {
             pool.metadata.generation = Some(generation);
             assert_eq!(budgets.members_to_wake(&pool).len(), members.len());

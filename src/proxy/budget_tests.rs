@@ -112,6 +112,7 @@ fn the_kth_replacement_within_an_hour_waits_two_to_the_k_minutes() {
     );
     assert_eq!(reason(second), Some("RemediationBackoff"));
     assert_eq!(reason(verdict(&[0], 4 * minute)), None);
+    // The third replacement waits 8 minutes after the second, and the fourth 16 after the third.
     assert!(verdict(&[0, 4 * minute], 12 * minute - 1).is_err());
     assert!(verdict(&[0, 4 * minute], 12 * minute).is_ok());
     assert!(verdict(&[0, 4 * minute, 12 * minute], 28 * minute - 1).is_err());
@@ -121,6 +122,8 @@ fn the_kth_replacement_within_an_hour_waits_two_to_the_k_minutes() {
 /// Otherwise a broken cloud-init would replace instances without end.
 #[test]
 fn after_a_second_failure_of_cloud_init_the_instance_stays_until_a_change_or_a_resume() {
+    // The arguments of `verdict` are the earlier failures, the present generation of the spec, and the
+    // second of the last `kubectl px resume`. This failure was at second 100, in generation 4.
     let list = instance_failures(&[100], "BootstrapFailed");
     let verdict = |list: &[InstanceFailure], generation, resumed: Option<i64>| {
         reason(check_cloud_init(list, Some(generation), resumed.map(at)))
@@ -193,6 +196,7 @@ fn the_limit_on_creates_ends_an_hour_after_the_oldest() {
     assert_eq!(check_create_limit(&fleet(1), 3, &ages[..2]), Ok(()));
     let full = check_create_limit(&fleet(1), 3, &ages).unwrap_err();
     assert_eq!(full.reason, "CreateLimit");
+    // The oldest create is 50 minutes old.
     assert_eq!(full.retry_after, Some(Duration::from_mins(10)));
 }
 

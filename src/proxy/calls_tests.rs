@@ -39,6 +39,7 @@ const BOOT: Duration = Duration::from_mins(4);
 /// The time for which reads do not show a new instance.
 const LAG: Duration = Duration::from_secs(4);
 
+/// How many calls of each kind the cloud has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Calls {
     creates: usize,
@@ -144,6 +145,7 @@ impl Provider for Cloud {
     }
 }
 
+/// A fake cloud, a fake API server, and one pool whose members have these `names`.
 struct Test {
     cloud: Arc<Cloud>,
     server: Arc<Server>,
@@ -284,6 +286,7 @@ async fn a_member_that_waits_for_a_budget_or_for_quota_costs_only_its_creates() 
         *test.cloud.fault.lock() = Some(ErrorClass::Quota);
         test.add_members(3, &with_generated_credentials());
         let steps = test.finish(&test.start(), Duration::from_mins(2)).await;
+        // The third member waits an hour for `createsPerHour`. One of the four creates was refused.
         assert!(steps > 30, "{steps}");
         test.assert_only_creates(4, steps);
     }
@@ -300,6 +303,7 @@ async fn a_member_that_does_not_wait_is_written_three_times_and_has_no_events() 
         test.add_members(1, &spec);
         let steps = test.finish(&test.start(), STEP).await;
         test.assert_only_creates(1, steps);
+        // The three writes are the finalizer, the id of the instance, and its address.
         assert_eq!(test.server.counts().writes, 3 + secret_writes);
         assert_eq!(test.server.counts().events, 0);
     }
@@ -412,5 +416,6 @@ async fn members_that_wait_across_a_change_of_leader_stop_searching() {
     }
     let calls = test.cloud.calls.lock();
     assert_eq!(calls.creates, 1);
+    // Each member searches once, in case the earlier leader has sent a create for it.
     assert_eq!(calls.searches, 5);
 }

@@ -58,7 +58,8 @@ pub enum TemplateError {
          could use the proxy: name the networks of the crawlers and of the operator, which sends probes"
     )]
     Open(&'static str),
-    /// No proxy server can be configured with these credentials.
+    /// No proxy server can be configured with these credentials. The values are the field, such as
+    /// `password`, and what is wrong with it.
     #[error("the {0} in the Secret of auth {1}: change it")]
     Unusable(&'static str, &'static str),
     /// The proxy server of this template cannot be configured with these credentials.
@@ -73,8 +74,10 @@ pub enum TemplateError {
 /// The names of all placeholders, for the message of [`TemplateError::Unknown`].
 const PLACEHOLDERS: &str = "port, allowedCIDRs, usernameBase64, passwordBase64, usernamePlain, passwordPlain, leaseKeyBase64";
 
+/// The texts with which every placeholder begins and ends.
 const OPEN: &str = "{{proxy.";
 const CLOSE: &str = "}}";
+/// These two prefixes match both the `Base64` and the `Plain` form of their placeholder.
 const PASSWORD_PLACEHOLDER: &str = "{{proxy.password";
 const USERNAME_PLACEHOLDER: &str = "{{proxy.username";
 const KEY_PLACEHOLDER: &str = "{{proxy.leaseKeyBase64}}";
@@ -82,7 +85,7 @@ const KEY_PLACEHOLDER: &str = "{{proxy.leaseKeyBase64}}";
 /// Checks that the server of a template can check this kind of login.
 ///
 /// # Errors
-/// The template is for the other kind.
+/// The template is for one shared password and `kind` asks for a login for each lease, or the reverse.
 pub fn check_logins(template: &str, kind: LoginKind) -> Result<(), TemplateError> {
     let has_key = template.contains(KEY_PLACEHOLDER);
     let has_password =
@@ -111,15 +114,15 @@ pub fn render(template: &str, values: &Values<'_>) -> Result<String, TemplateErr
     let needs_login = template.contains(PASSWORD_PLACEHOLDER) || template.contains(KEY_PLACEHOLDER);
     let mut out = String::with_capacity(template.len());
     let mut rest = template;
-    while let Some((before, from)) = rest.split_once(OPEN) {
+    while let Some((before, after_open)) = rest.split_once(OPEN) {
         out.push_str(before);
-        let line = from.split('\n').next().unwrap_or_default();
+        let line = after_open.split('\n').next().unwrap_or_default();
         let (name, _) = line.split_once(CLOSE).ok_or(TemplateError::Unclosed)?;
         if name == "allowedCIDRs" && !needs_login {
             check_networks(values.allowed_cidrs)?;
         }
         out.push_str(&value(name, values)?);
-        rest = &from[name.len() + CLOSE.len()..];
+        rest = &after_open[name.len() + CLOSE.len()..];
     }
     out.push_str(rest);
     Ok(out)

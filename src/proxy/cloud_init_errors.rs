@@ -1,4 +1,5 @@
-//! Finds the error of cloud-init in the console output of an instance.
+//! Finds the error of cloud-init in the console output of an instance, so that the conditions of
+//! its Proxy can say why it has never become healthy.
 //!
 //! Returns only the line with the error, because scripts may have printed secrets in other lines.
 
@@ -8,7 +9,7 @@ use crawl_api::proxy_credentials::Credentials;
 const MAX_LENGTH: usize = 200;
 /// The text that stands in for a secret.
 const MASK: &str = "***";
-/// The text between the message of a condition and the line.
+/// The text between the message of a condition and the error line that is appended to it.
 const SEPARATOR: &str = "; cloud-init reports on the console: ";
 
 /// Finds the line in which cloud-init reports an error. Masks the credentials in it.
@@ -22,12 +23,12 @@ pub(super) fn find_error(console: &str, credentials: Option<&Credentials>) -> Op
     Some(shorten(&mask(line.trim(), credentials)))
 }
 
-/// Appends the line to the message of a condition.
+/// Appends an error line from the console to the message of a condition.
 pub(super) fn append(message: &str, line: &str) -> String {
     format!("{message}{SEPARATOR}{line}")
 }
 
-/// Removes the line from the message of a condition.
+/// Returns the message of a condition without the error line that [`append`] has added.
 pub(super) fn strip(message: &str) -> &str {
     message.split(SEPARATOR).next().unwrap_or_default()
 }

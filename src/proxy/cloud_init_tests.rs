@@ -16,6 +16,7 @@ fn credentials(username: &str, password: &str) -> Credentials {
     }
 }
 
+/// Fills in a template with these credentials and the port 8128.
 fn rendered(template: &str, credentials: &Credentials) -> Result<String, TemplateError> {
     let values = Values {
         port: 8128,
@@ -26,6 +27,7 @@ fn rendered(template: &str, credentials: &Credentials) -> Result<String, Templat
     render(template, &values)
 }
 
+/// Reads the template of this name from `config/cloud-init`.
 fn template(name: &str) -> String {
     let path = format!(
         "{}/config/cloud-init/{name}.yaml",

@@ -64,8 +64,8 @@ pub fn error_policy(proxy: Arc<Proxy>, error: &Error, ctx: Arc<Context>) -> Next
     Next::requeue(delay)
 }
 
-/// The time until the next pass if this one found an outdated cache. The change that the cache
-/// lacks starts a pass too.
+/// The time until the next pass if the cached Proxy lacks the operator's own last write. Usually
+/// the watch delivers that write sooner, which also starts a pass.
 const CACHE_RETRY: Duration = Duration::from_secs(1);
 
 /// The number of failed passes in a row at which the log gets a warning.
@@ -103,6 +103,8 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         ctx.health.remove(&proxy.uid().unwrap_or_default());
         return Ok(Next::await_change());
     }
+
+    // Compute and write the status.
     let prepares_create = matches!(
         outcome.action,
         Action::AddFinalizer | Action::GenerateCredentials
@@ -132,6 +134,8 @@ async fn run_pass(ctx: &Context, proxy: &Proxy) -> Result<Next, Error> {
         write_status(ctx, proxy, &status, outcome.resource_version).await?;
         ctx.in_memory.forget_unpublished(proxy);
     }
+
+    // Update the state in memory, which has to wait until the status is written.
     if let Some(failure) = outcome.create_failure {
         let elapsed = ctx.clock.elapsed();
         ctx.budgets.record_create_failure(proxy, failure, elapsed);
@@ -180,6 +184,7 @@ async fn write_status(
         .unwrap_or_default();
     let after = &status.conditions;
     let events = &ctx.events;
+    // The ordinary start of a pool's member publishes fewer events.
     if proxy.pool().is_some() && status.instance_failures.is_empty() {
         events
             .publish_new_member_transitions(proxy, before, after)
@@ -235,7 +240,7 @@ fn schedule_next(
         Action::PublishEndpoint | Action::AwaitBudget => {
             let withheld = outcome.withheld.as_ref();
             let retry_after = withheld.and_then(|withheld| withheld.retry_after);
-            // No event marks the end of this timeout.
+            // No watch event marks the end of `unhealthyTimeoutSeconds`, so a pass must be due then.
             let timeout = instance::time_to_recover(proxy, observed, now);
             let waits = [retry_after, timeout.filter(|left| !left.is_zero())];
             waits.into_iter().flatten().fold(next_poll, Duration::min)

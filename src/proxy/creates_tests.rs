@@ -263,8 +263,8 @@ impl Provider for CloudWithoutQuota {
     }
 }
 
-/// A failed create does not count for `createsPerHour`. If the repeated pass subtracted it again,
-/// an earlier create would not count either.
+/// A create that the cloud accepts and refuses later is subtracted from the count for
+/// `createsPerHour`. If the pass that notices this is repeated, it must not subtract a second create.
 #[tokio::test]
 async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once() {
     let clock = SteppedClock::default();
@@ -279,6 +279,7 @@ async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once()
         proxy.metadata.owner_references = pool.controller_owner_ref(&()).map(|owner| vec![owner]);
         proxy
     };
+    // The cloud has accepted the create of this member, but its operation reports a lack of quota.
     let mut refused = member("refused");
     let status = refused.status.get_or_insert_default();
     status.provider_id = Some("cloud://a/1".into());
@@ -300,16 +301,19 @@ async fn after_a_status_conflict_a_create_that_failed_later_is_subtracted_once()
             .try_reserve(proxy, Budget::Create, cloud_init_failed, &clock);
         reserved.err().map(|withheld| withheld.reason)
     };
+    // Two creates use up the pool's limit.
     for _ in 0..2 {
         assert_eq!(reserve(&refused), None);
         ctx.budgets.record_created(&refused);
     }
     let other = member("other");
     let another = member("another");
+    // The first pass cannot write the status, and subtracts nothing.
     server.conflicts.store(1, Ordering::Relaxed);
     let pass = reconcile(server.read("refused"), Arc::clone(&ctx)).await;
     assert!(pass.is_err());
     assert_eq!(reserve(&other), Some(c::REASON_CREATE_LIMIT));
+    // The repeated pass makes room for exactly one create.
     clock.advance(Duration::from_mins(1));
     reconcile(server.read("refused"), Arc::clone(&ctx))
         .await

@@ -163,6 +163,7 @@ mod tests {
     #[test]
     fn a_drain_ends_when_the_request_was_seen_no_lease_is_granted_and_none_is_active() {
         let end_reason = |view| reason(&compute_drain(&deleted(), Some(&view), at(101)));
+        // The drain was requested in version 40, so the lease API must have seen at least that.
         assert_eq!(end_reason(seen("40", NOT_ACCEPTING, 0)), Some("NoLeases"));
         assert_eq!(end_reason(seen("41", NOT_ACCEPTING, 0)), Some("NoLeases"));
         assert_eq!(end_reason(seen("39", NOT_ACCEPTING, 0)), None);
@@ -249,6 +250,7 @@ mod tests {
             let list = &mut proxy.status.as_mut().unwrap().conditions;
             conditions::set(list, update, None, at(second));
         };
+        // The drain begins at second 500, so the default timeout of 900 seconds ends at 1,400.
         set(&mut proxy, false, conditions::REASON_DRAINING, 500);
         assert_eq!(
             reason(&compute_drain(

@@ -37,6 +37,7 @@ fn member() -> Proxy {
     proxy
 }
 
+/// Stores the hash of the Proxy's present spec in the annotation `key`.
 fn annotate_with_spec(proxy: &mut Proxy, key: &str) {
     let hash = spec_hash::of_template(&proxy.spec);
     proxy.annotations_mut().insert(key.into(), hash);
@@ -59,6 +60,7 @@ fn pass(proxy: &mut Proxy, observed: &Observed) -> Action {
     action
 }
 
+/// A member that has asked its pool for a replacement, because its cloud-init has changed.
 fn drifted_member() -> Proxy {
     let mut proxy = member();
     pass(&mut proxy, &with_secret(Some("new")));
@@ -121,6 +123,7 @@ fn a_member_whose_instance_would_be_abandoned_replaces_it_itself() {
 #[test]
 fn a_change_in_place_is_not_an_edit() {
     let mut proxy = member();
+    // This field can change without a new instance.
     proxy.spec.max_leases += 1;
     proxy.metadata.generation = Some(5);
     pass(&mut proxy, &with_secret(Some("new")));

@@ -14,7 +14,8 @@ use super::budget::Withheld;
 
 /// How long a failed create counts.
 const WINDOW: Duration = Duration::from_mins(15);
-/// The number of failed creates that a place may have. With more, only one create is tried in each [`PAUSE`].
+/// If a place has more than this number of failed creates within [`WINDOW`], only one create is
+/// tried there in each [`PAUSE`].
 const MAX_FAILURES: usize = 3;
 /// The time between two creates in a place that keeps failing.
 const PAUSE: Duration = Duration::from_mins(5);
@@ -86,13 +87,18 @@ impl FailedCreates {
 
     /// Lets this Proxy send a create, unless the place keeps failing and has been tried lately.
     pub(super) fn begin_create(&mut self, uid: &str, elapsed: Duration) -> Result<(), Withheld> {
-        // The Proxy's own last try does not count, because it may have been stopped before its create.
-        let others_try = self
+        // The Proxy's own last try does not count, because its pass may have ended before the create was sent.
+        let last_try_of_other_proxy = self
             .last_try
             .iter()
             .filter(|(_, by)| by != uid)
             .map(|(at, _)| *at);
-        let latest = self.failures.iter().map(|it| it.at).chain(others_try).max();
+        let latest = self
+            .failures
+            .iter()
+            .map(|it| it.at)
+            .chain(last_try_of_other_proxy)
+            .max();
         let wait = (latest.unwrap_or_default() + PAUSE).saturating_sub(elapsed);
         if self.failures.len() <= MAX_FAILURES || wait.is_zero() {
             self.last_try = Some((elapsed, uid.to_owned()));
@@ -130,12 +136,13 @@ impl FailedCreates {
             .any(|it| it.is_unanswered_create_of(uid))
     }
 
-    /// The instance of this Proxy was found, so its creates without a response have not failed.
+    /// Forgets this Proxy's creates that had no response. Its instance was found, so they have not failed.
     pub(super) fn record_found(&mut self, uid: &str) {
         self.failures.retain(|it| !it.is_unanswered_create_of(uid));
     }
 
-    /// An instance runs here, so the place works again. Creates without a response may still have made an instance.
+    /// Forgets the failures, because a new instance runs in this place. Only creates without a
+    /// response are kept, because each of them may still have made an instance.
     pub(super) fn record_running(&mut self) {
         self.failures
             .retain(|it| it.kind == CreateFailure::NoResponse);
@@ -160,6 +167,7 @@ mod tests {
             assert_eq!(place.begin_create("a", minute(at)), Ok(()));
             place.record("a", CreateFailure::Refused, minute(at));
         }
+        // The fourth failure was at minute 4, so the next create is allowed at minute 9.
         let withheld = place.begin_create("b", minute(8)).unwrap_err();
         assert_eq!(withheld.reason, "CreatesFailing");
         assert_eq!(withheld.retry_after, Some(minute(1)));

@@ -35,6 +35,7 @@ pub(super) fn await_verdict(
     let elapsed = ctx.clock.elapsed();
     let longest_wait = ctx.settings.polls.provisioning * MAX_POLLS;
     let endpoint = status.endpoint.as_ref()?;
+    // This remembers when the wait for this address began. In the first pass it returns `None`.
     let waiting_since = ctx.in_memory.record_unpublished(proxy, endpoint, elapsed);
     let Some(since) = waiting_since else {
         // The probes of this address begin only after this pass.
@@ -45,9 +46,9 @@ pub(super) fn await_verdict(
         .verdict
         .as_ref()
         .is_some_and(|verdict| verdict.healthy.is_some());
-    let left = (since + longest_wait).saturating_sub(elapsed);
-    if !has_result && !left.is_zero() {
-        return Some(left);
+    let time_left = (since + longest_wait).saturating_sub(elapsed);
+    if !has_result && !time_left.is_zero() {
+        return Some(time_left);
     }
     // A status shows probe results only for an address that the Proxy already has. So it is computed again, as if the
     // address had been written.

@@ -1,7 +1,8 @@
 //! Decides whom the Secret of `auth.generate` belongs to.
 //!
-//! A restore from a backup removes ownerReferences and gives the Proxy another UID. Whoever may create Proxies can
-//! imitate a restored one. So a Proxy takes over the Secret of its predecessor, but never gets its content.
+//! The operator *marks* a Secret that it generates with an ownerReference, and with an annotation that has the Proxy's UID.
+//! A restore from a backup removes ownerReferences and gives the Proxy another UID. The restored Proxy then takes over the
+//! Secret, but overwrites the credentials. Otherwise whoever may create Proxies could get them by imitating a restored Proxy.
 
 use crawl_api::names;
 use crawl_api::proxy::Proxy;
@@ -93,6 +94,7 @@ mod tests {
 
     #[test]
     fn credentials_are_only_those_of_the_proxy_whose_uid_the_secret_names() {
+        // The Proxy has the UID `new`, and an earlier Proxy of its name had `old`.
         for (generated_for, owner, wanted) in [
             (Some("new"), Some("new"), Origin::Own),
             (Some("new"), None, Origin::OwnUnmarked),

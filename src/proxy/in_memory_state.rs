@@ -27,8 +27,8 @@ struct InMemoryState {
     backoff: Option<Backoff>,
     /// The credentials that the instance was created with, and whether their copy was written.
     credentials: Option<(InstanceCredentials, bool)>,
-    /// Since when the provider does not find the instance with this id, in monotonic time. Without
-    /// an id, the provider finds no instance with the tags of this Proxy.
+    /// The id of the instance that the provider does not find, and since when. The id is `None` if
+    /// the instance was searched for by the tags of this Proxy.
     not_found: Option<(Option<String>, Duration)>,
     /// The id of the instance whose console was read, and the result.
     console: Option<(String, ConsoleResult)>,
@@ -44,7 +44,7 @@ struct InMemoryState {
 #[derive(Debug)]
 struct AcceptedDelete {
     id: String,
-    /// Whether the provider showed the instance. Otherwise it may have answered only that it does not know it yet.
+    /// Whether the provider showed the instance at that time. If it did not, the delete may have had no effect.
     was_visible: bool,
     /// When the provider accepted it, in monotonic time.
     at: Duration,
@@ -185,6 +185,7 @@ impl InMemoryStates {
         self.edit(proxy, |state| state.not_found = None);
     }
 
+    /// Records that the provider has accepted the delete of the instance `id` at the time `at`.
     pub(super) fn record_delete(&self, proxy: &Proxy, id: &str, was_visible: bool, at: Duration) {
         let id = id.to_owned();
         let delete = Box::new(AcceptedDelete {
@@ -207,8 +208,8 @@ impl InMemoryStates {
         })
     }
 
-    /// What is known about the creates for a Proxy. Seeing it without a finalizer proves that there
-    /// was none, so this also records that.
+    /// Returns what is known about the creates for a Proxy. The finalizer is added before the first
+    /// create, so for a Proxy without it, this also changes `Inherited` to `NoneAccepted`.
     pub(super) fn creates(&self, proxy: &Proxy) -> Creates {
         self.edit(proxy, |state| {
             if state.creates == Creates::Inherited && !object::has_finalizer(proxy) {

@@ -71,15 +71,16 @@ pub(super) fn compute_drift(proxy: &Proxy, observed: &Observed) -> InstanceDrift
         Drift::Unknown => return InstanceDrift::Unknown,
         // Storing the hash restores an annotation that somebody removed.
         Drift::Same if stored.is_none() => return InstanceDrift::Unknown,
+        // Credentials that are due for rotation need a new instance, although nobody has edited the spec.
         Drift::Same if matches!(observed.auth, ProxyAuth::RotationDue(_)) => false,
         Drift::Same => return InstanceDrift::Same,
         Drift::Changed => may_be_edited(proxy),
     };
-    let has_begun = termination_cause(proxy) == Some(TerminationCause::SpecChanged);
-    // If its pool deleted such a member, the outdated instance would keep running.
-    let would_stay = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
-    let pool_can_replace = proxy.pool().is_some() && !would_stay;
-    if !pool_can_replace || is_edited || has_begun {
+    let replacement_has_begun = termination_cause(proxy) == Some(TerminationCause::SpecChanged);
+    // With the policy Abandon, the outdated instance would keep running if the pool deleted the member.
+    let instance_would_stay = proxy.spec.deletion_policy == DeletionPolicy::Abandon;
+    let pool_can_replace = proxy.pool().is_some() && !instance_would_stay;
+    if !pool_can_replace || is_edited || replacement_has_begun {
         InstanceDrift::Changed
     } else {
         InstanceDrift::LeftToPool
@@ -92,7 +93,8 @@ fn may_be_edited(member: &Proxy) -> bool {
     let hash = spec_hash::of_template(&member.spec);
     match annotations.get(names::ANNOTATION_INSTANCE_FIELDS_HASH) {
         Some(recorded) => *recorded != hash,
-        // Releases up to 0.5.0 did not record it.
+        // Releases up to 0.5.0 did not write that annotation. Their members are known to be unedited
+        // if they are in their first generation, or still match the template that they were made from.
         None => {
             member.metadata.generation != Some(1)
                 && annotations.get(names::ANNOTATION_TEMPLATE_HASH) != Some(&hash)
@@ -187,7 +189,8 @@ pub(super) fn is_expected(
         ObservedInstance::Running { failing } if !provisioned && ip.is_none() => {
             drift == InstanceDrift::Same && !failing
         },
-        // This includes an instance that has to be replaced, because it may have to wait for hours.
+        // This includes an instance that has to be replaced. Its replacement may be withheld for hours,
+        // and should not cost a call to the provider in each reconciliation.
         ObservedInstance::Running { .. } => provisioned && instance.ip.as_ref() == ip,
         ObservedInstance::Starting { overdue: false } => !provisioned && ip.is_none(),
         ObservedInstance::Starting { overdue: true }

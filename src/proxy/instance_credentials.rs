@@ -28,7 +28,7 @@ pub(super) struct InstanceCredentials {
     pub credentials: ProxySecret,
     /// The last version of their Secret that is known to have them.
     pub secret: SecretVersion,
-    /// The hash of the instance's create request. It tells them from the credentials of another instance of the Proxy.
+    /// The hash of the instance's create request. It shows to which of the Proxy's successive instances the credentials belong.
     pub request_hash: String,
 }
 
@@ -39,6 +39,7 @@ impl InstanceCredentials {
         Self::in_secret(observed, request_hash)
     }
 
+    /// The credentials that the original Secret has now.
     fn in_secret(observed: &Observed, request_hash: String) -> Option<Self> {
         Some(Self {
             credentials: observed.auth.credentials()?.clone(),
@@ -47,6 +48,7 @@ impl InstanceCredentials {
         })
     }
 
+    /// Reads the credentials from their copy. Returns `None` unless the copy was made for this Proxy.
     fn from_copy(proxy: &Proxy, copy: &Secret) -> Option<Self> {
         Some(Self {
             secret: proxy_credentials::original_of(copy, &proxy.uid()?)?,
@@ -84,10 +86,12 @@ pub(super) async fn read(
     proxy: &Proxy,
     observed: &Observed,
 ) -> Option<InstanceCredentials> {
+    // Without an instance, there is nothing to find.
     object::provider_id(proxy)?;
     if instance::has_hash_of_request(proxy, observed) {
         return InstanceCredentials::of_request(observed);
     }
+    // The instance may be outdated, so the original Secret may have other credentials by now.
     let shown = proxy.status.as_ref()?.credentials_secret.as_ref()?;
     let hash = proxy.annotations().get(names::ANNOTATION_SPEC_HASH)?;
     let is_of_instance = |kept: &InstanceCredentials| kept.request_hash == *hash;
@@ -145,7 +149,7 @@ pub(super) async fn keep(
     // This is `None` for credentials that are new, and `Some(false)` after a failed write.
     let was_copied =
         before.and_then(|(kept, is_copied)| (kept == credentials).then_some(is_copied));
-    // While the original has them too, nobody reads the copy, and checking it each time would only cost requests.
+    // While the original Secret still has these credentials, nobody reads the copy, so it is not checked again.
     if was_copied == Some(true) && observed.auth.secret() == Some(&credentials.secret) {
         return;
     }
@@ -189,7 +193,8 @@ async fn write_copy(
     Ok(())
 }
 
-/// Whether the Secret is a copy for this Proxy, or for an earlier one of its name, that nobody has opened to other proxies.
+/// Whether the operator may overwrite the Secret that has the name of the copy. It must be a copy or belong to this
+/// Proxy. It must also lack the annotation with allowed hosts, with which a user lets other proxies use a Secret.
 fn may_overwrite(proxy: &Proxy, existing: &Secret) -> bool {
     let annotations = existing.annotations();
     (annotations.contains_key(names::ANNOTATION_COPY_OF) || is_controlled_by(proxy, existing))

@@ -3,8 +3,8 @@
 //! | step | does | kind |
 //! |---|---|---|
 //! | `read` | reads Secrets, the instance, leases and health | I/O, changes nothing |
-//! | `state` | reduces the result to the columns of the action table | pure |
-//! | `plan` | chooses the action: the action table of `docs/contributing/architecture.md` | pure |
+//! | `state` | reduces what was read to the few facts that decide the action | pure |
+//! | `plan` | chooses one action from these facts, by the action table in `docs/contributing/architecture.md` | pure |
 //! | `act` | carries out that one action, if the limits on creates and replacements allow it | I/O |
 //! | `status` | computes `status` | pure |
 //!

@@ -37,6 +37,9 @@ pub(super) fn is_in_transition(proxy: &Proxy) -> bool {
 
 /// Whether an instance may exist although the provider does not show it: the provider has just
 /// accepted its create, or the response to a create is unknown.
+///
+/// `has_unique_names` says whether the provider refuses a second instance of the same name.
+/// `consistency_delay` is the longest time until it shows a new instance.
 pub(super) fn may_become_visible(
     proxy: &Proxy,
     has_unique_names: bool,
@@ -45,10 +48,12 @@ pub(super) fn may_become_visible(
 ) -> bool {
     let status = proxy.status.as_ref();
     if proxy.has_instance() {
+        // The status keeps the provider's create operation until the instance runs.
         status.is_some_and(|status| status.operation.is_some())
             || attempt::is_recent(proxy, consistency_delay, now)
     } else if has_unique_names {
-        // For a live Proxy the operator repeats the create, which finds the instance by its name.
+        // Only a Proxy that is being deleted has to wait. Any other repeats its create, which finds
+        // the instance by its name.
         is_deleting(proxy) && has_finalizer(proxy)
     } else {
         attempt::is_pending(proxy)
@@ -74,7 +79,8 @@ pub(super) fn unhealthy_time_left(proxy: &Proxy, now: Timestamp) -> Option<Durat
     Some(Duration::try_from(left).unwrap_or(Duration::ZERO))
 }
 
-/// Whether this is a new copy of a Proxy: it has the hash of another one's instance, and no status.
+/// Whether this Proxy was just restored from a backup, or copied. It then has no status, but has
+/// the annotations that the operator wrote for a Proxy with another UID.
 pub(super) fn is_just_restored(proxy: &Proxy) -> bool {
     let annotations = proxy.annotations();
     !proxy.has_status()

@@ -47,22 +47,23 @@ pub(super) struct Observed {
     pub default_machine_type: Option<String>,
     /// Which hours the provider bills in full for an instance of this Proxy.
     pub whole_hours: Option<WholeHours>,
-    /// This pass has made a call of its own to search for the instance by its tags.
+    /// Whether this pass has asked the provider for an instance with this Proxy's tags, instead of
+    /// relying on the cached list of all instances.
     pub has_searched: bool,
     /// The provider did not find the instance, but may not show a new instance yet.
     pub not_visible_yet: bool,
-    /// The provider has reported that the instance has ended. `instance` is `None` then.
+    /// Why the instance has ended, if the provider reports that it has. `instance` is `None` then.
     pub gone: Option<GoneCause>,
     /// The line on the instance's console in which cloud-init reports a failure.
     pub cloud_init_error: Option<String>,
     pub drain: Drain,
-    /// The result of the probes, if the health engine has one.
+    /// The result of the probes (whether the proxy is healthy, and why), if the health engine has one.
     pub verdict: Option<HealthVerdict>,
     /// Whether the health engine knows the proxy. After a restart it does not, until the credentials could be read.
     pub is_monitored: bool,
     /// Host and port that the probes connect to through the proxy.
     pub probe_target: Option<String>,
-    /// For how long this process has reconciled the Proxy without a pause.
+    /// For how long this process has reconciled the Proxy while `spec.paused` was not set.
     pub unpaused_for: Duration,
 }
 

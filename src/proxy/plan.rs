@@ -31,7 +31,8 @@ pub(super) enum Action {
     AwaitInstance,
     /// Store the id of an instance that was found by its tags.
     StoreId,
-    /// Store the hash of the spec, and replace nothing.
+    /// Store the hash of the request that the spec asks for, because no comparable hash is stored.
+    /// The instance stays.
     StoreHash,
     AwaitRunning,
     /// Grant no new leases, and wait until the present ones have ended.
@@ -83,6 +84,7 @@ pub(super) fn plan(state: ProxyState) -> Action {
         Some(Prerequisite::GeneratedCredentials) => Action::GenerateCredentials,
         None => Action::Create,
     };
+    // An action that ends the use of the instance has to wait until its leases have ended.
     let drain_then = |action, cause| if drained { action } else { Drain(cause) };
     let remove = |cause| drain_then(Delete(cause), cause);
 

@@ -33,13 +33,14 @@ pub(super) fn update_probes(
     let secret = proxy.credentials_secret();
     let credentials = match &observed.instance_credentials {
         Some(kept) => Some(kept.credentials.clone()),
+        // The Secret's content is used only if the status names this version of the Secret.
         None if observed.auth.secret() == status.credentials_secret.as_ref() => {
             observed.auth.credentials().cloned()
         },
         None => None,
     };
-    // Without the credentials, the engine keeps those that it has. A password is not read during a
-    // deletion.
+    // If the credentials are unknown, the probes continue unchanged. That is also the case while the
+    // Proxy is being deleted, because its password is not read then.
     let needs_credentials = secret.is_some() || status.credentials_secret.is_some();
     if credentials.is_none() && (needs_credentials || object::is_deleting(proxy)) {
         return;
@@ -171,6 +172,7 @@ mod tests {
     #[test]
     fn a_short_timeout_leaves_the_time_of_three_ordinary_probes() {
         let mut proxy = Proxy::new("p", ProxySpec::managed("local"));
+        // By default, the provisioning timeout is ten minutes, and three probes take 3 × 30 seconds.
         assert_eq!(start_period(&proxy), Duration::from_mins(10));
         proxy.spec.provisioning_timeout_seconds = 5;
         assert_eq!(start_period(&proxy), Duration::from_secs(90));

@@ -1,10 +1,12 @@
-//! Decides from the conditions of a Proxy whether it has reached its spec, for GitOps tools.
+//! Sums up the conditions of a Proxy as its [`Progress`], which GitOps tools read. The Proxy is *done* if it has reached
+//! its spec, *reconciling* if the operator is still working on that, and *stalled* if somebody has to act.
 
 use crawl_api::conditions as c;
 use crawl_api::progress::Progress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-/// Reasons that stay until somebody acts. A missing Secret or permission is not among them, because the same commit may bring it.
+/// The reasons that make a Proxy stalled, because they last until somebody acts. A missing Secret, or a missing permission
+/// to read it, is not among them, because the GitOps tool may be about to apply it from the same commit.
 const NEEDS_ACTION: [&str; 12] = [
     c::REASON_UNKNOWN_PROVIDER,
     c::REASON_INVALID_SPEC,

@@ -70,7 +70,7 @@ async fn read_except_drain(
         },
         Err(failure) => (ProxyAuth::NoCredentials, Err(failure)),
     };
-    // Only a new instance needs the Secrets. The present one stays in use without them.
+    // Only a new instance needs the Secrets. An existing instance stays in use if they cannot be read.
     let has_instance = proxy.is_managed() && proxy.has_instance();
     let (cloud_init, secrets_failure) = match cloud_init {
         Ok(cloud_init) => (cloud_init, None),
@@ -147,7 +147,8 @@ async fn read_provider(
             }
         },
     }
-    // While a cloud deletes an instance, it may show it as running or as stopped. Neither is news.
+    // While a cloud deletes an instance, it may show it as running or as stopped. Treat both as
+    // stopping, so that the instance is neither used again nor taken for preempted.
     let is_terminating = proxy.endpoint().is_none() && object::termination_cause(proxy).is_some();
     let is_visible = observed.instance.is_some();
     if let Some(instance) = &mut observed.instance
@@ -172,7 +173,8 @@ async fn read_auth(
     proxy: &Proxy,
     now: Timestamp,
 ) -> Result<ProxyAuth, ProvisioningFailure> {
-    // An external VM with a login for each lease must learn that these end, which needs its key.
+    // An external VM with a login for each lease must be told that its logins end, and that
+    // message is signed with its key.
     let needs_key = !proxy.is_managed() && proxy.present_login_kind() == LoginKind::PerLease;
     if object::is_deleting(proxy) && !needs_key {
         return Ok(ProxyAuth::NoCredentials);
@@ -269,9 +271,9 @@ async fn read_instance(
 /// create can have made an instance that it lacks. `docs/contributing/architecture.md` has the argument.
 async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bool {
     let deleting = object::is_deleting(proxy);
-    // An instance is created only after the finalizer, so there is none. A live Proxy without a
-    // finalizer gets one only if the provider answers, so that it can be deleted while the provider
-    // is down.
+    // The finalizer is added before the first create, so a deleted Proxy without it has no instance.
+    // A live Proxy without the finalizer still asks the provider. That way it gets its finalizer only if
+    // the provider answers, and can be deleted while the provider is down.
     if deleting && !object::has_finalizer(proxy) {
         return false;
     }
@@ -284,6 +286,7 @@ async fn needs_search(ctx: &Context, proxy: &Proxy, provider: &Middleware) -> bo
     if may_have_instance || (deleting && !is_never_attempted) {
         return true;
     }
+    // An earlier leader may have sent a create of which this process knows nothing.
     let is_inherited = creates == Creates::Inherited && !is_never_attempted;
     let uid = proxy.uid().unwrap_or_default();
     let tags = cluster_tag(ctx);

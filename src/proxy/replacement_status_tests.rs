@@ -77,8 +77,8 @@ fn a_cloud_init_error_is_in_healthy_provisioned_and_instance_failures() {
     assert!(message.ends_with(LINE), "{message}");
     proxy.status = Some(status);
 
-    let gone = Action::Delete(TerminationCause::UnhealthyTimedOut);
-    let status = status_after(&proxy, &with_cloud_init_error(), gone);
+    let delete = Action::Delete(TerminationCause::UnhealthyTimedOut);
+    let status = status_after(&proxy, &with_cloud_init_error(), delete);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("False", "UnhealthyTimedOut")
@@ -94,6 +94,7 @@ fn a_cloud_init_error_is_in_healthy_provisioned_and_instance_failures() {
 
 #[test]
 fn a_reissued_address_is_reported() {
+    // An instance fails, and its successor is deleted because it has got the same address.
     let mut proxy = ready_proxy();
     for action in [
         Action::Delete(TerminationCause::UnhealthyTimedOut),
@@ -119,6 +120,7 @@ fn a_reissued_address_is_reported() {
             ("AddressReissued", Some("127.1.2.3")),
         ]
     );
+    // The third instance gets that address too, and is kept.
     proxy.status = Some(status_after(&proxy, &seen_unprobed(), Action::Create));
     let mut seen = seen_unprobed();
     seen.instance.as_mut().unwrap().created = at(NOW);
@@ -221,6 +223,7 @@ fn preempted_stays_the_reason_while_the_delete_fails() {
             ("False", "Preempted")
         );
         let message = &c::find(&status.conditions, c::PROVISIONED).unwrap().message;
+        // "because" is the message of the failure, which must not be appended again in each pass.
         assert_eq!(message.matches("because").count(), 1, "{message}");
         assert_eq!(status.instance_failures.len(), 1);
         proxy.status = Some(status);

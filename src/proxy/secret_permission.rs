@@ -93,8 +93,9 @@ pub(super) fn check_credentials(proxy: &Proxy, secret: &Secret) -> Result<(), No
     }
 }
 
-/// The metadata that ties the Secret of a pool's member to the member's endpoint, if it lacks that. Releases up to 0.2.0
-/// recorded only the host. The pool does not add the rest, because it would miss members that were detached from it.
+/// The annotation that ties a Secret to the endpoint of this Proxy, if a pool has created the Secret from a vendor's list
+/// and it lacks that annotation. Releases up to 0.2.0 recorded only the host. The Proxy controller adds the annotation,
+/// because the pool would miss members that were detached from it.
 pub(super) fn missing_endpoint(proxy: &Proxy, secret: &Secret) -> Option<ObjectMeta> {
     let endpoint = proxy.spec.endpoint.as_ref()?;
     let is_from_list =

@@ -94,6 +94,7 @@ pub(super) async fn read_auth(
         Some(secret) => {
             let marks = || Box::new(generated_secret::marks(proxy, &secret));
             let read = ProxySecret::read(&secret, kind, proxy.spec.exit.session.as_ref());
+            // The Secret has a password where a key for the logins of leases is needed, or the reverse.
             let has_other_kind = read.is_err() && ProxySecret::read_any(&secret).is_some();
             let missing_marks = match generated_secret::origin(proxy, &secret) {
                 Origin::Own | Origin::OwnUnmarked if has_other_kind => {
@@ -246,12 +247,13 @@ pub(super) async fn write_generated(
 ) -> Result<(), kube::Error> {
     let secrets = api(client, proxy);
     let credentials = generate_credentials(proxy.spec.login_kind());
-    let existing = match auth {
+    // If the Secret exists, this is the metadata with which it is patched.
+    let metadata_patch = match auth {
         ProxyAuth::RotationDue(_) => Some(json!({})),
         ProxyAuth::Unusable(marks) => Some(json!(marks)),
         ProxyAuth::NoCredentials | ProxyAuth::Credentials(_) | ProxyAuth::NotGenerated => None,
     };
-    let written = if let Some(mut metadata) = existing {
+    let written = if let Some(mut metadata) = metadata_patch {
         metadata["annotations"][names::ANNOTATION_ROTATED_AT] = json!(conditions::api_time(now));
         let rotated = json!({"metadata": metadata, "data": data_patch(&credentials)});
         secrets
@@ -444,6 +446,7 @@ mod tests {
             "the operator did not create the Secret"
         );
         secret.metadata.owner_references = Some(vec![owner]);
+        // The Secret was created at second 1,000, and is due 300 seconds after that or its last rotation.
         assert!(!due(&proxy, &secret, 1_299));
         assert!(due(&proxy, &secret, 1_300));
         let rotated = (names::ANNOTATION_ROTATED_AT.into(), at(1_300).to_string());

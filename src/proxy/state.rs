@@ -46,7 +46,7 @@ pub(super) struct ProxyState {
     pub drift: InstanceDrift,
     pub instance: ObservedInstance,
     pub missing_prerequisite: Option<Prerequisite>,
-    /// Whether the instance may be deleted as far as leases are concerned.
+    /// Whether the drain has ended, so that no lease keeps the instance from being deleted.
     pub drained: bool,
 }
 
@@ -70,7 +70,8 @@ impl ProxyState {
             missing_prerequisite: if proxy.is_surplus() {
                 Some(Prerequisite::NeededByPool)
             } else if observed.auth.must_be_generated() {
-                // These come first, because the finalizer is written with a hash that depends on them.
+                // The credentials come before the finalizer. The write that adds the finalizer also
+                // stores the hash of the create request, and that request contains the credentials.
                 Some(Prerequisite::GeneratedCredentials)
             } else if !has_finalizer(proxy) {
                 Some(Prerequisite::Finalizer)

@@ -229,25 +229,29 @@ fn an_address_is_bad_for_half_an_hour_and_only_once_and_never_while_in_use() {
         proxy.status.as_mut().unwrap().instance_failures = failures.to_vec();
         instance(&proxy, &running, now)
     };
-    let served = ObservedInstance::Running { failing: false };
     let bad = ObservedInstance::ReissuedAddress;
+    // The earlier instance failed at second 1,000, so its address is bad until second 2,800.
     assert_eq!(seen(&[failed(ip)], 2_799), bad);
-    assert_eq!(seen(&[failed(ip)], 2_800), served);
-    assert_eq!(seen(&[failed("127.1.1.2")], 1_100), served);
+    assert_eq!(seen(&[failed(ip)], 2_800), KEPT);
+    assert_eq!(seen(&[failed("127.1.1.2")], 1_100), KEPT);
     for reason in [
         conditions::REASON_PREEMPTED,
         conditions::REASON_BOOTSTRAP_FAILED,
     ] {
         let failures = [failure(1_000, reason, ip)];
-        assert_eq!(seen(&failures, 1_100), served, "{reason}");
+        assert_eq!(seen(&failures, 1_100), KEPT, "{reason}");
     }
+    // An instance was already replaced for this address, so the next one is kept.
     let again = failure(1_200, conditions::REASON_ADDRESS_REISSUED, ip);
-    assert_eq!(seen(&[failed(ip), again.clone()], 1_300), served);
+    assert_eq!(seen(&[failed(ip), again.clone()], 1_300), KEPT);
 
+    // A replacement that has begun continues.
     let mut begun = proxy();
     begun.status.as_mut().unwrap().instance_failures = vec![failed(ip), again];
     terminate(&mut begun, TerminationCause::AddressReissued);
     assert_eq!(instance(&begun, &running, 1_300), bad);
+
+    // An instance whose address is published is kept.
     let mut in_use = proxy();
     let status = in_use.status.as_mut().unwrap();
     status.instance_failures = vec![failed(ip)];
@@ -256,7 +260,7 @@ fn an_address_is_bad_for_half_an_hour_and_only_once_and_never_while_in_use() {
         host: ip.into(),
         port: 3128,
     });
-    assert_eq!(instance(&in_use, &running, 1_100), served);
+    assert_eq!(instance(&in_use, &running, 1_100), KEPT);
 }
 
 /// A read that lags behind shows a running instance, and so does a delete that failed.

@@ -26,7 +26,8 @@ use super::{attempt, instance, object};
 use crate::providers::Instance;
 use crate::references;
 
-/// The largest number of entries in `status.instanceFailures`. The pauses between replacements let fewer fit into an hour.
+/// The largest number of entries in `status.instanceFailures`. Entries are kept for an hour, and the pauses between
+/// replacements normally allow fewer failures than this in that time.
 const MAX_INSTANCE_FAILURES: usize = 8;
 
 /// What a pass has read and done.
@@ -139,15 +140,15 @@ impl Builder<'_> {
         let Pass {
             proxy, observed, ..
         } = *self.pass;
-        let instance = self.status.provider_id.as_deref();
-        if instance == object::provider_id(proxy) {
+        let instance_id = self.status.provider_id.as_deref();
+        if instance_id == object::provider_id(proxy) {
             return;
         }
         let placement = proxy.spec.placement.as_ref();
         let requested = placement.and_then(|it| it.machine_type.as_deref());
         let ordered = requested
             .or(observed.default_machine_type.as_deref())
-            .filter(|_| instance.is_some());
+            .filter(|_| instance_id.is_some());
         self.status.machine_type = ordered.map(str::to_owned);
     }
 
@@ -167,13 +168,14 @@ impl Builder<'_> {
             self.status.login = Some(kept.credentials.kind());
             return;
         }
-        let read = observed.auth.secret();
-        let is_unread = read.is_none() && proxy.credentials_secret().is_some();
+        // The status keeps its values if the Secret was not read, or may have changed since the create.
+        let secret_version = observed.auth.secret();
+        let is_unread = secret_version.is_none() && proxy.credentials_secret().is_some();
         let is_known = self.status.credentials_secret.is_some();
         if is_unread || (is_known && instance::may_be_outdated(proxy, observed)) {
             return;
         }
-        self.status.credentials_secret = read.cloned();
+        self.status.credentials_secret = secret_version.cloned();
         self.status.login = observed.auth.credentials().map(ProxySecret::kind);
     }
 

@@ -16,6 +16,7 @@ use crate::health::{CorrelatedFailure, ExitLocation, HealthVerdict};
 use crate::providers::{InstanceRequest, InstanceState, Tags};
 use crate::spec_hash;
 
+/// The second at which every pass of these tests runs.
 pub(super) const NOW: i64 = 1_000;
 
 pub(super) fn at(second: i64) -> Timestamp {
@@ -143,6 +144,7 @@ pub(super) fn with_effect(
     })
 }
 
+/// A failed call to the provider. Its message is "because".
 pub(super) fn failed(class: ErrorClass, reason: &'static str) -> ProvisioningFailure {
     ProvisioningFailure {
         source: Source::Provider,
@@ -215,16 +217,16 @@ fn a_verdict_is_copied_and_decides_between_ready_and_unhealthy() {
     assert_eq!(ready.last_health_check_time, Some(Time(at(990))));
     assert_eq!(status_and_reason(&ready, c::READY), ("True", "Ready"));
 
-    let sick = status_after(&ready_proxy(), &seen_unhealthy(), Action::PublishEndpoint);
+    let unhealthy = status_after(&ready_proxy(), &seen_unhealthy(), Action::PublishEndpoint);
     assert_eq!(
-        status_and_reason(&sick, c::HEALTHY),
+        status_and_reason(&unhealthy, c::HEALTHY),
         ("False", "ConnectFailed")
     );
     assert_eq!(
-        status_and_reason(&sick, c::READY),
+        status_and_reason(&unhealthy, c::READY),
         ("False", "ConnectFailed")
     );
-    assert_eq!(sick.phase, Phase::Unhealthy);
+    assert_eq!(unhealthy.phase, Phase::Unhealthy);
 }
 
 #[test]
@@ -288,8 +290,8 @@ fn logins_are_outdated_if_the_key_cannot_be_read_after_a_restart() {
 
 #[test]
 fn flapping_and_correlated_failures_have_conditions_while_they_last() {
-    let mut odd = seen_unprobed();
-    odd.verdict = Some(HealthVerdict {
+    let mut with_findings = seen_unprobed();
+    with_findings.verdict = Some(HealthVerdict {
         location: ExitLocation {
             country: Some("DE".into()),
             asn: Some(64_500),
@@ -302,7 +304,7 @@ fn flapping_and_correlated_failures_have_conditions_while_they_last() {
         ..verdict(false)
     });
     let mut proxy = ready_proxy();
-    let status = status_after(&proxy, &odd, Action::PublishEndpoint);
+    let status = status_after(&proxy, &with_findings, Action::PublishEndpoint);
     assert_eq!(status.country.as_deref(), Some("DE"));
     assert_eq!(status.asn, Some(64_500));
     assert_eq!(
@@ -314,9 +316,9 @@ fn flapping_and_correlated_failures_have_conditions_while_they_last() {
         ("True", "VendorFailing")
     );
     proxy.status = Some(status);
-    let calm = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
-    assert!(c::find(&calm.conditions, c::FLAPPING).is_none());
-    assert!(c::find(&calm.conditions, c::CORRELATED).is_none());
+    let recovered = status_after(&proxy, &seen_healthy(), Action::PublishEndpoint);
+    assert!(c::find(&recovered.conditions, c::FLAPPING).is_none());
+    assert!(c::find(&recovered.conditions, c::CORRELATED).is_none());
 }
 
 #[test]
@@ -369,6 +371,7 @@ fn an_instance_keeps_the_machine_type_that_it_was_first_seen_with() {
         operation: None,
     };
     let mut proxy = new_proxy();
+    // Each row is a pass: its effect, the provider's default type then, and the type in the status.
     for (effect, default, wanted) in [
         (&Effect::Nothing, "cx23", None),
         (&found, "cx23", Some("cx23")),
@@ -687,14 +690,14 @@ fn a_cordoned_proxy_is_shown_as_cordoned_whether_it_works_or_not() {
             "{action:?}"
         );
     }
-    let sick = status_after(&proxy, &seen_unhealthy(), Action::PublishEndpoint);
-    assert_eq!(sick.phase, Phase::Cordoned);
+    let unhealthy = status_after(&proxy, &seen_unhealthy(), Action::PublishEndpoint);
+    assert_eq!(unhealthy.phase, Phase::Cordoned);
     assert_eq!(
-        status_and_reason(&sick, c::READY),
+        status_and_reason(&unhealthy, c::READY),
         ("False", "ConnectFailed")
     );
 
-    proxy.status = Some(sick);
+    proxy.status = Some(unhealthy);
     proxy.spec.cordoned = false;
     let status = status_after(&proxy, &seen_unhealthy(), Action::PublishEndpoint);
     assert_eq!(status.phase, Phase::Unhealthy);
@@ -757,16 +760,16 @@ fn each_cause_of_a_delete_has_its_reason_until_the_instance_is_gone() {
             ("False", reason)
         );
     }
-    let taken = status_after(&ready_proxy(), &seen_healthy(), Action::AwaitDeletion);
+    let deleted_by_others = status_after(&ready_proxy(), &seen_healthy(), Action::AwaitDeletion);
     assert_eq!(
-        status_and_reason(&taken, c::PROVISIONED),
+        status_and_reason(&deleted_by_others, c::PROVISIONED),
         ("False", "InstanceLost"),
         "a preempted instance would have stopped"
     );
     // The operator was killed between the delete and the status write.
-    let mut going = ready_proxy();
-    going.metadata.deletion_timestamp = Some(Time(at(0)));
-    let status = status_after(&going, &seen_healthy(), Action::AwaitDeletion);
+    let mut deleting = ready_proxy();
+    deleting.metadata.deletion_timestamp = Some(Time(at(0)));
+    let status = status_after(&deleting, &seen_healthy(), Action::AwaitDeletion);
     assert_eq!(
         status_and_reason(&status, c::PROVISIONED),
         ("False", "Deleting")

@@ -52,6 +52,7 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Handles a request for an Event, a Secret or a Proxy. Returns the status code and the body.
     fn answer(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
         let sent: Value = serde_json::from_slice(body).unwrap_or_default();
         if path.contains("/events") {
@@ -316,10 +317,10 @@ async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
         reads: AtomicUsize::new(0),
     });
 
-    let first = start(&client, &cloud, &server);
+    let first_leader = start(&client, &cloud, &server);
     while server.read("p").endpoint().is_none() {
         cloud.clock.advance(POLL_INTERVAL);
-        reconcile(server.read("p"), Arc::clone(&first))
+        reconcile(server.read("p"), Arc::clone(&first_leader))
             .await
             .unwrap();
     }
@@ -329,27 +330,25 @@ async fn settled() -> (Client, Arc<Server>, Arc<Cloud>, Arc<Context>) {
     let status = healthy.status.get_or_insert_default();
     c::set(&mut status.conditions, good, Some(1), cloud.clock.now());
     server.put(&healthy);
-    let second = start(&client, &cloud, &server);
+    let second_leader = start(&client, &cloud, &server);
     for _ in 0..3 {
-        reconcile(server.read("p"), Arc::clone(&second))
+        reconcile(server.read("p"), Arc::clone(&second_leader))
             .await
             .unwrap();
     }
     assert_eq!(server.read("p").phase(), Phase::Ready);
-    (client, server, cloud, second)
+    (client, server, cloud, second_leader)
 }
 
 #[tokio::test]
 async fn an_hour_without_changes_causes_no_writes() {
-    let (_client, server, cloud, second) = settled().await;
+    let (_client, server, cloud, ctx) = settled().await;
     let before = server.counts();
     let mutations = cloud.mutations.load(Ordering::Relaxed);
     let reads = cloud.reads.load(Ordering::Relaxed);
     for _ in 0..60 {
         cloud.clock.advance(POLL_INTERVAL);
-        let next = reconcile(server.read("p"), Arc::clone(&second))
-            .await
-            .unwrap();
+        let next = reconcile(server.read("p"), Arc::clone(&ctx)).await.unwrap();
         assert_eq!(next, Next::requeue(POLL_INTERVAL));
     }
     assert_eq!(server.counts(), before);
@@ -365,7 +364,7 @@ async fn an_hour_without_changes_causes_no_writes() {
     changed.spec.port = 3200;
     changed.metadata.generation = Some(2);
     server.put(&changed);
-    reconcile(server.read("p"), second).await.unwrap();
+    reconcile(server.read("p"), ctx).await.unwrap();
     assert!(server.counts().writes > before.writes);
     assert!(server.counts().events > before.events);
 }
@@ -383,6 +382,7 @@ async fn a_pass_is_due_when_the_unhealthy_timeout_ends() {
     // The timeout starts again with the operator.
     cloud.clock.advance(Duration::from_secs(3));
     let ctx = start(&client, &cloud, &server);
+    // Each row has the seconds that are left of the timeout, and the seconds that then pass.
     for (left, step) in [(20, 5), (15, 15)] {
         let next = reconcile(server.read("p"), Arc::clone(&ctx)).await.unwrap();
         assert_eq!(next, Next::requeue(Duration::from_secs(left)));

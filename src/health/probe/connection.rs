@@ -1,4 +1,5 @@
-//! TCP and TLS connections to proxies and targets.
+//! Opens the TCP and TLS connections of a probe, counts their bytes, and turns their errors into a [`ProbeFailure`].
+//! The *target* is the server that the probe requests, usually through a proxy.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) type BoxedStream = Box<dyn Stream>;
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// How many bytes a probe reads from its connection, of whatever layer they are.
+/// The most bytes that a probe reads from its TCP connection, including those of TLS and of the tunnel.
 const MAX_BYTES: usize = 1024 * 1024;
 
 /// A TCP connection that fails after [`MAX_BYTES`] were read, so that a proxy that sends without end

@@ -1,4 +1,5 @@
-//! Sends one HTTP/1.1 request on an open connection.
+//! Sends one HTTP/1.1 request on an open connection, and turns its errors into a [`ProbeFailure`]. The request is the GET
+//! of a probe, or the PUT that tells a machine which logins are live. The *target* is the server that the URL names.
 
 use std::io;
 
@@ -263,14 +264,14 @@ mod tests {
     async fn only_the_401_of_tinyproxy_itself_is_a_refused_login() {
         let target = Target::new("http://shop.example/".parse().unwrap()).unwrap();
         for (server, is_refused) in [("tinyproxy/1.11.1", true), ("nginx", false)] {
-            let (near, mut far) = tokio::io::duplex(4096);
+            let (client_end, mut proxy_end) = tokio::io::duplex(4096);
             let proxy = async {
-                far.read_u8().await.unwrap();
+                proxy_end.read_u8().await.unwrap();
                 let head =
                     format!("HTTP/1.1 401 No\r\nServer: {server}\r\nContent-Length: 0\r\n\r\n");
-                far.write_all(head.as_bytes()).await.unwrap();
+                proxy_end.write_all(head.as_bytes()).await.unwrap();
             };
-            let probe = get(Box::new(near), &target, RequestForm::Absolute, None);
+            let probe = get(Box::new(client_end), &target, RequestForm::Absolute, None);
             let (response, ()) = tokio::join!(probe, proxy);
             let reason = response.err().map(|failure| failure.reason());
             assert_eq!(reason, is_refused.then_some("ProxyAuthFailed"));

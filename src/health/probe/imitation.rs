@@ -1,4 +1,5 @@
-//! Lets a simulation decide the results of probes, so that they need no sockets.
+//! Lets a test that simulates a whole fleet decide the results of probes, so that they need no sockets. This module is
+//! compiled only for tests.
 
 use std::sync::{Arc, OnceLock};
 

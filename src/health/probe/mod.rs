@@ -99,7 +99,8 @@ impl Prober {
             .echo
             .as_ref()
             .map(|echo| echo.urls.as_slice());
-        let expects = |about: fn(&Expectations) -> bool| check.expect.as_ref().is_some_and(about);
+        let expects =
+            |includes: fn(&Expectations) -> bool| check.expect.as_ref().is_some_and(includes);
         let needs_own_urls = check.has_custom_probe_urls() || expects(Expectations::includes_body);
         if !needs_own_urls && let Some(echo) = echo {
             return Ok(echo.to_vec());
@@ -244,7 +245,7 @@ impl Prober {
             Host::Ipv4(ip) => ip.to_string(),
             Host::Ipv6(ip) => ip.to_string(),
         };
-        // Echo targets come from --echo-url, other URLs from users.
+        // Only echo targets have a nonce. They come from --echo-url, so they may have any address. Other URLs come from users.
         let allowed = nonce.is_none().then_some(&self.allowed_addresses);
         let stream = connection::connect(&host, target.port(), allowed, Traffic::default()).await?;
         self.get(Box::new(stream), &target, None).await

@@ -70,7 +70,7 @@ impl Harness {
         until(async || clock.sleepers() == 1).await;
     }
 
-    /// Adds a healthy proxy named `one` and stops it.
+    /// Adds a proxy named `one`, waits until it is healthy, and then stops its machine. `change` edits its settings first.
     async fn add_stopped_proxy(&mut self, change: impl FnOnce(MonitoredProxy) -> MonitoredProxy) {
         let endpoint = self.create_instance("one", None, Behaviour::Normal).await;
         let verdict = self.first_verdict(change(proxy("one", endpoint))).await;
@@ -235,6 +235,7 @@ async fn reports_do_not_outweigh_failures_that_clients_may_not_notice() {
         let verdict = harness.verdict();
         assert_eq!(verdict.healthy, Some(false), "{reason}");
         assert_eq!(verdict.reason, reason);
+        // The engine has not even asked for the reports.
         assert_eq!(harness.report_reads(), 0, "{reason}");
     }
 }

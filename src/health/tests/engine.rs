@@ -164,13 +164,14 @@ async fn after_a_change_of_a_shared_secret_probes_are_spread_over_the_interval()
     upsert_all_with("new");
     harness.wait_until_idle().await;
     assert_eq!(harness.started_probes(), 0, "no probe starts immediately");
-    for all in [100, 200] {
+    // In each of two intervals, every proxy is probed once. That is about three probes in a second.
+    for expected_total in [100, 200] {
         let starts = count_starts_per_second(&harness).await;
         // The last probes that are due may not have started.
-        until(async || harness.started_probes() >= all).await;
+        until(async || harness.started_probes() >= expected_total).await;
         assert_eq!(
             harness.started_probes(),
-            all,
+            expected_total,
             "one probe of each: {starts:?}"
         );
         assert!(starts.iter().all(|count| *count < 20), "{starts:?}");

@@ -1,4 +1,5 @@
-//! Probes through gateways, which give their clients different exits.
+//! Tests probes through gateways, which give their clients different exits. At a *session gateway*, a session ID in the
+//! login chooses the exit. A *rotating* gateway chooses another exit for each connection.
 
 use std::collections::HashSet;
 
@@ -89,5 +90,6 @@ fn probes_use_the_password_template() {
     let url = "https://example.com/".parse().unwrap();
     let sent = gateway.probe_credentials(&url).unwrap();
     assert_eq!(&*sent.username, "me");
+    // The alphabet has only the digit 7, so the random session is always 7777.
     assert_eq!(&*sent.password, "secret_s-7777");
 }

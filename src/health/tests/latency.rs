@@ -63,7 +63,8 @@ fn when_a_whole_fleet_slows_down_its_latencies_are_written_in_turn() {
     for round in 1..60 {
         unchanged.push(probe_all(round, fast * 10));
     }
-    // After two and a half minutes, a burst of 100 and about two in each second have been written.
+    // A latency stays for at least a minute, so updates begin in round 2. `unchanged[3]` is round 4, which ends 90 seconds
+    // later. By then, a burst of 100 and about two in each second have been written, which leaves about 720 unchanged.
     assert!((600..800).contains(&unchanged[3]), "{unchanged:?}");
     assert_eq!(unchanged.last(), Some(&0), "{unchanged:?}");
 }

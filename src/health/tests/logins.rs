@@ -38,6 +38,7 @@ fn with_logins(proxy: MonitoredProxy) -> MonitoredProxy {
 }
 
 impl Harness {
+    /// Creates a machine that checks logins with [`KEY`], and returns its address.
     async fn machine_with_key(&self) -> Endpoint {
         let client = self.cloud.client();
         let request = CreateInstance {
@@ -113,6 +114,7 @@ async fn a_machine_refuses_ended_bindings_and_keeps_its_list_while_the_lease_api
     harness
         .wait_for_outdated("p", Some("LeaseAPIUnavailable"))
         .await;
+    // The machine still has its list: 7 is live, 8 has ended, and 9 is newer than the list.
     for (token, status) in [(7, 200), (8, 407), (9, 200)] {
         assert_eq!(harness.status(&machine, "p", token).await, status);
     }

@@ -226,8 +226,9 @@ impl Harness {
 
     /// Waits until the engine does nothing more before its clock advances.
     async fn wait_until_idle(&self) {
-        // Counting the started probes gathers the metrics of every proxy, so it is done only once
-        // the sleepers have settled.
+        // The engine counts as idle when the number of started probes is the same twice in a row.
+        // Reading that number gathers the metrics of every proxy, so it is read only after the
+        // number of sleepers has stayed the same for five polls.
         let mut previous_starts = None;
         let mut previous_sleepers = None;
         let mut polls_without_change = 0;
@@ -262,6 +263,7 @@ impl Harness {
         total
     }
 
+    /// How many probes of the present proxies have ended, according to the metrics.
     fn ended_probes(&self) -> u64 {
         let families = self.registry.gather();
         let probes = families
@@ -355,6 +357,7 @@ fn expecting(exit_ip: &str) -> Expectations {
     }
 }
 
+/// The login that a probe sends.
 fn credentials(password: &str) -> Credentials {
     Credentials {
         username: "crawler".into(),
@@ -362,6 +365,7 @@ fn credentials(password: &str) -> Credentials {
     }
 }
 
+/// The login that an instance of the mock cloud demands.
 fn auth(password: &str) -> ProxyAuth {
     ProxyAuth {
         username: "crawler".into(),
@@ -369,6 +373,7 @@ fn auth(password: &str) -> ProxyAuth {
     }
 }
 
+/// Polls until the condition holds, and panics after [`DEADLINE`]. It does not advance the engine's clock.
 async fn until(mut holds: impl AsyncFnMut() -> bool) {
     timeout(DEADLINE, async {
         while !holds().await {

@@ -1,4 +1,4 @@
-//! Proxies that violate HTTP, TLS or SOCKS5, or send without end.
+//! Tests the reason that the Healthy condition gets if a proxy violates HTTP, TLS or SOCKS5, or sends without end.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use super::{
     proxy_with_url, until,
 };
 
+/// An HTTP proxy gets a plain GET for `PAGE`, and a CONNECT for `HTTPS_PAGE`.
 const PAGE: &str = "http://target.test/page";
 const HTTPS_PAGE: &str = "https://target.test/";
 
@@ -71,6 +72,7 @@ async fn invalid_http_is_unexpected_content() {
 async fn endless_headers_are_unexpected_content() {
     let ok = "HTTP/1.1 200 OK\r\n";
     let mut cases = Vec::new();
+    // The proxy sends `first` once, and then repeats `again` without end.
     for (what, first, again) in [
         ("a header name", ok, "x"),
         ("a header value", "HTTP/1.1 200 OK\r\nserver: ", "x"),
@@ -141,6 +143,7 @@ async fn each_failure_of_a_connect_request_has_its_reason() {
     let page = http_endpoint(
         fake_proxies::sending_with_connect_response("<html>please log in</html>").await,
     );
+    // These bytes are a TLS record with the fatal alert "handshake failure".
     let alert = http_endpoint(
         fake_proxies::sending_with_connect_response("\u{15}\u{3}\u{3}\0\u{2}\u{2}\u{28}").await,
     );

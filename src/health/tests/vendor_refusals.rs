@@ -204,6 +204,7 @@ async fn a_new_password_that_is_refused_backs_off_even_after_a_restart() {
     vendor.rounds_with_traffic(3).await;
     assert!(vendor.healthy().is_empty());
     for _ in 0..2 {
+        // Nine rounds are less than the backoff of five minutes.
         let probes = vendor.harness.started_probes();
         vendor.rounds(9).await;
         assert_eq!(vendor.harness.started_probes(), probes);
@@ -255,6 +256,7 @@ async fn healthy_lines_are_probed_rarely_and_once_after_each_change_of_their_err
     let vendor = Vendor::with_rare_probes().await;
     assert_eq!(vendor.count_probes(9).await, 0);
     assert_eq!(vendor.count_probes(1).await, 3);
+    // Each row has the number of errors that crawlers report, and the probes that this causes.
     for (errors, probes) in [(2, 1), (2, 0), (1, 1), (0, 0)] {
         vendor.report_errors("busy", errors);
         assert_eq!(vendor.count_probes(2).await, probes, "{errors} errors");

@@ -52,7 +52,7 @@ impl Builder<'_> {
         self.status.country = if proxy.spec.exit.is_static() {
             country.clone()
         } else {
-            // Each probe has another exit, and checks that it is there.
+            // At a gateway each probe has another exit, and checks that it is in the expected country.
             let expect = proxy.spec.health_check.expect.as_ref();
             expect.and_then(|expect| expect.country.clone())
         };
@@ -79,7 +79,7 @@ impl Builder<'_> {
         });
     }
 
-    /// Whether the probe results are about this endpoint.
+    /// Whether the new status has the same endpoint as the old one. Only then do the probe results apply to it.
     fn is_endpoint_unchanged(&self) -> bool {
         self.status.endpoint.as_ref() == self.pass.proxy.endpoint()
     }
@@ -98,6 +98,7 @@ impl Builder<'_> {
         let probed = self.status.endpoint.is_some() && self.is_endpoint_unchanged();
         let verdict = self.pass.observed.verdict.as_ref();
         if probed && verdict.is_none() {
+            // The health engine does not know the proxy yet, as after a restart, so the conditions stay.
             return;
         }
         let verdict = verdict.filter(|_| probed);
@@ -142,7 +143,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Sets the condition LoginsOutdated if no list of logins can be sent, because this process has never had the key.
+    /// Sets the condition LoginsOutdated if the key of a machine with `auth.perLease` cannot be read. The operator needs
+    /// that key to sign the list that tells the machine which logins are live.
     pub(super) fn set_missing_key(&mut self) {
         let observed = self.pass.observed;
         let needs_lists =

@@ -1,4 +1,7 @@
 //! Computes `status.phase`, which sums up the conditions of a Proxy in one word.
+//!
+//! `self.pass` has what the present reconciliation has read and done. `self.status` is the new status, which has its new
+//! conditions already, but still the previous phase.
 
 use crawl_api::conditions as c;
 use crawl_api::proxy::{Phase, TerminationCause};
@@ -33,6 +36,7 @@ impl Builder<'_> {
                 | ErrorClass::Unauthenticated
                 | ErrorClass::Forbidden
                 | ErrorClass::Transient => {
+                    // The action has failed, so the previous phase stays.
                     if action != Action::Wait {
                         return self.status.phase;
                     }
@@ -67,7 +71,7 @@ impl Builder<'_> {
         }
     }
 
-    /// The phase of a proxy that has an address and stays.
+    /// The phase of a proxy that has an address, and is being neither deleted nor replaced.
     fn phase_in_use(&self) -> Phase {
         if !self.pass.proxy.spec.drain {
             self.phase_by_health()
@@ -93,8 +97,9 @@ impl Builder<'_> {
     /// The phase after a reconciliation that could do nothing.
     fn waiting_phase(&self) -> Phase {
         let has_endpoint = self.status.endpoint.is_some();
-        let stays = !object::is_deleting(self.pass.proxy) && self.status.termination.is_none();
-        if has_endpoint && stays {
+        let keeps_instance =
+            !object::is_deleting(self.pass.proxy) && self.status.termination.is_none();
+        if has_endpoint && keeps_instance {
             self.phase_in_use()
         } else if !has_endpoint && self.pass.observed.mode == ReconcileMode::UnknownProvider {
             Phase::Pending

@@ -44,7 +44,7 @@ impl Builder<'_> {
                 self.set_requested(c::REASON_PROVISIONING, message);
             },
             Action::AwaitInstance => {
-                // The failure of the create says more, if there was one.
+                // If the condition shows the error of the create, keep it, because it says more.
                 let provisioned = proxy.condition(c::PROVISIONED);
                 if provisioned.is_none_or(|shown| shown.reason != c::REASON_PROVIDER_ERROR) {
                     let message = "the request for the instance had no response; it is repeated if \
@@ -125,10 +125,10 @@ impl Builder<'_> {
             ..
         } = *self.pass;
         let Some(ip) = &instance.ip else { return };
-        let known = self.status.endpoint.as_ref();
-        let is_known = known.is_some_and(|known| known.host == *ip);
+        let published = self.status.endpoint.as_ref();
+        let has_same_ip = published.is_some_and(|endpoint| endpoint.host == *ip);
         // An outdated instance still has its old scheme and port.
-        let keeps_endpoint = is_known && instance::may_be_outdated(proxy, observed);
+        let keeps_endpoint = has_same_ip && instance::may_be_outdated(proxy, observed);
         if !keeps_endpoint {
             self.set_endpoint(Endpoint {
                 scheme: proxy.spec.instance_scheme(),
