@@ -39,8 +39,8 @@ pub fn serve(
     })
 }
 
-/// Adds the checks of `/readyz` for admission. The server is ready even if it may not list the policies. It then
-/// refuses writes, but an unavailable APIService would also stop the deletion of all namespaces.
+/// Adds the checks of `/readyz` for admission. A server that may not list the policies refuses writes, but only gets a
+/// warning and stays ready, because an unavailable APIService would stop the deletion of all namespaces.
 pub fn add_checks(health: &Health, admission: &Arc<ValidatingAdmission>) {
     if admission.mode() == Mode::Report {
         return;

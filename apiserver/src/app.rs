@@ -390,7 +390,8 @@ impl Leader {
                 },
             }
         });
-        // A replica that was ready as a follower stays ready while the watches list their objects.
+        // The watches get a `Health` of their own at first, so that a replica that was ready as a follower stays ready
+        // while they list their objects.
         let watches = Health::new();
         self.start(&watches).await?;
         let clock = &self.context.clock;

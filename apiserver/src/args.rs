@@ -196,8 +196,8 @@ pub fn log_with_environment(flags: &LogArgs) -> LogArgs {
     with_directives(flags, &rust_log.to_string_lossy())
 }
 
-/// Appends directives to `--log-level`. They do not replace it, or the debug lines of one module would switch off the
-/// log of ended leases.
+/// Appends directives to `--log-level`. If they replaced it, asking for the debug lines of one module would switch off
+/// the log of ended leases.
 fn with_directives(flags: &LogArgs, directives: &str) -> LogArgs {
     let mut log = flags.clone();
     if !directives.trim().is_empty() {
@@ -298,7 +298,7 @@ mod tests {
             ["https://a:2379", "https://b:2379"]
         );
         assert_eq!(args.store.etcd_prefix, "/lease-apiserver");
-        for (flags, named) in [
+        for (flags, missing_flag) in [
             (vec!["--store=etcd"], "--etcd-servers"),
             (vec!["--store=memory", "--etcd-cafile=ca"], "--etcd-servers"),
             (
@@ -321,7 +321,7 @@ mod tests {
             ),
         ] {
             let refused = parse(&flags).unwrap_err();
-            assert!(refused.contains(named), "{flags:?}: {refused}");
+            assert!(refused.contains(missing_flag), "{flags:?}: {refused}");
         }
     }
 

@@ -4,8 +4,8 @@
 //! Every write that takes a proxy from a lease carries a hook, which logs when the write is committed. If the hook is dropped
 //! instead, the write may still have been committed. Then `controllers/ended_bindings.rs` reads the lease to find out.
 //!
-//! The line is JSON with every `--log-format`, so that one query works in all installations. A second watch of the
-//! store would not do: it would decode every renewal, and could not tell why a lease was deleted.
+//! The line is JSON with every `--log-format`, so that one query works in all installations. Hooks are used instead of a
+//! watch of the store, which would decode every renewal, and could not tell why a lease was deleted.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -61,6 +61,7 @@ struct State {
     counts: HashMap<Id, Counts>,
     logged: HashSet<Id>,
     oldest_logged_first: VecDeque<Id>,
+    /// The bindings that a write with an unknown outcome may have ended.
     unconfirmed: HashMap<Id, EndedBinding>,
 }
 
@@ -204,7 +205,7 @@ impl BindingLog {
         extras
     }
 
-    /// Notes that another process has counted the earlier requests of a lease.
+    /// Marks the counts of a restored lease as incomplete, because another process has counted its earlier requests.
     pub(crate) fn restore(&self, lease: &ProxyLease) {
         if let Some(open) = open_binding(lease) {
             let id = self.id(fields::uid(lease), &open.proxy_uid, open.token);
@@ -266,7 +267,7 @@ impl BindingLog {
         let Some(mut counts) = self.state.lock().finish(id) else {
             return;
         };
-        // The sums that contain a reported ban may come after the end.
+        // Each reported ban or rate limit is also a refusal, but the totals that count it may not have arrived yet.
         counts.refusals = counts.refusals.max(counts.rate_limited + counts.banned);
         let lacks_last_totals = match counts.has_last_totals {
             Some(are_last) => !are_last,

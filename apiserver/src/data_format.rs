@@ -24,7 +24,8 @@ pub(crate) fn check(value: &[u8]) -> anyhow::Result<u64> {
     Ok(stored)
 }
 
-/// Refuses the data of a newer version. Otherwise stores the format of this one, so only the leader may call it.
+/// Refuses the data of a newer version, and otherwise stores this version's format. Only the leader may call it,
+/// because it writes.
 pub async fn check_and_record(store: &dyn Store) -> anyhow::Result<()> {
     let stored = match store.get(KEY).await? {
         None => 0,

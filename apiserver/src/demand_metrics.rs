@@ -1,4 +1,5 @@
-//! The demand of each pool as Prometheus metrics, computed at each scrape.
+//! The *demand* of each pool as Prometheus metrics, computed at each scrape: how many of its leases are active, waiting
+//! or denied, and how many it has room for. Autoscalers read them.
 
 use std::sync::Arc;
 

@@ -82,7 +82,7 @@ impl Metrics {
         }))
     }
 
-    /// Counts the one request that a report is about, unless the holder's sums contain it.
+    /// Counts the one request that a report is about, unless it is part of the sums in [`Self::count_traffic`].
     pub fn count_report(&self, report: &LeaseReportSpec) {
         // With `inTraffic`, `count_traffic` counts successes and errors. It counts no refusals, so these are always
         // counted here.

@@ -57,19 +57,21 @@ impl PastBindings {
         })
     }
 
-    /// The record of ended bindings that outlasts this process.
+    /// The log that gets one line for each ended binding.
     pub fn log(&self) -> &Arc<BindingLog> {
         &self.log
     }
 
     /// Adds the binding of a lease that is being deleted, or gives up its proxy.
     pub fn add(&self, lease: &ProxyLease) {
-        self.insert(lease, false);
+        let is_exchanged = false;
+        self.insert(lease, is_exchanged);
     }
 
     /// Adds the binding of a lease that gets another exit at a rotation.
     pub(crate) fn add_exchanged(&self, lease: &ProxyLease) {
-        self.insert(lease, true);
+        let is_exchanged = true;
+        self.insert(lease, is_exchanged);
     }
 
     fn insert(&self, lease: &ProxyLease, is_exchanged: bool) {

@@ -1,6 +1,8 @@
-//! Requests that lease holders have reported in the last hour, by proxy and site, for `proxymetrics`.
+//! Counts the requests that lease holders have reported in the last hour, by proxy and site, for the resource
+//! `proxymetrics`. The counts are kept in two *periods* of half an hour. Each proxy has counts for its busiest sites, and
+//! one sum for all *others*.
 //!
-//! They are only in memory, so they begin again when another replica takes over.
+//! The counts are only in memory, so they begin again when another replica takes over.
 
 mod blocks;
 
@@ -78,7 +80,8 @@ impl ProxyTraffic {
         let [_, present] = periods_at(&mut periods, now);
         let proxy = present.proxies.entry(Arc::clone(proxy_uid)).or_default();
         let before = proxy.busiest.len();
-        proxy.add(target, requests, present.sites < MAX_SITES_IN_TOTAL);
+        let may_grow = present.sites < MAX_SITES_IN_TOTAL;
+        proxy.add(target, requests, may_grow);
         present.sites += proxy.busiest.len() - before;
     }
 
@@ -163,7 +166,8 @@ impl ProxyTraffic {
     }
 }
 
-/// The result under which a report is counted. A block page is no rate limit, although its exit only pauses.
+/// The result under which a report is counted. A `RateLimited` report that names a block page counts as `Banned`,
+/// although its exit only pauses.
 pub(crate) fn counted_result(report: &LeaseReportSpec) -> ReportResult {
     if report.result == ReportResult::RateLimited && report.block.is_some() {
         return ReportResult::Banned;
@@ -341,6 +345,7 @@ mod tests {
         assert_eq!(proxy.total, ok(601));
         assert_eq!(proxy.sites.len(), MAX_SITES + 1);
         assert_eq!(proxy.sites[0], site(Some("busy.example"), 100));
+        // The last entry has all 601 requests, less the 100 of the busy site and one for each of 19 other named sites.
         assert_eq!(proxy.sites[MAX_SITES], site(None, 482));
     }
 }

@@ -29,7 +29,7 @@ pub struct OpenedStore {
     pub is_shared: bool,
 }
 
-/// Opens the store, and waits until it can be used. Meanwhile `ready` has the cause.
+/// Opens the store, and waits until it can be used. Meanwhile `ready` says what it is waiting for.
 ///
 /// # Errors
 /// The file is damaged or cannot be opened, or the flags for etcd or encryption are invalid.
@@ -215,6 +215,7 @@ mod tests {
         let put = aggregated_api::store::Op::Put("/a".into(), "swordfish".into());
         opened.store.txn(Vec::new(), vec![put]).await.unwrap();
         drop(opened);
+        // Without the configuration, the value cannot be read, and the error names the missing key.
         let clear = open(args(StoreUrl::Redb(path)), ready(), &clock);
         let why = clear.await.unwrap().store.get("/a").await.unwrap_err();
         assert!(why.to_string().contains("the key \"k\""), "{why}");

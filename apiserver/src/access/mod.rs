@@ -1,10 +1,12 @@
-//! Follows whether the holder of each lease may still have it, by the [`rule`] that a create has to pass.
+//! Checks again and again whether the holder of each lease still has the permissions that its create needed ([`rule`]).
+//! For that, this module keeps each holder's *identity*: its user name, groups and extra attributes.
 //!
 //! The first clear denial *suspends* a lease: it keeps its proxy, but gets no other one, no password and no more time. If the
 //! permission returns, the lease goes on. If it is still denied after [`GRACE_PERIOD`], the lease has lost its access, and
 //! `controllers/lost_access.rs` ends it.
 //!
-//! The last check bypasses every cache. Suspensions are not stored, because the first check after a restart finds them again.
+//! The check that ends a lease uses no answer from before the end of the grace period. Suspensions are not stored, because
+//! the first check after a restart finds them again.
 
 mod answers;
 mod record;
@@ -36,7 +38,7 @@ pub(crate) const MAX_AGE_OF_DENIALS: Duration = Duration::from_secs(5);
 /// What a lease may still get. The texts say which permission its holder lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Nothing is known against the holder.
+    /// The holder is not known to lack any permission.
     Open,
     /// The lease keeps what it has, and gets nothing more.
     Suspended(String),
@@ -213,13 +215,13 @@ impl HolderAccess {
         let Some(claim) = self.claim(&key.uid) else {
             return false;
         };
-        let Some(named) = &claim.pool else {
+        let Some(named_pool) = &claim.pool else {
             return false;
         };
         let oldest = self.clock.elapsed().saturating_sub(MAX_AGE_FOR_REQUESTS);
         let listed = std::mem::take(&mut status.fallback_pools);
         for name in &listed {
-            let pool = Requirement::Pool(named.sibling(name));
+            let pool = Requirement::Pool(named_pool.sibling(name));
             if self.rule.is_met(&pool, &claim, oldest).await != Some(false) {
                 status.fallback_pools.push(name.clone());
             }
@@ -304,6 +306,7 @@ impl HolderAccess {
             state.leases.remove(uid);
         }
         self.rule.forget_old_answers();
+        // Drops the identities that no lease refers to any more.
         state.users.retain(|user| Arc::strong_count(user) > 1);
         Ok(())
     }

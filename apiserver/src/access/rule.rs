@@ -1,7 +1,7 @@
 //! What the holder of a lease must be allowed: to create the lease, and to use both the pool that it names and the pool
 //! that its proxy is in.
 //!
-//! The permission to renew is no evidence, because a dispatcher may create leases that only its workers renew.
+//! The permission to renew is not required, because a dispatcher may create leases that only its workers renew.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,16 +104,16 @@ impl AccessRule {
         }
     }
 
-    /// Checks all requirements, with no answer from before the monotonic time `oldest`. `present` is the pool of the
-    /// lease's proxy.
+    /// Checks all requirements, with no cached answer from before the monotonic time `oldest`. `present_pool` is the
+    /// pool of the lease's proxy.
     pub(super) async fn check(
         &self,
         claim: &Claim,
-        present: Option<&PoolKey>,
+        present_pool: Option<&PoolKey>,
         oldest: Duration,
     ) -> Finding {
         let named = claim.pool.as_ref();
-        let fallback = present.filter(|_| present != named);
+        let fallback = present_pool.filter(|_| present_pool != named);
         let requirements = [
             Some(Requirement::Create),
             named.cloned().map(Requirement::Pool),
@@ -172,7 +172,8 @@ impl AccessRule {
         self.labels.forget_old();
     }
 
-    /// Whether the pool's `allowedNamespaces` include a namespace. An invalid selector is no denial.
+    /// Whether the pool's `allowedNamespaces` include a namespace. An invalid selector counts as including it. Returns
+    /// `None` if the labels of the namespace cannot be read.
     async fn is_open(
         &self,
         pool: &ProxyPool,

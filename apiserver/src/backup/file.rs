@@ -128,7 +128,9 @@ impl Backup {
         Self::decode_content(rest).ok_or(UnreadableBackup::Damaged)
     }
 
+    /// Decodes the revision, the time, and the keys with their values. Returns `None` if they are malformed.
     fn decode_content(mut rest: Bytes) -> Option<Self> {
+        /// Takes one key or one value, which is preceded by its length.
         fn part(rest: &mut Bytes) -> Option<Bytes> {
             let length = usize::try_from(rest.try_get_u64().ok()?).ok()?;
             if length > rest.len() {
@@ -224,7 +226,8 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused() {
         let mut content = FORMAT_1.to_vec();
-        content[MAGIC.len() + 7] = 2;
+        let last_byte_of_format = MAGIC.len() + NUMBER_BYTES - 1;
+        content[last_byte_of_format] = 2;
         let refusal = Backup::decode(&with_checksum(&content));
         assert_eq!(refusal, Err(UnreadableBackup::Format(2)));
     }

@@ -1,6 +1,8 @@
-//! Backups of an embedded store that is in use. Only the server can read it, so it sends a backup to whoever connects to
-//! a Unix socket beside the database. That takes access to the volume, as reading the database does.
-//! A route of the API or of the admin port could be reached by more people.
+//! Backups of an embedded store that is in use. Only the server can read an open database, so the server sends a backup
+//! to whoever connects to a Unix socket beside the file. The command `lease-apiserver backup` is the client.
+//!
+//! Connecting needs access to the volume, just as reading the database does. More people could reach a route of the API
+//! or of the admin port.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -26,7 +28,8 @@ fn path_of(database: &Path) -> PathBuf {
     database.with_added_extension("socket")
 }
 
-/// Serves until `stop`. This process must have the database open, so that the socket is not that of another one.
+/// Sends backups to clients until `stop`. This process must have the database open: an existing socket is replaced,
+/// and must not belong to another running server.
 pub async fn serve(
     database: PathBuf,
     store: Arc<dyn Store>,

@@ -1,4 +1,4 @@
-//! Pools and running pods, as [`crate::watches`] last saw them.
+//! Pools and running pods as [`crate::watches`] last saw them, and whether each watch has listed its objects yet.
 
 use std::collections::HashMap;
 use std::sync::Arc;

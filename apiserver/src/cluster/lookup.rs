@@ -75,12 +75,12 @@ impl From<LookupError> for ApiError {
 #[derive(Clone)]
 pub struct KubeLookup(pub Client);
 
-/// Reads what is readable of an object. `kind` is for messages.
+/// Reads an object, without the parts that cannot be decoded. `kind` is for error messages.
 async fn get<K>(api: Api<RawObject<K>>, kind: &str, name: &str) -> Result<Option<K>, LookupError>
 where
     K: Clone + Debug + DeserializeOwned + Resource,
 {
-    // No such object can exist, and the name could change the meaning of the URL.
+    // An invalid name is not sent: no object can have it, and it could change the meaning of the URL.
     if !subdomain_errors(name).is_empty() {
         return Ok(None);
     }
@@ -93,7 +93,7 @@ where
     };
     match tokio::time::timeout(TIMEOUT, api.get_opt(name)).await {
         Ok(Ok(found)) => Ok(found.and_then(RawObject::readable_part)),
-        // The kind is not installed.
+        // The kind is not installed in the cluster.
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => Ok(None),
         Ok(Err(error)) => Err(failed(Box::new(error))),
         Err(timeout) => Err(failed(Box::new(timeout))),

@@ -1,7 +1,7 @@
 //! Asks kube-apiserver regularly for the revision of the cluster, and reacts to two things that no watch reports.
 //!
-//! Renewals come through kube-apiserver. So no lease expires while it does not answer, and afterwards holders get time to renew.
-//! And if the revision goes back, the cluster's etcd was restored. Running watches then miss changes, so the process stops.
+//! - kube-apiserver does not answer. Renewals come through it, so no lease expires during such an *outage*.
+//! - The revision goes back, because the cluster's etcd was restored. Running watches then miss changes, so the process stops.
 //!
 //! After an outage, a lease gets twice the length of the outage, up to its ttl. With a whole new ttl, frequent short
 //! outages would keep abandoned leases for ever.
@@ -41,10 +41,12 @@ pub struct ClusterHeartbeat {
     pub(super) leases_extended: Notify,
 }
 
-/// One round of the heartbeat: kube-apiserver has answered, or the request was skipped. The times are monotonic.
+/// One round of the heartbeat in which kube-apiserver has answered, or the request was skipped. The times are monotonic.
 #[derive(Clone, Copy, Debug)]
 struct Beat {
+    /// The time of this round.
     at: Duration,
+    /// The time of kube-apiserver's last answer. It is before `at` if the request was skipped.
     last_answer: Duration,
 }
 
@@ -69,8 +71,8 @@ impl ClusterHeartbeat {
 
     /// Skips a request if the last answer is recent enough for the lease that ends next. Returns whether it did.
     fn try_skip(&self, now: Duration, next_end: Option<Duration>) -> bool {
-        let left = next_end.map_or(Duration::MAX, |end| end.saturating_sub(now));
-        let pause = MAX_PAUSE.min(left / PAUSES_BEFORE_END);
+        let time_left = next_end.map_or(Duration::MAX, |end| end.saturating_sub(now));
+        let pause = MAX_PAUSE.min(time_left / PAUSES_BEFORE_END);
         match &mut *self.last_beat.lock() {
             Some(beat) if now < beat.last_answer + pause && beat.outage(now).is_none() => {
                 beat.at = now;
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn requests_are_rare_unless_a_lease_ends_soon() {
-        // A lease with the default ttl always has 200 s left.
+        // The pause is a tenth of the time that the next lease has left, and at most 20 s. So the rows have pauses of
+        // 20, 20, 6 and 2 s. A lease with the default ttl always has 200 s left.
         for (seconds_left, requests_in_an_hour) in [
             (None, 180),
             (Some(200), 180),
@@ -196,7 +199,8 @@ mod tests {
         for created in (0..20).step_by(2) {
             let heartbeat = started();
             let end = seconds(created + 10);
-            // kube-apiserver stops when it has passed on the lease, which the next beat sees.
+            // A lease with a ttl of 10 s is created during a pause, and kube-apiserver stops right afterwards. The
+            // following beats see the lease, and none of their requests is answered.
             for now in (2..created + 10).step_by(2) {
                 heartbeat.try_skip(seconds(now), (now > created).then_some(end));
             }

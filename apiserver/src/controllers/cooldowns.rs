@@ -13,7 +13,7 @@ impl ControllerContext {
         loop {
             let changed = self.allocator.notifiers().cooldowns.notified();
             let outdated = self.allocator.take_outdated_cooldowns();
-            // The bans are stored first. Until its cooldown is deleted, a start can still restore a ban from that.
+            // Bans are stored before cooldowns are deleted, so that a restart finds each ban in one of the two.
             self.store_bans().await;
             if outdated.is_empty() {
                 match self.allocator.next_cooldown_end() {
@@ -41,12 +41,13 @@ impl ControllerContext {
         }
     }
 
-    /// Deletes the object of a cooldown that has ended. If the object does not exist, the cooldown ends. If a user has
-    /// changed its end, the cooldown follows.
+    /// Makes a cooldown in the allocator and its `ProxyCooldown` agree. If the cooldown has ended, the object is deleted.
+    /// If the object is missing, the cooldown ends. If a user has changed the object's end, the cooldown gets that end.
     async fn sync_cooldown(&self, key: &CooldownKey) -> Result<(), ApiError> {
         let cooldowns = &self.collections.cooldowns;
         loop {
-            // This is set only if a user has changed the end. It tells whether a write overlaps the read below.
+            // `writes` is `None` unless a user has changed the end. From it, the allocator can tell afterwards whether
+            // the object was written during the following read.
             let writes = self.allocator.moved_cooldown_writes(key);
             let stored = cooldowns.get_latest(&key.namespace, &key.name).await?;
             if let Some(writes) = writes {
@@ -56,7 +57,7 @@ impl ControllerContext {
                     .map(|stored| cooldown_fields::cooldown(stored, &*self.clock));
                 let is_adopted = self.allocator.observe_moved_cooldown(key, writes, in_force);
                 if !is_adopted {
-                    // The object was written during the read, and the allocator asks for another one.
+                    // The object was written during the read, and the allocator asks for another read.
                     return Ok(());
                 }
             }

@@ -14,9 +14,9 @@ use crate::objects::lease::status;
 const INTERVAL: Duration = Duration::from_secs(30);
 
 impl ControllerContext {
-    /// Deletes the leases of pods that ended while they were not watched. A pod has ended if it is missing twice in
-    /// a row, because the watch may not have delivered a new pod yet. After a restart once is enough: the leases are
-    /// older than the list of pods.
+    /// Deletes the leases of pods that ended while they were not watched. A pod counts as ended only if it is missing
+    /// in two rounds in a row, because the watch may not have delivered a new pod yet. For the leases that were restored
+    /// at the start, one round is enough, because they are older than the list of pods.
     pub(super) async fn delete_leases_of_missing_pods(self) {
         let mut missing: HashSet<Arc<str>> = self.allocator.pods().into_iter().collect();
         while !self.cluster.has_synced_pods() {

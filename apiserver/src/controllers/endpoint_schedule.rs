@@ -1,8 +1,8 @@
 //! Limits the rate at which `ProxyEndpoint` objects are written. Such an object shows the operator how a proxy is
 //! used, so it changes with every lease. Urgent changes, such as those during a drain, are written at once.
 //!
-//! The time of the last reported success changes only in steps of 15 seconds, because thousands of clients send
-//! reports. A crash may lose the last few.
+//! Reports cause few writes, although thousands of clients send them: the time of the last reported success in the
+//! object changes only in steps of 15 seconds. A crash may lose the last few reports.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ pub(super) struct EndpointSchedule {
     urgent: BTreeSet<Arc<str>>,
     /// Proxies with changes that are not urgent.
     changed: HashSet<Arc<str>>,
-    /// Those of them that were not written within the last [`INTERVAL`], in the order in which they get their turn. It may
-    /// also have proxies that an urgent change has written meanwhile.
+    /// The proxies of `changed` that were not written within the last [`INTERVAL`], in the order in which they will be
+    /// written. It may also have proxies that an urgent change has written meanwhile.
     queue: VecDeque<Arc<str>>,
     /// Time of the last write, for proxies that were written within the last [`INTERVAL`].
     written_at: HashMap<Arc<str>, Duration>,
@@ -57,8 +57,8 @@ impl EndpointSchedule {
             due.push((uid, true));
         }
         let room = if self.next_batch <= now { MAX_BATCH } else { 0 };
-        let most = due.len() + room;
-        while due.len() < most
+        let max_due = due.len() + room;
+        while due.len() < max_due
             && let Some(uid) = self.queue.pop_front()
         {
             if self.written_at.contains_key(&uid) {
@@ -159,6 +159,7 @@ mod tests {
             assert_eq!(schedule.take_due(at(second)), urgent_changes(1));
         }
         schedule.add(normal_changes(1));
+        // The last write was in second 12, so the interval of 5 s ends in second 17.
         assert!(schedule.take_idle(at(16)).is_empty());
         assert_eq!(schedule.take_due(at(16)), []);
         assert_eq!(schedule.next(), Some(at(17)));
@@ -188,6 +189,7 @@ mod tests {
                 batches.push(due.len());
             }
         }
+        // A proxy changes every 10 ms. The first is written at once, and then ten have gathered after each 100 ms.
         assert_eq!(batches, [1, 10, 10]);
     }
 

@@ -48,7 +48,7 @@ impl ControllerContext {
             self.allocator.sync_lease(status::stored_lease(&lease));
             return Ok(true);
         }
-        // The disposition is that of a proxy which the lease has left, or is leaving.
+        // Nothing is written if the disposition is that of a proxy which the lease has left, or is leaving.
         let present = self.allocator.lease(&tracked.key.uid);
         if present.is_some_and(|it| it.proxy != tracked.proxy || it.releasing) {
             return Ok(true);

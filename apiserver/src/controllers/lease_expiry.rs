@@ -57,7 +57,7 @@ impl ControllerContext {
         }
         let stored = status::stored_lease(&lease);
         let has_ended = status::has_ended(&lease) || lease.metadata.deletion_timestamp.is_some();
-        // The response to a renewal was lost. The ttl begins again now.
+        // The store has a renewal that the allocator lacks if the store's response was lost. The ttl then begins again.
         let was_renewed = stored.renewed_at != tracked.renewed_at;
         if has_ended || was_renewed {
             self.allocator.sync_lease(stored);

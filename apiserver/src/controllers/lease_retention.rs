@@ -19,8 +19,8 @@ impl ControllerContext {
                     context.ended_leases.add(key);
                     context.back_off("deleting an ended lease", &error).await;
                 } else {
-                    // From now on it is gone or counts as terminating, so it no longer counts as an ended lease with
-                    // finalizers.
+                    // The lease is gone or terminating, so it leaves the count of ended leases that finalizers will
+                    // keep after their deletion.
                     context.ended_leases.set_kept(&key, false);
                 }
             })

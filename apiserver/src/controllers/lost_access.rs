@@ -1,4 +1,7 @@
 //! Ends the leases of holders who have lost their [access](crate::access), also if they send no more requests.
+//!
+//! The permissions of all holders are checked in rounds. A lease ends if a permission is still denied at the end of a
+//! *grace period*, which begins with the first denial.
 
 use std::time::Duration;
 

@@ -236,7 +236,7 @@ async fn next_work<T>(added: &Notify, take: impl Fn() -> Vec<T>) -> Vec<T> {
             return work;
         }
         notified.await;
-        // `take` may have left work, and then has notified this loop itself.
+        // `take` notifies this loop itself if it has left work for later. Other tasks must get to run in between.
         tokio::task::yield_now().await;
     }
 }

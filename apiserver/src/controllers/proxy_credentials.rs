@@ -1,7 +1,7 @@
 //! Reads the credentials of proxies from their Secrets.
 //!
 //! The status of a `Proxy` says which version of which Secret has the credentials that the proxy accepts. Each
-//! version is read once, and the proxy gets no leases before. So a create finds the credentials in memory.
+//! version is read once, and the proxy gets no leases until then. So a create finds the credentials in memory.
 //!
 //! An instance keeps its credentials when their Secret changes. They are then in a copy that the operator has made.
 
@@ -224,8 +224,9 @@ impl ControllerContext {
             .map_err(|error| error.to_string())
     }
 
-    /// Reads the copy of the version that the instance accepts. `None` means that the original has to do: there is no copy
-    /// that this server may read, and perhaps only the metadata of the original has changed.
+    /// Reads the operator's copy of the version of the Secret that the instance accepts. Returns `None` if there is no
+    /// readable copy and the password is not known to have changed (`is_drifted`). The caller then uses the original,
+    /// of which perhaps only the metadata has changed.
     async fn read_copy(
         &self,
         proxy: &ProxyInfo,

@@ -1,9 +1,11 @@
 //! Writes one `ProxyEndpoint` for each proxy, which shows how the proxy is used.
 //!
-//! The operator reads it to drain a proxy, which needs two guarantees. First, `accepting: false` is written only
-//! after the proxy's stored *grants record*, which every grant compares, refuses new leases. Second, `active`
-//! includes leases whose release is not stored yet. So `accepting: false` with `active: 0` means that the proxy has
-//! no leases and gets no new ones.
+//! The operator reads it to drain a proxy, and relies on `accepting: false` with `active: 0` to mean that the proxy has
+//! no leases and gets no new ones. Two rules guarantee that:
+//!
+//! - `accepting: false` is written only after the proxy's *grants record* refuses new leases. That is an internal
+//!   record in the store, which every transaction that grants a lease on the proxy checks.
+//! - `active` includes leases whose release is not stored yet.
 
 use std::sync::Arc;
 
@@ -63,7 +65,8 @@ impl ControllerContext {
                     Ok(EndpointWrite::Retry) => context.allocator.retry_endpoint(&uid, urgent),
                     Err(error) => {
                         context.back_off("writing a ProxyEndpoint", &error).await;
-                        context.allocator.retry_endpoint(&uid, true);
+                        let is_urgent = true;
+                        context.allocator.retry_endpoint(&uid, is_urgent);
                     },
                 }
             })
@@ -191,7 +194,8 @@ fn owner(proxy: &ProxySnapshot) -> OwnerReference {
     }
 }
 
-/// The status that shows a proxy. `old` is the stored status of the same proxy.
+/// The status that shows a proxy. A deleted proxy, which has no `info`, is shown as draining. `old` is the stored status
+/// of the same proxy.
 fn endpoint_status(
     proxy: &ProxySnapshot,
     old: Option<&ProxyEndpointStatus>,

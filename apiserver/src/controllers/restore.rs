@@ -25,7 +25,7 @@ impl ControllerContext {
         self.restore_bans().await?;
         self.usage.restore().await?;
         self.allocator.set_token_floors(self.token_floors());
-        // An unreadable endpoint could never be updated, and the drain of its proxy would not end.
+        // An unreadable endpoint stops the start. It could never be updated, so the drain of its proxy would not end.
         for endpoint in self.collections.endpoints.try_iter() {
             endpoint?;
         }
@@ -80,7 +80,8 @@ impl ControllerContext {
                 StoredState::Bound(_) | StoredState::Pending(..) => {
                     active += 1;
                     self.past_bindings.log().restore(lease);
-                    // Otherwise the demand of a running crawler would fall until its next report.
+                    // The allocator learns again which hosts have delivered pages. Otherwise the demand of a running
+                    // crawler would fall until its next report.
                     let has_worked = lease.status.as_ref().and_then(|it| it.host_has_worked);
                     if has_worked == Some(true)
                         && let Some(host) = &stored.host
@@ -96,6 +97,7 @@ impl ControllerContext {
                 },
             }
         }
+        // The remaining holders belong to leases that no longer exist.
         let deleted: Vec<_> = holders.into_keys().collect();
         self.access.remove(&*self.store, &deleted).await?;
         // Waiting leases keep their order.
@@ -122,8 +124,9 @@ impl ControllerContext {
             } else {
                 0
             },
-            // A new store cannot tell that it replaces a lost one, so this floor comes from the time. A restored store skips
-            // to the same point, and no proxy gets a million leases a second.
+            // The floor for proxies with a login per lease comes from the time, because a new store cannot tell that it
+            // replaces a lost one. Microseconds grow faster than tokens: no proxy gets a million leases a second. A
+            // restored store skips to the same number.
             of_logins: self.clock.now().as_microsecond() + REVISION_SKIP.cast_signed(),
         }
     }

@@ -78,8 +78,8 @@ impl ControllerContext {
         Ok(())
     }
 
-    /// Writes the objects whose state has changed. They take turns in the order of their keys, beginning after
-    /// `last_written`.
+    /// Writes up to [`WRITES_PER_ROUND`] objects whose state in the allocator differs from the one in `shown`, and
+    /// updates `shown`. Sites take turns in the order of their keys, beginning after `last_written`.
     async fn write_sites(
         &self,
         shown: &mut HashMap<SiteKey, Option<SiteState>>,
@@ -100,7 +100,10 @@ impl ControllerContext {
         *last_written = outdated.last().map(|(key, _)| key.clone());
         let writes = outdated.into_iter().map(|(key, state)| {
             let context = self.clone();
-            async move { (context.write_site(&key, state.as_ref()).await, key, state) }
+            async move {
+                let result = context.write_site(&key, state.as_ref()).await;
+                (result, key, state)
+            }
         });
         let results: Vec<_> = futures::stream::iter(writes)
             .buffer_unordered(CONCURRENCY)
@@ -132,6 +135,8 @@ impl ControllerContext {
         let nothing = SiteState::default();
         let status = Some(site_fields::status(state.unwrap_or(&nothing), &*self.clock));
         let extras = TxnExtras::default();
+        // The server itself creates an object when it has learned something about a site, and deletes such an object
+        // when the site has no limit any more. In a user's object it only writes the status.
         Ok(match stored {
             Some(object) if state.is_none() && site_fields::is_only_learned(&object) => {
                 matches!(sites.remove(&object, extras).await?, Written::Committed(_))

@@ -2,7 +2,7 @@
 //! of its certificate, so that the leader accepts their requests. The *epoch* is a number that grows with each new
 //! leader.
 //!
-//! A shared secret would not do, because anyone who reads a backup could then act as any user.
+//! The replicas do not use a shared secret in the store, because anyone who reads a backup could then act as any user.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -124,6 +124,7 @@ async fn a_leader_without_heartbeats_is_replaced_and_cannot_write() {
     assert!(one.wins_at_once().await);
     let mut seen = None;
     assert!(two.try_take_over(&mut seen).await.is_some());
+    // The heartbeat times out after six intervals.
     two.clock.advance(HEARTBEAT_INTERVAL * 5);
     assert!(two.try_take_over(&mut seen).await.is_some());
     two.clock.advance(HEARTBEAT_INTERVAL);
@@ -157,6 +158,7 @@ async fn a_candidate_notices_its_election_although_the_response_was_lost() {
     let store = store();
     let one = Process::on(&store, "one");
     assert!(one.wins_at_once().await);
+    // The store has the election, but the candidate does not know of it, as after a lost response.
     one.candidate.epoch.store(0, Ordering::Release);
     assert!(one.wins_at_once().await);
     assert!(matches!(one.put("x").await, Ok(Outcome::Committed(_))));
@@ -250,6 +252,7 @@ async fn only_the_leader_accepts_requests_of_replicas_and_only_of_its_followers(
     follow(&three).await;
     assert_eq!(two.write_heartbeat().await, None);
     assert_eq!(accepted(&two).await, ["three"]);
+    // The new leader has deleted the follower of the first one, so only the key of `three` is left.
     let stored = store.list("/internal/allocator/followers/", None, None, None);
     assert_eq!(stored.await.unwrap().records.len(), 1);
 }

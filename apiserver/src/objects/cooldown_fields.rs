@@ -34,7 +34,8 @@ pub(crate) fn prepare(cooldown: &mut ProxyCooldown) {
     cooldown.status.get_or_insert_default().target = cooldown.spec.domain();
 }
 
-/// Sets `status.proxyName` of a cooldown in `namespace`. Its readers must not learn the names in other namespaces.
+/// Sets `status.proxyName` of a cooldown in `namespace`, but only for a proxy of the same namespace. Readers of the
+/// cooldown must not learn the names of other namespaces' proxies.
 pub(crate) fn name_proxy(cooldown: &mut ProxyCooldown, namespace: &str, allocator: &Allocator) {
     let uid = cooldown.spec.proxy_uid.as_deref();
     cooldown.status.get_or_insert_default().proxy_name = uid
@@ -53,8 +54,8 @@ pub(crate) fn is_in_force(cooldown: &ProxyCooldown) -> bool {
     cooldown.metadata.deletion_timestamp.is_none()
 }
 
-/// Whether the object stays when the cooldown ends, because a user applies it on the server. Flux or Helm would create it
-/// again, and fail because its time has passed.
+/// Whether the object stays when the cooldown ends. That is so if a user manages it with server-side apply: after a
+/// deletion, Flux or Helm would create it again, and fail because its time has passed.
 pub(crate) fn is_kept_after_end(cooldown: &ProxyCooldown) -> bool {
     let reason = cooldown.status.as_ref().map(|status| status.reason);
     let is_applied = cooldown
@@ -114,6 +115,7 @@ pub fn cooldown(object: &ProxyCooldown, clock: &dyn Clock) -> Cooldown {
 
 /// Converts a cooldown of the allocator into a `ProxyCooldown`.
 pub fn object(cooldown: &Cooldown, clock: &dyn Clock) -> ProxyCooldown {
+    // The allocator names an exit by its address, by its IPv6 network, or else by `UNKNOWN_EXIT` and the proxy's uid.
     let proxy_uid = cooldown.exit.strip_prefix(UNKNOWN_EXIT);
     let target = Some(&*cooldown.target).filter(|target| *target != ALL_TARGETS);
     let network = cooldown.exit.strip_suffix(&format!("/{PREFIX_LENGTH}"));

@@ -18,7 +18,8 @@ use crate::allocator::host_records::LastFailure;
 use crate::allocator::pool_info::{Closure, PoolKey};
 use crate::allocator::sites::{HostState, Learned, SiteKey, SiteLimits, SiteState};
 
-/// The server has created the objects with this label. It deletes them when it forgets the rate, unless they have a spec.
+/// The label of the objects that the server itself has created. It deletes them when it forgets the learned rate, unless
+/// they have a spec.
 const LABEL_LEARNED: &str = "crawl.example.com/learned";
 
 pub fn key(object: &ProxySite) -> SiteKey {

@@ -53,8 +53,8 @@ pub(super) fn is_possible_owner(owner: &OwnerReference) -> bool {
     names::path_segment_errors(&owner.name).is_empty() && !owner.name.contains(char::is_control)
 }
 
-/// The right spelling of an owner's kind, if only its case is wrong. We would not check such an owner, but Kubernetes'
-/// garbage collector would.
+/// The right spelling of an owner's kind, if only its case is wrong. With a misspelled kind, this server would not check
+/// that the owner exists, but Kubernetes' garbage collector would.
 pub(super) fn misspelled_kind(owner: &OwnerReference) -> Option<&'static str> {
     ["Pod", "Proxy", "ProxyPool"]
         .into_iter()

@@ -85,7 +85,8 @@ pub struct ManagedCertificate {
     /// The content of `file`.
     served: Option<Certificates>,
     trusted: Option<Trusted>,
-    /// The APIService and the time of the last check of the Secret, if that has left nothing to do.
+    /// Set if the last check of the Secret has left nothing to do. It has the APIService and the time of that check, and
+    /// the Secret is not read again until the APIService changes or [`SECRET_INTERVAL`] has passed.
     settled: Option<(RegisteredService, Duration)>,
 }
 
@@ -108,7 +109,8 @@ impl ManagedCertificate {
         }
     }
 
-    /// Waits until there is a certificate. Meanwhile `ready` has the reason. Then [`Self::run`] must run.
+    /// Waits until there is a certificate. Meanwhile `ready` says why there is none. Afterwards the caller must start
+    /// [`Self::run`].
     ///
     /// # Errors
     /// The certificate in the Secret cannot be used.
@@ -130,7 +132,7 @@ impl ManagedCertificate {
         ReloadingCertificate::load(files).await
     }
 
-    /// Rotates the certificate until it is dropped.
+    /// Checks and rotates the certificate regularly, until this future is dropped.
     pub async fn run(mut self) {
         let mut last_error = None;
         loop {

@@ -7,8 +7,8 @@ use super::certificates::Certificates;
 /// The remaining validity at which a certificate is replaced. Replicas that cannot reach the API server have this
 /// time to get a new one.
 const MIN_REMAINING_VALIDITY: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// How long the previous authority stays trusted, from the start of the new certificate's validity. That is the day
-/// before it was issued.
+/// How long the previous authority stays trusted, counted from the start of the new certificate's validity. A certificate
+/// is valid from the day before it is issued, so this time ends within two days of the rotation.
 const OVERLAP: SignedDuration = SignedDuration::from_hours(3 * 24);
 
 pub(super) enum Action<'a> {

@@ -86,7 +86,8 @@ async fn the_secret_is_read_three_times_a_minute_and_a_removed_bundle_returns_at
     let folder = tempfile::tempdir().unwrap();
     let mut replica = cluster.replica(folder.path()).await;
     cluster.objects.lock().secret_reads = 0;
-    cluster.check(&mut replica, 12).await;
+    let checks_in_a_minute = 12;
+    cluster.check(&mut replica, checks_in_a_minute).await;
     assert_eq!(cluster.objects.lock().secret_reads, 3);
 
     let bundle = cluster.objects.lock().ca_bundle.clone();
@@ -106,9 +107,11 @@ async fn a_deleted_secret_is_replaced_and_another_replica_follows_without_a_paus
     let mut second = cluster.replica(folders[1].path()).await;
     let old = served(&first);
 
+    // The first replica finds the Secret missing at its next read, and issues a new certificate.
     cluster.objects.lock().secret = None;
     cluster.check(&mut first, 2).await;
     assert!(cluster.objects.lock().secret.is_some());
+    // The second one sees the new authority now. It serves the certificate after `PROPAGATION`, which is two checks.
     second.update().await.unwrap();
     cluster.check(&mut second, 1).await;
     assert!(served(&second) == old, "kube-apiserver needs more time");

@@ -138,6 +138,7 @@ mod tests {
         }
         let rows = sums.rows("crawlers", |_| true);
         assert!(rows.len() <= MAX_SITES + 1);
+        // 20,000 sites have one page each, and the late one has 1,000. That is 2.1 GB at a price of 4.
         assert_eq!(rows.iter().map(|row| row.total.pages).sum::<u64>(), 21_000);
         assert_eq!(sums.cost(&pool()).to_string(), "8.4");
         let late = rows

@@ -45,8 +45,8 @@ fn binding_id(binding: &Binding) -> Id {
 #[serde(from = "StoredTotals", into = "StoredTotals")]
 struct Totals([i64; 6]);
 
-/// The stored form of [`Totals`], which is a list to keep the records small. It lacks the error pages, because they
-/// only count for the present speed of a crawler, and that leaves out the first report after a restart.
+/// The stored form of [`Totals`], which is a list to keep the records small. It lacks the error pages. They are only
+/// used to show a crawler's present speed, and that calculation ignores the first report after a restart anyway.
 type StoredTotals = [i64; 5];
 
 impl From<StoredTotals> for Totals {
@@ -115,6 +115,7 @@ impl Senders {
     fn last(&self, count: usize) -> Self {
         Self(self.0[self.0.len().saturating_sub(count)..].to_vec())
     }
+
     /// Records the new totals of a sender, and returns by how much they exceed its earlier ones.
     fn advance(&mut self, sender: Id, totals: Totals) -> Totals {
         let index = self.0.iter().position(|(id, _)| *id == sender);
@@ -135,7 +136,7 @@ impl Senders {
     }
 }
 
-/// Where the counts of a binding go.
+/// The pool and the site in whose daily sums the counts of a binding are added, and the price per gigabyte.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Account {
     pub(super) pool: PoolKey,
@@ -148,7 +149,8 @@ struct OpenBinding {
     id: Id,
     senders: Senders,
     since_renewal: Totals,
-    /// The number of the first snapshot that has the last growth, and where that has gone.
+    /// For the last growth of the totals: the number of the first snapshot that includes it, and the account that it was
+    /// added to.
     last_growth: Option<(u64, Account)>,
 }
 
@@ -298,9 +300,9 @@ impl Ledger {
 
     /// Keeps the totals of an ended binding only for as long as reports about it count.
     pub(super) fn forget_old(&mut self, has_proxy: impl Fn(&str) -> bool, now: Duration) {
-        for (_, left) in self.open.extract_if(|uid, _| !has_proxy(uid)) {
+        for (_, binding) in self.open.extract_if(|uid, _| !has_proxy(uid)) {
             self.ended
-                .insert(left.id, (left.senders, now + MAX_REPORT_DELAY));
+                .insert(binding.id, (binding.senders, now + MAX_REPORT_DELAY));
         }
         self.ended.retain(|_, (_, until)| *until >= now);
         shrink_if_sparse(&mut self.open);

@@ -169,6 +169,7 @@ impl Usage {
         state.unsaved.insert(key.clone());
         Arc::make_mut(state.days.entry(key).or_default()).add(pool, price, &site, more);
         drop(state);
+        // The allocator is told at once if these requests have used up the budget.
         if before.is_some_and(|budget| !budget.is_spent() && budget.is_spent_with(more.cost)) {
             self.enforce_budgets();
         }
@@ -218,7 +219,7 @@ impl Usage {
         ((day_of(self.clock.now()), namespace), pool)
     }
 
-    /// The price per gigabyte of a pool. One that was deleted, or is not listed yet after a start, has the price of
+    /// The price per gigabyte of a pool. A pool that was deleted, or is not listed yet after a start, has the price of
     /// its last traffic.
     fn price(&self, state: &State, key: &PoolKey) -> Money {
         let price = match self.cluster.pool(key) {

@@ -31,8 +31,8 @@ const SNAPSHOT_PREFIX: &str = "/internal/usage-totals/";
 const END_PREFIX: &str = "/internal/usage-ends/";
 /// The most deletes in one transaction. By default, etcd allows 128 operations in a transaction.
 const DELETES_IN_ONE_WRITE: usize = 100;
-/// The time between two saves. It is less than a third of the shortest ttl, so a kill loses at most one renewal of a client
-/// that sends no totals.
+/// The time between two saves. It is less than a third of the shortest ttl, which is the time between two renewals. So if
+/// the process is killed, a client that sends no totals loses at most the counts of one renewal.
 const WRITE_INTERVAL: Duration = Duration::from_secs(3);
 const CONCURRENT_WRITES: usize = 16;
 /// How long a process that stops waits for the store.
@@ -224,7 +224,7 @@ impl Usage {
             ledger.saved = snapshot.number;
         }
         for (key, sums) in days {
-            // A count during the write has made a copy, which remains unsaved.
+            // If requests were added during the write, the state has a changed copy of the sums, which remains unsaved.
             if state
                 .days
                 .get(&key)

@@ -170,6 +170,8 @@ async fn handle_events<H: WatchHandler>(
             Err(error) => {
                 let is_installed = is_installed(&error);
                 let text = runtime_kit::chain(&error).to_string();
+                // Only an error before the first list affects readiness. If the kind is not installed, the server is
+                // ready without it.
                 if !was_ready && is_installed {
                     ready.set_unready(format!("{} cannot be read: {text}", H::PLURAL));
                 } else if !was_ready {

@@ -1,4 +1,5 @@
-//! Watches `Proxy` objects.
+//! Watches `Proxy` objects, and passes their states to the allocator. The *disposition* of a proxy says whether its
+//! leases stay, are warned, or must end.
 //!
 //! The watch is trusted even if a resource version goes back. Each watch begins with a consistent list, so only a
 //! restore of etcd causes that, and ignoring the older state would leave the proxy unleasable.
@@ -69,7 +70,7 @@ impl WatchHandler for ProxyHandler {
                 allocator.observe_proxy_deletion(&uid, REASON_PROXY_GONE);
             }
         }
-        // Creates are refused until this returns.
+        // After the first list, creates of leases are refused until this function returns, so the wait is limited.
         let clock = &self.0.clock;
         tokio::select! {
             () = self.0.credential_reads.wait_until_read() => {},

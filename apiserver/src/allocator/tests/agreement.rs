@@ -52,7 +52,6 @@ struct Run {
 }
 
 /// What a review says.
-#[derive(Default)]
 struct Review {
     /// The uids of the proxies that the lease could get.
     free: BTreeSet<Arc<str>>,
@@ -114,6 +113,7 @@ fn a_reservation_is_lost_if_the_proxy_changes_so_that_a_create_would_not_get_it(
         allocator
             .shared()
             .enqueue(&lease, &for_session(Some("b.example"), "account"));
+        // A new proxy is reserved for the waiting lease, and changes before the lease is bound.
         let mut proxy = testing::proxy("new", 1);
         allocator.observe_proxy(proxy.clone());
         assert_eq!(allocator.take_bindings().len(), 1);
@@ -124,10 +124,11 @@ fn a_reservation_is_lost_if_the_proxy_changes_so_that_a_create_would_not_get_it(
     }
 }
 
-/// Random states.
+/// The steps that build a random state. A parameter `at` is the index of a proxy in `proxies`.
 impl Run {
     fn new(seed: u64) -> Self {
-        // Only large pools get rankings for certain leases.
+        // Every twentieth run has a large pool. Only there does the allocator build *rankings*: sorted lists of the
+        // proxies that suit one kind of lease.
         let is_large = seed.is_multiple_of(20);
         let size = if is_large { 160 } else { 2 + seed % 7 };
         let mut run = Self {
@@ -272,10 +273,8 @@ impl Run {
 /// The ways to ask for a proxy.
 impl Run {
     fn review(&mut self, constraints: &LeaseConstraints) -> Review {
-        let Review {
-            mut free,
-            mut counts,
-        } = Review::default();
+        let mut free = BTreeSet::new();
+        let mut counts: BTreeMap<&'static str, usize> = BTreeMap::new();
         let reviewing = self.simulation.allocator.review(constraints);
         for verdict in reviewing.now_or_never().unwrap().unwrap() {
             match verdict.excluded {
@@ -331,6 +330,7 @@ impl Run {
                 self.demand_if_denied(&constraints, &denial);
             },
             (Ok(Decision::Waits), GrantOutcome::Waits(extras)) => {
+                // A waiting lease causes the same demand as a denied one, but is counted as waiting.
                 let denied = self.demand_if_denied(
                     &constraints,
                     &Denial {
@@ -439,7 +439,7 @@ impl Run {
         self.simulation.settle();
         self.simulation.start_release(&uid);
         self.simulation.settle();
-        // Without the lease, the proxy is free for an equal one as soon as nothing holds that back.
+        // After the release, the proxy is free for an equal lease, unless pacing or the fair share holds that lease back.
         let verdicts = allocator
             .review(constraints)
             .now_or_never()

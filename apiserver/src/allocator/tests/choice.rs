@@ -176,6 +176,8 @@ fn a_denial_counts_each_proxy_for_one_reason() {
         change(&mut proxy);
         simulation.allocator.observe_proxy(proxy);
     };
+    // `full` and `shared` will each get the one lease that they have room for. `twin` has the same exit as `shared`, so
+    // that exit then has its one lease for the site.
     add("full", &|_| {});
     add("shared", &|proxy| {
         proxy.exit_ip = Some("203.0.113.1".into());
@@ -256,19 +258,19 @@ fn a_selector_matches_the_current_labels() {
         match_labels: Some([("geo".to_owned(), geo.to_owned())].into()),
         ..LabelSelector::default()
     };
-    let by = |geo| LeaseConstraints {
+    let with_geo = |geo| LeaseConstraints {
         candidates: Candidates::labels("fleet", &labels(geo)).unwrap(),
         ..for_target(None)
     };
     simulation.allocator.observe_proxy(proxy("a", 5));
-    assert_eq!(take_proxy(&mut simulation, &by("eu")), "a");
-    assert_eq!(simulation.expect_denial(&by("us")).candidates, 0);
+    assert_eq!(take_proxy(&mut simulation, &with_geo("eu")), "a");
+    assert_eq!(simulation.expect_denial(&with_geo("us")).candidates, 0);
     let mut moved = proxy("a", 5);
     moved.resource_version = 2;
     moved.labels.insert("geo".into(), "us".into());
     simulation.allocator.observe_proxy(moved);
-    assert_eq!(take_proxy(&mut simulation, &by("us")), "a");
-    assert_eq!(simulation.expect_denial(&by("eu")).candidates, 0);
+    assert_eq!(take_proxy(&mut simulation, &with_geo("us")), "a");
+    assert_eq!(simulation.expect_denial(&with_geo("eu")).candidates, 0);
 }
 
 #[test]

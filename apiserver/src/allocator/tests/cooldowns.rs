@@ -81,6 +81,7 @@ fn a_banned_exit_rests_for_its_target_on_every_proxy_that_has_it() {
         try_grant(&mut simulation, &for_target(Some("a.example"))).unwrap(),
         "second"
     );
+    // The second proxy gets the banned exit IP, and with it the cooldown for the shop.
     let moved = ProxyInfo {
         exit_ip: Some("203.0.113.7".into()),
         resource_version: 2,
@@ -129,6 +130,7 @@ fn a_tenant_can_rest_a_fifth_of_a_shared_pool_for_others_and_all_for_itself() {
         report(&simulation, &ban(&exit, SHOP, "tenant", &simulation)).unwrap()
     });
     let bans: Vec<_> = bans.collect();
+    // The first two cooldowns apply to everybody, and are stored in the pool's namespace. The others are the tenant's own.
     assert_eq!(bans.iter().filter(|ban| ban.shared).count(), 2);
     let namespaces: Vec<_> = bans.iter().map(|ban| &*ban.key.namespace).collect();
     assert_eq!(namespaces[0], "fleet");
@@ -154,6 +156,7 @@ fn a_namespace_cannot_rest_an_exit_for_any_number_of_invented_sites() {
         )
     };
     let counted = (0..200).filter(|site| ban_for(&simulation, *site, "tenant").is_some());
+    // One namespace can put an exit into cooldown for 100 sites at a time. These cooldowns end within 20 minutes.
     assert_eq!(counted.count(), 100);
     assert!(ban_for(&simulation, 199, "other").is_some());
     simulation.clock.advance(Duration::from_mins(20));
@@ -185,6 +188,7 @@ fn a_waiting_lease_gets_an_exit_when_its_rest_ends_and_none_that_was_banned_mean
         std::slice::from_ref(&waiting)
     );
 
+    // The exit is banned again before the lease is bound, so the lease waits until that cooldown is deleted.
     let again = ban(&exit, SHOP, "fleet", &simulation);
     assert!(report(&simulation, &again).is_some());
     assert!(simulation.allocator.bind(&waiting.uid).is_none());
@@ -202,9 +206,11 @@ fn the_object_of_a_failed_write_is_read_again() {
     simulation.allocator.observe_proxy(proxy("a", 1));
     let banned = ban("proxy/uid-a", SHOP, "fleet", &simulation);
     let (cooldown, pending) = simulation.allocator.report_refusal(&banned).unwrap();
+    // While the write is pending, a missing object does not end the cooldown.
     assert!(simulation.allocator.take_outdated_cooldowns().is_empty());
     simulation.allocator.observe_missing_cooldown(&cooldown.key);
     assert!(try_grant(&mut simulation, &for_target(Some(SHOP))).is_err());
+    // Dropping the write stands for its failure. The object is read again, and the cooldown ends if it is missing.
     drop(pending);
     let outdated = simulation.allocator.take_outdated_cooldowns();
     assert_eq!(outdated, std::slice::from_ref(&cooldown.key));
@@ -235,6 +241,7 @@ fn a_choice_skips_few_proxies_although_most_exits_rest() {
         assert_eq!(name.parse::<usize>().unwrap() % 10, 0);
     }
     let inspected = simulation.inspected_proxies();
+    // Each of the ten choices may look at 64 of the 2,000 proxies.
     assert!(inspected < 10 * 64, "{inspected}");
 }
 
@@ -309,6 +316,7 @@ fn start_half_open_pool() -> Simulation {
     assert!(try_grant(&mut simulation, &shop).is_ok());
     let denial = simulation.expect_denial(&shop);
     assert_eq!(denial.main_reason(), denial::PACED);
+    // Each of the four exits gets one lease a minute.
     assert_eq!(denial.retry_seconds(simulation.now()), 15);
     simulation
 }

@@ -1,7 +1,8 @@
 //! Tests the debug log, from which a reader must be able to explain each decision of the allocator.
 //!
 //! The proxies of a test pool are called `fleet/0`, `fleet/1` and so on, and the leases `lease-1`, `lease-2` and so
-//! on. A *crawl* is a set of leases that rotate through the pool.
+//! on. `private_pool(&[1, 2])` is a pool of two proxies, with one slot and with two. `take` grants and stores a lease,
+//! and `wait` adds one to the queue.
 
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -287,6 +288,7 @@ fn an_exit_that_pauses_and_a_closed_pool_are_named() {
 fn a_large_pool_gets_a_few_short_lines() {
     let mut simulation = private_pool(&[1; 1000]);
     let lines = capture(|| take(&mut simulation, &for_target(SHOP)));
+    // The log looks at 32 candidates, and names only a few of them.
     assert_line(&lines, &["and 28 more", "32 of the 1000 candidates"]);
     assert_eq!(lines.len(), 3);
     assert!(lines.iter().all(|line| line.len() < 400), "{lines:#?}");
@@ -328,7 +330,7 @@ fn no_line_has_a_login() {
     assert!(!lines.concat().contains("secret-"), "{lines:#?}");
 }
 
-/// The proxies that 200 leases get, and the amount of work that this is.
+/// Grants 200 leases of four kinds. Returns their proxies, and how many proxies the allocator has examined for that.
 fn run_busy_pool() -> (Vec<Arc<str>>, usize) {
     let mut simulation = shared_pool(&[2; 150]);
     let kinds = [

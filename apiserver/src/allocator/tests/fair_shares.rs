@@ -114,6 +114,7 @@ fn a_namespace_leaves_a_tenth_of_the_proxies_for_a_site_to_others() {
     ];
     assert_eq!(refused.counts, counts.into());
     assert_eq!(take_all(&mut simulation, &others), 2);
+    // The next eight exits that `crawlers` releases go to `others`, although a lease of `crawlers` has waited longer.
     let above_share = wait(&mut simulation, &crawlers);
     for _ in 0..8 {
         let waiting = wait(&mut simulation, &others);
@@ -252,6 +253,7 @@ fn clients_without_a_slot_come_back_when_others_have_released_theirs() {
         let refused = simulation.start_grant(&lease_in("others")).unwrap();
         refused.unwrap_err().retry_seconds(simulation.now())
     };
+    // One lease was released each second, so the refused clients are told to come back one second apart.
     assert_eq!([wait(), wait(), wait()], [2, 3, 4], "not the ttl");
 }
 
@@ -279,7 +281,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`.
+/// Whether a proxy is free for a lease, by the rules in `docs/leases/leasing.md`. `sizes` has the number of slots of
+/// each proxy.
 fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) -> bool {
     let used_by = |is_counted: &dyn Fn(&LeaseRow) -> bool| {
         let mut used: BTreeMap<&str, usize> = BTreeMap::new();
@@ -303,6 +306,7 @@ fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) 
     if free == 0 {
         return false;
     }
+    // The rule for the slots of the pool.
     let leaves_a_tenth = (free - 1) * 10 >= slots;
     if !leaves_a_tenth && !is_below_share(&used_by(&|_| true), slots) {
         return false;
@@ -310,6 +314,7 @@ fn may_take(simulation: &Simulation, sizes: &[usize], lease: &LeaseConstraints) 
     if lease.target.is_none() {
         return true;
     }
+    // The rule for the exits that can serve the lease's site.
     let used = used_by(&|row| row.target == lease.target);
     let is_free_for_site = |(number, free_slots): &(usize, &usize)| {
         let uid = format!("uid-{number}");

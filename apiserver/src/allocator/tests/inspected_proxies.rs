@@ -26,12 +26,13 @@ const PROXIES: usize = 5_000;
 const SHOP: Option<&str> = Some("shop.example");
 
 fn start_cooldown(simulation: &Simulation, exit: &Arc<str>, target: &str) {
+    let shared = true;
     simulation.allocator.restore_cooldown(Cooldown {
-        key: CooldownKey::for_exit(&"fleet".into(), exit, target, true),
+        key: CooldownKey::for_exit(&"fleet".into(), exit, target, shared),
         exit: Arc::clone(exit),
         target: target.into(),
         ends_at: Duration::from_hours(1),
-        shared: true,
+        shared,
         cause: None,
         reporter: None,
         owner_ban: None,
@@ -130,6 +131,7 @@ fn denied_creates_do_not_look_at_all_proxies_again_and_again() {
         simulation.clock.advance(Duration::from_secs(1));
     }
     let inspected = simulation.inspected_proxies();
+    // All proxies are looked at once for the first choice, and once for the denials of each of the two seconds.
     let expected = 3 * PROXIES;
     assert_eq!(
         inspected, expected,
@@ -194,6 +196,7 @@ fn a_create_looks_at_few_proxies_although_nine_tenths_are_not_available() {
     }
 }
 
+/// Checks that each kind of create looks at fewer than 64 proxies on average.
 fn check_creates(mut simulation: Simulation, proxies: usize) {
     let new_sessions = (0..80).map(|number| for_session(SHOP, &format!("new-{number}")));
     let known_sessions =

@@ -55,6 +55,7 @@ enum Step {
         at: usize,
         reported: bool,
     },
+    /// A holder reports that a site has refused the exit of a proxy.
     Refuse {
         proxy: usize,
         target: usize,
@@ -196,14 +197,14 @@ fn is_half_open(
         })
 }
 
-/// Whether a proxy can be leased when no write is pending. `shares` tells which leases do not count for the limit of the
-/// target.
+/// Whether a proxy can be leased when no write is pending. `may_share_exit` tells which leases do not count for the limit
+/// of one lease per exit and target.
 fn is_free(
     simulation: &Simulation,
     proxies: &[ProxyInfo],
     proxy: &ProxyInfo,
     constraints: &LeaseConstraints,
-    shares: impl Fn(&LeaseRow) -> bool,
+    may_share_exit: impl Fn(&LeaseRow) -> bool,
 ) -> bool {
     let target = constraints.target.as_deref();
     let exit = |uid: &str| {
@@ -213,7 +214,7 @@ fn is_free(
     let held = simulation.leases.values();
     let taken = held.clone().filter(|row| row.proxy == proxy.uid).count();
     let is_used_for_target = held
-        .filter(|row| exit(&row.proxy) == exit(&proxy.uid) && !shares(row))
+        .filter(|row| exit(&row.proxy) == exit(&proxy.uid) && !may_share_exit(row))
         .any(|row| target.is_some() && row.target.as_deref() == target);
     let exit_id = exit_id(proxy.exit_ip.as_deref(), &proxy.uid);
     let is_in_cooldown = simulation.cooldowns.values().any(|cooldown| {
@@ -424,10 +425,10 @@ fn run(steps: Vec<Step>) {
             Step::Decide { at, reported } => {
                 if !simulation.pending.is_empty() {
                     let at = at % simulation.pending.len();
-                    let on = simulation.pending[at].granted_on();
+                    let granted_on = simulation.pending[at].granted_on();
                     let committed = simulation.decide(at, reported);
-                    if let Some(on) = on.filter(|_| committed) {
-                        check_limits(&simulation, &on);
+                    if let Some(proxy_uid) = granted_on.filter(|_| committed) {
+                        check_limits(&simulation, &proxy_uid);
                     }
                     simulation.resync();
                 }
@@ -503,7 +504,7 @@ fn check_retry_time(simulation: &mut Simulation) {
     if denial.free_at.is_none() {
         return;
     }
-    // That others release their leases earlier is only likely.
+    // `expected_at` is only a guess that others will release their leases early, so it is left out.
     let certain = Denial {
         expected_at: None,
         ..denial.clone()

@@ -62,6 +62,7 @@ fn a_grant_that_commits_after_its_timeout_takes_a_slot() {
     let mut simulation = Simulation::new();
     simulation.allocator.observe_proxy(proxy("a", 1));
     simulation.expect_grant(&for_target(None));
+    // The request times out, but its transaction stays pending in the store.
     simulation.give_up(0);
     simulation.resync();
     assert_eq!(

@@ -33,6 +33,7 @@ fn grant(simulation: &Simulation, lease: &NewLease) -> GrantOutcome {
 #[test]
 fn creates_whose_writes_are_pending_count() {
     let mut simulation = start(9, 9);
+    // The leases are in the namespace `crawlers`, where the lower of two quotas applies. That of `others` does not.
     let quota = |name: &str| ("crawlers".into(), name.into());
     simulation.allocator.observe_quota(quota("wide"), Some(5));
     simulation.allocator.observe_quota(quota("narrow"), Some(2));
@@ -153,6 +154,7 @@ fn run(steps: Vec<Step>) {
                         simulation.add_pending_grant(lease.key, &slot, extras);
                         let pending = simulation.pending.iter();
                         let creates = pending.filter(|write| write.granted_on().is_some());
+                        // Stored leases and pending creates together stay within the limit.
                         assert!(stored + creates.count() <= limit);
                     },
                     GrantOutcome::Denied(_) | GrantOutcome::Waits(_) | GrantOutcome::Exists(_) => {

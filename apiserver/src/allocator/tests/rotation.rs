@@ -87,7 +87,10 @@ pub(super) fn rotate(simulation: &mut Simulation, uid: &Arc<str>, offer: Offer) 
     simulation.leases.get(uid).map(|row| row.proxy.to_string())
 }
 
-/// Each crawler always has one waiting lease, and all leases rotate 100 times. Returns the percentage that each has held.
+/// Lets crawlers compete for the exits of a pool, and returns the percentage of the exits that each has held on average.
+///
+/// The first crawler takes all exits at the start. Then each crawler always has one waiting lease, and all leases of
+/// crawls offer their exits in each of 100 rounds.
 fn shares(simulation: &mut Simulation, crawlers: &[LeaseConstraints]) -> Vec<usize> {
     let exits = take_all(simulation, &crawlers[0]);
     let mut waiting: Vec<_> = crawlers.iter().map(|it| wait(simulation, it)).collect();
@@ -223,6 +226,7 @@ fn a_namespace_keeps_half_of_the_exits_against_many_crawlers_of_another() {
 #[test]
 fn leases_that_never_rotate_get_at_most_half_of_the_exits_from_a_crawl() {
     let crawlers = [crawl("crawlers", "a"), for_target(SHOP)];
+    // The crawl gives up two of four exits, but not its only one.
     assert_eq!(shares(&mut private_pool(&[5; 4]), &crawlers), [50, 49]);
     assert_eq!(shares(&mut private_pool(&[5]), &crawlers), [100, 0]);
 }
@@ -240,6 +244,7 @@ fn extra_leases_leave_an_eighth_of_a_quota_to_others() {
     while simulation.allocator.free_exits(&uid, &constraints) > 0 {
         take(&mut simulation, &constraints);
     }
+    // The crawl leaves 3 of the 24 leases. Once another lease has taken one of these, the crawl gives one up.
     assert_eq!(simulation.leases.len(), 21);
     assert!(rotate(&mut simulation, &uid, Offer::OnlyIfNeeded).is_some());
     take(&mut simulation, &for_target(None));
@@ -269,6 +274,7 @@ fn an_exchange_whose_write_fails_or_gets_no_answer_leaves_the_lease_on_exactly_o
 
 #[test]
 fn short_crawls_return_to_a_refused_exit_only_if_its_pool_would_replace_it() {
+    // Three crawls run one after the other, and the first is refused. The pool is in the namespace `fleet`.
     for (replaces_banned, namespace, returns) in [
         (true, "fleet", true),
         (true, "crawlers", false),

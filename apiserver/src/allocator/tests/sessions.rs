@@ -69,13 +69,13 @@ fn twenty_sessions_get_and_keep_twenty_exits_in_a_pool_that_is_90_percent_busy()
     for number in 0..200 {
         let leases = if number < 180 { 3 } else { number % 2 };
         for _ in 0..leases {
-            let mut one = for_target(None);
+            let mut on_this_proxy = for_target(None);
             let pinned = ProxyInfo {
                 resource_version: 2,
                 ..proxy(&number.to_string(), 3)
             };
-            one.candidates = pin(&simulation, pinned);
-            grant(&mut simulation, &one);
+            on_this_proxy.candidates = pin(&simulation, pinned);
+            grant(&mut simulation, &on_this_proxy);
         }
     }
     let visit_all = |simulation: &mut Simulation| -> Vec<String> {
@@ -274,6 +274,7 @@ fn a_holder_can_replace_the_exit_of_a_session_once() {
     assert_ne!(second.proxy.name, first.name);
     let moved = second.session.moved.unwrap();
     assert_eq!(moved.reason, session_moved::EXIT_REPLACED);
+    // A second request about the old exit does not move the session again.
     replace(&simulation);
     let third = grant(&mut simulation, &session);
     assert_eq!(proxy_and_move(&third), (&*second.proxy.name, None));
@@ -300,6 +301,7 @@ fn a_gateway_has_one_exit_for_a_session_until_a_ban() {
         let slot = grant(&mut simulation, &session);
         assert_eq!(slot.session.vendor_session, Some(0));
     }
+    // `vendor_session` numbers the session's exits at the gateway. Both leases give up exit 0, which is replaced once.
     let key = session.session_key().unwrap();
     for _ in 0..2 {
         let exit = "proxy/uid-gateway".into();
@@ -416,12 +418,14 @@ fn a_session_that_waits_leaves_its_exit_for_a_long_cooldown_and_only_for_that_si
     simulation.allocator.observe_proxy(proxy("b", 1));
     let other = simulation.new_lease().key;
     let shop = "shop.example".into();
+    // Another lease causes a cooldown of a few seconds, for which the session waits.
     simulation.allocator.avoid_exit(&other, &exit, &shop);
     assert_eq!(
         denial_reasons(&mut simulation, &for_shop),
         [denial::IN_COOLDOWN, denial::OTHER_EXIT]
     );
 
+    // A ban causes a long cooldown, so the session uses a substitute for the shop.
     simulation.report(&RefusalReport {
         refusal: BanKind::Banned,
         exit,

@@ -280,9 +280,11 @@ impl Simulation {
     pub(super) fn report(&mut self, report: &RefusalReport) -> Option<Cooldown> {
         let now = self.now();
         let state = self.allocator.shared();
-        let counted = state.update(|state| state.count_refusal(report, now, 0.5))?;
+        let random_part = 0.5;
+        let counted = state.update(|state| state.count_refusal(report, now, random_part))?;
         self.cooldowns.insert(counted.key.clone(), counted.clone());
-        state.update(|state| state.finish_cooldown_write(&counted.key, true));
+        let is_committed = true;
+        state.update(|state| state.finish_cooldown_write(&counted.key, is_committed));
         Some(counted)
     }
 
@@ -305,8 +307,8 @@ impl Simulation {
         }
     }
 
-    /// Commits a pending transaction, or lets it fail with a conflict. The response is lost unless `reported`. Returns
-    /// whether the transaction was committed.
+    /// Commits the pending transaction with the index `at`, or lets it fail with a conflict. The response is lost unless
+    /// `reported`. Returns whether the transaction was committed.
     pub(super) fn decide(&mut self, at: usize, reported: bool) -> bool {
         let Pending { extras, lease } = self.pending.remove(at);
         let TxnExtras {
@@ -395,7 +397,8 @@ impl Simulation {
     pub(super) fn write_sessions(&mut self) {
         for (session, op) in self.allocator.take_session_writes() {
             self.write_session(op);
-            self.allocator.finish_session_write(&session, true);
+            let is_committed = true;
+            self.allocator.finish_session_write(&session, is_committed);
         }
     }
 

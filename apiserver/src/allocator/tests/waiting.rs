@@ -143,7 +143,7 @@ fn one_change_tries_a_limited_number_of_waiting_leases() {
     let examined = examined(&simulation) - before;
     assert!(examined < 2000, "{examined}");
 
-    // The controller continues.
+    // Each call of the controller tries more waiting leases, until it reaches the last one, which the new proxy allows.
     let mut bound = take_reserved(&simulation);
     while bound.is_empty() {
         assert!(simulation.allocator.shared().read().has_untried_waiters());
@@ -277,6 +277,7 @@ fn a_request_id_identifies_one_lease_until_it_ends() {
         user: "u".into(),
         id: "r".into(),
     };
+    // With two slots the leases get the proxy, and with none they wait.
     for slots in [2, 0] {
         let mut simulation = Simulation::new();
         simulation.allocator.observe_proxy(proxy("a", slots));
@@ -336,6 +337,7 @@ fn after_a_restart_waiting_leases_get_no_proxy_before_the_leases_of_all_exits_ar
     let key = simulation.new_lease().key;
     let waits = stored(&key, StoredState::Pending(shop, WAIT));
     simulation.waiting.insert(Arc::clone(&key.uid), waits);
+    // After the restart, the allocator sees the free twin first. Its exit already has a lease for the shop on the other.
     simulation.crash(&twins);
     assert!(take_reserved(&simulation).is_empty());
     simulation.start_release(&Arc::from("lease-1"));
@@ -353,6 +355,7 @@ fn a_restart_never_ends_a_lease_early() {
     simulation
         .clock
         .step_wall(jiff::SignedDuration::from_hours(5));
+    // The ttl of 60 seconds begins again at the restart, although the wall clock has jumped.
     simulation.crash(&[proxy("a", 2)]);
     simulation.clock.advance(Duration::from_secs(59));
     assert!(simulation.allocator.expired(usize::MAX).is_empty());

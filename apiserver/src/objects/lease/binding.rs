@@ -29,7 +29,7 @@ pub struct Binding {
     pub proxy_namespace: Arc<str>,
     /// The name of the proxy's pool.
     pub pool: Option<Arc<str>>,
-    /// Whether the lease has a fallback pool after that one.
+    /// Whether the lease has a fallback pool that comes after `pool`.
     pub can_fall_back: bool,
     /// The serial number of this binding among those of the proxy (its *fencing token*). With the uid of the proxy,
     /// it identifies the binding.

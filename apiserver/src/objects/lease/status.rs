@@ -128,7 +128,8 @@ pub fn pool(lease: &ProxyLease) -> Option<&str> {
         .or_else(|| Some(&lease.spec.pool_ref.as_ref()?.name))
 }
 
-/// Which proxies a lease accepts, in the pool that serves it.
+/// Which proxies a lease accepts. If it has or uses fallback pools, the constraints list its own pool and those pools,
+/// and their candidates are the members of the pool that serves the lease now.
 pub(crate) fn constraints(namespace: &str, lease: &ProxyLease) -> Result<LeaseConstraints, String> {
     let mut constraints = fields::constraints(namespace, &lease.spec)?;
     if let Candidates::Pool(own) = &constraints.candidates
@@ -206,7 +207,7 @@ pub fn stored_lease(lease: &ProxyLease) -> StoredLease {
     }
 }
 
-/// How long a lease may wait for a proxy. It waits for its ttl if it had one before.
+/// How long a lease may wait for a proxy. A lease that has had a proxy before may wait at least for its ttl.
 fn max_wait(lease: &ProxyLease) -> Duration {
     let status = lease.status.as_ref();
     let had_proxy = status.is_some_and(|status| status.last_token.is_some());
@@ -294,7 +295,8 @@ pub fn set_bound(
     lease.status = Some(status);
 }
 
-/// Shows on a bound lease what can change while it keeps its proxy: whether that has a password, and its target lists.
+/// Shows on a bound lease what can change while it keeps its proxy: whether the proxy has a password, and its lists of
+/// allowed and denied targets.
 /// Holders cannot read the Proxy, and need the lists if they visit other hosts than their target.
 pub(crate) fn set_proxy_details(status: &mut ProxyLeaseStatus, proxy: &ProxyInfo, now: Timestamp) {
     let mut text = format!("holds a slot of proxy {}/{}", proxy.namespace, proxy.name);

@@ -23,9 +23,10 @@ const MAX_COOLDOWNS_OF_EXIT: usize = 100;
 
 #[async_trait]
 impl CreateStrategy<ProxyCooldown> for CooldownStrategy {
-    /// Completes a new cooldown. One without a name gets a name from its exit IP and target. No GitOps tool can
-    /// manage such an object, so these two are also rewritten in their canonical form, and it covers the whole /64 if
-    /// a pool counts that as one exit.
+    /// Completes a new cooldown. If it has no name, it gets one from its exit IP and target.
+    ///
+    /// No GitOps tool can manage an object without a name, so its spec may be changed: exit IP and target get their
+    /// canonical form, and the cooldown is widened to the whole /64 if a pool counts that network as one exit.
     fn prepare(&self, ctx: &RequestCtx, cooldown: &mut ProxyCooldown) -> Result<(), ApiError> {
         cooldown.status = Some(ProxyCooldownStatus::default());
         cooldown_fields::prepare(cooldown);
@@ -149,7 +150,7 @@ impl CooldownStrategy {
         let of_exit = self
             .allocator
             .requested_cooldowns(&cooldown.exit, namespace);
-        // The remedy is a cooldown for all targets, so there is room for one of those beyond the limit.
+        // The error proposes a cooldown for all targets, so one such cooldown is allowed beyond the limit.
         let is_for_all = &*cooldown.target == ALL_TARGETS;
         let limit = if is_for_all {
             MAX_COOLDOWNS_OF_EXIT + 1

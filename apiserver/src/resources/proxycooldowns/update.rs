@@ -1,4 +1,4 @@
-//! Update, patch and apply: the metadata and `spec.until` can be changed.
+//! Handles update, patch and apply of a `ProxyCooldown`. Only the metadata and `spec.until` can be changed.
 
 use aggregated_api::error::{ApiError, FieldError};
 use aggregated_api::registry::{CommitHook, RequestCtx, TxnExtras, UpdateStrategy};

@@ -44,7 +44,7 @@ pub(super) enum LeaseKind {
     InSearchingCrawl,
 }
 
-/// What later leases for the same site think of the exit.
+/// How the exit is treated when later leases for the same site get their proxies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExitFate {
     Unchanged,
@@ -113,10 +113,12 @@ fn exit_fate(
     let is_crawl = lease != LeaseKind::Single;
     match report.event {
         Event::Failure => ExitFate::ComesLast(BadResult::Failed),
+        // One bad exit of a gateway says nothing about its other exits.
         _ if proxy != ProxyKind::Fixed => ExitFate::Unchanged,
         // The exit already pauses or is in cooldown.
         _ if departure == Departure::Moved => ExitFate::Unchanged,
-        // A crawl that has fallen back gets its least used exit anyway.
+        // The page has come through a fallback pool. The crawl needs no mark to get another exit, because it always
+        // gets its least used one.
         _ if is_crawl && report.has_fallen_back() => ExitFate::Unchanged,
         Event::Refusal { .. } if report.is_rate_limit() => ExitFate::Avoided,
         // The host may refuse every exit, so it is enough that this one comes last. Clients before 0.5.0 name no sender,

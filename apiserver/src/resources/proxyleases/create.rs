@@ -1,4 +1,5 @@
-//! Create: the lease gets a proxy from the [`allocator`](crate::allocator), waits for one, or is denied.
+//! Handles the create of a `ProxyLease`: the lease gets a proxy from the [`allocator`](crate::allocator), waits for one,
+//! or is denied.
 //!
 //! aggregated-api then stores the lease and the proxy's record of grants in one transaction.
 
@@ -38,8 +39,8 @@ const MAX_GRANT_ATTEMPTS: usize = 64;
 /// Longest list of denied hosts in a warning.
 const MAX_HOSTS_LENGTH: usize = 120;
 
-/// Identifies the lease that a user wants in all attempts to create it: by its name, session or requestID, otherwise by
-/// its target.
+/// An ID that is the same in all attempts of a user to create one lease, so that repeated denials count as one wanted
+/// lease. It comes from the name, the session or the requestID, and otherwise from the target.
 fn attempt_id(lease: &ProxyLease, holder: &Holder) -> AttemptId {
     let metadata = &lease.metadata;
     let spec = &lease.spec;
@@ -352,7 +353,7 @@ impl LeaseStrategy {
         let error = ApiError::forbidden(self.resource(), &lease.name_any(), &why);
         match exceeded {
             ExceededQuota::Leases { .. } => error.cause(denial::QUOTA_EXCEEDED, why, ""),
-            // The cause would tell clients to release a lease, which does not help against these.
+            // These errors get no cause. It would tell clients to release a lease, which does not help with these quotas.
             ExceededQuota::Finalizers { .. } | ExceededQuota::Selectors => error,
         }
     }

@@ -18,7 +18,7 @@ use super::{LeaseStrategy, not_listed, response_metadata};
 use crate::allocator::proxy_auth::ProxyAuth;
 use crate::allocator::proxy_info::ProxyInfo;
 use crate::cluster::cache::WatchState;
-use crate::objects::lease::status;
+use crate::objects::lease::{fields, status};
 
 /// `Retry-After` while the credentials cannot be read.
 const RETRY_SECONDS: u32 = 5;
@@ -79,7 +79,7 @@ fn credentials_of(
 }
 
 /// The text from which the user name at a gateway is derived. Leases with the same seed have the same exit. All
-/// leases of a session share one until a ban. A lease without a session keeps its seed until it gets another proxy,
+/// leases of a session share a seed until a ban. A lease without a session keeps its seed until it gets another proxy,
 /// and with it another token.
 fn session_seed(lease: &ProxyLease) -> String {
     let status = lease.status.as_ref();
@@ -89,7 +89,7 @@ fn session_seed(lease: &ProxyLease) -> String {
         return format!("{namespace}/{session}/{number}");
     }
     let token = status.and_then(|status| status.last_token);
-    let uid = lease.metadata.uid.as_deref().unwrap_or_default();
+    let uid = fields::uid(lease);
     format!("{uid}/{}", token.unwrap_or_default())
 }
 

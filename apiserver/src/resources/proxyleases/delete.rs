@@ -1,4 +1,4 @@
-//! Delete: frees the slot of a lease, or its place in the queue.
+//! Handles the delete of a `ProxyLease`, which frees its slot, or its place in the queue of waiting leases.
 
 use std::sync::Arc;
 

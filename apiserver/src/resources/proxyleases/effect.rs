@@ -169,7 +169,8 @@ impl LeaseStrategy {
         Ok((effect, paced.and_then(|it| it.pace)))
     }
 
-    /// Whether the proxy is a gateway. A ban concerns one of its many exits, so the proxy gets no cooldown.
+    /// Whether the proxy of a binding is a gateway. A gateway gets no cooldown, because a ban concerns only one of its
+    /// many exits.
     pub(super) fn is_gateway(&self, binding: &Binding) -> bool {
         let proxy = self.allocator.proxy(&binding.proxy_uid);
         proxy.is_some_and(|proxy| proxy.is_gateway())

@@ -1,6 +1,6 @@
 //! Handles what a report says about the health of a host or a proxy.
 //!
-//! `spec.failure` says that requests keep failing, and blames either the proxy or the host, its *owner*. `spec.block`
+//! `spec.failure` says that requests keep failing. Its *owner* is the one at fault: the proxy or the host. `spec.block`
 //! names a block page. A later success ends the failure. A *binding* is the assignment of a proxy to a lease that the
 //! report is about.
 
@@ -60,7 +60,8 @@ fn validate_block(field: &str, name: Option<&str>) -> Option<FieldError> {
     })
 }
 
-/// The success that the report itself shows, apart from its counts.
+/// The success that the report itself shows, apart from its counts. It is *unconfirmed* if requests or tunnels went
+/// through the proxy, but the holder has not seen a good page.
 fn success_in(report: &ParsedReport) -> Option<HostNews> {
     if report.has_page() {
         return Some(HostNews::Page);
@@ -94,7 +95,7 @@ impl LeaseStrategy {
             .and_then(|it| it.block.as_ref());
         let block = report.spec.block.as_ref().or(block_of_failure);
         let is_refusal = matches!(report.event, Event::Refusal { .. } | Event::Ban { .. });
-        // A report that is about no request has a status only to name the refusals among the counts.
+        // In a report that only carries counts, the HTTP status is that of the refusals among these counts.
         let names_status = report.event == Event::Routine && report.spec.in_traffic == Some(true);
         let status = report
             .spec
@@ -142,7 +143,8 @@ impl LeaseStrategy {
         let Ok(host) = target::host(&failure.host) else {
             return;
         };
-        // Successes count for the target of the lease, which may be the whole domain. They must be able to end the failure.
+        // A failure on the lease's own site is recorded under the lease's target, which may be the whole domain. Later
+        // successes are recorded there too, and so can end the failure.
         let is_own_site = target::domain_of(&host) == &*binding.target;
         let host_of_lease = binding.host.as_deref().filter(|_| is_own_site);
         let failure = Failure::new(failure.owner, &*host, &failure.answer)

@@ -19,7 +19,8 @@ use crate::objects::lease::binding::Binding;
 use crate::objects::lease::{fields, status};
 use crate::resources::check_proxies_listed;
 
-/// What counts show about a pool. With any failure they show nothing, because the successes may have come before it.
+/// What a holder's counts of requests show about its pool: good pages, or only working tunnels. Returns `None` if they
+/// include an error or a refusal, because the successes may have come before it.
 pub(super) fn of_counts(counts: RequestCounts) -> Option<Observation> {
     let seen = if counts.seen_successes() > 0 {
         Observation::Success
@@ -38,7 +39,7 @@ fn success_in(report: &ParsedReport) -> Option<Observation> {
     of_counts(report.routine_counts()?)
 }
 
-/// The refusal that a report shows. A rate limit is none, because it does not close a pool.
+/// The refusal in a report that counts towards closing its pool. A rate limit does not count.
 fn refusal_in(report: &ParsedReport, exit: Arc<str>) -> Option<Observation> {
     match report.event {
         _ if report.says_rate_limit => None,
@@ -114,8 +115,8 @@ impl LeaseStrategy {
         }
     }
 
-    /// Whether the pool of a binding is closed or on trial for its site. For a client that reports only bans, tunnels
-    /// count as successes.
+    /// Whether the pool of a binding is closed or on trial for its site. The answer depends on `client`, because for a
+    /// client that reports only bans, a working tunnel counts as a success.
     pub(super) fn is_pool_refused(&self, binding: &Binding, client: ClientKind) -> bool {
         let reports_only_bans = client == ClientKind::ReportsOnlyBans;
         binding.can_fall_back
@@ -126,7 +127,7 @@ impl LeaseStrategy {
 
     /// Tells the allocator what a report shows about its pool. Returns whether the report is a refusal in a closed pool.
     pub(super) fn observe_report(&self, binding: &Binding, report: &ParsedReport) -> bool {
-        // Of a past binding, only a ban is still news.
+        // If the lease has already given up this proxy, only a ban still counts.
         let is_outdated = binding.ended_at.is_some() && !matches!(report.event, Event::Ban { .. });
         if !binding.can_fall_back || is_outdated {
             return false;
@@ -146,8 +147,8 @@ impl LeaseStrategy {
         is_refusal && self.is_pool_refused(binding, client)
     }
 
-    /// What counts with some refusals show about a pool. A holder may count a refused request as a success too. So
-    /// mostly good requests keep a pool open, but do not end a trial.
+    /// The success that counts show if they have more successes than refusals, and at least two. It keeps a pool open,
+    /// but does not end a trial, because a holder may count a refused request as a success too.
     fn of_mostly_good(&self, binding: &Binding, counts: RequestCounts) -> Option<Observation> {
         let outweighs = |successes: i32| i64::from(successes) > i64::from(counts.refusals.max(1));
         if outweighs(counts.seen_successes())

@@ -1,4 +1,5 @@
-//! The holder of a lease: a user, and the pod with which the lease ends.
+//! Determines the holder of a new lease, and checks that only the holder or a manager acts on an existing one. The holder
+//! is a user, and possibly a pod with which the lease ends.
 
 use aggregated_api::auth::{Attributes, GROUP_MASTERS, User};
 use aggregated_api::error::{ApiError, FieldError};

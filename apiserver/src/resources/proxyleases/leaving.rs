@@ -15,8 +15,10 @@ use crate::ended_leases::{EndedLeases, will_be_kept};
 use crate::objects::lease::{fields, status};
 
 impl LeaseStrategy {
-    /// Frees the slot that the lease had `before`, and returns what the write of `lease` must contain. The hook of
-    /// `counts` runs first, so that the log line about the ended assignment has the last requests.
+    /// Frees the slot of a lease, and returns the operations and commit hooks that its write must contain.
+    ///
+    /// `before` is the lease with its proxy, and `lease` is the same lease as it will be written. `cause` goes into the
+    /// log of ended bindings. The hook of `counts` counts the last requests. It runs first, so that the log line has them.
     pub(super) async fn leave_proxy(
         &self,
         ctx: &RequestCtx,

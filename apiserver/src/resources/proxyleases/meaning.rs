@@ -66,9 +66,10 @@ impl ParsedReport {
             }
         }
         let is_busy = spec.http_status == Some(503) && spec.retry_after_seconds.is_some();
+        let has_rate_limit_status = spec.http_status == Some(429) || is_busy;
         Self {
             event: event_of(&spec),
-            says_rate_limit: (spec.http_status == Some(429) || is_busy) && spec.block.is_none(),
+            says_rate_limit: has_rate_limit_status && spec.block.is_none(),
             counts: spec.traffic,
             target,
             spec,
@@ -106,7 +107,8 @@ impl ParsedReport {
         counts.filter(|_| !self.is_request())
     }
 
-    /// Whether the holder has seen a good page. The forwarder counts a 403 as a success for the pace, but not as confirmed.
+    /// Whether the holder has seen a good page. Successes in `spec.pace` do not show that if they are marked as
+    /// unconfirmed, because the forwarder counts even a 403 among them.
     pub(super) fn has_page(&self) -> bool {
         let pace = self.spec.pace.as_ref();
         self.event == Event::Page || pace.is_some_and(|it| it.successes > 0 && !it.unconfirmed)
@@ -128,7 +130,8 @@ impl ParsedReport {
         }
     }
 
-    /// Turns an unexplained refusal into a ban if the verdict says that waiting has not cured it.
+    /// Turns an unexplained refusal into a ban if the allocator's `verdict` on it is a cooldown, which means that pauses
+    /// have not ended the refusals.
     pub(super) fn turn_into_ban_if_proven(&mut self, verdict: Verdict) {
         if verdict == Verdict::Cooldown && self.is_unexplained() && !self.says_rate_limit {
             self.spec.result = ReportResult::Banned;

@@ -2,7 +2,8 @@
 //! refusal. A holder with `spec.keepsPace` reports its requests in `spec.pace`, and gets the next pace in the
 //! response.
 //!
-//! A *binding* is the assignment of a proxy to a lease that a report is about.
+//! If a site has a ceiling, each such lease gets a part of that rate, its *share*. A *binding* is the assignment of a
+//! proxy to a lease that a report is about.
 
 use std::time::Duration;
 
@@ -82,7 +83,7 @@ impl LeaseStrategy {
                 self.allocator
                     .pause_left_exit(&binding.lease.uid, &exit, refusal);
             }
-            // Without a pace, the holder would conclude that the site has no limit.
+            // The answer still has a pace. Without one, the holder would conclude that the site has no limit.
             return Ok(Some(PaceOutcome {
                 pace: self.allocator.pace(&binding.lease.uid),
                 ..PaceOutcome::default()
@@ -107,8 +108,8 @@ impl LeaseStrategy {
         Ok(Some(outcome))
     }
 
-    /// Whether a lease gets another exit because of a refusal. A session keeps its exit while that may be a rate limit
-    /// or an outage.
+    /// Whether a lease gets another exit because of a refusal. A session keeps its exit as long as the refusal may be a
+    /// rate limit or an outage of the host.
     pub(super) fn should_move(
         &self,
         lease: &ProxyLease,

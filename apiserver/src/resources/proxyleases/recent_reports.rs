@@ -71,6 +71,7 @@ impl RecentReports {
         sender: Option<&Sender>,
         binding: Option<&Binding>,
     ) -> LockedProgress {
+        // This progress belongs to the request alone, and is the same in each attempt after a write conflict.
         let of_request = ctx.kept::<Mutex<Progress>>();
         let Some((sender, binding)) = sender.zip(binding).filter(|_| !ctx.dry_run) else {
             return of_request.lock_owned().await;

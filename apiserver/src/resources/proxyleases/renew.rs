@@ -47,6 +47,7 @@ impl SubresourceStrategy<ProxyLease> for Renew {
         strategy.check_usable(ctx, &mut lease, "renewed").await?;
         strategy.update_fallback_pools(ctx, &mut lease).await;
 
+        // Count the requests that the renewal carries, and find out whether the lease must give up its proxy.
         let mut counts =
             RequestCounts::new(body.spec.unwrap_or_default(), body.refusals.unwrap_or(0));
         counts.tunnels = body.tunnels.filter(|it| *it > 0);
@@ -58,11 +59,14 @@ impl SubresourceStrategy<ProxyLease> for Renew {
             if let Some(why) = strategy.cause_to_leave(&lease, binding, counts, growth) {
                 if growth.is_some() {
                     // A client sends its newest totals just before a renewal.
-                    strategy.past_bindings.log().note_totals(binding, true);
+                    let are_last = true;
+                    strategy.past_bindings.log().note_totals(binding, are_last);
                 }
                 return Box::pin(strategy.leave_at_renewal(ctx, &lease, why, counting)).await;
             }
         }
+
+        // The lease keeps its proxy, and gets a new end.
         let key = fields::key(&lease);
         let now = ctx.now;
         let elapsed = ctx.clock.elapsed();
@@ -158,7 +162,8 @@ impl LeaseStrategy {
         }
     }
 
-    /// Takes the proxy from the lease. The answer looks like the end of a drain, which released clients follow too.
+    /// Takes the proxy from the lease. The answer looks like that at the deadline of a drain, because clients of earlier
+    /// releases understand this form too.
     async fn leave_at_renewal(
         &self,
         ctx: &RequestCtx,

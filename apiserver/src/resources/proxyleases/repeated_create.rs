@@ -56,7 +56,8 @@ impl LeaseStrategy {
             return Err(self.suspended(&existing, &suspension));
         }
         if status::has_ended(&existing) {
-            // A create that will be refused must not delete the lease that says why.
+            // If the holder has lost its access, the pool is checked first. A create that will be refused must not
+            // delete the ended lease, whose status explains the loss.
             if let Some(pool) = &lease.spec.pool_ref
                 && status::why_access_was_lost(&existing).is_some()
             {
@@ -73,7 +74,8 @@ impl LeaseStrategy {
             });
         }
         let mut changed = fields::changed_fields(&ctx.namespace, &lease.spec, &existing.spec);
-        // A worker gets its lease back after an upgrade of its client. The response shows whether the lease keeps pace.
+        // `keepsPace` may differ, so that a worker gets its lease back after an upgrade of its client. The response
+        // shows which value the lease has.
         changed.retain(|field| field.path != fields::KEEPS_PACE);
         if changed.is_empty() {
             changed.extend(self.excluded_host(&lease, &existing));
@@ -93,7 +95,7 @@ impl LeaseStrategy {
         }
         let key = fields::key(&existing);
         if self.allocator.lease(&key.uid).is_none() {
-            // etcd can store a lease long after its create timed out.
+            // The allocator must learn of this lease. etcd can store one long after its create has timed out.
             self.allocator.request_resync(key);
         }
         let mut moved = self.move_to_pod(ctx, lease, existing).await?;

@@ -71,6 +71,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         let suspension = strategy.review_access(ctx, &mut lease).await?;
         let mut reported = strategy.find_binding(ctx, &lease, spec.binding.as_ref())?;
 
+        // A repeat of a report waits here for the original, and then skips the steps that are done.
         let mut progress = strategy
             .recent_reports
             .lock(ctx, spec.sender.as_ref(), reported.known())
@@ -90,6 +91,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
             .apply_report(ctx, &mut report, reported.known(), &mut progress)
             .await?;
 
+        // Change the lease as the report asks, unless the report has been answered before.
         let phase_before = status::phase(&lease);
         let binding_before = lease.binding();
         let is_present = reported.is_present();
@@ -116,6 +118,7 @@ impl SubresourceStrategy<ProxyLease> for Report {
         if spec.sender.is_some() {
             self.update_sender(ctx, &lease, spec, stage_on_arrival, &mut result)?;
         }
+        // Most reports change nothing in the lease, which is then not written.
         let mut must_store =
             status::phase(&lease) != phase_before || lease.binding() != binding_before;
         if !must_store && is_present && spec.pace.is_some() {
@@ -458,7 +461,8 @@ impl CommitHook for AcceptedReport {
             log.count_report(binding, &report.spec);
         }
         if self.final_stage == Stage::Left && report.has_totals() {
-            log.note_totals(binding, true);
+            let are_last = true;
+            log.note_totals(binding, are_last);
         }
         if report.has_response() {
             strategy

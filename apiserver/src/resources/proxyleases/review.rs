@@ -79,6 +79,7 @@ impl ReviewStrategy<LeaseReview> for Review {
             .exceeded_quota(&strategy.new_lease(ctx, &lease, &holder));
         let mut status = status(ctx, verdicts, exceeded.as_ref());
         strategy.add_reports(ctx, constraints.target.as_deref(), &mut status);
+        // The first of `pools` is the lease's own. If another one was chosen, that is a fallback pool.
         if let Candidates::Pool(pool) = &constraints.candidates
             && constraints.pools.first().is_some_and(|own| own != pool)
         {

@@ -71,6 +71,7 @@ impl LeaseStrategy {
                 rotation.retry_after_milliseconds = wait.as_millis().try_into().unwrap_or(u32::MAX);
             },
             Move::GiveWay => rotation.outcome = RotationOutcome::GaveWay,
+            // A dry run gets no new slot.
             Move::Exchange(None) => rotation.outcome = RotationOutcome::Exchanged,
             Move::Exchange(Some(exchange)) => {
                 let (slot, writes) = *exchange;
@@ -103,6 +104,7 @@ impl LeaseStrategy {
         let mut rotation = Rotation::default();
         match result.binding.as_ref() {
             None if status::has_ended(lease) => rotation.outcome = RotationOutcome::GaveWay,
+            // The lease has kept its exit, which is the default outcome.
             present if present == offered => {},
             Some(_) if stage_on_arrival == Stage::Left => {
                 show_exchange(ctx, lease, self.repeated_response(lease)?, &mut rotation);

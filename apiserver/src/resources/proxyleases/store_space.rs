@@ -1,4 +1,5 @@
-//! Refuses creates while the store is full.
+//! Refuses creates of leases while the store is full. To find out whether it has space again, a create first tries a
+//! tiny write, the *probe*.
 
 use std::sync::Arc;
 use std::time::Duration;

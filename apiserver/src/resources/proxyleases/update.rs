@@ -1,4 +1,4 @@
-//! Update and patch: only metadata can be changed.
+//! Handles update and patch of a `ProxyLease`. Only its metadata can be changed.
 
 use std::sync::Arc;
 
@@ -64,7 +64,8 @@ impl UpdateStrategy<ProxyLease> for LeaseStrategy {
         old: &ProxyLease,
     ) -> Result<TxnExtras, ApiError> {
         self.check_holder(ctx, old, "change").await?;
-        // A suspended lease may be changed, because that gives it nothing. If it ends now, the write has a conflict.
+        // This check ends a lease whose holder has lost a permission for too long, and the write then has a conflict.
+        // Until then the lease may be changed, because new metadata give it no proxy and no time.
         self.review_access(ctx, &mut old.clone()).await?;
         let existing = old.metadata.owner_references.as_deref();
         self.check_owners(new, existing.unwrap_or_default()).await?;

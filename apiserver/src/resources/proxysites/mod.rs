@@ -19,7 +19,8 @@ use crate::allocator::Allocator;
 use crate::allocator::sites::{MAX_LEARNED_SITES, SiteLimits};
 use crate::objects::{site_fields, target_domain};
 
-/// The most `ProxySite` objects in a namespace. Learned sites cannot use up the room of owners.
+/// The most `ProxySite` objects in a namespace. It is twice the number of sites whose rates the server learns, so that
+/// the objects which the server creates for those leave room for the objects of users.
 const MAX_SITES: usize = 2 * MAX_LEARNED_SITES;
 /// The lowest ceiling is one request in 1000 seconds.
 const MIN_CEILING: f64 = 0.001;

@@ -33,6 +33,7 @@ impl Driver {
         let mut proxy = testing::proxy(&self.last_proxy.to_string(), self.rng.random_range(1..=3));
         let pools = [Some("eu"), Some("eu"), Some("us"), None];
         proxy.pool = self.pick(&pools).unwrap().map(pool);
+        // A third of the proxies have no known exit IP, and the others have one of four.
         let exit = self.rng.random_range(1..=6);
         proxy.exit_ip = (exit > 2).then(|| format!("203.0.113.{exit}").into());
         if self.rng.random_bool(0.2) {

@@ -182,7 +182,7 @@ impl Driver {
                 match is_bound {
                     Some(true) => lease.ends_at = self.model.now + TTL,
                     Some(false) => lease.proxy = None,
-                    // The list of reserved leases has this one twice.
+                    // There was nothing to bind, because the list of reserved leases has this lease twice.
                     None => assert_eq!(
                         lease.proxy.is_some(),
                         self.simulation.leases.contains_key(&uid)
@@ -280,7 +280,7 @@ impl Driver {
             ended
         );
         for uid in ended {
-            // It may have got a proxy that another one released.
+            // A waiting lease may have got the proxy of a lease that this loop has ended, and with it a new end.
             if due(&self.model.leases[&uid]) {
                 self.end(&uid);
             }

@@ -44,7 +44,9 @@ struct Driver {
     model: Model,
     /// Limits of `ResourceQuota` objects, by namespace.
     quotas: BTreeMap<&'static str, usize>,
+    /// The last position that a lease has got in the order of the queue.
     last_position: u32,
+    /// The number in the name of the newest proxy.
     last_proxy: u32,
 }
 
@@ -219,6 +221,7 @@ impl Driver {
                 .iter()
                 .filter(|lease| lease.constraints.candidates == candidates);
             assert_eq!(demand.all.waiting, waiting.clone().count());
+            // Autoscalers get only the waiting leases that another proxy would help.
             let waiting = waiting
                 .filter(|lease| !self.model.needs_own_exit(&lease.constraints))
                 .filter(|lease| !self.model.is_mismatch(&lease.constraints));

@@ -284,7 +284,7 @@ impl Model {
             return true;
         };
         let has_shares = self.pools[pool].is_shared && lease.target.is_some();
-        // Only a session that has leased it gets an exit that is full.
+        // A full exit goes only to a session that already has a lease on it, which takes no exit from others.
         if !has_shares || self.is_exit_full(proxy, lease) {
             return true;
         }
@@ -316,7 +316,9 @@ impl Model {
         }
         let exits = free.len() + leased.values().map(BTreeSet::len).sum::<usize>();
         let own = leased.get(&lease.namespace).map_or(0, BTreeSet::len);
-        own * leased.len().max(2) < exits || free.len() * 10 > exits
+        let is_below_share = own * leased.len().max(2) < exits;
+        let leaves_a_tenth = free.len() * 10 > exits;
+        is_below_share || leaves_a_tenth
     }
 }
 
@@ -441,20 +443,20 @@ impl Model {
         let chosen = exit(proxy);
         if let Some(key) = constraints.session_key() {
             let needs_new_exit = self.needs_new_exit(&constraints);
-            let known = self
+            let own_exit = self
                 .sessions
                 .get(&key)
                 .filter(|_| !needs_new_exit)
-                .map(|known| &known.exit);
-            let can_return = free.iter().any(|proxy| Some(&exit(proxy)) == known);
-            let returns = known == Some(&chosen);
+                .map(|session| &session.exit);
+            let can_return = free.iter().any(|proxy| Some(&exit(proxy)) == own_exit);
+            let returns = own_exit == Some(&chosen);
             assert!(
                 returns || !can_return,
                 "{key:?} does not return to its exit"
             );
             let earlier = self.sessions.get(&key);
-            let (exit, substitute) = match known {
-                Some(known) if *known != chosen => (Arc::clone(known), Some(chosen)),
+            let (exit, substitute) = match own_exit {
+                Some(own_exit) if *own_exit != chosen => (Arc::clone(own_exit), Some(chosen)),
                 Some(_) if self.keeps_substitute(proxy, &constraints) => (
                     chosen,
                     earlier.and_then(|earlier| earlier.substitute.clone()),
