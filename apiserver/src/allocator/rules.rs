@@ -109,8 +109,8 @@ pub(crate) struct LeaseFacts<'a> {
     /// The pools whose budget its namespace has spent.
     pub(crate) spent_pools: Vec<PoolKey>,
     pub(crate) exits: AcceptedExits,
-    /// Proxies on whose exit its session has a lease for the target. The site sees one identity, so the lease needs no
-    /// further place there.
+    /// Proxies on whose exit its session already has a lease for the target. The site sees one identity there, so
+    /// `maxLeasesPerTarget` does not hold the lease back.
     pub(crate) shared: Vec<ProxyId>,
     /// For a lease with a reserved slot: the leases for its target that were on the exit before it.
     pub(crate) earlier_leases: Option<usize>,
@@ -131,7 +131,7 @@ pub(crate) enum AcceptedExits {
 /// target. By default, nothing does.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Holdback {
-    /// How many more slots of the pool that it names must become free, so that others get their share.
+    /// How many more slots of the lease's pool must become free, so that other namespaces get their share.
     pub(crate) missing_slots: usize,
     /// How many more exits must become free for its target, so that others get their share.
     pub(crate) missing_exits: usize,
@@ -241,7 +241,7 @@ impl ProxyFacts<'_> {
     }
 }
 
-/// What the reason of this name means.
+/// Explains a denial reason, such as `AtCapacity`, in words for users.
 pub fn describe_reason(reason: &str) -> &'static str {
     Reason::named(reason).map_or("not available", Reason::meaning)
 }

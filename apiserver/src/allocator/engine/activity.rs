@@ -60,7 +60,7 @@ struct PoolExits {
 }
 
 impl State {
-    /// The record in which a report about a site counts, and the present time in seconds.
+    /// Returns the request statistics of a site for the lease's namespace, and the present time in seconds.
     pub(crate) fn recent_requests(
         &mut self,
         lease: &LeaseKey,
@@ -86,6 +86,7 @@ impl State {
         let renewed_at = tracked.map(|it| it.expires_at.saturating_sub(it.ttl).as_secs_f64());
         let (requests, start) = match self.recent_requests.last_batches.get(&lease.uid) {
             Some(Some(last)) => (requests, Some(last.end)),
+            // The lease was restored from the store, and this is its first batch since then.
             Some(None) => (Requests::default(), None),
             None => (requests, renewed_at),
         };
@@ -203,7 +204,8 @@ impl State {
         }
     }
 
-    /// The reason that excludes most of the first candidates. It is `None` if one of them is free, or will be in seconds.
+    /// Why a lease gets no proxy: the most frequent reason among the first [`PROXIES_PER_LOCK`] proxies that it chooses
+    /// from. It is `None` if one of those proxies is free, or will be in seconds.
     fn wait_reason(&mut self, request: &LeaseRequest) -> Option<&'static str> {
         let candidates = self
             .proxies
@@ -226,7 +228,7 @@ impl State {
     }
 }
 
-/// The cooldowns of a proxy that concern the leases of a namespace, without the seconds after a replacement.
+/// The lasting cooldowns of a proxy that apply to the leases of a namespace.
 fn lasting_cooldowns<'a>(
     proxy: &ProxyFacts<'a>,
     namespace: &'a str,
@@ -274,6 +276,7 @@ impl PoolExits {
             .flat_map(SiteExits::results)
             .filter(|(_, result)| matches!(result, BadResult::Banned | BadResult::Failed))
             .map(|(exit, result)| (exit, result == BadResult::Banned));
+        // The exits that do not work for the site, each with whether a ban is the cause.
         let mut unfit = HashMap::<_, bool>::new();
         for (exit, is_ban) in cooldowns.map(|(exit, is_ban)| (exit, *is_ban)).chain(bad) {
             *unfit.entry(exit).or_default() |= is_ban;
@@ -297,7 +300,8 @@ fn number(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }
 
-/// The sites of a namespace, or of all if it is empty. Each pool is read once, however many sites use it.
+/// Lists the activity at each site of a namespace, or of all namespaces if `namespace` is empty. Each pool is read
+/// once, however many sites use it.
 pub(crate) fn list(
     state: &mut impl LockedState,
     namespace: &str,
@@ -313,6 +317,7 @@ pub(crate) fn list(
         let wanted = facts.wanted.filter(|_| shown.leases == 0);
         let reason = wanted.as_ref().and_then(|it| state.wait_reason(it));
         shown.wait_reason = reason.map(Into::into);
+        // The pool to show is the one that a lease waits for, or else the one with most leases.
         let busiest = facts.leases.into_iter().max_by_key(|(_, leases)| *leases);
         let of_wanted = wanted.map(|it| it.candidates.clone());
         let Some(pool) = of_wanted.or_else(|| busiest.map(|(pool, _)| pool)) else {

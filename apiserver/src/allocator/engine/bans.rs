@@ -23,7 +23,7 @@ use crate::allocator::model::constraints::Candidates;
 /// could fill the store with cooldowns for invented sites.
 pub(crate) const MAX_REPORTED_TARGETS: usize = 100;
 
-/// How many cooldowns one change removes when they end together.
+/// The most ended cooldowns that one call removes, so that it does not hold the lock for long.
 const MAX_ENDED: usize = 256;
 
 /// The shortest extension of a cooldown that counts. Requests that were in flight together get the same `Retry-After`,
@@ -92,6 +92,7 @@ impl State {
         if is_repeated && !extends_cooldown {
             return self.confirm_ban(report, random);
         }
+        // The cooldown is shared, unless the reporter has reached its limit on foreign bans.
         self.count_restored_cooldowns();
         let pools = self.limited_pools(report);
         let shared = self.report_limit.try_add(&pools, now);
@@ -113,6 +114,7 @@ impl State {
                 self.report_limit.extend(exit, cooldown_end);
             }
         }
+        // An earlier cooldown of the exit for this target is merged into the new one.
         let key = CooldownKey::for_exit(namespace, exit, target, shared);
         let earlier = self.proxies.cooldowns().get(&key);
         let earlier_cause = earlier
@@ -325,12 +327,14 @@ impl State {
         }
     }
 
+    /// Removes a cooldown whose object the store does not have, unless that object is being written.
     pub(crate) fn observe_missing_cooldown(&mut self, key: &CooldownKey) {
         if !self.pending_cooldowns.contains_key(key) {
             self.remove_cooldown(key);
         }
     }
 
+    /// Asks the controller to read the object of a cooldown again.
     pub(crate) fn retry_cooldown(&mut self, key: CooldownKey) {
         self.work.cooldowns.insert(key);
     }
@@ -373,11 +377,11 @@ fn history_of(cooldown: &Cooldown) -> HistoryKey {
     )
 }
 
-/// The records of bans. `wall` is the time of the present change on the wall clock.
+/// The stored records that let the history of bans survive a restart. `wall` is the present time on the wall clock.
 impl State {
     pub(crate) fn restore_ban(&mut self, record: BanRecord, wall: Timestamp) {
-        let left = Duration::try_from(record.until.duration_since(wall));
-        let until = self.now + left.unwrap_or_default();
+        let time_left = Duration::try_from(record.until.duration_since(wall));
+        let until = self.now + time_left.unwrap_or_default();
         match record.fact {
             BanFact::Levels(key, levels) => self.ban_history.restore_levels(key, levels, until),
             BanFact::Reported(exit) => self.report_limit.restore(exit, until),

@@ -1,8 +1,8 @@
 //! The result of choosing a proxy for a lease: the proxy, and the step of the choice that has found it.
 //!
-//! An exit *pauses* for a while after a site has refused it, and is *bad* if its latest result for the site was. A
-//! *crawl* is a set of leases that rotate through a pool. A proxy is *spare* if a crawl may move to it: it is no
-//! gateway, does not flap, and has no session's exit.
+//! An exit *pauses* for a while after a site has refused it, and is *bad* if it was last found banned,
+//! refused, failing or slow there. A *crawl* is a set of leases that rotate through a pool. A proxy is *spare* if a
+//! crawl may move to it: it is not a gateway, its health does not flap, and no session has its exit.
 
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::rules::Reason;
@@ -15,7 +15,7 @@ pub(super) struct Choice {
     pub(super) ground: Ground,
 }
 
-/// Why a proxy is chosen.
+/// Why a proxy is chosen. In the variants, "it" is the chosen proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ground {
     /// It has the exit of the lease's session.
@@ -26,7 +26,7 @@ pub(super) enum Ground {
     SessionCountry,
     /// Its exit has worked recently, while others have failed.
     Proven,
-    /// Its exit was refused, and the next request will show why.
+    /// The site has refused its exit, and the next request will show whether that was a rate limit or a ban.
     Due,
     /// It ranks first.
     Best,
@@ -55,7 +55,7 @@ pub(super) enum LostSlot {
 }
 
 impl Ground {
-    /// The choice of `proxy` on this ground.
+    /// Builds the [`Choice`] of `proxy` for this reason.
     pub(super) fn of(self, proxy: ProxyId) -> Choice {
         Choice {
             proxy,
@@ -63,7 +63,7 @@ impl Ground {
         }
     }
 
-    /// Whether the ranking has decided.
+    /// Whether the proxy was chosen for its rank among the others, and not for a special reason such as a session.
     pub(super) fn is_ranking(self) -> bool {
         matches!(self, Self::Best | Self::BestUnpaused | Self::BestOfPaused) || self.is_spare()
     }

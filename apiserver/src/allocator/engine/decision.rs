@@ -1,4 +1,5 @@
-//! What a new lease gets. A create carries the decision out, and a dry run shows it.
+//! Decides whether a new lease gets a proxy, waits for one, exceeds a quota or is denied. A request to create a lease
+//! carries the decision out, and a dry run only shows it.
 
 use super::State;
 use super::choice::{Choice, Ground};
@@ -10,7 +11,7 @@ use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{self, AcceptedExits, LeaseFacts};
 
-/// What a new lease gets, unless it is denied. `T` stands for the proxy.
+/// What a new lease gets, unless it is denied. `T` identifies or describes the granted proxy.
 pub(crate) enum Decision<T> {
     Granted(T),
     /// No proxy is free, and the lease will wait for one.

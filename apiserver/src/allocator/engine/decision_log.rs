@@ -37,8 +37,8 @@ pub(super) fn log_exceeded_quota(lease: &LeaseKey, exceeded: &ExceededQuota) {
     debug!(target: TARGET, %lease, why = exceeded.to_string(), "the lease is refused");
 }
 
-/// Logs that a create is refused because no proxy is free. Unlike the lines before it, this one counts all proxies
-/// that the lease chooses from.
+/// Logs that a create is refused because no proxy is free. The line counts all proxies that the lease chooses
+/// from, while the lines about the search may cover only a sample.
 pub(crate) fn log_denial(lease: &LeaseKey, denial: &Denial) {
     if !is_enabled() {
         return;
@@ -56,7 +56,7 @@ pub(crate) fn log_denial(lease: &LeaseKey, denial: &Denial) {
     debug!(target: TARGET, %lease, candidates = denial.candidates, why, "the lease is refused");
 }
 
-/// Logs a step in the life of a lease that needs no numbers.
+/// Logs what has happened to a lease and why, without further fields.
 pub(super) fn log_step(lease: &LeaseKey, message: &str, why: &str) {
     debug!(target: TARGET, %lease, why, "{message}");
 }

@@ -37,14 +37,23 @@ pub struct PoolDemand {
     pub all: UnservedLeases,
     /// Only the leases that a larger pool would help. Those that wait for a cooldown count like those denied for it.
     pub for_scaling: UnservedLeases,
+    /// The number of denied leases, by the reason for their denial.
     pub denial_reasons: BTreeMap<&'static str, usize>,
+    /// The pool size that would serve all leases despite the cooldowns. It is 0 if no cooldown is in their way.
     pub proxies_wanted_with_cooldown: usize,
+    /// The number of members that accept leases.
     pub leasable: usize,
+    /// The slots of the leasable members.
     pub capacity: usize,
+    /// The number of members that accept no leases, by reason.
     pub not_leasable: BTreeMap<&'static str, usize>,
+    /// The leasable members beyond the first one of each exit.
     pub duplicate_exits: usize,
+    /// The unserved leases that accept only the exit of their session.
     pub need_own_exit: usize,
+    /// The unserved leases that no member suits, for example because of their scheme or target.
     pub fit_no_proxy: usize,
+    /// The unserved leases whose site is at a limit that more exits would not raise.
     pub at_site_limit: usize,
 }
 
@@ -54,11 +63,13 @@ pub struct UnservedLeases {
     pub waiting: usize,
     pub denied: usize,
     pub denied_in_cooldown: usize,
+    /// The highest number of active, waiting and denied leases for one site, counted as for `maxLeasesPerTarget`.
     pub largest_target_wanted: usize,
+    /// The same number, but including the leases of `denied_in_cooldown`.
     pub largest_target_wanted_with_cooldown: usize,
 }
 
-/// Leases that ask for the same, and have no proxy.
+/// A group of unserved leases that make the same request.
 struct EqualLeases<'a> {
     request: &'a LeaseRequest,
     leases: usize,
@@ -112,8 +123,8 @@ struct WantedSites {
 #[derive(Clone, Default)]
 struct WantedSite {
     leases: usize,
-    /// What counts against `maxLeasesPerTarget`: the leases of a session on one exit are one visitor, and so are those that
-    /// lack an exit.
+    /// The number that counts against `maxLeasesPerTarget`. Each lease is one visitor, except that a session counts once
+    /// for each of its exits, and once for all its leases that have no exit yet.
     visitors: usize,
     sessions: HashSet<(Arc<SessionKey>, Option<Arc<str>>)>,
     namespaces: HashSet<Arc<str>>,
@@ -215,6 +226,7 @@ impl WantedSites {
         self.by_target.values().map(|site| site.leases).sum()
     }
 
+    /// The sites, without the entry for the leases that have no target.
     fn named(&self) -> impl Iterator<Item = &WantedSite> {
         self.by_target
             .iter()
@@ -242,6 +254,7 @@ pub(crate) fn of_pool(
     let members = state.proxies.candidates(&candidates);
     let (mut sites, crawls) = count_active(state, &members, &mut demand);
 
+    // Find out what each waiting or denied lease lacks. The two maps cache the results for equal leases.
     let mut groups = Vec::new();
     let mut shortages = HashMap::new();
     let mut limits = HashMap::new();
@@ -259,8 +272,8 @@ pub(crate) fn of_pool(
         let shortage = if state.needs_own_exit(request) {
             None
         } else {
-            let known = shortages.entry(recent_denials::key(request));
-            Some(*known.or_insert_with(|| shortage_of_waiter(state, request)))
+            let cached = shortages.entry(recent_denials::key(request));
+            Some(*cached.or_insert_with(|| shortage_of_waiter(state, request)))
         };
         groups.push(EqualLeases {
             request,
@@ -290,6 +303,7 @@ pub(crate) fn of_pool(
         }
         state.pause();
     }
+    // Count the leases that a larger pool would not help.
     let leases_with = |shortage| {
         let groups = groups.iter().filter(|group| group.shortage == shortage);
         groups.map(|group| group.leases).sum()
@@ -300,6 +314,7 @@ pub(crate) fn of_pool(
         group.is_at_site_limit && group.shortage.is_some_and(|it| it != Shortage::Mismatch)
     });
     demand.at_site_limit = at_site_limit.map(|group| group.leases).sum();
+    // Count all unserved leases, and then only those for which the pool should grow.
     demand.all = sites.clone().add_unserved(&groups, EqualLeases::field);
     state.pause();
     demand.extra = sites.remove_extras();
@@ -424,6 +439,7 @@ fn shortage_of_waiter(state: &mut impl LockedState, request: &LeaseRequest) -> S
         let candidates = state.proxies.first_candidates(&request.candidates, limit);
         let visited = explain::visit_candidates(state, request, &candidates, |_, _, _, verdict| {
             shortage = shortage.max(verdict.err().map_or(Shortage::InUse, Reason::shortage));
+            // No shortage ranks above `InUse`, so the error only ends the visit early.
             if shortage == Shortage::InUse {
                 Err(())
             } else {
@@ -483,6 +499,7 @@ fn proxies_with_cooldown(
     if in_cooldown_for_all == 0 && sites.by_target.values().all(|site| site.in_cooldown == 0) {
         return 0;
     }
+    // The number of proxies that have enough slots for `leases`, at the pool's average number of slots.
     let for_slots = |leases: usize| (leases * demand.leasable).div_ceil(demand.capacity.max(1));
     let needed = sites.named().map(|site| {
         site.in_cooldown + for_slots(site.leases).max(site.visitors.div_ceil(per_exit))
@@ -490,7 +507,8 @@ fn proxies_with_cooldown(
     in_cooldown_for_all + needed.fold(for_slots(sites.leases()), usize::max)
 }
 
-/// The leasable proxies of a pool that are in cooldown for all namespaces, for the site that has most of them.
+/// Counts for each site the leasable proxies of a pool that are in cooldown for all namespaces, and returns the
+/// highest count.
 pub(crate) fn banned_proxies(state: &mut impl LockedState, pool: &PoolKey) -> usize {
     let members = state.proxies.candidates(&Candidates::Pool(pool.clone()));
     let mut by_site = Counts::default();
@@ -505,7 +523,8 @@ pub(crate) fn banned_proxies(state: &mut impl LockedState, pool: &PoolKey) -> us
     by_site.get(Some(ALL_TARGETS)) + named.map(|(_, count)| count).max().unwrap_or(0)
 }
 
-/// The reason that an autoscaler must know: a cooldown only if no candidate is in use. `None` without candidates.
+/// The reason of a denial that matters most to an autoscaler. A cooldown is the main reason only if no candidate is
+/// merely in use. It is `None` if the denial has no reasons.
 pub(crate) fn main_reason(denial: &Denial) -> Option<Reason> {
     let counts = denial
         .counts

@@ -6,8 +6,9 @@
 //! - An exit *pauses* for a while after the site has refused it. It comes after all others.
 //! - A refused exit is *due* when its next request will show whether that was a rate limit or a ban. A crawl gets it
 //!   early.
-//! - An exit is *bad* if its latest result was. It comes last, but now and then a crawl gets it as a *trial*. In a
-//!   pool with `replaceBanned`, a refused exit is bad only once its ban is confirmed.
+//! - An exit is *bad* if it was last found banned, refused, failing or slow for the site. It comes last, but now and
+//!   then a crawl gets it as a *trial*. In a pool with `replaceBanned`, a refused exit is bad only once its ban is
+//!   confirmed.
 //! - An exit is *proven* if it has worked recently, while several others in a row have failed. It comes first.
 
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use super::choice::{Choice, Ground};
 use crate::allocator::index::proxy_index::choice::Search;
 use crate::allocator::limits::bad_exits::{BadResult, ExitKey};
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
-use crate::allocator::limits::sites::{Refusal, SiteKey, Standing};
+use crate::allocator::limits::sites::{Refusal, RefusalState, SiteKey};
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::LeaseFacts;
 
-/// The most bad exits that the search for one to try looks at.
+/// The most bad exits that are considered for one trial.
 const MAX_TRIED: usize = 32;
 /// The most bad exits that one change forgets.
 const MAX_FORGOTTEN: usize = 256;
@@ -39,7 +40,7 @@ fn site_of(request: &LeaseRequest) -> &str {
     request.target.as_deref().unwrap_or(ALL_TARGETS)
 }
 
-/// The choice.
+/// Choosing an exit.
 impl State {
     /// The best proxy that the rules allow. One whose exit pauses comes after all others.
     pub(super) fn choose_in_order(&mut self, lease: &LeaseFacts<'_>) -> Option<Choice> {
@@ -65,10 +66,12 @@ impl State {
     /// A proxy with the first of these exits that is free, and that the site does not refuse.
     fn choose_open(&mut self, lease: &LeaseFacts<'_>, exits: &[Arc<str>]) -> Option<ProxyId> {
         let request = lease.request;
-        let standing = self
-            .sites
-            .standings(&request.namespace, site_of(request), self.now);
-        let mut open = exits.iter().filter(|exit| standing(exit) == Standing::Open);
+        let refusal_state =
+            self.sites
+                .refusal_states(&request.namespace, site_of(request), self.now);
+        let mut open = exits
+            .iter()
+            .filter(|exit| refusal_state(exit) == RefusalState::Open);
         open.find_map(|exit| self.proxies.choose_with_exit(lease, exit))
     }
 
@@ -78,16 +81,16 @@ impl State {
             return Some(Ground::Due.of(due));
         }
         let request = lease.request;
-        let standing = self
-            .sites
-            .standings(&request.namespace, site_of(request), self.now);
+        let refusal_state =
+            self.sites
+                .refusal_states(&request.namespace, site_of(request), self.now);
         let best = self.proxies.choose(lease, Search::Short, |it| {
-            standing(it.exit) < Standing::Paused
+            refusal_state(it.exit) < RefusalState::Paused
         })?;
         Some(Ground::BestUnpaused.of(best))
     }
 
-    /// A proxy whose refusals the next request of a crawl will explain.
+    /// A proxy with the first due exit that the lease may use.
     pub(super) fn choose_due(&mut self, lease: &LeaseFacts<'_>) -> Option<ProxyId> {
         let exits = self.due_exits(lease.request);
         exits
@@ -95,7 +98,7 @@ impl State {
             .find_map(|exit| self.proxies.choose_with_exit(lease, exit))
     }
 
-    /// The due exits for a lease of a crawl. Its first lease gets none that looks banned.
+    /// The due exits for a lease of a crawl. Exits that look banned are left out until the crawl has a lease.
     pub(super) fn due_exits(&self, request: &LeaseRequest) -> Vec<Arc<str>> {
         let Some(crawl) = request.crawl.as_deref() else {
             return Vec::new();
@@ -122,6 +125,7 @@ impl State {
             .cloned()
             .collect();
         let found = self.choose_open(lease, &exits);
+        // If none of these exits is usable, the next search begins behind them.
         if found.is_none() && exits.len() == MAX_TRIED {
             self.proxies.bad_exits_mut().skip_trial(&ExitKey {
                 namespace: Arc::clone(&request.namespace),
@@ -144,7 +148,7 @@ impl State {
     }
 }
 
-/// The results.
+/// Marking exits as bad or good.
 impl State {
     /// The exit that a lease has and is not about to leave.
     pub(super) fn present_exit(&self, uid: &str) -> Option<ExitKey> {
@@ -168,8 +172,10 @@ impl State {
     }
 
     fn is_exit_refused(&self, key: &ExitKey) -> bool {
-        let standing = self.sites.standings(&key.namespace, &key.target, self.now);
-        standing(&key.exit) != Standing::Open
+        let refusal_state = self
+            .sites
+            .refusal_states(&key.namespace, &key.target, self.now);
+        refusal_state(&key.exit) != RefusalState::Open
     }
 
     pub(super) fn add_bad_exit(&mut self, key: &ExitKey, result: BadResult) {

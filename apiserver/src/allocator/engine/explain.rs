@@ -73,9 +73,10 @@ fn visit_exclusions<E: From<WritePending>>(
             return visit(proxy.info, None);
         };
         let ends_at = state.end_of(reason, lease, &proxy, &mut target_free_at);
-        let is_due =
+        let is_about_to_be_free =
             reason.shortage() == Shortage::InUse && ends_at.is_some_and(|end| end <= state.now);
-        if is_due && lease.holdback.missing_exits <= 1 {
+        // One exit that becomes free does not help a lease that needs several for the shares of other namespaces.
+        if is_about_to_be_free && lease.holdback.missing_exits <= 1 {
             return Err(WritePending.into());
         }
         visit(
@@ -107,7 +108,8 @@ pub(crate) fn review(
     Ok(verdicts)
 }
 
-/// Why a choice has found no proxy.
+/// Builds the denial for a lease that has found no proxy. In a large pool, it checks only the proxies of the lease's
+/// session if no others are accepted, and shares one result among the leases that are denied for the same reasons.
 pub(crate) fn denial(
     state: &mut impl LockedState,
     request: &LeaseRequest,

@@ -30,6 +30,7 @@ impl State {
     /// for further leases before it knows that its host is dead or closed, so they count only while the host is known
     /// to work.
     pub(super) fn needed_leases(&self, crawl: &CrawlKey, host: Option<&str>) -> usize {
+        // Only a crawl that keeps a pace reports its successes.
         let Some(host) = host.filter(|_| crawl.keeps_pace) else {
             return crawl.needed_leases;
         };

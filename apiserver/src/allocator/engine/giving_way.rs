@@ -15,7 +15,7 @@ use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::Shortage;
 
-/// The most proxies whose leases are counted. In a larger pool, they stand for all.
+/// The most proxies whose leases are counted. In a larger pool, these proxies serve as a sample.
 const MAX_COUNTED_PROXIES: usize = 1024;
 /// The most waiting leases of each queue that are considered.
 const MAX_CONSIDERED_WAITERS: usize = 1024;
@@ -95,7 +95,7 @@ impl State {
         entitled.min().map(|(_, uid)| uid)
     }
 
-    /// Whether the party of a waiting lease has fewer leases than the party of the offering one.
+    /// Whether the namespace or crawl of a waiting lease has fewer leases than that of the offering lease.
     fn has_fewer_leases(
         &self,
         waiting: &LeaseRequest,

@@ -19,7 +19,7 @@ use super::{State, WritePending};
 use crate::allocator::index::record_write::{Binding, Effect, RecordWrite};
 use crate::allocator::index::tracked_proxy::TrackedProxy;
 use crate::allocator::index::wait_queue::Reservation;
-use crate::allocator::limits::sites::Held;
+use crate::allocator::limits::sites::HeldRate;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::lease::{LeaseKey, NewLease, TrackedLease};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
@@ -42,10 +42,10 @@ pub struct Slot {
     pub is_on_trial: bool,
 }
 
-/// What a create leads to, unless it is denied.
+/// The result of a request to create a lease, unless the lease is denied.
 pub(crate) enum Create {
     New(Decision<Box<(Slot, RecordWrite)>>),
-    /// It repeats an earlier one, which created the lease of this name.
+    /// The request repeats an earlier one, which has created the lease with this name.
     Exists(Arc<str>),
 }
 
@@ -92,8 +92,9 @@ impl State {
         })))
     }
 
-    /// Checks that the rules still allow a reservation, which must not be counted any more. Shares and pacing have
-    /// already let the lease pass, so they do not apply again. Leases that came after it do not displace it.
+    /// Checks that a waiting lease may still use the proxy that is reserved for it. The caller must first free the
+    /// reserved slot, so that the lease does not compete with itself. Fair shares and the spacing of grants were checked
+    /// at the reservation, and do not apply again. Leases that came to the exit later do not displace this one.
     fn check_reservation(
         &mut self,
         request: &LeaseRequest,
@@ -163,7 +164,7 @@ impl State {
         self.leases.insert(lease);
         let pace = match &uid_if_limited {
             Some(uid) => {
-                self.join_site(uid, Held::Rate(0.0));
+                self.join_site(uid, HeldRate::Rate(0.0));
                 self.pace(uid)
             },
             None => None,
@@ -256,7 +257,7 @@ impl State {
         self.mark_endpoint_outdated(id);
     }
 
-    /// Whether a lease has another proxy by now.
+    /// Whether a lease has moved from the proxy `id` to another one.
     pub(super) fn has_left(&self, uid: &str, id: ProxyId) -> bool {
         let proxy = self.leases.get(uid).and_then(|lease| lease.proxy);
         proxy.is_some_and(|present| present != id)

@@ -35,7 +35,7 @@ impl State {
         }
     }
 
-    /// Frees the slot of a lease. Its target stays in use until the release is stored.
+    /// Frees the slot of a lease. The lease still counts against `maxLeasesPerTarget` until the release is stored.
     pub(super) fn start_release(&mut self, id: ProxyId, lease: &TrackedLease) {
         let target = lease.target.as_ref();
         self.proxies.start_release(id, target, &lease.key.namespace);

@@ -1,4 +1,6 @@
-//! The allocator's state, and all decisions and changes. It does no I/O and reads no clock.
+//! The allocator's [`State`], with all methods that decide about leases or change them. The engine does no I/O and
+//! reads no clock: the module `handle` locks the state, passes the time in, and runs each *change* through
+//! [`State::update`]. Whatever must then be read or written is left in [`ControllerWork`].
 
 pub(super) mod activity;
 pub(super) mod bans;
@@ -79,11 +81,13 @@ pub(crate) struct State {
     report_limit: ReportLimit,
     /// `replaceBanned.trustedNamespaces` of the pools that have any.
     trusted_namespaces: HashMap<PoolKey, Vec<String>>,
-    /// Restored cooldowns that `report_limit` may lack, until the pools of their exits are known.
+    /// Cooldowns that were read at start, and are not yet counted in `report_limit`. They stay here until the pools of
+    /// their exits are known.
     uncounted: Vec<CooldownKey>,
     /// Number of writes of each `ProxyCooldown` that have not finished.
     pending_cooldowns: HashMap<CooldownKey, usize>,
-    /// Cooldowns whose end must be read from their objects, with the number of writes that have finished.
+    /// Cooldowns whose end a user has changed, so that their objects must be read again. Each has the number of writes
+    /// of its object that have finished.
     moved_cooldowns: HashMap<CooldownKey, u64>,
     /// When the next lease may be granted for a target whose new leases are spaced out.
     next_paced_grant: Option<Duration>,

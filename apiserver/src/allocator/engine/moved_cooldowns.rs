@@ -19,7 +19,8 @@ impl State {
         }
     }
 
-    /// Ends that write, and asks the controller to read the object whether or not it was committed.
+    /// Ends the write that [`Self::start_moving_cooldown`] began, and asks the controller to read the object whether or
+    /// not the write was committed.
     pub(crate) fn finish_moving_cooldown(&mut self, moved: Cooldown, committed: bool) {
         self.finish_cooldown_write(&moved.key, committed);
         self.retry_cooldown(moved.key.clone());

@@ -1,5 +1,5 @@
-//! The bans that may replace a proxy: those that were reported from its own namespace, or from one that its pool trusts. The
-//! operator reads them.
+//! Tracks the bans because of which the operator may replace a proxy of a pool with `replaceBanned`. Only bans count
+//! that were reported from the proxy's own namespace, or from one that its pool trusts.
 //!
 //! The *owner* is the namespace of the proxy, and a *tenant* is any other namespace that leases it.
 //!
@@ -8,7 +8,8 @@
 //! is decided when the bans are read, so a change of the pool also applies to the bans that exist.
 //!
 //! A tenant's ban is recorded only in a cooldown of the owner's namespace that names the tenant as its reporter, so the owner
-//! sees the site and the tenant anyway. Beyond the tenant's limit, its cooldowns are private and replace nothing.
+//! sees the site and the tenant anyway. A tenant may put only a limited number of exits in cooldown for everybody. Its
+//! further cooldowns apply only to itself, and replace no proxy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,8 +150,8 @@ impl State {
         Some(cooldown)
     }
 
-    /// Records that a lease of this namespace has got the proxy, so that a ban soon afterwards is known as a refusal
-    /// at once.
+    /// Records that a lease of this namespace has got the proxy. If the site bans the proxy soon after its first visit,
+    /// the ban is marked as `refused_at_once`.
     pub(super) fn count_visit(&mut self, id: ProxyId, target: Option<&Arc<str>>, namespace: &str) {
         let now = self.now;
         if let Some(visits) = self.visits(id, namespace) {
@@ -267,23 +268,22 @@ impl State {
         let is_banned = |site: &str| bans.iter().any(|counted| counted.site == site);
         let need = self.find_need(id, proxy, is_banned);
         let (_, name) = proxy.namespace_and_name();
-        let described = bans.iter().map(
-            |CountedBan {
-                 site,
-                 ban,
-                 time_left,
-             }| {
-                let mut described = MemberBan::default();
-                described.member = name.to_string();
-                described.site = (*site != ALL_TARGETS).then(|| (*site).to_owned());
-                described.seconds_left = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
-                described.inherited = ban.proxy_uid != *proxy.uid();
-                described.refused_at_once = ban.refused_at_once && !described.inherited;
-                let is_blocked = self.is_kept_away(proxy, site, blocks_any);
-                described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
-                described
-            },
-        );
+        let described = bans.iter().map(|counted| {
+            let CountedBan {
+                site,
+                ban,
+                time_left,
+            } = counted;
+            let mut described = MemberBan::default();
+            described.member = name.to_string();
+            described.site = (*site != ALL_TARGETS).then(|| (*site).to_owned());
+            described.seconds_left = u32::try_from(time_left.as_secs()).unwrap_or(u32::MAX);
+            described.inherited = ban.proxy_uid != *proxy.uid();
+            described.refused_at_once = ban.refused_at_once && !described.inherited;
+            let is_blocked = self.is_kept_away(proxy, site, blocks_any);
+            described.kept_for = is_blocked.then_some(KeptFor::SiteBlocked).or(need);
+            described
+        });
         described.collect()
     }
 

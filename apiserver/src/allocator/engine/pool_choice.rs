@@ -22,8 +22,8 @@ use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::ProxyFacts;
 
 impl State {
-    /// The pool in which the session has its exit, or else the first one that is not closed. It is `None` for a lease that
-    /// has no choice.
+    /// Chooses the pool for a lease: the one in which its session has an exit, or else the first one that is not closed,
+    /// or else the last one. It is `None` for a lease without fallback pools or without a target.
     pub(crate) fn choose_pool<'a>(&mut self, request: &'a LeaseRequest) -> Option<&'a PoolKey> {
         let (last, cheaper) = request.pools.split_last()?;
         let site = SiteKey {
@@ -33,8 +33,9 @@ impl State {
         let has_session = |pool: &&PoolKey| {
             request.session.as_ref().is_some_and(|session| {
                 let record = self.sessions.get(&session.in_pool(pool).key);
-                record.is_some_and(|it| {
-                    !it.exit.is_replaced && (session.required || it.targets.contains(&site.domain))
+                record.is_some_and(|record| {
+                    let must_keep_exit = session.required || record.targets.contains(&site.domain);
+                    must_keep_exit && !record.exit.is_replaced
                 })
             })
         };
@@ -97,7 +98,8 @@ impl State {
         })
     }
 
-    /// Whether this pool can serve the lease, now or later. An empty pool counts, because it may grow. A cordoned one does not.
+    /// Whether this pool can serve the lease, now or later. An empty pool can, because it may grow. A pool whose
+    /// members are all cordoned cannot.
     pub(crate) fn can_ever_serve(&mut self, request: &LeaseRequest, pool: &PoolKey) -> bool {
         let request = request.in_pool(pool);
         let lease = self.session_facts(&request);
@@ -122,7 +124,7 @@ impl State {
         let has_seen_change =
             self.closed_pools
                 .observe(site, pool, seen, now, self.patience_seconds());
-        // This may have been the ban of its last exit.
+        // `is_closed` also closes the pool if this report has banned its last exit.
         let was_refused = self.is_refused(site, pool, false);
         let is_closed = self.is_closed(site, pool);
         let has_changed = has_seen_change || (is_closed && !was_refused);

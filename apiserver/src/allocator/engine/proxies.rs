@@ -13,8 +13,8 @@ use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::pool_info::{PoolInfo, PoolKey};
 use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 
-/// Whether `lastSuccessReportTime` must be updated for a report: it is at least [`REPORT_STEP`] older, or newer because
-/// the clock was set back.
+/// Whether a success at the time `at` must update `lastSuccessReportTime`, whose present value is `shown`. It must if
+/// the two differ by at least [`REPORT_STEP`]. Either direction counts, because the clock may have been set back.
 pub fn is_new_success(shown: Option<Timestamp>, at: Timestamp) -> bool {
     shown.is_none_or(|shown| at.duration_since(shown).unsigned_abs() >= REPORT_STEP)
 }
@@ -69,6 +69,7 @@ impl State {
         if is_new_disposition {
             self.set_disposition(id, disposition);
         }
+        // The write can wait only if the proxy accepted leases before, and still does.
         let is_urgent = !accepting || !was_accepting;
         self.schedule_endpoint_write(id, is_urgent);
     }
@@ -145,6 +146,7 @@ impl State {
         changed.into_iter().collect()
     }
 
+    /// Notes that the controller no longer polls these proxies, so that their next change has to notify it.
     pub(crate) fn stop_polling_endpoints(&mut self, proxy_uids: &[Arc<str>]) {
         for uid in proxy_uids {
             let id = self.proxies.id(uid);

@@ -68,7 +68,7 @@ impl State {
         let proxy = self.proxies.get(id)?;
         let mut live: Vec<i64> = self.leases.tokens_on(id).collect();
         live.extend(proxy.record().arriving_tokens());
-        // Tokens below the floor are those of a lost store.
+        // After the store was lost, tokens restart above a floor. All tokens up to the floor count as issued.
         let floor = self.token_floors.of(proxy.info());
         let last_token = proxy.record().latest().last_token.max(floor);
         Some(Bindings::new(last_token, live))

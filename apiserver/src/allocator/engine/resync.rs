@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::State;
 use crate::allocator::index::record_write::{Binding, Effect};
-use crate::allocator::limits::sites::Held;
+use crate::allocator::limits::sites::HeldRate;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::grants_record::GrantsRecord;
 use crate::allocator::model::lease::{LeaseKey, StoredLease, StoredState, TrackedLease};
@@ -104,7 +104,7 @@ impl State {
             }
             match stored.get(key).map(|lease| &lease.state) {
                 Some(StoredState::Bound(on)) if *on == uid => self.keep_slot(id, key),
-                // It has exchanged its proxy.
+                // The lease has moved to another proxy.
                 Some(StoredState::Bound(_)) if matches!(effect, Effect::Release(_)) => {
                     if !self.has_left(&key.uid, id) {
                         moved.extend(stored.get(key).copied());
@@ -113,7 +113,7 @@ impl State {
                 Some(StoredState::Pending(..)) => {
                     match effect {
                         Effect::Bind(binding) => self.undo_binding(*binding),
-                        // It gave up its proxy and waits for another one.
+                        // The lease gave up its proxy and waits for another one.
                         Effect::Release(key) => {
                             self.forget_lease(&key.uid);
                             moved.extend(stored.get(&key).copied());
@@ -129,6 +129,7 @@ impl State {
         for lease in moved {
             self.sync_lease(lease.clone(), now);
         }
+        // Writes that failed before the previous resync may have been committed late, so their leases are updated too.
         for key in &failed.earlier {
             match stored.get(key) {
                 Some(lease) => self.sync_lease((*lease).clone(), now),
@@ -138,7 +139,7 @@ impl State {
         self.mark_endpoint_urgent(id);
     }
 
-    /// Leaves a lease its slot, because the store has it on this proxy.
+    /// Lets a lease keep its slot, because the store has the lease on this proxy.
     fn keep_slot(&mut self, id: ProxyId, key: &LeaseKey) {
         let lease = self.leases.get(&key.uid);
         if lease.is_some_and(|lease| lease.releasing) {
@@ -164,7 +165,7 @@ impl State {
     /// Updates a lease from its stored state.
     pub(crate) fn sync_lease(&mut self, stored: StoredLease, now: Duration) {
         let known = self.leases.get(&stored.key.uid);
-        // Its pending write will update it.
+        // A lease whose grant is being written is updated when that write ends.
         if known.is_some_and(TrackedLease::is_grant_pending) {
             return;
         }
@@ -244,7 +245,7 @@ impl State {
                     batches.entry(Arc::clone(&uid)).or_default();
                 }
                 self.leases.insert(lease);
-                self.join_site(&uid, Held::restored(share_of_ceiling));
+                self.join_site(&uid, HeldRate::restored(share_of_ceiling));
                 self.work.conditions.insert(proxy);
             },
         }

@@ -21,8 +21,8 @@ const MAX_ENDS: usize = 64;
 /// Nobody knows when a new proxy will be ready, so a client that waits for one asks again after this time.
 const NEW_PROXY_RETRY: Duration = Duration::from_secs(5);
 
-/// When an exit IP has capacity for another lease for the target. The key has the exit IP, and the number of leases that
-/// must end first.
+/// A cache of the times at which exits have room for another lease for the target. The key has the exit IP, and the
+/// number of leases that must end first.
 pub(super) type TargetFreeAt = HashMap<(Arc<str>, usize), Option<Duration>>;
 
 impl State {
@@ -36,7 +36,7 @@ impl State {
     ) -> Option<Duration> {
         let is_timed = match reason.ended_by() {
             _ if reason == Reason::BudgetSpent => return Some(self.next_budgets_at),
-            // The end of this one depends on the whole pool, so `with_shares` computes it.
+            // The end of this reason depends on the whole pool, so `with_shares` computes it.
             _ if reason == Reason::AboveFairShare => false,
             EndedBy::ReleaseInPool | EndedBy::ReleaseForTarget | EndedBy::Time => true,
             EndedBy::AnyRelease | EndedBy::Recovery | EndedBy::Repair | EndedBy::Nothing => false,
@@ -135,8 +135,9 @@ impl State {
             return None;
         };
         let waiting = self.waiting.number_unserved(&request.candidates);
-        let earlier = waiting + holdback.missing_slots.saturating_sub(1);
-        self.proxies.plan_retry(request, target, earlier, self.now)
+        let releases_for_others = waiting + holdback.missing_slots.saturating_sub(1);
+        self.proxies
+            .plan_retry(request, target, releases_for_others, self.now)
     }
 }
 
@@ -148,6 +149,7 @@ pub(super) fn with_shares(
 ) -> Result<Option<Duration>, WritePending> {
     let now = state.now;
     let holdback = state.proxies.holdback(request, now);
+    // The lease needs both: one proxy that it may use, and enough free slots in the pool for the other shares.
     let mut one_free = denial.free_at.filter(|_| holdback.missing_exits <= 1);
     if holdback.missing_slots == 0 {
         return Ok(one_free);
@@ -225,7 +227,7 @@ impl EarliestEnds {
         }
     }
 
-    /// The last of them; `None` if there were fewer leases.
+    /// The latest of the collected ends; `None` if there were fewer than `number` leases.
     fn last(&self) -> Option<Duration> {
         let is_complete = self.ends.len() == self.number;
         self.ends.peek().copied().filter(|_| is_complete)

@@ -9,8 +9,8 @@
 //! 3. It *exchanges* its exit for the next one, if a suitable one is free and could send in time.
 //! 4. It keeps its exit.
 //!
-//! An exit is *bad* if its latest result for the site was. A proxy is *spare* if it is no gateway, does not flap, and
-//! has no session's exit.
+//! An exit is *bad* if it was last found banned, refused, failing or slow for the site. A proxy is *spare* if it is not
+//! a gateway, its health does not flap, and no session has its exit.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use super::{State, WritePending};
 use crate::allocator::index::proxy_index::choice::{Candidate, Search};
 use crate::allocator::index::record_write::{Arrival, Effect, RecordWrite};
 use crate::allocator::limits::bad_exits::BadResult;
-use crate::allocator::limits::sites::Standing;
+use crate::allocator::limits::sites::RefusalState;
 use crate::allocator::model::disposition::LeaseDisposition;
 use crate::allocator::model::lease::TrackedLease;
 use crate::allocator::model::proxy_info::{Lifecycle, ProxyId};
@@ -35,7 +35,7 @@ use crate::allocator::rules::LeaseFacts;
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 /// An exit is ready if its next request may start within this time.
 const NEARLY_READY: Duration = Duration::from_millis(250);
-/// The most free exits that a crawl is told of.
+/// The highest number of free exits that is reported to a crawl.
 const MAX_FREE_EXITS: usize = 16;
 
 /// What happens to a lease whose exit a crawl has offered. `T` stands for the next proxy.
@@ -233,6 +233,8 @@ impl State {
             .candidate(request, self.leases.get(uid)?.proxy?)?;
         let on_present_exit = present.leases;
         let is_trial_due = offer.can_retry && !offer.slow && self.is_trial_due(request);
+        // First comes a refused exit whose next request will tell a rate limit from a ban, then the trial of a bad exit,
+        // and then a good exit with fewer leases than the present one.
         let mut best = self.choose_due(facts).map(|id| Ground::Due.of(id));
         if best.is_none() && is_trial_due {
             best = self.choose_bad(facts).map(|id| Ground::Trial.of(id));
@@ -257,18 +259,18 @@ impl State {
             .or(best)
     }
 
-    /// The best wanted proxy that is spare, and whose exit the site does not refuse.
+    /// The best spare proxy that `is_wanted` accepts, and whose exit the site does not refuse.
     fn choose_spare(
         &mut self,
         facts: &LeaseFacts<'_>,
         is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Option<ProxyId> {
         let request = facts.request;
-        let standing = self
-            .sites
-            .standings(&request.namespace, request.target.as_ref()?, self.now);
+        let refusal_state =
+            self.sites
+                .refusal_states(&request.namespace, request.target.as_ref()?, self.now);
         self.proxies.choose(facts, Search::Short, |it| {
-            it.is_spare && is_wanted(it) && standing(it.exit) == Standing::Open
+            it.is_spare && is_wanted(it) && refusal_state(it.exit) == RefusalState::Open
         })
     }
 
@@ -280,7 +282,8 @@ impl State {
         wait.checked_sub(NEARLY_READY)
     }
 
-    /// How many extra leases the crawl of a lease could take now. It takes them only to wait less for a rate, so bad exits count.
+    /// How many extra leases the crawl of a lease could take now. Bad exits count as free, because a crawl takes
+    /// extra leases only when a rate limit slows it down.
     pub(crate) fn free_exits(&mut self, uid: &str, request: &LeaseRequest) -> usize {
         let facts = self.lease_facts(request);
         let room = self
@@ -295,9 +298,11 @@ impl State {
             .take(most)
             .count();
         let domain = request.target.as_deref().unwrap_or_default();
-        let standing = self.sites.standings(&request.namespace, domain, self.now);
+        let refusal_state = self
+            .sites
+            .refusal_states(&request.namespace, domain, self.now);
         due + self.proxies.count_wanted(&facts, most - due, |it| {
-            it.is_spare && it.leases == 0 && standing(it.exit) == Standing::Open
+            it.is_spare && it.leases == 0 && refusal_state(it.exit) == RefusalState::Open
         })
     }
 

@@ -25,7 +25,7 @@ use crate::allocator::model::record_op::RecordOp;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{AcceptedExits, Holdback, LeaseFacts};
 
-/// How many sessions one change ends.
+/// The most expired sessions that one call ends, so that it does not hold the lock for long.
 const MAX_ENDED: usize = 256;
 
 /// What the status of a lease says about its session.
@@ -41,7 +41,7 @@ impl SessionExit {
     fn of(proxy: &TrackedProxy) -> Option<Self> {
         let info = proxy.info()?;
         Some(Self {
-            // A session keeps its very address, even in a pool that counts a /64 as one exit.
+            // A session keeps its exact address, even in a pool that counts a /64 as one exit.
             exit: Arc::clone(proxy.address()),
             proxy_uid: Arc::clone(proxy.uid()),
             country: info.country().map(Into::into),
@@ -119,8 +119,8 @@ impl State {
         own
     }
 
-    /// Whether a session with `sessionWaits` keeps its substitute although this lease may use its own exit, because that is
-    /// in cooldown for another site of the session.
+    /// Whether a session with `sessionWaits` still needs its substitute. That is so if its own exit, on the proxy `own`,
+    /// has no cooldown for the target of this lease, but has one for another site of the session.
     fn needs_substitute(&self, request: &LeaseRequest, own: ProxyId) -> bool {
         let waits = request
             .session
@@ -223,6 +223,7 @@ impl State {
         record.ttl = session.ttl;
         let target = request.target.clone();
         record.add_target(&target.unwrap_or_else(|| ALL_TARGETS.into()));
+        // The chosen exit is the session's own one, replaces an own exit that is gone, or becomes the substitute.
         let mut moved = None;
         if record.exit.is_same(&chosen) {
             record.exit = chosen;
@@ -269,7 +270,8 @@ impl State {
         }
     }
 
-    /// Replaces the record of a session. Others avoid its exits from now on, and no longer its earlier ones.
+    /// Replaces the record of a session. Other leases then avoid the exits of the new record, and stop avoiding
+    /// those of the old one.
     fn set_session(&mut self, key: &Arc<SessionKey>, record: Option<SessionRecord>) {
         let avoided = |record: Option<&SessionRecord>| {
             let avoided = record.map(SessionRecord::avoided);

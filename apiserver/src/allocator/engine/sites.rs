@@ -12,7 +12,7 @@ use super::State;
 use super::exit_order::GoodResult;
 use crate::allocator::limits::bad_exits::ExitKey;
 use crate::allocator::limits::sites::{
-    Held, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState,
+    HeldRate, PaceOutcome, Refusal, SiteKey, SiteLease, SiteLimits, SiteState,
 };
 use crate::allocator::model::lease::{LeaseKey, TrackedLease};
 use crate::allocator::model::proxy_info::ProxyId;
@@ -55,8 +55,9 @@ impl State {
         self.sites.add(domain, leases);
     }
 
-    /// Adds a lease that has got a proxy to its site, if that has a limit.
-    pub(super) fn join_site(&mut self, uid: &str, held: Held) {
+    /// Adds a lease that has got a proxy to its site, if the site has a limit. `held` says which rate the lease's holder
+    /// may already be using.
+    pub(super) fn join_site(&mut self, uid: &str, held: HeldRate) {
         if let Some(lease) = self.leases.get(uid)
             && let Some(domain) = lease.target.as_ref().filter(|it| self.sites.has(it))
             && let Some(facts) = self.site_lease(lease)
@@ -75,7 +76,7 @@ impl State {
             .collect();
         for uid in uids {
             let share = self.leases.get(&uid).and_then(|it| it.share_of_ceiling);
-            self.join_site(&uid, Held::restored(share));
+            self.join_site(&uid, HeldRate::restored(share));
         }
     }
 
@@ -95,13 +96,14 @@ impl State {
         if let Some(domain) = self.leases.get(uid).and_then(|it| it.target.as_ref()) {
             self.sites.leave(domain, uid, self.now);
         }
-        self.join_site(uid, Held::restored(share));
+        self.join_site(uid, HeldRate::restored(share));
     }
 
-    /// The highest rate that the holder of a lease may be keeping, if its site has a ceiling.
+    /// The lease's part of its site's ceiling: the highest rate that its holder may be using. It is `None` without a
+    /// ceiling.
     pub(crate) fn share_of_ceiling(&self, uid: &str) -> Option<Rate> {
         let lease = self.leases.get(uid)?;
-        // After a start, a lease joins its site only when its proxy is known.
+        // After a start, a lease joins its site only when its proxy is known. Until then, the stored share applies.
         let known = self.sites.share_of_ceiling(lease.target.as_ref()?, uid);
         known.or_else(|| {
             lease

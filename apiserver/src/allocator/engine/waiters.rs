@@ -56,6 +56,8 @@ impl State {
         } else {
             Vec::new()
         };
+        // Each round tries the next lease of `untried`. When that is empty, it is refilled if capacity was freed, and
+        // otherwise the leases that have just arrived are tried. A namespace that reaches `MAX_EXAMINED` is postponed.
         while !self.is_restoring && self.waiting.has_unserved() {
             let Some((order, queue)) = self.untried.pop_first() else {
                 // A lease that is served can change what others of its session accept.

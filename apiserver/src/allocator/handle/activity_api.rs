@@ -68,13 +68,13 @@ impl Allocator {
         site: Option<&str>,
     ) {
         let state = self.0.read();
-        for it in proxies {
-            it.just_replaced = it.reason.as_deref() == Some(IN_COOLDOWN)
-                && state.has_no_lasting_cooldown(&it.proxy.uid, namespace, site);
+        for reviewed in proxies {
+            reviewed.just_replaced = reviewed.reason.as_deref() == Some(IN_COOLDOWN)
+                && state.has_no_lasting_cooldown(&reviewed.proxy.uid, namespace, site);
         }
     }
 
-    /// The sites of a namespace, or of all if it is empty.
+    /// The activity at each site of a namespace, or of all namespaces if `namespace` is empty.
     pub(crate) fn activity(&self, namespace: &str) -> Vec<Activity> {
         let denied = self.0.denied.lock().all(self.0.clock.elapsed());
         activity::list(&mut self.0.caught_up(), namespace, &denied)

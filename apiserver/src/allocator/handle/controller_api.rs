@@ -172,8 +172,8 @@ impl Allocator {
         self.0.update(State::take_resync)
     }
 
-    /// Corrects the state of a proxy of [`Resync::proxies`]. `record` comes with its version. `leases` are those that
-    /// the store has.
+    /// Corrects the state of a proxy in [`Resync::proxies`]. `record` is its stored grants record with the version.
+    /// `leases` are the leases of its failed writes that were found in the store.
     pub fn resync_proxy(
         &self,
         uid: &str,

@@ -146,7 +146,8 @@ impl Allocator {
         self.0.update(|state| state.member_bans(pool))
     }
 
-    /// The exit for which a report about this address of a proxy counts: its /64 if the proxy's pool says so.
+    /// The exit for which a report about an address of a proxy counts. That is the address itself, or its IPv6 /64 if
+    /// the proxy's pool counts a whole /64 as one exit.
     pub(crate) fn counted_exit(&self, proxy_uid: &str, address: &Arc<str>) -> Arc<str> {
         let prefix = prefix_of(address).filter(|_| {
             let state = self.0.read();
@@ -203,7 +204,7 @@ impl Allocator {
         })
     }
 
-    /// When an exit can be leased for a target again; `None` if it is not in cooldown.
+    /// When the cooldown of the reported exit ends for the reported target; `None` if the exit is not in cooldown.
     pub fn rest_end(&self, report: &RefusalReport) -> Option<Duration> {
         let parties = Parties {
             proxy: &report.proxy_namespace,
@@ -303,7 +304,7 @@ impl Allocator {
     }
 }
 
-/// The records of bans.
+/// The stored records that let the history of bans survive a restart.
 impl Allocator {
     /// Adds a record that was read at start, before the cooldowns.
     pub(crate) fn restore_ban(&self, record: BanRecord) {

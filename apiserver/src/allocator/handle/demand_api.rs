@@ -50,7 +50,8 @@ impl Allocator {
         demand::of_pool(&mut self.0.caught_up(), pool, &denied)
     }
 
-    /// The leasable proxies of a pool that are in a reported cooldown, for the site that has most of them.
+    /// Counts for each site the leasable proxies of a pool that are in a reported cooldown, and returns the highest
+    /// count.
     pub(crate) fn banned_proxies(&self, pool: &PoolKey) -> usize {
         demand::banned_proxies(&mut self.0.caught_up(), pool)
     }

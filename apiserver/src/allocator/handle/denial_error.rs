@@ -1,4 +1,5 @@
-//! The response to a create that gets no proxy.
+//! Turns a [`Denial`] into the API error that a client gets when no proxy is free for its new lease. The lease's
+//! *candidates* are the proxies that it chooses from.
 
 use std::time::Duration;
 

@@ -71,8 +71,8 @@ impl Allocator {
         has_changed
     }
 
-    /// Sets which namespaces have spent their budget for which pools, and so get no leases there. Denials announce
-    /// the monotonic time `until` as the end of that.
+    /// Sets which namespaces have spent their budget for which pools, and so get no leases there. `until` is the
+    /// monotonic time at which the next day of the budgets begins, and denied clients are told to retry then.
     pub fn set_spent_budgets(&self, spent: BTreeSet<(Arc<str>, PoolKey)>, until: Duration) {
         self.0.update(|state| state.set_spent_budgets(spent, until));
     }

@@ -1,4 +1,5 @@
-//! The allocator as the server uses it: the lock, notifications, commit hooks and errors of the API.
+//! [`Allocator`], through which the rest of the server uses the allocator. It locks the state, wakes the controllers
+//! that have work, and learns the outcome of each transaction. Each `*_api` module adds the methods for one subject.
 
 mod activity_api;
 pub mod controller_api;

@@ -119,7 +119,7 @@ pub(super) fn store_op(op: RecordOp) -> Op {
     }
 }
 
-/// The extras for a transaction that has both parts. Their hooks run in this order.
+/// Combines two parts of a transaction into one. The hook of `first` runs before that of `second`.
 pub(crate) fn joined(mut first: TxnExtras, second: TxnExtras) -> TxnExtras {
     first.compares.extend(second.compares);
     first.ops.extend(second.ops);

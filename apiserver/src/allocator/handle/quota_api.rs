@@ -12,7 +12,7 @@ use crate::allocator::limits::quotas::{ExceededQuota, QuotaKey};
 use crate::allocator::model::lease::{LeaseKey, NewLease};
 
 impl Allocator {
-    /// Why [`Allocator::grant`] would refuse the lease, whichever proxies are free.
+    /// The quota because of which [`Allocator::grant`] would refuse the lease, even if a proxy is free.
     pub fn exceeded_quota(&self, lease: &NewLease) -> Option<ExceededQuota> {
         self.0.read().exceeded_quota(lease)
     }
@@ -55,7 +55,7 @@ impl CommitHook for PendingPodChange {
 }
 
 impl Drop for PendingPodChange {
-    /// If the change was not stored, or the outcome is unknown, the stored lease says which pod it has.
+    /// Has the lease read from the store again, unless the change is known to be committed.
     fn drop(&mut self) {
         if let Some(lease) = self.lease.take() {
             self.state.request_resync(lease);

@@ -15,8 +15,8 @@ use crate::allocator::model::constraints::LeaseConstraints;
 use crate::allocator::model::request::LeaseRequest;
 
 impl Allocator {
-    /// Decides what a lease gets for its exit. After an exchange, the write of the lease must include the [`TxnExtras`].
-    /// A dry run changes nothing, and has no slot.
+    /// Decides whether a lease that offers its exit keeps it, exchanges it or ends. After an exchange, the write of the
+    /// lease must include the [`TxnExtras`]. A dry run changes nothing, and returns no slot.
     pub async fn rotate(
         &self,
         uid: &str,

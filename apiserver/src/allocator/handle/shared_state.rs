@@ -91,8 +91,8 @@ impl SharedState {
         self.update_locked(&mut self.state.lock(), change)
     }
 
-    /// Locks the state, after ending old cooldowns and serving the waiting leases. A new lease is judged in that
-    /// state.
+    /// Locks the state, after ending old cooldowns and serving the waiting leases. The caller thus sees the
+    /// state in which a new lease would be decided.
     pub(super) fn caught_up(&self) -> impl LockedState {
         let mut state = self.state.lock();
         self.update_locked(&mut state, State::catch_up);
@@ -162,13 +162,13 @@ impl SharedState {
             if let Ok(result) = attempt() {
                 return Ok(result);
             }
-            let left = deadline.saturating_sub(self.clock.elapsed());
-            if left.is_zero() {
+            let time_left = deadline.saturating_sub(self.clock.elapsed());
+            if time_left.is_zero() {
                 return Err(PendingWritesTimeout);
             }
             tokio::select! {
                 () = finished => {},
-                () = self.clock.sleep(left) => {},
+                () = self.clock.sleep(time_left) => {},
             }
         }
     }

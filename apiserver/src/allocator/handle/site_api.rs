@@ -13,13 +13,13 @@ use crate::allocator::model::lease::LeaseKey;
 use crate::allocator::model::request::LeaseRequest;
 
 impl Allocator {
-    /// The last pace of a lease, or its first one if its site has got a limit since.
+    /// The pace that a lease was last given. If it has had none and its site has a limit, it gets its first one.
     pub fn pace(&self, lease_uid: &str) -> Option<Pace> {
         self.0.update(|state| state.pace(lease_uid))
     }
 
-    /// The share of its site's ceiling that a lease may be using. Its status must have this before its holder learns
-    /// its last pace, so that a restarted server knows it.
+    /// The share of its site's ceiling that a lease may be using. The caller must store this in the lease's status
+    /// before it tells the holder a new pace, so that a restarted server knows the share.
     pub(crate) fn share_of_ceiling(&self, lease_uid: &str) -> Option<Rate> {
         self.0.read().share_of_ceiling(lease_uid)
     }
@@ -75,7 +75,7 @@ impl Allocator {
         }
     }
 
-    /// Takes the objects that users have written, to read their spec again.
+    /// Takes the keys of the `ProxySite` objects that users have written. The caller must read their spec again.
     pub(crate) fn take_written_sites(&self) -> Vec<SiteKey> {
         let written = self.0.update(|state| state.sites_mut().take_written());
         written.into_iter().collect()

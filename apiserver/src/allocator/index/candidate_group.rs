@@ -27,14 +27,18 @@ use crate::allocator::rules::LeaseClass;
 /// The most members that a choice may skip because they cannot serve the target. Beyond it, leases for this target get their
 /// own ranking, which has only the members that can serve them.
 pub(super) const MAX_SKIPPED: usize = 64;
+
+/// A class keeps its ranking while a choice without it might skip this number of members. It is well below
+/// [`MAX_SKIPPED`], so that a ranking is not added and dropped again and again.
+const MIN_SKIPPED_TO_KEEP: usize = MAX_SKIPPED / 4;
 /// The most members that a choice compares for a lease that spreads. In a larger group, such leases need their own ranking.
 pub(super) const MAX_SEARCHED: usize = 128;
 /// The most classes of leases that have their own ranking. For others, members are skipped.
 const MAX_CLASS_RANKINGS: usize = 64;
-/// The number of choices that must not have used a ranking before it can be replaced.
+/// A ranking can be replaced only after it has been unused for at least this number of choices.
 const MIN_UNUSED: u64 = 1000;
-/// The number of choices for each member that must not have used a ranking, if that is more than [`MIN_UNUSED`]. So
-/// the time for sorting a large group is a small part of each choice.
+/// In a large group, a ranking must have been unused for this number of choices per member. The cost of sorting the
+/// group for a new ranking is thus spread over many choices.
 const UNUSED_PER_MEMBER: u64 = 8;
 
 /// The members of one set of candidates, with their rankings and with sums over all of them.
@@ -61,11 +65,11 @@ pub(super) struct CandidateGroup {
     pub(super) sessions: Counts,
     /// Members with a free slot that can serve certain leases.
     pub(super) free_by_class: HashMap<LeaseClass, RankedProxies>,
-    /// Number of choices up to the last one from this group.
+    /// The serial number of the last choice from this group.
     last_used: u64,
 }
 
-/// The selector of a group whose members are selected by labels.
+/// The label selector that decides which proxies are members of a group.
 #[derive(Debug)]
 pub(super) struct LabelGroup {
     pub(super) id: GroupId,
@@ -202,8 +206,7 @@ impl CandidateGroup {
             if !is_affected(class) {
                 return true;
             }
-            // The limit is lower than for adding, so that a ranking is not added and dropped again and again.
-            let needed = self.may_skip(class, MAX_SKIPPED / 4, limits)
+            let needed = self.may_skip(class, MIN_SKIPPED_TO_KEEP, limits)
                 && !(class.spreads && self.is_unused(ranking));
             if needed {
                 let rank = general

@@ -44,7 +44,7 @@ pub(crate) struct DeniedLease {
 }
 
 impl DeniedLeases {
-    /// Replaces an earlier attempt.
+    /// Adds a denied lease. An earlier attempt with the same `id` is replaced.
     pub(crate) fn add(&mut self, pool: &PoolKey, id: AttemptId, lease: DeniedLease) {
         let pool = self.0.entry(pool.clone()).or_default();
         pool.remove(id);
@@ -136,6 +136,7 @@ mod tests {
     fn repeated_attempts_count_once_until_the_last_one_ends() {
         let mut leases = DeniedLeases::default();
         let pool = testing::pool();
+        // The second attempt of lease 1 replaces its first. So lease 2 counts until second 60, and lease 1 until 80.
         for (id, end) in [(1, 90), (2, 60), (1, 80)] {
             leases.add(&pool, id, ending_at(end));
         }

@@ -1,7 +1,8 @@
 //! The pools, leases, cooldowns and bad results that decide whether a proxy can serve a lease, and how it ranks.
 //!
-//! A *bad* exit is one whose latest result for a site was bad, so it ranks last. A *class* is a set of leases that
-//! the same proxies can serve. Its leases *spread* if they want the exit that their site has not seen for longest.
+//! A *bad* exit is one that was last found banned, refused, failing or slow for a site, so it ranks last. A *class*
+//! is a set of leases that the same proxies can serve. Its leases *spread* if they want the exit that their site has
+//! not seen for longest.
 
 use std::collections::HashMap;
 
@@ -20,7 +21,8 @@ use crate::allocator::rules::{self, LeaseClass, ProxyFacts};
 pub(super) struct ExitLimits {
     pub(super) pools: HashMap<PoolKey, PoolInfo>,
     pub(super) exits: ExitIndex,
-    /// The proxies by [`TrackedProxy::alias`], without their leases.
+    /// The IPv6 proxies by [`TrackedProxy::alias`]: their /64 if their address is the exit, or the reverse. No leases
+    /// are counted here.
     pub(super) aliases: ExitIndex,
     pub(super) cooldowns: Cooldowns,
     pub(super) bad_exits: BadExits,

@@ -44,7 +44,7 @@ struct Namespace {
     names: HashMap<Arc<str>, Arc<str>>,
 }
 
-/// Proxy and target; no proxy while the lease waits.
+/// The proxy and the target of a session's lease. The proxy is `None` while the lease waits.
 type SessionUse = (Option<ProxyId>, Option<Arc<str>>);
 
 /// Proxy, the time at which the slot or the target becomes free, and uid of the lease.
@@ -60,7 +60,8 @@ fn slot_end(lease: &TrackedLease) -> Option<SlotEnd> {
     Some((lease.proxy?, end, Arc::clone(&lease.key.uid)))
 }
 
-/// Returns the value of a name, and replaces the name with the copy in the table, so that all leases share one.
+/// Returns the table's entry for `name`, and creates it if need be. It also points `name` at the table's copy of the
+/// string, so that all leases share one allocation.
 fn entry_of<'a, V: Default>(table: &'a mut HashMap<Arc<str>, V>, name: &mut Arc<str>) -> &'a mut V {
     let entry = table.entry(Arc::clone(name));
     *name = Arc::clone(entry.key());

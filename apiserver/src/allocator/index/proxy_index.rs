@@ -61,8 +61,8 @@ pub(crate) struct ProxyIndex {
     group_ids: HashMap<Candidates, GroupId>,
     /// The selectors of the groups that have one, by the namespace of the proxies.
     label_groups: HashMap<Arc<str>, Vec<LabelGroup>>,
-    /// For each target, the groups that have a ranking for it, and some that had one. Leases without a target count under
-    /// [`ALL_TARGETS`].
+    /// For each target, the groups that have a ranking for it. Groups whose ranking was dropped stay until the next
+    /// cleanup. Leases without a target count under [`ALL_TARGETS`].
     ranked_groups: HashMap<Arc<str>, BTreeSet<GroupId>>,
 
     /// Whether there may be a free slot for a waiting lease.

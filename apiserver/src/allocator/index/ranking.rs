@@ -125,7 +125,7 @@ impl Rank {
             })
     }
 
-    /// Whether it comes first, whatever the last releases of both proxies are.
+    /// Whether this rank is better than `other` when the last releases and the proxy IDs are ignored.
     pub(super) fn precedes(&self, other: &Self) -> bool {
         let key = |rank: &Self| Self {
             last_release: 0,

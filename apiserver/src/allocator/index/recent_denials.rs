@@ -1,5 +1,5 @@
-//! Denials of the last second in large pools. It takes long to find out why no proxy of such a pool is free, and many
-//! clients ask at the same time.
+//! Caches the reasons of each denial in a large pool for one second. It takes long to find out why no proxy of such a
+//! pool is free, and many clients ask at the same time.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) struct DenialKey {
 #[derive(Debug, Default)]
 pub(crate) struct RecentDenials(HashMap<DenialKey, (Duration, Denial)>);
 
-/// Leases with the same key are nearly always denied for the same reasons.
+/// The cache key of a request. Leases with the same key are nearly always denied for the same reasons.
 pub(crate) fn key(request: &LeaseRequest) -> DenialKey {
     let mut general = request.clone();
     general.crawl = None;

@@ -21,8 +21,8 @@ pub(crate) struct RecordState {
     /// Writes that failed or may have failed. Until the store was read again, `record` and the leases may be wrong,
     /// and the proxy gets no leases.
     failed_writes: Vec<Effect>,
-    /// Leases whose failed write may still be committed, because etcd can execute a call long after its timeout. That
-    /// is impossible once the record has the given version.
+    /// Leases whose failed write may still be committed, because etcd can execute a call long after its timeout. Each
+    /// comes with the version of the stored record from which its write can no longer commit.
     may_still_commit: Vec<(LeaseKey, u64)>,
     /// The tokens of the leases that are moving here from other proxies. Until their writes have finished, these
     /// leases still count for their old proxies.

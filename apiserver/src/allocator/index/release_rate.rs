@@ -61,7 +61,8 @@ impl ReleaseRates {
         let since_last = now.saturating_sub(rate.last_release);
         let interval = rate.interval?.max(since_last);
         // The time between releases varies. Within twice the average there is usually one.
-        let releases = u32::try_from(earlier).unwrap_or(u32::MAX).saturating_add(2);
+        let earlier = u32::try_from(earlier).unwrap_or(u32::MAX);
+        let releases = earlier.saturating_add(2);
         let earliest = now + interval.saturating_mul(releases);
         rate.last_retry.retain(|_, retry| *retry > now);
         let retry_at = rate.last_retry.entry(Arc::clone(namespace)).or_default();
@@ -90,6 +91,8 @@ mod tests {
             let retry = rates.plan_retry(None, &Arc::from(namespace), earlier, seconds(20));
             retry.unwrap().as_secs()
         };
+        // A slot becomes free every second. The first client waits two intervals from second 20, and each further one
+        // a second longer.
         assert_eq!(plan("crawlers", 0), 22);
         assert_eq!(plan("crawlers", 0), 23);
         assert_eq!(plan("crawlers", 0), 24);
@@ -97,6 +100,7 @@ mod tests {
         for _ in 0..100 {
             plan("crawlers", 0);
         }
+        // Nobody waits longer than `MAX_DELAY`.
         assert_eq!(plan("crawlers", 0), 80);
         assert_eq!(plan("others", 0), 22, "a namespace delays only itself");
     }
@@ -108,6 +112,7 @@ mod tests {
             rates.count_release(None, seconds(second));
         }
         let retry = rates.plan_retry(None, &Arc::from("crawlers"), 0, seconds(19));
+        // Nothing was released for 10 seconds, so that counts as the interval, and the client waits twice as long.
         assert_eq!(retry, Some(seconds(39)));
     }
 }

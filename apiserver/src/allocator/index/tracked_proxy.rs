@@ -45,8 +45,10 @@ pub(crate) struct TrackedProxy {
     address: Arc<str>,
     /// The exit for which its leases count: its address, or its /64 if its pool says so.
     pub(super) exit: Arc<str>,
-    /// For an IPv6 address: the one of address and /64 that is not `exit`. Cooldowns for it cover the proxy too.
+    /// The second name of an IPv6 exit: the /64 if `exit` is the address, or the address if `exit` is the /64.
+    /// Cooldowns for the alias cover the proxy too.
     pub(super) alias: Option<Arc<str>>,
+    /// When its address was first leased for each site, and whether the site has accepted it.
     visits: Visits,
     /// Number of cooldowns of the exit, by target.
     pub(super) cooldowns: Counts,
@@ -142,7 +144,7 @@ impl TrackedProxy {
         self.cooldowns.iter().map(|(target, _)| target)
     }
 
-    /// Whether only the store has told of this proxy, because after a start the watch has not delivered it yet.
+    /// Whether the proxy is known only from the store, because the watch has not delivered it since the server started.
     pub(crate) fn is_unknown(&self) -> bool {
         self.info.is_none() && self.disposition == LeaseDisposition::Keep
     }
@@ -253,7 +255,7 @@ impl TrackedProxy {
         self.last_success = Some(at);
     }
 
-    /// Takes the resourceVersion of a state that differs in nothing else. Returns whether it did.
+    /// Adopts the resourceVersion of `info` if nothing else has changed, and returns whether it did.
     pub(crate) fn update_version(&mut self, info: &ProxyInfo) -> bool {
         let known = self.info.as_mut();
         let Some(known) = known.filter(|known| known.is_same_except_version(info)) else {

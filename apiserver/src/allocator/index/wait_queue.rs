@@ -24,7 +24,7 @@ pub(crate) struct Waiter {
     pub(crate) reserved: Option<Reservation>,
 }
 
-/// The oldest of the unserved waiters that ask for the same.
+/// The oldest of the unserved waiters that make the same request.
 #[derive(Debug)]
 pub(crate) struct FirstWaiter {
     pub(crate) position: Position,
@@ -36,7 +36,7 @@ pub(crate) struct FirstWaiter {
 #[derive(Clone, Debug)]
 pub(crate) struct Reservation {
     pub(crate) proxy: ProxyId,
-    /// The exit that the proxy had.
+    /// The exit that the proxy had when the slot was reserved.
     pub(crate) exit: Arc<str>,
     /// The leases on this exit that counted against `maxLeasesPerTarget`.
     pub(crate) earlier_leases: usize,
@@ -115,7 +115,7 @@ impl Queue {
     }
 }
 
-/// Session, proxy and target.
+/// Identifies the slots that are reserved for one session, on one proxy and for one target.
 type SessionSlot = (Arc<SessionKey>, ProxyId, Option<Arc<str>>);
 
 fn session_slot(request: &LeaseRequest, proxy: ProxyId) -> Option<SessionSlot> {

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 const BAN_MEMORY: Duration = Duration::from_hours(8 * 24);
 /// How long other bad results are remembered.
 const MEMORY: Duration = Duration::from_hours(1);
-/// How long a failure is remembered while no exit gets a page, as in a vendor's outage. It then only has to send the
-/// lease on to the next exit.
+/// How long a failure is remembered while no exit gets a page, as in a vendor's outage. The exits are probably
+/// not at fault then, so this only has to be long enough to send the lease on to another exit.
 const OUTAGE_MEMORY: Duration = Duration::from_mins(1);
 /// The time between two trials of a site's bad exits, unless the first one has succeeded.
 const TRIAL_INTERVAL: Duration = Duration::from_mins(1);
@@ -27,7 +27,7 @@ const TRIAL_INTERVAL: Duration = Duration::from_mins(1);
 const BAD_IN_A_ROW: usize = 3;
 /// The number of exits that a site remembers as working.
 const MAX_WORKING_EXITS: usize = 16;
-/// The most bad exits of a namespace, over all its sites. Beyond it, those that would be forgotten first go at once.
+/// The most bad exits of a namespace, over all its sites. Beyond it, those that expire soonest are forgotten early.
 const MAX_BAD_EXITS: usize = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) enum BadResult {
     /// The site has refused the exit in a way that may pass, or a holder has asked for another exit.
     Rejected,
     Slow,
-    /// Only this result is stored.
+    /// The site has banned the exit. This is the only result that is stored, and so survives a restart.
     Banned,
 }
 
@@ -145,7 +145,7 @@ impl BadExits {
         self.of_site(&key.namespace, &key.target)?.get(&key.exit)
     }
 
-    /// Puts the exit behind all others. An earlier ban stays a ban.
+    /// Records a bad result, which ranks the exit behind all others. An earlier ban stays a ban.
     pub(crate) fn add(&mut self, key: &ExitKey, result: BadResult, now: Duration) {
         let is_outage = self.site_mut(key).is_some_and(|site| site.bad_in_a_row > 0);
         let memory = match result {
@@ -262,7 +262,7 @@ impl BadExits {
         }
     }
 
-    /// The exits up to this one cannot be leased now, so the next trial takes a later one.
+    /// Makes the next trial begin behind this exit, because the exits up to it cannot be leased now.
     pub(crate) fn skip_trial(&mut self, key: &ExitKey) {
         if let Some(site) = self.site_mut(key) {
             site.last_tried = Arc::clone(&key.exit);

@@ -46,7 +46,7 @@ pub enum BanKind {
     Banned,
 }
 
-/// The released name of [`BanKind`].
+/// Another name for [`BanKind`], kept for compatibility with released versions.
 pub use self::BanKind as Refusal;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -218,7 +218,8 @@ impl BanHistory {
         self.insert(key, refusals);
     }
 
-    /// Adds what a stored record says. Its cooldown, if there still is one, must follow.
+    /// Restores the levels from a stored record. If the exit is still in cooldown, the caller must then call
+    /// [`Self::restore_streak`].
     pub(crate) fn restore_levels(
         &mut self,
         key: HistoryKey,
@@ -312,6 +313,7 @@ mod tests {
         }
     }
 
+    /// The lengths of the cooldowns at the levels 1 to 9, in whole minutes.
     fn minutes(kind: BanKind, random: f64) -> Vec<u64> {
         let cooldowns = (1..10).map(|level| kind.cooldown(BanTimes::default(), level, random));
         cooldowns.map(|cooldown| cooldown.as_secs() / 60).collect()
@@ -360,6 +362,8 @@ mod tests {
         let add = |history: &mut BanHistory, kind, now| {
             history.add(key(), kind, Duration::ZERO, now, 0.0)
         };
+        // `add` returns the level and the end of the cooldown. With `random` at 0, a first rate limit lasts 1 minute,
+        // a first ban 10 minutes, and a second ban 20.
         let limited = add(&mut history, BanKind::RateLimited, MINUTE);
         assert_eq!(limited, (1, MINUTE * 2));
         assert!(history.is_repeated(&key(), BanKind::RateLimited, MINUTE));

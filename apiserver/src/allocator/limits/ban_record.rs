@@ -1,5 +1,5 @@
-//! The stored records of bans. They outlive the cooldown, so that a restarted server still knows three kinds of
-//! facts.
+//! The stored records of bans. Each holds one [`BanFact`] that outlives the ban's cooldown, and that a restarted
+//! server would otherwise forget.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The rule for fallback pools. A pool that a site keeps refusing is *closed* for that site and one namespace, whose
 //! leases then go to the next pool. Times are seconds of the monotonic clock, and `patience` is the number of seconds
-//! after which the pauses of an exit run out.
+//! for which a site must refuse an exit before that counts as a ban.
 //!
 //! ```text
 //! open ── refusals and a proof ──> closed ── time ──> on trial ── a success, or time ──> open
@@ -11,7 +11,7 @@
 //! While a pool is *on trial*, leases may use it again, but a single refusal closes it.
 //!
 //! A *plain* client sends its requests through tunnels, and reports only its bans. A tunnel may have carried a page or a
-//! refusal, so it counts against the bans of plain clients and against nothing else.
+//! refusal, so it outweighs the earlier bans of plain clients, but not the refusals that other clients have seen.
 //!
 //! A pool stays open while any host of the domain accepts it. Each page of the other hosts is then refused several
 //! times before it falls back. A lease that reports no traffic stays in its pool until it ends.
@@ -24,7 +24,8 @@ use crawl_api::site::ClosingCause;
 use super::sites::{MAX_LEARNED_SITES, SiteKey};
 use crate::allocator::model::pool_info::{Closure, PoolKey};
 
-/// The number of refusals in a row that closes a pool. If a site accepts 40 % of the exits, their chance is 0.03 %.
+/// The number of refusals in a row that closes a pool. If a site accepts 40 % of the exits, such a streak has a chance
+/// of 0.03 %.
 const REFUSALS_TO_CLOSE: u32 = 16;
 /// How long a pool stays closed, and then how long it stays on trial, as a multiple of `patience`.
 const CLOSED_TIME_FACTOR: f64 = 5.0;

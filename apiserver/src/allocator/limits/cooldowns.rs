@@ -19,8 +19,8 @@ use crate::allocator::model::counts::{Counts, NestedCounts};
 pub const ALL_TARGETS: &str = "";
 /// How long the leases of a namespace avoid an exit that one of them has given up.
 pub(crate) const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
-/// How the name of a cooldown begins that lasts for [`REPLACEMENT_TIME`]. It has no object, and no object can have
-/// this name.
+/// The prefix of the names of the cooldowns that last for [`REPLACEMENT_TIME`]. They exist only in memory, and the
+/// slash keeps their names apart from those of all objects.
 pub(crate) const REPLACEMENT_PREFIX: &str = "replaced/";
 
 /// Namespace and name of a `ProxyCooldown`.
@@ -42,8 +42,8 @@ pub struct Cooldown {
     pub target: Arc<str>,
     /// Monotonic time.
     pub ends_at: Duration,
-    /// Whether it was reported for everybody who leases the proxies of its namespace. Otherwise it concerns these proxies
-    /// and also the leases of its namespace.
+    /// Whether it comes from a report that counts for everybody. Every cooldown applies to the proxies of its own
+    /// namespace. One that is not shared also applies to the leases of that namespace, whichever proxy they ask for.
     pub shared: bool,
     /// The kind of the reported refusal that caused it, and the number of such refusals in a row. It is `None` if a
     /// user created the cooldown.
@@ -260,6 +260,8 @@ mod tests {
 
     #[test]
     fn an_exit_rests_until_the_last_cooldown_that_concerns_the_lease_ends() {
+        // The proxy is in `fleet`. Its exit has shared cooldowns until second 10 for the shop and until second 5 for
+        // all sites. A third one, until second 20, applies only to the leases of `crawlers`.
         let mut cooldowns = Cooldowns::default();
         cooldowns.insert(cooldown("fleet", "shop.example", 10, true));
         cooldowns.insert(cooldown("crawlers", "shop.example", 20, false));

@@ -56,6 +56,7 @@ mod tests {
         };
         assert_eq!(take_all("a", 1), 100);
         assert_eq!(take_all("a", 2), 100);
+        // From here on, two namespaces exchange exits, so each gets half.
         assert_eq!(take_all("b", 2), 50);
         assert_eq!(take_all("a", 3), 50);
         assert_eq!(take_all("b", 3), 50);

@@ -47,7 +47,9 @@ impl PoolUsage {
 
     /// Whether the namespace already uses its whole share.
     fn has_share(&self) -> bool {
-        self.used_by_namespace * self.namespaces.max(2) >= self.size()
+        // A share is at most half of the pool, even for a namespace that is alone.
+        let number_of_shares = self.namespaces.max(2);
+        self.used_by_namespace * number_of_shares >= self.size()
     }
 
     /// How much more must become free before the namespace may use more, if `kept` stays free for others.

@@ -14,8 +14,8 @@ use super::sites::SiteKey;
 
 /// The seconds for which a success or a failure is remembered.
 pub(crate) const MEMORY_SECONDS: f64 = 600.0;
-/// The seconds after a failure of a host in which a report of mixed counts does not clear that failure. Such counts
-/// may be the last report of a crawler that has stopped because of the failure.
+/// The seconds after a failure of a host in which [`HostNews::PagesAndRefusals`] does not clear that failure. It may be
+/// the last report of a crawler that has stopped because of the failure.
 pub(crate) const LAST_COUNTS_SECONDS: f64 = 30.0;
 /// The most records of a namespace. When it is reached, the older half is forgotten.
 const MAX_RECORDS: usize = 5000;
@@ -25,7 +25,7 @@ const MAX_RECORDS: usize = 5000;
 pub enum HostNews {
     /// Somebody has seen a good response.
     Page,
-    /// Counts have more good responses than refusals, but do not say which came last.
+    /// A report has more good responses than refusals, but does not say which came last.
     PagesAndRefusals,
     /// Responses have come through the proxy, but nobody knows whether they were good.
     Unconfirmed,

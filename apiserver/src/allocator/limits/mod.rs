@@ -1,4 +1,6 @@
-//! The data and arithmetic of each limit. None of them knows the proxies or leases in memory.
+//! The limits on leases, such as cooldowns, quotas, fair shares and the rates of sites. Each module has the data and
+//! the arithmetic of one limit. None of them looks up proxies or leases: the layers `index` and `engine` pass in the
+//! facts.
 
 pub(crate) mod bad_exits;
 pub mod ban_history;

@@ -67,8 +67,11 @@ impl Pacing {
     /// Makes the pool half-open if most `exits` are in cooldown. `at` is the time at which one of these cooldowns
     /// ends.
     pub(crate) fn start_half_open(&mut self, key: PacingKey, exits: CooldownCounts, at: Duration) {
-        if exits.are_most_in_cooldown() && self.half_open_until.insert(key, at + INTERVAL).is_none()
-        {
+        if !exits.are_most_in_cooldown() {
+            return;
+        }
+        let is_new = self.half_open_until.insert(key, at + INTERVAL).is_none();
+        if is_new {
             self.half_open_until.retain(|_, until| *until > at);
         }
     }

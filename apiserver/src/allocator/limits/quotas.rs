@@ -3,8 +3,9 @@
 //! A grant compares them with the leases in memory, under the lock of the allocator. So concurrent creates
 //! cannot exceed them.
 //!
-//! Ended leases stay readable for a while, so counting objects would punish short leases. The usage in the status of a
-//! `ResourceQuota` lags behind for aggregated APIs, and updating it ourselves would cost an etcd write for each lease.
+//! Two other counts are not used. The number of stored objects would punish short leases, because ended ones stay
+//! readable for a while. The usage in the status of a `ResourceQuota` lags behind for aggregated APIs, and updating it
+//! ourselves would cost an etcd write for each lease.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
@@ -18,8 +19,8 @@ use crate::allocator::model::request::LeaseRequest;
 
 /// Name of the number of leases in a `ResourceQuota`.
 pub const QUOTA_RESOURCE: &str = "count/proxyleases.leases.crawl.example.com";
-/// How many different selectors the waiting leases of a namespace can have. The free proxies are sorted for each of them,
-/// while all other leases wait.
+/// How many different selectors the waiting leases of a namespace can have. Each selector needs its own sorted list of
+/// free proxies, and building one blocks all other leases.
 pub const MAX_WAITING_SELECTORS: usize = 64;
 
 /// The divisor for the part of each quota that extra leases leave to others: 8 leaves an eighth. An *extra* lease is

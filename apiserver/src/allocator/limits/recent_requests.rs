@@ -1,4 +1,4 @@
-//! How fast each namespace crawls each site. Times are seconds of the monotonic clock.
+//! Measures how fast each namespace crawls each site, for display. Times are seconds of the monotonic clock.
 //!
 //! Holders send their counts in batches, some every second and some only with a renewal. So that a steady crawl gives a steady
 //! figure, each batch is spread over the time since the previous one, and the lease is assumed to go on at that speed until
@@ -16,7 +16,7 @@ use crate::allocator::model::constraints::Candidates;
 const WINDOW: f64 = 60.0;
 /// The length in seconds of the slices in which requests are counted.
 const SLICE: f64 = 5.0;
-/// The seconds that a batch lasts at least, so that its length can be divided by.
+/// The shortest length of a batch in seconds, which prevents a division by zero.
 const SHORTEST_BATCH: f64 = 0.001;
 /// The most sites of a namespace. When it is reached, the half that has been silent for longest is forgotten.
 const MAX_SITES: usize = 5000;
@@ -69,7 +69,7 @@ impl Batch {
         (overlap / (self.end - self.start)).max(0.0)
     }
 
-    /// The batch that its lease would send next.
+    /// The batch that its lease would send next if it went on at the same speed.
     fn next(self) -> Self {
         Self {
             start: self.end,
@@ -123,7 +123,7 @@ impl ResponseKinds {
 pub(crate) struct Speed {
     /// When the present series of batches began, and when its last batch ended. If the series is younger than the
     /// window, its speed is averaged over its own age only.
-    crawl: Option<(f64, f64)>,
+    series: Option<(f64, f64)>,
     /// The requests of each slice, with the time at which the slice begins.
     slices: VecDeque<(f64, Requests)>,
 }
@@ -137,9 +137,9 @@ impl Speed {
     /// Spreads the requests of a batch over the slices. Returns the batch, with a length that is not zero.
     pub(crate) fn add(&mut self, mut batch: Batch) -> Batch {
         batch.start = batch.start.min(batch.end - SHORTEST_BATCH);
-        let running = self.crawl.filter(|(_, end)| batch.start < end + WINDOW);
+        let running = self.series.filter(|(_, end)| batch.start < end + WINDOW);
         let since = running.map_or(batch.start, |(since, _)| since.min(batch.start));
-        self.crawl = Some((since, batch.end));
+        self.series = Some((since, batch.end));
         let oldest = window_start(batch.end);
         self.slices.retain(|(start, _)| *start >= oldest);
         let mut next = self
@@ -163,7 +163,7 @@ impl Speed {
         now: f64,
     ) -> Requests {
         let oldest = window_start(now);
-        let since = self.crawl.map_or(oldest, |(since, _)| since.max(oldest));
+        let since = self.series.map_or(oldest, |(since, _)| since.max(oldest));
         let factor = (now - since).max(SLICE).recip();
         let mut sum = Requests::default();
         for (_, requests) in self.slices.iter().filter(|(start, _)| *start >= oldest) {

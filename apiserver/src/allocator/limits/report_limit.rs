@@ -124,11 +124,14 @@ mod tests {
             let exit = reported(namespace, &format!("203.0.113.{exit}"));
             limit.try_add(&[(exit, proxies)], Duration::from_mins(minute))
         };
+        // The arguments are the reporter, the exit, the size of the pool and the minute. A pool of ten allows two
+        // exits.
         assert!(add("a", 1, 10, 0));
         assert!(add("a", 2, 10, 30));
         assert!(!add("a", 3, 10, 31));
         assert!(add("a", 2, 10, 31), "it counts once");
         assert!(add("b", 3, 10, 31), "others have a limit of their own");
+        // Exit 1 stops counting at minute 60, and exit 2 at minute 90.
         assert!(add("a", 3, 10, 60));
         assert!(!add("a", 4, 10, 89));
         assert!(add("c", 1, 2, 0), "at least one");
@@ -146,6 +149,8 @@ mod tests {
             }
             is_counted
         };
+        // The numbers are the hour of the report and the hour at which its cooldown ends. A pool of five allows one
+        // exit.
         assert!(add("first", 0, 24));
         assert!(!add("second", 23, 48));
         assert!(add("second", 24, 24));

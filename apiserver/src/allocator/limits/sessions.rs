@@ -73,7 +73,7 @@ struct Session {
     /// `None` if the session has ended and the stored record must be deleted.
     record: Option<SessionRecord>,
     ends_at: Duration,
-    /// The session has moved, and no lease says so yet.
+    /// A move of the session to another exit that no lease shows in its status yet.
     moved: Option<SessionMove>,
     is_writing: bool,
     /// Whether the record differs from the stored one, or from the one that is being written.
@@ -302,6 +302,7 @@ mod tests {
             add(&mut sessions, &key("crawlers", number));
         }
         add(&mut sessions, &key("others", 0));
+        // Session 0 is used again, so session 1 becomes the least recently used one.
         add(&mut sessions, &key("crawlers", 0));
         assert_eq!(sessions.surplus("crawlers"), None);
         add(&mut sessions, &key("crawlers", MAX_SESSIONS));

@@ -1,4 +1,4 @@
-//! `maxLeasesPerTarget`: how many leases for one target may share an exit IP.
+//! Counts the leases that each exit IP has for each target. A pool's `maxLeasesPerTarget` limits that number.
 //!
 //! Targets see only the exit IP, so the limit applies to all proxies with this IP together.
 

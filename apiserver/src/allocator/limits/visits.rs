@@ -102,6 +102,7 @@ mod tests {
     #[test]
     fn a_site_without_a_lease_of_its_own_counts_from_the_first_lease() {
         let mut visits = Visits::default();
+        // A lease without a target counts under the empty name.
         visits.add_lease(&"".into(), HOUR);
         assert!(visits.add_ban(&"shop.example".into(), HOUR));
         assert!(!visits.add_ban(&"news.example".into(), HOUR * 2));

@@ -53,8 +53,8 @@ impl Denial {
         let Some(retry_at) = self.free_at.into_iter().chain(self.expected_at).min() else {
             return DEFAULT_RETRY_SECONDS;
         };
-        let left = retry_at.saturating_sub(now);
-        let rounded_up = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+        let wait = retry_at.saturating_sub(now);
+        let rounded_up = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
         u32::try_from(rounded_up).unwrap_or(u32::MAX).max(1)
     }
 

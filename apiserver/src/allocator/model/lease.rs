@@ -42,6 +42,7 @@ pub struct NewLease {
     pub terminating: usize,
     /// How long the lease may wait for a slot. If it is zero and no slot is free, the create is denied.
     pub wait: Duration,
+    /// Whether its holder follows the rate that the server tells it.
     pub keeps_pace: bool,
 }
 

@@ -18,7 +18,7 @@ pub struct ProxyAuth {
     pub is_drifted: bool,
     /// Set for a gateway at which a part of the user name chooses the exit.
     pub session: Option<ExitSession>,
-    /// What the Secret has, or why it cannot be used and what to do.
+    /// The content of the Secret, or a message that says why it cannot be used and what to do.
     pub credentials: Result<Arc<ProxySecret>, Arc<str>>,
 }
 

@@ -60,7 +60,7 @@ pub enum Lifecycle {
     /// No probe of its present instance has succeeded yet.
     Starting,
     InService,
-    /// Its pool does not need it, so it gets no substitute, whatever else is the matter with it.
+    /// Its pool no longer needs it, and will not replace it even if it is broken.
     Surplus,
     Deleting,
 }
@@ -125,7 +125,7 @@ impl ProxyInfo {
         })
     }
 
-    /// This state with credentials. Without them the proxy gets no new leases.
+    /// Adds the result of reading the proxy's Secret. If that is an error, the proxy gets no new leases.
     pub fn with_credentials(mut self, credentials: Result<Arc<ProxySecret>, Arc<str>>) -> Self {
         if credentials.is_err() {
             let unavailable = Err(NotAccepting::CredentialsUnavailable);
@@ -154,7 +154,7 @@ impl ProxyInfo {
         self.probe_target.as_deref().filter(is_allowed)
     }
 
-    /// Denied hosts that a lease for this host includes: its subdomains, or all if it has no target.
+    /// The entries of `deniedTargets` that lie within `host`. Without a host, it returns all entries.
     pub(crate) fn denied_within(&self, host: Option<&str>) -> Vec<&str> {
         self.denied_targets
             .iter()

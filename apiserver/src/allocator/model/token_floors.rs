@@ -1,5 +1,5 @@
 //! The numbers above which fencing tokens begin. A *fencing token* is the serial number under which a lease got its
-//! proxy. The floors make sure that no token is given twice, even if the store has lost its latest writes.
+//! proxy. These *floors* make sure that no token is given twice, even if the store has lost its latest writes.
 
 use super::proxy_info::ProxyInfo;
 

@@ -1,4 +1,5 @@
-//! Puts into words why a lease does not get the other proxies. In a large pool, a sample stands for all of them.
+//! Explains for the debug log why a lease does not get each of the proxies that were not chosen. In a large pool,
+//! only a sample of the proxies is explained.
 //!
 //! Proxies are ordered by a *ranking*, whose criteria are those of [`Criterion`]. A proxy is *spare* if a lease that
 //! rotates may move to it.
@@ -10,7 +11,7 @@ use crate::allocator::engine::choice::{Choice, Ground};
 use crate::allocator::index::proxy_index::comparison::Strategy;
 use crate::allocator::index::ranking::{Criterion, Rank};
 use crate::allocator::limits::cooldowns::ALL_TARGETS;
-use crate::allocator::limits::sites::Standing;
+use crate::allocator::limits::sites::RefusalState;
 use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{LeaseFacts, ProxyFacts, Reason};
@@ -122,11 +123,15 @@ impl State {
         let request = facts.request;
         let candidate = self.proxies.candidate(request, id)?;
         let site = request.target.as_deref().unwrap_or(ALL_TARGETS);
-        let standing_of = self.sites.standings(&request.namespace, site, self.now);
-        let is_refused = match standing_of(candidate.exit) {
-            Standing::Open => false,
-            Standing::Doubtful => choice.ground.is_spare(),
-            Standing::Paused => choice.ground.is_spare() || choice.ground == Ground::BestUnpaused,
+        let refusal_state_of = self
+            .sites
+            .refusal_states(&request.namespace, site, self.now);
+        let is_refused = match refusal_state_of(candidate.exit) {
+            RefusalState::Open => false,
+            RefusalState::Doubtful => choice.ground.is_spare(),
+            RefusalState::Paused => {
+                choice.ground.is_spare() || choice.ground == Ground::BestUnpaused
+            },
         };
         if is_refused {
             return Some(Cause::RefusedBySite);
@@ -205,7 +210,8 @@ impl State {
     }
 }
 
-/// The value of one criterion. It is `None` for a flaw that the proxy does not have.
+/// Describes a proxy's value for one criterion. It is `None` if the criterion is a drawback, such as flapping, that
+/// the proxy does not have.
 fn describe_number(criterion: Criterion, rank: &Rank, proxy: &ProxyFacts<'_>) -> Option<String> {
     match criterion {
         Criterion::Flapping => rank.flapping.then(|| "flapping".to_owned()),

@@ -11,18 +11,19 @@ use crate::allocator::engine::{PROXIES_PER_LOCK, State};
 use crate::allocator::model::constraints::CrawlKey;
 use crate::allocator::model::proxy_info::ProxyId;
 
-/// The crawls of one pool. Their active leases must be counted first.
+/// The crawls of one pool. The leases that are counted first are the needed ones, so the caller must count the active
+/// leases before the waiting ones.
 #[derive(Default)]
 pub(super) struct Crawls {
-    /// How many more leases each crawl needs than were counted.
+    /// How many leases each crawl needs beyond those that were counted so far.
     still_needed: HashMap<Arc<CrawlKey>, usize>,
     /// The slots of the crawls that have extra leases, any of which a waiting lease could take over. In a large pool,
-    /// the first ones stand for all, so that no check holds the lock for long.
+    /// only the first [`PROXIES_PER_LOCK`] are kept, so that no check holds the lock for long.
     pub(super) offered: Vec<OfferedSlot>,
 }
 
 impl Crawls {
-    /// Counts further leases, and returns how many of them are needed. Leases without a crawl always are.
+    /// Counts further leases of a crawl, and returns how many of them it needs. Leases without a crawl are all needed.
     pub(super) fn count_needed(
         &mut self,
         state: &State,

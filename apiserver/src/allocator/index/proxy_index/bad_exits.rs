@@ -1,5 +1,5 @@
-//! Gives access to the *bad exits*: those whose latest result for a site was bad. Their proxies rank last for that
-//! site, so each change must also update the ranks.
+//! Gives access to the *bad exits*: those that were last found banned, refused, failing or slow for a site. Their
+//! proxies rank last for that site, so each change must also update the ranks.
 
 use super::ProxyIndex;
 use crate::allocator::limits::bad_exits::{BadExits, ExitKey};

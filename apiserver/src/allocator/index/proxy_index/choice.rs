@@ -4,7 +4,7 @@
 //! *class* of the lease (all leases with the same target and needs) gets a ranking of its own.
 //!
 //! A *crawl* is a set of leases that rotate through a pool. Its leases *spread*: they prefer the exit that their site
-//! has not seen for longest. An exit is *bad* if its latest result for the site was.
+//! has not seen for longest. An exit is *bad* if it was last found banned, refused, failing or slow for the site.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::allocator::model::proxy_info::{ProxyId, ProxyInfo};
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::{LeaseClass, LeaseFacts};
 
-/// How many proxies of equal load and latency are compared by their last release for the target. They begin with those
-/// that were released longest ago for any target. A proxy with a worse rank counts, even if it could not serve the lease.
+/// The most proxies of equal load and latency that a choice compares, to find the one that was released longest ago for
+/// the target. A proxy that ranks behind the best one so far counts too, whether or not it could serve the lease.
 const MAX_COMPARED: usize = 32;
 
 /// The most proxies among which free exits are counted.
@@ -47,8 +47,8 @@ pub(crate) struct Candidate<'a> {
     pub(crate) is_bad: bool,
     /// The leases that its exit has for the site.
     pub(crate) leases: usize,
-    /// Whether a crawl may move to it without need. That is not so for the exit of a session, which would have to
-    /// move if it found its exit in use, nor for a flapping proxy, nor for a gateway, whose traffic costs money.
+    /// Whether a crawl may rotate to it. Three kinds of proxies are not spare: one with the exit of a session, because
+    /// the session would have to move, one whose health flaps, and a gateway, because its traffic costs money.
     pub(crate) is_spare: bool,
 }
 
@@ -58,7 +58,7 @@ struct SearchResult {
     best: Option<ProxyId>,
     /// Number of proxies that it has looked at.
     inspected: usize,
-    /// Number of those that a ranking for the target would have spared it.
+    /// Number of inspected proxies that it could have left out if the class of the lease had its own ranking.
     skipped: usize,
 }
 
@@ -183,7 +183,8 @@ impl ProxyIndex {
         let has_lists = group.is_some_and(CandidateGroup::has_target_lists);
         let spreads =
             request.crawl.is_some() && group.is_some_and(|it| it.policy != LeasePolicy::Pack);
-        // A crawl keeps its ranking when its first exit turns out to be bad.
+        // This is always set for a lease that spreads, so that its class and its ranking stay the same when the first
+        // exit turns out to be bad.
         let may_have_bad_exits = spreads || self.bad_exits_for(request).is_some();
         let host = if has_lists { &request.host } else { target };
         LeaseClass {
@@ -267,6 +268,7 @@ impl ProxyIndex {
                 }
                 best = Some(rank);
             }
+            // A bad exit or that of a session never ends the search, because a better one may follow.
             if rank.bad_result > 0 || rank.sessions > 0 {
                 found.skipped += 1;
                 continue;
@@ -277,7 +279,8 @@ impl ProxyIndex {
                 if !is_unused {
                     found.skipped += 1;
                 }
-                // In a crawl of many sites, most sites need only one lease, and proxies soon forget them.
+                // The first lease for a site takes any proxy that has not served it. In a crawl of many sites, most
+                // sites need only that one lease, and proxies soon forget which sites they have served.
                 let is_first_lease = is_unused && group.targets.get(target) == 0;
                 rank.site_use == SiteUse::default() || is_first_lease || compared >= MAX_SEARCHED
             } else {

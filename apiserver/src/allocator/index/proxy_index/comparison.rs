@@ -12,7 +12,7 @@ use crate::allocator::model::proxy_info::ProxyId;
 use crate::allocator::model::request::LeaseRequest;
 use crate::allocator::rules::LeaseClass;
 
-/// What orders the good proxies for a lease.
+/// The rule by which the usable proxies are ordered for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Strategy {
     Policy(LeasePolicy),

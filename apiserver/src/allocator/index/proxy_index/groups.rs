@@ -215,6 +215,7 @@ impl ProxyIndex {
     /// oldest are removed.
     fn add_label_group(&mut self, id: GroupId, namespace: &Arc<str>, candidates: &Candidates) {
         let members = self.candidates(&Candidates::Namespace(Arc::clone(namespace)));
+        // A namespace without proxies keeps only the group of its latest selector.
         let limit = if members.is_empty() {
             1
         } else {

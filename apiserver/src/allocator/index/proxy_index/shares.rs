@@ -45,7 +45,7 @@ impl ProxyIndex {
         slots.is_some_and(|slots| slots.has_share(namespace))
     }
 
-    /// The slots of a pool that other namespaces may use.
+    /// The used and free slots of a pool. It is `None` unless the pool is shared with other namespaces.
     fn shared_slots(&self, pool: &PoolKey) -> Option<&SlotUsage> {
         self.limits.pools.get(pool).filter(|pool| pool.is_shared)?;
         Some(&self.group(&Candidates::Pool(pool.clone()))?.slots)

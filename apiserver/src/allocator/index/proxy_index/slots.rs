@@ -25,7 +25,7 @@ impl ProxyIndex {
         self.count_target(id, target, namespace, Counts::add);
     }
 
-    /// Frees the slot of a lease. Its target stays in use until [`Self::finish_release`].
+    /// Frees the slot of a lease. The lease still counts against `maxLeasesPerTarget` until [`Self::finish_release`].
     pub(crate) fn start_release(
         &mut self,
         id: ProxyId,
@@ -53,7 +53,7 @@ impl ProxyIndex {
         self.update_ranks(id);
     }
 
-    /// Frees the target of a lease whose release is stored.
+    /// Stops counting a lease against `maxLeasesPerTarget`, once its release is stored.
     pub(crate) fn finish_release(
         &mut self,
         id: ProxyId,

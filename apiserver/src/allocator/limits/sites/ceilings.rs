@@ -13,7 +13,8 @@ use super::holder::Holder;
 use super::shares::{Claim, Division};
 use super::site::{FEW_HOLDERS, Site};
 
-/// The most seconds for which divisions are kept, because they do not notice when the ceiling of an exit changes.
+/// The most seconds for which a computed [`Division`] is reused. A division does not notice when the ceiling of an exit
+/// changes, so it must be computed again from time to time.
 const DIVISION_SECONDS: f64 = 1.0;
 
 impl Site {
@@ -44,7 +45,8 @@ impl Site {
         (largest.lease.namespace == holder.lease.namespace).then(|| largest.lease.name.to_string())
     }
 
-    /// What a holder has and could use of the ceiling that a namespace has set for the whole fleet.
+    /// A holder's claim on the ceiling that `namespace` has set for all exits together. The holder wants no more than
+    /// the ceiling and the learned rate of its exit allow.
     fn claim_of_total(&self, holder: &Holder, namespace: &str) -> Claim {
         let scope = self.scopes.get(namespace);
         let claim = holder.claim(scope.and_then(|scope| scope.limits.share_timeout));
@@ -53,7 +55,8 @@ impl Site {
         Claim { wanted, ..claim }
     }
 
-    /// Removes the claim of a holder from the divisions before it changes (`sign` is -1), or adds it afterwards (1).
+    /// Adds the claim of a holder to the cached divisions if `sign` is 1, or removes it if `sign` is -1. Callers remove
+    /// the claim before they change the holder, and add it again afterwards.
     pub(super) fn count_claim(&mut self, uid: &str, sign: f64) {
         let Some(holder) = self.holders.get(uid).filter(|_| !self.divisions.is_empty()) else {
             return;
@@ -98,7 +101,7 @@ impl Site {
         }
     }
 
-    /// The rate that each ceiling leaves to a lease. [`Self::divide_ceilings`] must come first.
+    /// The rate that each ceiling leaves to a lease. [`Self::divide_ceilings`] must be called first.
     pub(super) fn shares_of_ceilings(&self, holder: &Holder) -> Vec<(f64, RateLimit)> {
         let share =
             |division: &Division, claim| division.fair_share(claim).min(division.available(claim));

@@ -13,7 +13,7 @@ const IDLE_SECONDS: f64 = 10.0;
 /// The idle seconds that begin a new run if leases rotate through the exits. It is longer, because the host may count
 /// two visits of one exit in the same window of its rate limit.
 const IDLE_SECONDS_IN_ROTATION: f64 = 70.0;
-/// The number of pauses within which most rate limits end.
+/// The most pauses in a row that still look like a rate limit. Most rate limits end within that time.
 const PAUSES_OF_LIMIT: u32 = 4;
 /// The seconds that a report may take to arrive. A report that begins more than that before a pause cannot end the pause.
 const REPORT_SECONDS: f64 = 1.0;
@@ -60,8 +60,8 @@ pub(super) struct Pause {
     run: Run,
 }
 
-/// A run, and the wait after it until the host accepted requests again. The host has accepted its rate, whether it counts
-/// with a token bucket or with a window.
+/// A run, and the wait after it until the host accepted requests again. The average rate over both is one that the
+/// host accepts, whether its limiter is a token bucket or a window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cycle {
     pub(super) run: Stretch,
@@ -144,7 +144,8 @@ impl Exit {
         }
     }
 
-    /// Adds the successes of a report. If they end a pause, it returns the completed cycle.
+    /// Adds the successes of a report. If they end a pause, it returns the completed cycle. `is_idle` says that the
+    /// holder had nothing to send, and `rotates` that its lease rotates through the exits of a pool.
     pub(super) fn add(
         &mut self,
         sent: Stretch,
@@ -192,7 +193,8 @@ impl Exit {
         Some(ended.cycle(now, 0.0))
     }
 
-    /// Pauses the exit. A refusal during a pause was on its way when that began, and can only lengthen it.
+    /// Pauses the exit after a refusal. A refusal that arrives during a pause belongs to a request that was already on
+    /// its way. It does not count again, but its `Retry-After` can lengthen the pause.
     pub(super) fn refuse(&mut self, retry_after: Duration, now: f64) -> Pause {
         let mut pause = match self.state {
             State::Refused(pause) => pause,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crawl_api::pace::{HostPace, Pace, RateLimit};
 
-use super::shares::{Claim, Demand, Held};
+use super::shares::{Claim, Demand, HeldRate};
 use crate::allocator::limits::recent_requests::Batch;
 
 /// The seconds by which a report must be overdue before its holder counts as silent.
@@ -32,8 +32,8 @@ pub(crate) struct SiteLease {
 #[derive(Debug)]
 pub(super) struct Holder {
     pub(super) lease: SiteLease,
-    /// The highest rate that the holder may be keeping.
-    pub(super) held: Held,
+    /// The highest rate at which the holder may be sending now.
+    pub(super) held: HeldRate,
     /// The last pace that it got, and when.
     pub(super) told: Option<(Pace, f64)>,
     pub(super) demand: Demand,
@@ -41,9 +41,9 @@ pub(super) struct Holder {
     pub(super) last_batch: Option<Batch>,
     /// Whether it keeps no pace, or has reported requests that it cannot count.
     pub(super) is_unpaced: bool,
-    /// The hosts that it has sent to before its last report, if it keeps their paces apart.
+    /// The hosts that it was sending to at its last report. It is `None` unless each host has its own pace.
     pub(super) hosts: Option<Vec<String>>,
-    /// The learned rate that keeps it from using a larger share of a ceiling.
+    /// The rate that was learned for its exit. A larger share of a ceiling would be of no use to it.
     pub(super) most_of_exit: Option<f64>,
     /// When its last request started, if it has said so in order to leave its exit.
     pub(super) last_request: Option<f64>,
@@ -54,7 +54,7 @@ pub(super) struct Holder {
 }
 
 impl SiteLease {
-    /// Whether the limits of this namespace bind it.
+    /// Whether the lease or its proxy is in this namespace, so that the namespace's limits apply to the lease.
     pub(super) fn is_in(&self, namespace: &str) -> bool {
         *self.namespace == *namespace || *self.proxy_namespace == *namespace
     }
@@ -71,12 +71,12 @@ impl Holder {
     pub(super) fn claim(&self, timeout: Option<f64>) -> Claim {
         let has_timed_out = timeout.is_some_and(|seconds| self.overdue >= seconds);
         let held = if has_timed_out {
-            Held::Rate(0.0)
+            HeldRate::Rate(0.0)
         } else {
             self.held
         };
         let mut claim = self.demand.claim(held);
-        if self.overdue >= OVERDUE_SECONDS || matches!(held, Held::AtMost(_)) {
+        if self.overdue >= OVERDUE_SECONDS || matches!(held, HeldRate::AtMost(_)) {
             claim.wanted = claim.wanted.min(held.most());
         }
         claim
@@ -87,7 +87,7 @@ impl Holder {
         pace.requests_per_second.map(|rate| rate.0)
     }
 
-    /// The lowest of its rates, with those of the hosts that it sends to.
+    /// The lowest rate that it was told, for the whole lease or for a host that it sends to, and the limit behind it.
     pub(super) fn lowest_rate(&self) -> Option<(f64, RateLimit)> {
         let (pace, _) = self.told.as_ref()?;
         let is_used = |host: &&HostPace| self.hosts.iter().flatten().any(|name| *name == host.name);

@@ -16,7 +16,7 @@ use crawl_api::site::RateChange;
 
 use super::exit::{Cycle, Pause, Stretch};
 use super::learner::{Learned, Learner, Sent};
-use super::shares::{self, Demand, Division, Held};
+use super::shares::{self, Demand, Division, HeldRate};
 use super::visitors::{SILENT_SECONDS, Visitor, Visitors};
 
 /// The seconds after its last report at which a working exit is forgotten.
@@ -30,13 +30,13 @@ const RATE_MEMORY: f64 = 7.0 * 24.0 * 3600.0;
 const WAVE_SECONDS: f64 = 30.0;
 /// The seconds of refusals without a success after which the status says that the host refuses every exit.
 const CLOSED_SECONDS: f64 = 5.0;
-/// The number of refused exits that leases leave behind before they stop moving, while no exit works.
+/// While no exit works, leases stop moving on to other exits once they have left this number of refused ones.
 const MAX_LEFT_EXITS: usize = 16;
 /// The seconds within which an unexplained refusal of an exit must come again to teach a rate.
 const REPEATED_SECONDS: f64 = 180.0;
 /// The most seconds after its pause until a crawl that rotates returns to an exit that looks banned.
 const REVISIT_SECONDS: f64 = 60.0;
-/// The most exits that look banned to which crawls return at a time.
+/// Crawls return to no further exit that looks banned while this number of refused exits have a lease.
 const MAX_REVISITS: usize = 4;
 /// The most exits of each kind that [`Host::due_exits`] returns.
 const MAX_DUE_EXITS: usize = 32;
@@ -71,7 +71,7 @@ pub enum Verdict {
 
 /// Whether a host refuses an exit. The best comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
+pub(crate) enum RefusalState {
     Open,
     /// The exit's pause is over, but it has not worked since.
     Doubtful,
@@ -108,10 +108,12 @@ pub(super) struct Host {
     pub(super) visitors: Visitors,
     last_success: f64,
     last_refusal: f64,
+    /// When a refused exit last worked again.
     last_cure: f64,
     /// When the refusals of the last banned exit began.
     last_ban: f64,
-    /// The first refusal since the last success, and the end of the longest `Retry-After` since then.
+    /// While no request has worked since a refusal: the time of the first such refusal, and the end of the longest
+    /// `Retry-After` since then.
     closed: Option<(f64, f64)>,
 }
 
@@ -142,8 +144,9 @@ impl Host {
         let kept_rate = self
             .rate_for(from.uid, from.exit, now)
             .map(|(rate, _)| rate);
-        let known = self.visitors.remove(from.exit);
-        let mut visitor = known.map_or_else(|| Visitor::new(now - seconds), |(_, known)| known);
+        // The exit's entry is taken out while it changes, and put back at the end unless the exit gets a cooldown.
+        let entry = self.visitors.remove(from.exit);
+        let mut visitor = entry.map_or_else(|| Visitor::new(now - seconds), |(_, visitor)| visitor);
         let (demand, reported_at) = visitor.leases.entry(Arc::clone(from.uid)).or_default();
         demand.update(stretch, report.held_back, kept_rate);
         *reported_at = now;
@@ -206,7 +209,8 @@ impl Host {
             }
             return Verdict::Continues;
         }
-        // One page may ask everybody to wait for an hour, so such a time counts from the second refusal in a row.
+        // A single page may ask everybody to wait for an hour. So a `Retry-After` above `MAX_PAUSE` is ignored at the
+        // first refusal, unless the holder has decided that this is a rate limit.
         let is_first = refusal.evidence.is_some() && visitor.exit.pause().is_none();
         let retry_after = refusal
             .retry_after
@@ -216,6 +220,7 @@ impl Host {
         let (_, until) = self.closed.get_or_insert((now, now));
         *until = until.max(now + retry_after.as_secs_f64());
 
+        // Decide whether the exit needs a cooldown.
         let has_run_out = now >= pause.began + patience;
         let needs_cooldown = if refusal.evidence.is_some() {
             has_run_out && self.is_to_blame(visitor, pause, refusal, now)
@@ -260,7 +265,8 @@ impl Host {
         }
     }
 
-    /// Whether the host refuses this exit because of its address.
+    /// Whether the host refuses this exit because of its address. While other exits work, a witness proves that. While
+    /// none works, the host must not look merely down or rate-limited, and there must be a witness or a wave of bans.
     fn is_to_blame(&self, visitor: &Visitor, pause: Pause, refusal: Refusal, now: f64) -> bool {
         if self.works(now) {
             return visitor.has_witness;
@@ -278,17 +284,17 @@ impl Host {
         oldest.is_some_and(|it| it.began > self.last_success)
     }
 
-    pub(super) fn standing(&self, exit: &str, now: f64) -> Standing {
+    pub(super) fn refusal_state(&self, exit: &str, now: f64) -> RefusalState {
         match self.pause_of(exit) {
-            None => Standing::Open,
-            Some(pause) if now < pause.ends || self.closed.is_some() => Standing::Paused,
-            Some(_) => Standing::Doubtful,
+            None => RefusalState::Open,
+            Some(pause) if now < pause.ends || self.closed.is_some() => RefusalState::Paused,
+            Some(_) => RefusalState::Doubtful,
         }
     }
 
-    /// The refused exits that a lease should return to now, because their next request will teach a rate. With
-    /// `with_bans`, those whose next request would prove a ban follow. In a large pool, rotation alone would return
-    /// to them too late.
+    /// The refused exits that a lease should return to now. First come those that look rate-limited, because their next
+    /// request will teach a rate. If `with_bans` is set, the exits that look banned follow, because their next request
+    /// would prove the ban. In a large pool, rotation alone would return to these exits too late.
     pub(super) fn due_exits(&self, with_bans: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
         let revisited = || self.visitors.leased().filter_map(|it| it.exit.pause());
         let with_bans = with_bans && revisited().take(MAX_REVISITS).count() < MAX_REVISITS;
@@ -340,7 +346,7 @@ impl Host {
         let demands = others
             .filter(|(other, _)| ***other != *uid)
             .map(|(_, demand)| demand);
-        let claim = |demand: Demand| demand.claim(Held::Unlimited);
+        let claim = |demand: Demand| demand.claim(HeldRate::Unlimited);
         let claims: Vec<_> = demands.chain([own]).map(claim).collect();
         Some((Division::new(rate, &claims).fair_share(claim(own)), limit))
     }

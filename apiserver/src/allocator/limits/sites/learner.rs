@@ -14,9 +14,12 @@
 //!
 //! `make bench BENCH=crawl` shows what a change of the constants does to each kind of site.
 //!
-//! For a minute or two, a limit for all addresses looks like one for each, and a limiter that counts refused requests
-//! can halve the rate. Random server errors can teach a false rate, above all through a single exit. If 100 exits
-//! overload a site at once, the rate can be a third of its capacity or less.
+//! The learner has these known weaknesses:
+//!
+//! - For a minute or two, it mistakes a limit for all addresses together for a limit on each address.
+//! - A limiter that also counts refused requests can halve the learned rate.
+//! - Random server errors can teach a false rate, above all through a single exit.
+//! - If 100 exits overload a site at once, the learned rate can be a third of the site's capacity or less.
 
 use std::sync::Arc;
 
@@ -27,7 +30,7 @@ use super::exit::{Cycle, Stretch};
 
 /// The lowest rate that is learned: one request a minute.
 const MIN_RATE: f64 = 1.0 / 60.0;
-/// The rate stays at this part of what the host has accepted.
+/// The learned rate as a fraction of what the host has accepted, which leaves a small safety margin.
 const MARGIN: f64 = 0.975;
 
 /// The share of refusals that never lowers the rate.
@@ -43,15 +46,16 @@ const LONG_WAIT: f64 = 4.0;
 const LONG_WAIT_TURNS: f64 = 2.0;
 /// The share of refusals above which the rate is far too high.
 const HIGH_SHARE: f64 = 0.06;
-/// The largest part of the rate that a lowering leaves.
-const MOST_LEFT: f64 = 0.97;
-/// The smallest part of the rate that a lowering leaves.
-const LEAST_LEFT: f64 = 0.9;
-/// The smallest part that a lowering leaves of a rate that is far too high.
-const LEAST_LEFT_OF_HIGH: f64 = 0.5;
-/// The number of successes after which a rate has held.
+/// When the rate is lowered, the new rate is at most this fraction of the old one.
+const MAX_LOWERING_FACTOR: f64 = 0.97;
+/// When the rate is lowered, the new rate is usually at least this fraction of the old one.
+const MIN_LOWERING_FACTOR: f64 = 0.9;
+/// The fraction that replaces [`MIN_LOWERING_FACTOR`] if the old rate was far too high, or has caused a long wait.
+const STEEP_LOWERING_FACTOR: f64 = 0.5;
+/// The number of successes without a refusal after which a rate counts as safe. The host is then *calm*.
 const CALM_SUCCESSES: f64 = 400.0;
-/// The number of lowerings that do not hold before refusals count as random. A rate that is far too high counts half.
+/// How often the rate is lowered without ending the refusals before they count as random. Lowering a rate that was far
+/// too high counts as half a time.
 const VAIN_LOWERINGS: f64 = 5.0;
 /// The highest share of refusals that is taken for random.
 const MAX_RANDOM_SHARE: f64 = 0.2;
@@ -79,12 +83,13 @@ const STEP_SECONDS: f64 = 1.5;
 const STEP_BURSTS: f64 = 3.0;
 /// A crawler that uses less than this part of the rate of a trial proves nothing about that rate.
 const USED_PART: f64 = 0.8;
-/// The limit is one for all exits together if, after `SHARED_TRIALS` trials in a row, the rate has to fall to the part
-/// `SHARED_FALL` within `SHARED_SECONDS`.
+/// A trial *backfires* if, within `SHARED_SECONDS`, the rate has to fall below the fraction `SHARED_FALL` of what it
+/// proved. After `SHARED_TRIALS` such trials in a row, the host is taken to limit all exits together.
 const SHARED_TRIALS: u32 = 2;
 const SHARED_FALL: f64 = 0.85;
 const SHARED_SECONDS: f64 = 20.0;
-/// Such a limit is tested again if the rate rises by this factor, or is refused after the number of exits has fallen by it.
+/// A limit for all exits together is tested again if its rate rises by this factor, or if a refusal comes after the
+/// number of exits has fallen by this factor.
 const SHARED_DRIFT: f64 = 1.5;
 
 /// The number of server errors beyond the tolerated ones from which they are no longer chance.
@@ -94,9 +99,10 @@ const TOLERATED_SERVER_ERRORS: f64 = 0.1;
 /// The queue of an overloaded server hides a rate that is too high for a while. So its trials take small and long steps.
 const OVERLOAD_MAX_STEP: f64 = 0.15;
 const OVERLOAD_STEP_SECONDS: f64 = 4.0;
-/// The part of the rate that a refused trial leaves at an overloaded server, whose queue empties only well below its capacity.
-const OVERLOAD_LEFT: f64 = 0.85;
-/// The seconds that this queue gets to empty. Refusals in that time do not lower the rate again.
+/// The factor by which the rate is multiplied when an overloaded server refuses a trial. The server's queue empties
+/// only well below its capacity.
+const OVERLOAD_LOWERING_FACTOR: f64 = 0.85;
+/// The seconds that an overloaded server gets to empty its queue. Refusals in that time do not lower the rate again.
 const OVERLOAD_DRAIN_SECONDS: f64 = 5.0;
 
 /// What is stored of a host, so that learning goes on after a restart.
@@ -209,19 +215,20 @@ pub(super) struct Learner {
     lowered_at: Option<f64>,
     /// The requests at the present rate.
     since_change: Tally,
-    /// The lowest rate that a trial was refused at, until one gets close to it again.
+    /// The rate at which the last trial was refused. It is cleared when a later trial comes close to that rate.
     too_fast: Option<f64>,
-    /// The lowerings since a rate has last held.
+    /// How often the rate was lowered since the host was last calm.
     vain_lowerings: f64,
     /// The lowest rate of an exit that those lowerings have led to.
     lowest_rate: Option<f64>,
     /// The requests since the first of those lowerings.
     since_calm: Tally,
-    /// The trials in a row that have got other exits refused.
+    /// The number of trials in a row that have backfired, as [`SHARED_TRIALS`] explains.
     shared_trials: u32,
     /// The total rate and the number of exits when the limit was found to be one for all exits.
     shared: (f64, f64),
-    /// When a trial last raised the rate, and to what, unless that has got the other exits refused.
+    /// When a trial last raised the rate, and to which rate. It is cleared when that trial backfires or the next one
+    /// begins.
     raised: Option<(f64, f64)>,
     overload: Overload,
     /// The server errors beyond the tolerated ones.
@@ -229,7 +236,7 @@ pub(super) struct Learner {
 }
 
 impl Learner {
-    /// A stored rate is not taken as proved, so it is tested soon.
+    /// Creates a learner from stored values. A stored rate is not taken as proved, so it is tested soon.
     pub(super) fn restored(learned: Learned, change: Option<(f64, RateChange)>, now: f64) -> Self {
         let until = now + MIN_LONG_HOLD;
         let holding = learned.rate.map(|_| State::Holding {
@@ -339,16 +346,17 @@ impl Learner {
         if let (State::Trying(trial), Some(rate)) = (&self.state, self.learned.rate)
             && trial.includes(sent.exit)
         {
-            let is_news = self
+            // The trial has failed. The search goes on if that narrows the limit down, and leaves a wide gap.
+            let narrows_limit = self
                 .too_fast
-                .is_none_or(|known| trial.rate < known * MOST_LEFT);
-            let is_searching = is_news && trial.rate > rate * CLOSE_ENOUGH;
+                .is_none_or(|refused| trial.rate < refused * MAX_LOWERING_FACTOR);
+            let is_searching = narrows_limit && trial.rate > rate * CLOSE_ENOUGH;
             self.too_fast = Some(trial.rate);
             if trial.scout.is_none() {
                 self.note_lowering(now);
             }
             if self.is_overloaded() {
-                let rate = (rate * OVERLOAD_LEFT).max(MIN_RATE);
+                let rate = (rate * OVERLOAD_LOWERING_FACTOR).max(MIN_RATE);
                 self.set_rate(rate, RateChange::Refused, sent.exits, now);
             }
             self.hold(is_searching && !self.is_overloaded(), sent.exits, now);
@@ -380,7 +388,9 @@ impl Learner {
         if self.is_outdated(told_at) {
             return;
         }
-        self.learned.pause_seconds = cycle.wait.max(self.learned.pause_seconds * LEAST_LEFT);
+        self.learned.pause_seconds = cycle
+            .wait
+            .max(self.learned.pause_seconds * MIN_LOWERING_FACTOR);
         // A refusal without a pause costs little.
         self.excess += if cycle.wait > 0.0 { 1.0 } else { 0.5 };
         let whole = cycle.whole();
@@ -445,11 +455,11 @@ impl Learner {
         let accepted = self.excess_cycles.rate() * MARGIN;
         let per_exit = if let Some(old) = self.learned.rate.map(|it| it / self.scale(exits)) {
             let least = if is_far_off || is_long {
-                LEAST_LEFT_OF_HIGH
+                STEEP_LOWERING_FACTOR
             } else {
-                LEAST_LEFT
+                MIN_LOWERING_FACTOR
             };
-            accepted.clamp(old * least, old * MOST_LEFT)
+            accepted.clamp(old * least, old * MAX_LOWERING_FACTOR)
         } else if last.follows_refusal {
             // A window that is still nearly full lets only a few requests pass between two pauses.
             let Stretch { successes, seconds } = self.first_cycle;
@@ -463,11 +473,11 @@ impl Learner {
             .is_some_and(|at| last.refused_at < at + LONG_WAIT_TURNS / per_exit);
         let is_searching = is_far_off || is_early || self.learned.rate.is_none();
         // If the exits cannot all keep a rate that one of them has proved, the limit is not one for each address.
-        let is_caused = |&mut (at, proved): &mut (f64, f64)| {
+        let has_backfired = |&mut (at, proved): &mut (f64, f64)| {
             now < at + SHARED_SECONDS && per_exit < proved * SHARED_FALL && !is_long
         };
         if exits > 1.0 {
-            let blamed_trial = self.raised.take_if(is_caused);
+            let blamed_trial = self.raised.take_if(has_backfired);
             if blamed_trial.is_some() {
                 self.shared_trials += 1;
             }
@@ -518,6 +528,7 @@ impl Learner {
                 step: FIRST_STEP,
             };
         }
+        // The burst is what an idle exit got through beyond the requests that the rate explains.
         let running = (self.first_cycle.seconds - self.learned.pause_seconds).max(0.0);
         self.learned.burst =
             (self.first_cycle.successes - rate / self.scale(exits) * running).max(1.0);
@@ -608,6 +619,7 @@ impl Learner {
         if !has_filled_window || step.seconds < least_seconds {
             return;
         }
+        // Find the rate that the successes of this step, or of the whole trial, have proved.
         let rate_without_burst = |sent: Stretch| sent.plus(-burst, 0.0).rate();
         // A host that refuses the second request at once has no burst behind which a few too fast ones could hide.
         let is_strict = at_once <= 1.0 && step.successes >= STEP_BURSTS;
@@ -623,7 +635,8 @@ impl Learner {
         } else {
             STEP_BURSTS
         };
-        // The step may have begun just after one request, and end just before another.
+        // The trial ends if the crawler does not use its rate. Two requests are added, because the step may have begun
+        // just after one request, and end just before another.
         if step.plus(2.0, 0.0).rate() < USED_PART * trial.rate {
             self.hold(self.too_fast.is_none(), sent.exits, now);
         } else if step.successes >= bursts * burst {
@@ -648,7 +661,8 @@ impl Trial {
         self.scout.as_deref().is_none_or(|scout| scout == exit)
     }
 
-    /// Goes half of the way to a rate that was refused, or else by a growing step.
+    /// Raises the rate of the trial. If a refused rate `too_fast` is well above it, the new rate is the geometric mean
+    /// of the two. Otherwise the rate rises by `step`, which grows each time.
     fn take_step(&mut self, too_fast: &mut Option<f64>, now: f64) {
         let half_way = too_fast.map(|refused| (refused / self.rate).sqrt());
         if let Some(factor) = half_way.filter(|factor| *factor > 1.0 + FIRST_STEP / 2.0) {

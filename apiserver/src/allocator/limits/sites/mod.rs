@@ -39,11 +39,11 @@ use crawl_api::pace::{MAX_PAUSE, Pace, PaceReport, Rate, RateLimit};
 
 pub(crate) use self::holder::SiteLease;
 use self::host::Host;
-pub(crate) use self::host::Standing;
+pub(crate) use self::host::RefusalState;
 pub use self::host::{HostState, Refusal, Verdict};
 pub use self::learner::Learned;
 pub use self::scope::{SiteLimits, SiteState};
-pub(crate) use self::shares::Held;
+pub(crate) use self::shares::HeldRate;
 use self::site::Site;
 
 /// The most sites of a namespace whose rates the server learns. Rate limits of further sites start cooldowns.
@@ -68,7 +68,7 @@ pub struct PaceOutcome {
 
 #[derive(Debug, Default)]
 pub(crate) struct Sites {
-    /// The time after which the pauses of an exit run out. By default, that is [`MAX_PAUSE`].
+    /// How long a host must refuse an exit before that can count as a ban. By default, that is [`MAX_PAUSE`].
     pub(crate) patience: Option<Duration>,
     by_domain: HashMap<Arc<str>, Site>,
     /// The domains for which some namespace has set a ceiling or a block.
@@ -82,7 +82,7 @@ pub(crate) struct Sites {
 
 impl Sites {
     pub(crate) fn has(&self, domain: &str) -> bool {
-        self.by_domain.contains_key(&*spelling(domain))
+        self.by_domain.contains_key(&*domain_key(domain))
     }
 
     /// Makes all further serial numbers of paces exceed `floor`, so that none is mistaken for one of an earlier
@@ -93,14 +93,14 @@ impl Sites {
 
     /// Begins to keep state for a site. `leases` are those that it has already.
     pub(crate) fn add(&mut self, domain: &Arc<str>, leases: Vec<(Arc<str>, SiteLease)>) {
-        let site = self.by_domain.entry(spelling(domain).into()).or_default();
+        let site = self.by_domain.entry(domain_key(domain).into()).or_default();
         for (uid, lease) in leases {
-            site.join(&uid, lease, Held::Unlimited);
+            site.join(&uid, lease, HeldRate::Unlimited);
         }
     }
 
     pub(crate) fn set_limits(&mut self, key: &SiteKey, limits: SiteLimits) {
-        let domain = spelling(&key.domain);
+        let domain = domain_key(&key.domain);
         if let Some(site) = self.by_domain.get_mut(&*domain) {
             site.scope(&key.namespace).limits = limits;
             if site
@@ -124,7 +124,7 @@ impl Sites {
     /// Replaces what a namespace has learned about a site with the status of its `ProxySite`. An empty state forgets
     /// it all.
     pub(crate) fn restore(&mut self, key: &SiteKey, state: &SiteState, now: Duration) {
-        if let Some(site) = self.by_domain.get_mut(&*spelling(&key.domain)) {
+        if let Some(site) = self.by_domain.get_mut(&*domain_key(&key.domain)) {
             site.scope(&key.namespace).restore(state, now.as_secs_f64());
         }
     }
@@ -148,7 +148,7 @@ impl Sites {
         namespace: &'a str,
         proxy_namespace: &'a str,
     ) -> impl Iterator<Item = SiteLimits> + use<'a> {
-        let site = self.by_domain.get(&*spelling(domain)).into_iter();
+        let site = self.by_domain.get(&*domain_key(domain)).into_iter();
         let scopes = site.flat_map(move |site| site.scopes_of(namespace, proxy_namespace));
         scopes.map(|(_, scope)| scope.limits)
     }
@@ -192,10 +192,12 @@ impl Sites {
         proxy_namespace: &str,
         now: Duration,
     ) -> bool {
-        self.by_domain.get(&*spelling(domain)).is_some_and(|site| {
-            let mut scopes = site.scopes_of(namespace, proxy_namespace);
-            scopes.any(|(name, _)| site.reached_limit(name, now.as_secs_f64()).is_some())
-        })
+        self.by_domain
+            .get(&*domain_key(domain))
+            .is_some_and(|site| {
+                let mut scopes = site.scopes_of(namespace, proxy_namespace);
+                scopes.any(|(name, _)| site.reached_limit(name, now.as_secs_f64()).is_some())
+            })
     }
 
     /// Whether a host refuses every exit of a namespace, and has done so after the time `since`.
@@ -222,10 +224,10 @@ impl Sites {
         domain: &str,
         uid: &Arc<str>,
         lease: SiteLease,
-        held: Held,
+        held: HeldRate,
         now: Duration,
     ) {
-        let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
+        let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) else {
             return;
         };
         if lease.keeps_pace
@@ -242,14 +244,14 @@ impl Sites {
     }
 
     pub(crate) fn leave(&mut self, domain: &str, uid: &str, now: Duration) {
-        if let Some(site) = self.by_domain.get_mut(&*spelling(domain)) {
+        if let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) {
             site.leave(uid, now.as_secs_f64());
         }
     }
 
     /// The last pace of a lease, or its first one.
     pub(crate) fn pace(&mut self, domain: &str, uid: &str, now: Duration) -> Option<Pace> {
-        let site = self.by_domain.get_mut(&*spelling(domain))?;
+        let site = self.by_domain.get_mut(&*domain_key(domain))?;
         if let Some(told) = site.told(uid, now.as_secs_f64()) {
             return Some(told);
         }
@@ -268,7 +270,7 @@ impl Sites {
     ) -> PaceOutcome {
         let now = now.as_secs_f64();
         let patience = self.patience();
-        let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
+        let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) else {
             return PaceOutcome::default();
         };
         let lease = site.lease(uid).filter(|lease| lease.exit.is_some());
@@ -277,6 +279,7 @@ impl Sites {
             Some(namespace) => start_learning(site, &mut self.learning, &namespace),
             None => false,
         };
+        // At a gateway, or if the namespace learns too many sites, no exit can pause, and the refusal is left out.
         let observed = site.observe(uid, report, refusal.filter(|_| can_pause), now, patience);
         // Without pauses, nothing shows that an unexplained refusal is a ban.
         let is_explained = |refusal: Refusal| refusal.evidence.is_none_or(|it| !it.unexplained);
@@ -303,7 +306,7 @@ impl Sites {
         now: Duration,
     ) {
         let patience = self.patience();
-        let Some(site) = self.by_domain.get_mut(&*spelling(domain)) else {
+        let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) else {
             return;
         };
         let Some(lease) = site.lease(uid).filter(|it| it.exit.is_some()).cloned() else {
@@ -331,17 +334,20 @@ impl Sites {
         scope.into_iter().flat_map(|scope| scope.hosts.values())
     }
 
-    /// Tells how the hosts of a site treat each exit.
-    pub(crate) fn standings<'a>(
+    /// Returns a function that tells for an exit whether the site refuses it. If the site's hosts differ, the worst
+    /// answer counts.
+    pub(crate) fn refusal_states<'a>(
         &'a self,
         namespace: &str,
         domain: &str,
         now: Duration,
-    ) -> impl Fn(&str) -> Standing + use<'a> {
+    ) -> impl Fn(&str) -> RefusalState + use<'a> {
         let hosts: Vec<_> = self.hosts(namespace, domain).collect();
         move |exit: &str| {
-            let standings = hosts.iter().map(|it| it.standing(exit, now.as_secs_f64()));
-            standings.max().unwrap_or(Standing::Open)
+            let refusal_states = hosts
+                .iter()
+                .map(|it| it.refusal_state(exit, now.as_secs_f64()));
+            refusal_states.max().unwrap_or(RefusalState::Open)
         }
     }
 
@@ -362,10 +368,10 @@ impl Sites {
     ) -> Vec<Arc<str>> {
         let now = now.as_secs_f64();
         let hosts = || self.hosts(namespace, domain);
-        let pauses =
+        let is_paused =
             |exit: &str| hosts().any(|it| it.pause_of(exit).is_some_and(|it| now < it.ends));
         let due = hosts().flat_map(|host| host.due_exits(with_bans, now));
-        due.filter(|exit| !pauses(exit)).cloned().collect()
+        due.filter(|exit| !is_paused(exit)).cloned().collect()
     }
 
     /// Whether the requests of a lease wait for a limit that further exits would raise.
@@ -383,7 +389,7 @@ impl Sites {
     }
 
     fn site(&self, domain: &str) -> Option<&Site> {
-        self.by_domain.get(&*spelling(domain))
+        self.by_domain.get(&*domain_key(domain))
     }
 
     pub(crate) fn share_of_ceiling(&self, domain: &str, uid: &str) -> Option<Rate> {
@@ -405,7 +411,7 @@ impl Sites {
 
     /// Records when the last request of a lease started, before the lease leaves its exit.
     pub(crate) fn set_last_request(&mut self, domain: &str, uid: &str, at: Duration) {
-        let site = self.by_domain.get_mut(&*spelling(domain));
+        let site = self.by_domain.get_mut(&*domain_key(domain));
         if let Some(holder) = site.and_then(|site| site.holders.get_mut(uid)) {
             holder.last_request = Some(at.as_secs_f64());
         }
@@ -418,7 +424,7 @@ impl Sites {
         lease: SiteLease,
         now: Duration,
     ) {
-        if let Some(site) = self.by_domain.get_mut(&*spelling(domain)) {
+        if let Some(site) = self.by_domain.get_mut(&*domain_key(domain)) {
             site.change_exit(uid, lease, now.as_secs_f64());
         }
     }
@@ -448,7 +454,7 @@ impl Sites {
 
 /// The key under which a domain is kept. The name of a `ProxySite` has `u--u` for an underscore, so both spellings
 /// get the same key.
-fn spelling(domain: &str) -> Cow<'_, str> {
+fn domain_key(domain: &str) -> Cow<'_, str> {
     if domain.contains("u--u") {
         crawl_api::site::domain_of(domain).into()
     } else {

@@ -12,8 +12,8 @@ use crawl_api::pace::{Evidence, HostReport, MAX_HOSTS, OTHER_HOSTS, Pace, PaceRe
 use crawl_api::site::RateChange;
 
 use super::{
-    Held, HostState, Learned, Refusal, SiteKey, SiteLease, SiteLimits, SiteState, Sites, Standing,
-    Verdict,
+    HeldRate, HostState, Learned, Refusal, RefusalState, SiteKey, SiteLease, SiteLimits, SiteState,
+    Sites, Verdict,
 };
 
 const SITE: &str = "shop.example";
@@ -116,7 +116,7 @@ impl Crawl {
             is_whole_domain: true,
         };
         self.sites
-            .join(SITE, &name.into(), lease, Held::Rate(0.0), self.now);
+            .join(SITE, &name.into(), lease, HeldRate::Rate(0.0), self.now);
         self.leases
             .insert(name, (self.sites.pace(SITE, name, self.now), self.now));
     }
@@ -125,10 +125,12 @@ impl Crawl {
         self.now += Duration::from_secs(seconds);
     }
 
+    /// The lease `name` reports `successes` pages since its last report, and then possibly a refusal.
     fn report(&mut self, name: &'static str, successes: u32, refusal: Option<Refusal>) -> Verdict {
         self.report_for(name, None, successes, refusal)
     }
 
+    /// Like [`Self::report`], but the report may name the host that it is about.
     fn report_for(
         &mut self,
         name: &'static str,
@@ -220,6 +222,7 @@ impl Crawl {
 #[test]
 fn an_exit_is_banned_when_its_pauses_run_out_while_another_works_for_the_same_crawler() {
     let mut crawl = Crawl::of(&["a", "b"]);
+    // Second 127 is the first end of a pause after the two minutes.
     assert_eq!(
         crawl.refuse(&[("a", Seen::Witnessed)], Some("b"), 200),
         [("a", 127)]
@@ -283,6 +286,8 @@ fn a_site_that_bans_one_exit_after_another_gets_all_of_them_cooled_down() {
         None,
         200,
     );
+    // Only `a` has a witness. Its ban makes the others count as part of a wave. `c` reports just before `a`, so it gets
+    // its cooldown one pause later.
     assert_eq!(cooldowns, [("a", 127), ("b", 127), ("c", 143)]);
 }
 
@@ -366,6 +371,7 @@ fn leases_stop_trying_new_exits_when_many_were_refused_and_none_works() {
         crawl.sites.leave(SITE, name, crawl.now);
         moves += 1;
     }
+    // That is `MAX_LEFT_EXITS`.
     assert_eq!(moves, 16);
 }
 
@@ -377,6 +383,7 @@ fn successes_from_before_a_pause_do_not_end_it() {
     crawl.advance(1);
     crawl.report("a/second", 5, None);
     crawl.report("a", 0, observed(Seen::Unexplained));
+    // The pause has doubled. If the successes had ended the first one, it would be one second again.
     assert_eq!(crawl.pace("a").pause_milliseconds, 2000);
 }
 
@@ -388,13 +395,17 @@ fn a_later_crawl_meets_the_pause_and_confirms_the_ban() {
     crawl.sites.leave(SITE, "a", crawl.now);
     crawl.join("a/next", "crawlers");
     assert_eq!(crawl.pace("a/next").pause_milliseconds, 1000);
-    let standings = [0, 5, 600].map(|seconds| {
+    let refusal_states = [0, 5, 600].map(|seconds| {
         crawl.advance(seconds);
-        crawl.sites.standings("crawlers", SITE, crawl.now)("a")
+        crawl.sites.refusal_states("crawlers", SITE, crawl.now)("a")
     });
     assert_eq!(
-        standings,
-        [Standing::Paused, Standing::Doubtful, Standing::Doubtful]
+        refusal_states,
+        [
+            RefusalState::Paused,
+            RefusalState::Doubtful,
+            RefusalState::Doubtful
+        ]
     );
     assert_eq!(
         crawl.report("a/next", 0, observed(Seen::Unexplained)),
@@ -426,6 +437,7 @@ fn a_429_teaches_the_rate_with_its_first_pause_and_a_403_with_its_second() {
             assert_eq!(crawl.rate("a"), None);
             crawl.fill_window("a", None, observed(seen));
         }
+        // The site has accepted 60 pages in 60 seconds, and the rate stays a little below that.
         assert!((0.95..=1.0).contains(&crawl.rate("a").unwrap()));
         let (_, cause) = crawl.hosts()[0].last_change.unwrap();
         assert_eq!(cause, RateChange::Refused);
@@ -462,6 +474,7 @@ fn refusals_that_no_lower_rate_prevents_are_tolerated() {
     assert_eq!(host.learned.rate, None);
     let (_, cause) = host.last_change.unwrap();
     assert_eq!(cause, RateChange::Random);
+    // One of 26 requests is refused, which is about 4 %.
     assert!(
         (0.03..0.05).contains(&host.learned.random_share),
         "{host:?}"
@@ -527,6 +540,7 @@ fn the_one_rate_of_an_earlier_release_is_where_each_host_starts() {
 #[test]
 fn a_block_covers_the_domain_that_is_spelled_like_its_name() {
     let mut sites = Sites::default();
+    // The name of a `ProxySite` has `u--u` for an underscore, so this name also stands for `men_k.example`.
     let name = "menu--uk.example";
     let key = SiteKey {
         domain: crawl_api::site::domain_of(name).into(),

@@ -11,7 +11,7 @@ use crate::allocator::limits::host_records::LastFailure;
 use crate::allocator::limits::recent_requests::Speed;
 use crate::allocator::model::pool_info::{Closure, PoolKey};
 
-/// The seconds of crawling that the share of refusals roughly covers.
+/// The time constant, in seconds, with which older results fade from the share of refusals.
 const RECENT_SECONDS: f64 = 30.0;
 /// The least weight that earlier results keep, however old they are.
 const LEAST_WEIGHT: f64 = 0.001;
@@ -49,7 +49,7 @@ pub struct SiteState {
 }
 
 impl SiteState {
-    /// Whether the server has found something that deserves an object.
+    /// Whether there is anything to show in a `ProxySite`: a host that has refused or fails, or a closed pool.
     pub(crate) fn has_findings(&self) -> bool {
         !(self.hosts.is_empty() && self.closed_pools.is_empty() && self.failing_hosts.is_empty())
     }
@@ -69,7 +69,7 @@ impl RecentResults {
     }
 }
 
-/// What one `ProxySite` stands for.
+/// What one namespace has set and learned for one site.
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     pub(super) limits: SiteLimits,
@@ -104,7 +104,7 @@ impl Scope {
     }
 
     /// The name under which the requests of a lease count, unless its holder tells hosts apart. A lease for the whole
-    /// domain probably crawls the host that others crawl.
+    /// domain counts for the busiest host, which it probably crawls too, unless the domain itself has an entry.
     pub(super) fn host_of_lease(&self, host: &Arc<str>, is_whole_domain: bool) -> Arc<str> {
         let is_unknown = is_whole_domain && !self.hosts.contains_key(host);
         let busiest = self

@@ -8,9 +8,9 @@ use crawl_api::pace::Rate;
 
 use super::exit::Stretch;
 
-/// The highest rate that the holder of a lease may be keeping.
+/// The rate that a lease holds: the highest one at which its holder may be sending now.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Held {
+pub(crate) enum HeldRate {
     /// It has confirmed this rate, or was told it and may have adopted it.
     Rate(f64),
     /// It has had no rate, because the site had no limit.
@@ -20,7 +20,7 @@ pub(crate) enum Held {
     AtMost(f64),
 }
 
-impl Held {
+impl HeldRate {
     pub(crate) fn restored(stored: Option<Rate>) -> Self {
         Self::AtMost(stored.map_or(f64::INFINITY, |rate| rate.0))
     }
@@ -36,7 +36,7 @@ impl Held {
 /// What one lease has of a ceiling, and what it could use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
-    pub(super) held: Held,
+    pub(super) held: HeldRate,
     pub(super) wanted: f64,
 }
 
@@ -81,7 +81,7 @@ impl Demand {
         !self.wants_more && self.used < IDLE_RATE
     }
 
-    pub(super) fn claim(self, held: Held) -> Claim {
+    pub(super) fn claim(self, held: HeldRate) -> Claim {
         let wanted = if self.wants_more {
             f64::INFINITY
         } else {
@@ -111,7 +111,7 @@ pub(super) struct Division {
     held: f64,
     /// The number of all leases.
     leases: f64,
-    /// The number of leases that are [`Held::Unlimited`].
+    /// The number of leases that are [`HeldRate::Unlimited`].
     unlimited: f64,
 }
 
@@ -138,9 +138,9 @@ impl Division {
         self.leases += sign;
         self.shared += sign * self.fair_share(claim);
         match claim.held {
-            Held::Rate(rate) => self.held += sign * rate,
-            Held::Unlimited => self.unlimited += sign,
-            Held::AtMost(rate) => self.held += sign * rate.min(self.limit),
+            HeldRate::Rate(rate) => self.held += sign * rate,
+            HeldRate::Unlimited => self.unlimited += sign,
+            HeldRate::AtMost(rate) => self.held += sign * rate.min(self.limit),
         }
     }
 
@@ -160,9 +160,9 @@ impl Division {
         let equal_part = self.limit / self.leases.max(1.0);
         let taken = self.held + self.unlimited * equal_part;
         match claim.held {
-            Held::Rate(rate) => rate + (self.limit - taken).max(0.0),
-            Held::Unlimited => (self.limit - taken + equal_part).max(0.0),
-            Held::AtMost(_) => 0.0,
+            HeldRate::Rate(rate) => rate + (self.limit - taken).max(0.0),
+            HeldRate::Unlimited => (self.limit - taken + equal_part).max(0.0),
+            HeldRate::AtMost(_) => 0.0,
         }
     }
 }
@@ -171,16 +171,17 @@ impl Division {
 fn level_and_spare(limit: f64, claims: &[Claim]) -> (f64, f64) {
     let mut wanted: Vec<_> = claims.iter().map(|claim| claim.wanted).collect();
     wanted.sort_unstable_by(f64::total_cmp);
-    let mut left = limit;
+    // The most modest leases get what they want, until one wants more than an equal part of what remains.
+    let mut remaining = limit;
     let mut leases = number(claims.len());
     for rate in wanted {
-        if rate >= left / leases {
-            return (left / leases, 0.0);
+        if rate >= remaining / leases {
+            return (remaining / leases, 0.0);
         }
-        left -= rate;
+        remaining -= rate;
         leases -= 1.0;
     }
-    (f64::INFINITY, left / number(claims.len()))
+    (f64::INFINITY, remaining / number(claims.len()))
 }
 
 /// Converts a count into a divisor, which is at least 1.

@@ -14,10 +14,10 @@ use super::exit::Stretch;
 use super::holder::{Holder, SiteLease, lowest};
 use super::host::{EXIT_MEMORY, Host, HostState, Refusal, Reporter, Verdict};
 use super::scope::{Scope, SiteLimits, SiteState};
-use super::shares::{self, Demand, Division, Held};
+use super::shares::{self, Demand, Division, HeldRate};
 use crate::allocator::limits::recent_requests::{Batch, Requests};
 
-/// The number of leases up to which divisions are computed for each pace. A site with more keeps them between reports.
+/// Up to this number of leases, the divisions are computed anew for each pace. A site with more leases caches them.
 pub(super) const FEW_HOLDERS: usize = 128;
 /// The most reports that all holders of a site together send in a second, roughly.
 const REPORTS_PER_SECOND: f64 = 100.0;
@@ -40,10 +40,10 @@ pub(super) struct Site {
     pub(super) scopes: BTreeMap<Arc<str>, Scope>,
     /// By the uid of the lease.
     pub(super) holders: HashMap<Arc<str>, Holder>,
-    /// The leases that keep pace, by their exit.
+    /// The uids of the leases that follow the rate they are told, by their exit.
     on_exit: HashMap<Arc<str>, Vec<Arc<str>>>,
-    /// When the last request may have started on each exit that a lease has left. The next lease waits for the rest of
-    /// that interval.
+    /// When the last request may have started on each exit that a lease has left. The next lease on that exit
+    /// waits until its rate allows another request.
     left_at: HashMap<Arc<str>, f64>,
     /// By the namespace of the ceiling. Every change of a holder must be counted in them, with [`Self::count_claim`].
     pub(super) divisions: HashMap<Arc<str>, Division>,
@@ -72,7 +72,7 @@ impl Site {
         scope.is_some_and(|scope| !scope.hosts.is_empty())
     }
 
-    /// What another namespace can start from, if this one has learned a rate.
+    /// The rates that a namespace has learned, for another namespace to start from. It is `None` if there are none.
     pub(super) fn learned_state(&self, namespace: &str, now: f64) -> Option<SiteState> {
         let mut hosts = self.scopes.get(namespace)?.host_states(now);
         hosts.retain(|host| host.learned.rate.is_some());
@@ -82,7 +82,7 @@ impl Site {
         })
     }
 
-    pub(super) fn join(&mut self, uid: &Arc<str>, lease: SiteLease, held: Held) {
+    pub(super) fn join(&mut self, uid: &Arc<str>, lease: SiteLease, held: HeldRate) {
         if self.holders.contains_key(uid) {
             return;
         }
@@ -138,7 +138,7 @@ impl Site {
         let holder = self.holders.get_mut(uid);
         let kept = holder.map(|it| (it.hosts.take(), it.last_batch));
         self.leave(uid, now);
-        self.join(uid, lease, Held::Rate(0.0));
+        self.join(uid, lease, HeldRate::Rate(0.0));
         if let Some(holder) = self.holders.get_mut(uid) {
             (holder.hosts, holder.last_batch) = kept.unwrap_or_default();
         }
@@ -250,6 +250,8 @@ impl Site {
     ) -> Option<(SiteLease, f64)> {
         self.count_claim(uid, -1.0);
         let holder = self.holders.get_mut(uid)?;
+        // A report confirms the last pace by repeating its serial number. Only then is an earlier, higher rate given
+        // up.
         let confirmed = holder
             .told
             .as_ref()
@@ -257,9 +259,11 @@ impl Site {
         let told_at = confirmed.map_or(f64::NEG_INFINITY, |(_, at)| *at);
         let kept = report.requests_per_second.map(|rate| rate.0);
         if confirmed.is_some() {
-            holder.held = holder.told_rate().map_or(Held::Unlimited, Held::Rate);
-        } else if matches!(holder.held, Held::AtMost(_)) {
-            holder.held = kept.map_or(Held::Unlimited, Held::Rate);
+            holder.held = holder
+                .told_rate()
+                .map_or(HeldRate::Unlimited, HeldRate::Rate);
+        } else if matches!(holder.held, HeldRate::AtMost(_)) {
+            holder.held = kept.map_or(HeldRate::Unlimited, HeldRate::Rate);
         }
         let seconds = match (&holder.told, report.milliseconds) {
             (Some((_, at)), 0) if report.tunnels.is_some() => now - at,
@@ -307,7 +311,10 @@ impl Site {
     /// Decides the pace of a lease, and reserves its rate. It is `None` if nothing limits the lease.
     pub(super) fn tell(&mut self, uid: &str, serial: i64, now: f64) -> Option<Pace> {
         self.divide_ceilings(uid, now);
-        let holder = self.holders.get(uid).filter(|own| own.lease.keeps_pace)?;
+        let holder = self
+            .holders
+            .get(uid)
+            .filter(|holder| holder.lease.keeps_pace)?;
         let pace = self.pace(uid, holder, serial, now);
         let learned = self
             .own_host(holder)
@@ -324,18 +331,18 @@ impl Site {
             .as_ref()
             .map(|it| now + f64::from(it.report_after_milliseconds) / 1000.0);
         holder.held = match (holder.held, holder.told_rate()) {
-            (unconfirmed @ Held::AtMost(_), _) => unconfirmed,
-            (_, None) => Held::Unlimited,
-            (Held::Rate(held), Some(told)) => Held::Rate(held.max(told)),
-            (Held::Unlimited, Some(told)) => Held::Rate(told),
+            (unconfirmed @ HeldRate::AtMost(_), _) => unconfirmed,
+            (_, None) => HeldRate::Unlimited,
+            (HeldRate::Rate(held), Some(told)) => HeldRate::Rate(held.max(told)),
+            (HeldRate::Unlimited, Some(told)) => HeldRate::Rate(told),
         };
         self.count_claim(uid, 1.0);
         pace
     }
 
     /// Computes the pace of a lease from the learned rates, the ceilings and the pauses of its exit.
-    fn pace(&self, uid: &str, own: &Holder, serial: i64, now: f64) -> Option<Pace> {
-        let lease = &own.lease;
+    fn pace(&self, uid: &str, holder: &Holder, serial: i64, now: f64) -> Option<Pace> {
+        let lease = &holder.lease;
         let scopes = || self.scopes_of(&lease.namespace, &lease.proxy_namespace);
         if self.hosts_of(lease).next().is_none()
             && scopes().all(|(_, it)| it.limits == SiteLimits::default())
@@ -343,15 +350,15 @@ impl Site {
             return None;
         }
         let own_host = self
-            .own_host(own)
-            .map(|host| self.host_pace(uid, own, host, now))
+            .own_host(holder)
+            .map(|host| self.host_pace(uid, holder, host, now))
             .unwrap_or_default();
         let learned = own_host
             .requests_per_second
             .map(|it| it.0)
             .zip(own_host.limited_by);
-        let rate = lowest(learned.into_iter().chain(self.shares_of_ceilings(own)));
-        let first_turn = self.first_turn(own, self.ceiling_of_exit(own)) - now;
+        let rate = lowest(learned.into_iter().chain(self.shares_of_ceilings(holder)));
+        let first_turn = self.first_turn(holder, self.ceiling_of_exit(holder)) - now;
 
         let mut pace = Pace::default();
         pace.serial = serial;
@@ -365,16 +372,16 @@ impl Site {
         (pace.pause_milliseconds, pace.wait_milliseconds) =
             pause_and_wait(lease, own_host.pause_milliseconds, wait);
         if pace.requests_per_second == Some(Rate(0.0)) {
-            pace.held_by = self.largest_holder(own);
+            pace.held_by = self.largest_holder(holder);
         }
         for (name, host) in self.hosts_of(lease).filter(|_| lease.exit.is_some()) {
-            let mut listed = self.host_pace(uid, own, host, now);
+            let mut listed = self.host_pace(uid, holder, host, now);
             listed.name = (**name).into();
             pace.hosts.push(listed);
         }
 
         pace.report_after_milliseconds =
-            self.time_to_report(uid, own, &pace, rate.map(|(rate, _)| rate), now);
+            self.time_to_report(uid, holder, &pace, rate.map(|(rate, _)| rate), now);
         Some(pace)
     }
 
@@ -388,22 +395,26 @@ impl Site {
     fn time_to_report(
         &self,
         uid: &str,
-        own: &Holder,
+        holder: &Holder,
         pace: &Pace,
         rate: Option<f64>,
         now: f64,
     ) -> u32 {
-        let hosts = || self.hosts_of(&own.lease).map(|(_, host)| host);
+        let hosts = || self.hosts_of(&holder.lease).map(|(_, host)| host);
+        // A limit for all exits together is divided among all leases, and a limit for one exit among the leases on it.
         let is_divided = pace.under_ceiling || hosts().any(|host| host.learner.learned().is_total);
-        let is_shared = is_divided || self.sharing_exit(own).nth(1).is_some();
-        let gives_back = matches!((own.held, rate), (Held::Rate(held), Some(rate)) if rate < GIVES_BACK_PART * held);
+        let is_shared = is_divided || self.sharing_exit(holder).nth(1).is_some();
+        let gives_back = matches!(
+            (holder.held, rate),
+            (HeldRate::Rate(held), Some(rate)) if rate < GIVES_BACK_PART * held
+        );
         let is_refused = || {
-            let exit = own.lease.exit.as_ref();
+            let exit = holder.lease.exit.as_ref();
             exit.is_some_and(|exit| hosts().any(|host| host.pause_of(exit).is_some()))
         };
         let wanted = if is_shared && gives_back {
             REPORT_AT_ONCE
-        } else if own.demand.is_idle() && !is_refused() {
+        } else if holder.demand.is_idle() && !is_refused() {
             REPORT_RARELY
         } else if is_shared || is_refused() || self.makes_trial(uid) == Some(true) {
             REPORT_SOON
@@ -434,24 +445,24 @@ impl Site {
     }
 
     /// The host whose rate and pause are those of the whole lease. A holder that tells hosts apart has none.
-    fn own_host(&self, own: &Holder) -> Option<&Host> {
+    fn own_host(&self, holder: &Holder) -> Option<&Host> {
         let scope = self
             .scopes
-            .get(&own.lease.namespace)
-            .filter(|_| own.hosts.is_none())?;
-        scope.host(&scope.host_of_lease(&own.lease.host, own.lease.is_whole_domain))
+            .get(&holder.lease.namespace)
+            .filter(|_| holder.hosts.is_none())?;
+        scope.host(&scope.host_of_lease(&holder.lease.host, holder.lease.is_whole_domain))
     }
 
-    fn host_pace(&self, uid: &str, own: &Holder, host: &Host, now: f64) -> HostPace {
+    fn host_pace(&self, uid: &str, holder: &Holder, host: &Host, now: f64) -> HostPace {
         let mut pace = HostPace::default();
-        if let Some(exit) = &own.lease.exit {
+        if let Some(exit) = &holder.lease.exit {
             let rate = host.rate_for(uid, exit, now);
             pace.requests_per_second = rate.map(|(rate, _)| rounded_down(rate));
             pace.limited_by = rate.map(|(_, limit)| limit);
-            let first_turn = self.first_turn(own, host.learner.rate_for(exit));
+            let first_turn = self.first_turn(holder, host.learner.rate_for(exit));
             let pause_end = host.pause_of(exit).map_or(now, |pause| pause.ends);
             (pace.pause_milliseconds, pace.wait_milliseconds) = pause_and_wait(
-                &own.lease,
+                &holder.lease,
                 milliseconds(pause_end - now),
                 milliseconds(first_turn - now),
             );
@@ -461,15 +472,22 @@ impl Site {
 
     /// When a lease may send its first request. A new lease keeps the interval of `rate` from the last request of the
     /// lease that had its exit before.
-    fn first_turn(&self, own: &Holder, rate: Option<f64>) -> f64 {
-        let left_at = own.lease.exit.as_ref().and_then(|it| self.left_at.get(it));
-        let waiting = left_at.zip(rate).filter(|_| own.told.is_none());
+    fn first_turn(&self, holder: &Holder, rate: Option<f64>) -> f64 {
+        let left_at = holder
+            .lease
+            .exit
+            .as_ref()
+            .and_then(|it| self.left_at.get(it));
+        let waiting = left_at.zip(rate).filter(|_| holder.told.is_none());
         waiting.map_or(f64::MIN, |(left_at, rate)| left_at + rate.recip())
     }
 
-    /// The holders that keep pace on the same exit as `own`, including itself.
-    pub(super) fn sharing_exit<'a>(&'a self, own: &'a Holder) -> impl Iterator<Item = &'a Holder> {
-        let uids = own
+    /// The holders that keep pace on the same exit as `holder`, including itself.
+    pub(super) fn sharing_exit<'a>(
+        &'a self,
+        holder: &'a Holder,
+    ) -> impl Iterator<Item = &'a Holder> {
+        let uids = holder
             .lease
             .exit
             .as_ref()
@@ -524,7 +542,7 @@ impl Site {
         for holder in self
             .holders
             .values_mut()
-            .filter(|it| it.held != Held::Unlimited)
+            .filter(|it| it.held != HeldRate::Unlimited)
         {
             holder.overdue = now - *holder.report_due.get_or_insert(now + REPORT_RARELY);
         }
@@ -561,8 +579,9 @@ impl Site {
     }
 }
 
-/// The fields `pauseMilliseconds` and `waitMilliseconds` of a pace. A pause tells a holder that its exit was refused.
-/// A holder that rotates would conclude that at each new exit, so it gets the wait for its first turn separately.
+/// The fields `pauseMilliseconds` and `waitMilliseconds` of a pace. Most holders get the longer of the two times as
+/// their pause. A holder that rotates gets them separately, because it would take the wait for its first turn at each
+/// new exit for a sign that the exit was refused.
 fn pause_and_wait(lease: &SiteLease, pause: u32, wait: u32) -> (u32, Option<u32>) {
     if lease.rotates {
         (pause, Some(wait).filter(|wait| *wait > 0))

@@ -8,7 +8,7 @@ use crawl_api::pace::{Pace, PaceReport};
 use super::exit::{Cycle, Stretch};
 use super::holder::SiteLease;
 use super::learner::Learner;
-use super::shares::{Held, number};
+use super::shares::{HeldRate, number};
 use super::site::Site;
 
 const LEASES: usize = 2000;
@@ -52,7 +52,7 @@ impl Crawl {
                 host: "shop.example".into(),
                 is_whole_domain: true,
             };
-            crawl.site.join(&uid, lease, Held::Rate(0.0));
+            crawl.site.join(&uid, lease, HeldRate::Rate(0.0));
             let pace = crawl.tell(holder);
             crawl.paces.push(pace);
         }

@@ -18,7 +18,7 @@ pub(super) const SILENT_SECONDS: f64 = 30.0;
 #[derive(Debug)]
 pub(super) struct Visitor {
     pub(super) exit: Exit,
-    /// When the holder got the rate at which the exit was refused. It is `None` if the refusal teaches no rate.
+    /// When the holder was told the rate at which the exit was refused. It is `None` if the refusal teaches no rate.
     pub(super) refused_rate_at: Option<f64>,
     /// Whether another exit has worked for the same crawler since the refusals of this one began.
     pub(super) has_witness: bool,
@@ -65,7 +65,8 @@ impl Visitors {
         self.leased.remove(&exit);
         if let Some(pause) = visitor.exit.pause() {
             self.revisits.remove(&visitor.revisit(&exit, pause));
-            self.left.remove(&(time(pause.began), Arc::clone(&exit)));
+            self.left
+                .remove(&(sortable_time(pause.began), Arc::clone(&exit)));
         }
         Some((exit, visitor))
     }
@@ -75,7 +76,8 @@ impl Visitors {
             self.leased.insert(Arc::clone(&exit));
         } else if let Some(pause) = visitor.exit.pause() {
             self.revisits.insert(visitor.revisit(&exit, pause));
-            self.left.insert((time(pause.began), Arc::clone(&exit)));
+            self.left
+                .insert((sortable_time(pause.began), Arc::clone(&exit)));
         }
         self.all.insert(exit, visitor);
     }
@@ -99,7 +101,8 @@ impl Visitors {
             .filter_map(|(_, exit)| self.get(exit)?.exit.pause())
     }
 
-    /// The exits of one kind to which a crawl should return now, beginning with the one that has waited longest.
+    /// The refused exits to which a crawl should return now, beginning with the one that has waited longest.
+    /// `looks_like_limit` selects either those that look rate-limited or those that look banned.
     pub(super) fn due(&self, looks_like_limit: bool, now: f64) -> impl Iterator<Item = &Arc<str>> {
         let first = Revisit {
             looks_like_limit,
@@ -108,7 +111,9 @@ impl Visitors {
         };
         self.revisits
             .range(first..)
-            .take_while(move |it| it.looks_like_limit == looks_like_limit && it.due_at <= time(now))
+            .take_while(move |it| {
+                it.looks_like_limit == looks_like_limit && it.due_at <= sortable_time(now)
+            })
             .map(|it| &it.exit)
     }
 }
@@ -128,7 +133,7 @@ impl Visitor {
     fn revisit(&self, exit: &Arc<str>, pause: Pause) -> Revisit {
         Revisit {
             looks_like_limit: pause.looks_like_limit(),
-            due_at: time(self.revisit_at),
+            due_at: sortable_time(self.revisit_at),
             exit: Arc::clone(exit),
         }
     }
@@ -149,6 +154,6 @@ impl Visitor {
 }
 
 /// Seconds in a form that can be sorted.
-fn time(seconds: f64) -> Duration {
+fn sortable_time(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds).unwrap_or_default()
 }
