@@ -14,20 +14,24 @@ use crate::error::{ApiError, MAX_REPORTED, excerpt};
 /// Maximum nesting of a body.
 const MAX_DEPTH: usize = 128;
 
-/// Most bytes of all keys and strings of a body. Only YAML can have more than the body itself, because its aliases repeat them.
+/// The limit on the bytes of all keys and strings of a body. Only in YAML can these be more than the size of the body,
+/// because aliases repeat them.
 const MAX_TEXT_BYTES: usize = 6 << 20;
 
-/// The number of nodes by which the YAML parser's limit exceeds ours. The parser buffers a key that is a list or a map
-/// before we can count it, so it needs a limit of its own, in which keys count too.
+/// The number of nodes by which the YAML parser's own limit is higher than our `max_values`.
+///
+/// The parser needs that limit because it buffers a key that is a list or a map before we can count it. It also counts
+/// keys as nodes, whereas we count only values.
 const ROOM_FOR_YAML_KEYS: usize = 20_000;
 
-/// Most keys and values of a YAML body that has merge keys.
+/// The largest number of keys and values in a YAML body that has merge keys (`<<`).
 const MAX_NODES_WITH_MERGE_KEYS: usize = 1000;
 
-/// Most bytes of the keys and values of a YAML body that has merge keys.
+/// The limit on the bytes of all keys and values in a YAML body that has merge keys.
 const MAX_TEXT_BYTES_WITH_MERGE_KEYS: usize = 256 << 10;
 
-/// Most tokens of a YAML body that the parser remembers for aliases. It remembers a token once for each anchor around it.
+/// The largest number of tokens that the YAML parser may remember in order to expand aliases. It remembers a token once
+/// for each anchor that encloses the token.
 const MAX_ANCHORED_TOKENS: usize = 100_000;
 
 /// A decoded body.
@@ -48,7 +52,8 @@ pub(crate) enum Format {
     Protobuf,
 }
 
-/// Decodes a whole body. A value takes up to two hundred times as much memory as its text, so their number has a limit.
+/// Decodes a whole body, which may have at most `max_values` values. The limit exists because a decoded value can take
+/// two hundred times as much memory as its text.
 ///
 /// # Errors
 /// 400 with the position of the syntax error, 413 for more than `max_values` values.
@@ -77,8 +82,8 @@ fn read_json(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
     Ok(value)
 }
 
-/// The parser copies the value of a merge key (`<<`) once for each merge key around it. So a server with a limit of values
-/// accepts these keys only in small documents.
+/// Parses a YAML body. If the number of values is limited, only a small document may have merge keys (`<<`), because the
+/// parser copies the value of a merge key once for each merge key that encloses it.
 fn read_yaml(body: &[u8], progress: &mut Progress) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
     let read = |progress: &mut Progress, merge_keys, budget| {
@@ -125,11 +130,15 @@ fn malformed(error: &dyn fmt::Display) -> ApiError {
     ApiError::bad_request(format!("the object provided is unrecognized: {error}"))
 }
 
-/// Where a value is in the document. It becomes a text only for an error, because a key can be long.
+/// The position of a value in a document, which is displayed like `spec.ports[0].name`.
+///
+/// Each step borrows its parent, so nothing is allocated until a message needs the text. Long keys are shortened then.
 #[derive(Clone, Copy)]
-enum Path<'a> {
+pub(crate) enum Path<'a> {
     Root,
+    /// The member of an object that has this key.
     Key(&'a Self, &'a str),
+    /// The item of a list that has this index.
     Index(&'a Self, usize),
 }
 
@@ -141,6 +150,12 @@ impl fmt::Display for Path<'_> {
             Self::Key(parent, key) => write!(f, "{parent}.{}", excerpt(key)),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
+    }
+}
+
+impl From<Path<'_>> for String {
+    fn from(path: Path<'_>) -> Self {
+        path.to_string()
     }
 }
 
@@ -304,6 +319,7 @@ mod tests {
 
     #[test]
     fn every_value_counts_towards_the_limit() {
+        // The body has six values: two objects, the list, 1, null and "c". Keys do not count.
         let body = br#"{"a": [1, null, {"b": "c"}]}"#;
         for format in [Format::Json, Format::Yaml] {
             let decoded = super::decode(body, format, 6).unwrap();
@@ -324,6 +340,7 @@ mod tests {
 
     #[test]
     fn aliases_cannot_repeat_a_long_text_without_limit() {
+        // The 70 aliases expand to 7 MB, which is more than `MAX_TEXT_BYTES`.
         let body = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(70));
         let refusal = decode(body.as_bytes(), Format::Yaml).unwrap_err();
         assert!(refusal.to_string().contains("aliases expand"), "{refusal}");

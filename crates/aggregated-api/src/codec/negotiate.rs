@@ -82,7 +82,8 @@ impl Negotiated {
     pub(crate) fn new(headers: &HeaderMap, query: &Query, kind: ResponseKind) -> Self {
         let success = negotiate(headers, query, kind);
         let error = match &success {
-            // An error would get the same representation. A watch is different: its errors can be YAML.
+            // Negotiating again would give the same result. That is not true for a watch, whose errors can be YAML
+            // although its events cannot.
             Ok(chosen) if chosen.view == View::Whole && kind != ResponseKind::Watch => {
                 Some(*chosen)
             },
@@ -198,7 +199,8 @@ fn negotiate(
     )))
 }
 
-/// Whether JSON is indented. Without the parameter `pretty`, it is for curl, wget and browsers, whose output people read.
+/// Whether JSON is indented. The parameter `pretty` decides. If it is absent, JSON is indented for curl, wget and
+/// browsers, because people read their output.
 fn wants_indentation(headers: &HeaderMap, query: &Query) -> bool {
     if let Some(text) = query.get("pretty").filter(|text| !text.is_empty()) {
         // These are the true values of Go's `strconv.ParseBool`.
@@ -321,6 +323,7 @@ mod tests {
     fn clients_of_kubernetes_get_what_they_accept() {
         use Format::{Json, Protobuf, Yaml};
         use MetaVersion::{V1, V1Beta1};
+        // This is what `kubectl get` accepts.
         let table = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         // This is what the garbage collector accepts.
         let gc = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";

@@ -17,9 +17,9 @@ const APPLY: &str = "application/apply-patch+yaml";
 /// Most operations in a JSON patch.
 const MAX_OPERATIONS: usize = 10_000;
 
-/// Most bytes that all `copy` operations of a patch may add, as kube-apiserver's `JSONPatchMaxCopyBytes`. Each operation can
-/// double the document.
-const MAX_COPIED: usize = 3 * 1024 * 1024;
+/// The limit on the bytes that all `copy` operations of a patch may add, like kube-apiserver's `JSONPatchMaxCopyBytes`.
+/// It is needed because each copy can double the document.
+const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Deepest nesting of a patched document. serde_json cannot read deeper ones from the store.
 const MAX_DEPTH: usize = 127;
 
@@ -100,7 +100,8 @@ pub(crate) fn decode_json_patch(
     body: &[u8],
     max_values: usize,
 ) -> Result<json_patch::Patch, ApiError> {
-    // This pass only counts the values. The next one describes a malformed patch better.
+    // This first parse only checks the number of values. Syntax errors are left to the second one, which describes them
+    // better.
     if let Err(error) = decode(body, Format::Json, max_values)
         && is_too_large(&error)
     {
@@ -130,7 +131,7 @@ fn apply(
     patch: &json_patch::Patch,
     max_values: usize,
 ) -> Result<(), ApiError> {
-    let mut copied = 0;
+    let mut copied_bytes = 0;
     let mut copied_values = 0;
     // `depth` is an upper bound of the document's depth. The exact depth is computed only when the bound exceeds the limit.
     let mut depth = depth_of(document);
@@ -142,10 +143,10 @@ fn apply(
             if copied_values > max_values {
                 return Err(ApiError::too_many_values(max_values));
             }
-            copied += value.to_string().len();
-            if copied > MAX_COPIED {
+            copied_bytes += value.to_string().len();
+            if copied_bytes > MAX_COPIED_BYTES {
                 return Err(refused(&format!(
-                    "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit {MAX_COPIED}"
+                    "Unable to complete the copy, the accumulated size increase of copy is {copied_bytes}, exceeding the limit {MAX_COPIED_BYTES}"
                 )));
             }
         }
@@ -174,6 +175,7 @@ fn refused(why: &str) -> ApiError {
 
 /// An upper bound of the depth that an operation can produce in a document of depth `before`.
 fn depth_after(operation: &PatchOperation, before: usize) -> usize {
+    // A value at `from` has at most `before - from.count()` levels, and is put `to.count()` levels deep.
     let moved = |from: &json_patch::jsonptr::Pointer, to: &json_patch::jsonptr::Pointer| {
         to.count() + before.saturating_sub(from.count())
     };
@@ -225,6 +227,7 @@ mod tests {
     #[test]
     fn the_limit_counts_all_copies_together() {
         let copy = |i| json!({"op": "copy", "from": "/a", "path": format!("/b{i}")});
+        // Each copy adds 1 MiB and two quotes, so the third one exceeds the limit of 3 MiB.
         let document = || json!({"a": "x".repeat(1024 * 1024)});
         assert!(patched(document(), &[copy(1), copy(2)]).is_ok());
         assert!(patched(document(), &[copy(1), copy(2), copy(3)]).is_err());

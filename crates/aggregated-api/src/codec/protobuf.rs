@@ -2,8 +2,8 @@
 //! or YAML.
 //!
 //! kube-controller-manager needs metadata in protobuf. With JSON, client-go fills in the kind of the objects in a list, but
-//! not of those in a watch. The controller manager compares the two to detect inconsistent caches, and would
-//! end its process.
+//! not of those in a watch. The controller manager compares listed and watched objects to detect inconsistent caches, so
+//! it would find a difference and exit.
 //!
 //! Fields are numbered as in `k8s.io/apimachinery/pkg/apis/meta/v1/generated.proto` and
 //! `k8s.io/apimachinery/pkg/runtime/generated.proto`.
@@ -43,6 +43,7 @@ pub(crate) fn encode(value: &Value) -> Result<Bytes, serde_json::Error> {
     Ok(envelope(type_of("apiVersion"), kind, raw).into())
 }
 
+/// Wraps the encoded message `raw` as Kubernetes does: the magic bytes, and then an [`Unknown`] that names its type.
 fn envelope(api_version: String, kind: String, raw: Vec<u8>) -> Vec<u8> {
     let type_meta = Some(TypeMeta { api_version, kind });
     [MAGIC, &Unknown { type_meta, raw }.encode_to_vec()].concat()
@@ -56,8 +57,8 @@ pub(crate) fn encode_event(kind: &str, object: &Value) -> Result<Bytes, serde_js
     event_frame(kind, encode(object)?.into())
 }
 
-/// Encodes a watch event with the metadata of an object in JSON. kube-controller-manager gets one for every write, so this
-/// skips the rest of the object.
+/// Encodes a watch event that has only the metadata of `object`, which is given as JSON. The rest of the object is not
+/// decoded, because kube-controller-manager gets such an event for every write.
 ///
 /// # Errors
 /// The metadata is invalid.
@@ -74,6 +75,7 @@ pub(crate) fn encode_metadata_event(
     )
 }
 
+/// Encodes a watch event of the type `kind`, such as `ADDED`, after four bytes with its length.
 fn event_frame(kind: &str, raw: Vec<u8>) -> Result<Bytes, serde_json::Error> {
     let event = WatchEvent {
         kind: kind.to_owned(),
@@ -224,7 +226,7 @@ struct ManagedFieldsEntry {
     subresource: String,
 }
 
-/// Contains JSON.
+/// The fields that a manager owns. Even in protobuf, they are encoded as JSON.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct FieldsV1 {
     #[prost(bytes = "vec", tag = "1")]
@@ -380,7 +382,7 @@ mod tests {
     }
 
     /// Decodes an envelope, and checks its kind.
-    fn opened<M: Message + Default>(bytes: &[u8], kind: &str) -> M {
+    fn decode_envelope<M: Message + Default>(bytes: &[u8], kind: &str) -> M {
         let envelope = Unknown::decode(bytes.strip_prefix(MAGIC).unwrap()).unwrap();
         assert_eq!(envelope.type_meta.unwrap().kind, kind);
         M::decode(envelope.raw.as_slice()).unwrap()
@@ -395,7 +397,10 @@ mod tests {
         let kind = value["kind"].as_str().unwrap();
         let theirs = BASE64_STANDARD.decode(apimachinery).unwrap();
         let ours = encode(value).unwrap();
-        assert_eq!(opened::<M>(&ours, kind), opened::<M>(&theirs, kind));
+        assert_eq!(
+            decode_envelope::<M>(&ours, kind),
+            decode_envelope::<M>(&theirs, kind)
+        );
     }
 
     #[test]
@@ -417,7 +422,10 @@ mod tests {
             assert_eq!(usize::try_from(length).unwrap(), event.len());
             let event = WatchEvent::decode(event).unwrap();
             assert_eq!(event.kind, "BOOKMARK");
-            opened::<PartialObjectMetadata>(&event.object.unwrap().raw, "PartialObjectMetadata")
+            decode_envelope::<PartialObjectMetadata>(
+                &event.object.unwrap().raw,
+                "PartialObjectMetadata",
+            )
         };
         assert_eq!(metadata_in(&ours), metadata_in(&theirs));
     }

@@ -9,8 +9,7 @@ const SKEW_SECONDS: i64 = 1;
 /// steps are those of `HumanDuration` in `k8s.io/apimachinery/pkg/util/duration`.
 pub(crate) fn human_age(then: Timestamp, now: Timestamp) -> String {
     let age = now.duration_since(then);
-    let seconds = age.as_secs();
-    if seconds < -SKEW_SECONDS {
+    if age.as_secs() < -SKEW_SECONDS {
         return "<invalid>".to_owned();
     }
     let age = age.max(SignedDuration::ZERO);

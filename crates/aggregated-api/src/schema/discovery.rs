@@ -150,14 +150,14 @@ impl GroupVersionDiscovery {
                         .subresources
                         .iter()
                         .map(|sub| {
-                            let mut kind = response_kind(&sub.kind);
+                            let mut body_kind = response_kind(&sub.kind);
                             if let Some((group, version)) = sub.group_version {
-                                kind["group"] = json!(group);
-                                kind["version"] = json!(version);
+                                body_kind["group"] = json!(group);
+                                body_kind["version"] = json!(version);
                             }
                             json!({
                                 "subresource": sub.name,
-                                "responseKind": kind,
+                                "responseKind": body_kind,
                                 "verbs": sub.verbs,
                             })
                         })
@@ -206,7 +206,7 @@ impl<'a> GroupDiscovery<'a> {
         document
     }
 
-    /// The group in the list of groups.
+    /// The entry of this group in an `APIGroupList`.
     fn entry(&self) -> Value {
         let versions: Vec<_> = self
             .versions
@@ -225,6 +225,7 @@ impl<'a> GroupDiscovery<'a> {
         })
     }
 
+    /// The entry of this group in aggregated discovery.
     fn aggregated(&self) -> Value {
         let versions: Vec<_> = self
             .versions

@@ -93,7 +93,7 @@ fn validate_finalizers(meta: &ObjectMeta, errors: &mut FieldErrors) {
 fn validate_owners(meta: &ObjectMeta, errors: &mut FieldErrors) {
     let mut controllers = 0;
     for (index, owner) in meta.owner_references.iter().flatten().enumerate() {
-        let at = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
+        let path_of = |field: &str| format!("metadata.ownerReferences[{index}].{field}");
         for (field, value) in [
             ("apiVersion", &owner.api_version),
             ("kind", &owner.kind),
@@ -101,21 +101,23 @@ fn validate_owners(meta: &ObjectMeta, errors: &mut FieldErrors) {
             ("uid", &owner.uid),
         ] {
             if value.is_empty() {
-                errors.push(FieldError::required(at(field), "must not be empty"));
+                errors.push(FieldError::required(path_of(field), "must not be empty"));
             }
         }
-        let version = owner.api_version.split_once('/');
-        if version.is_some_and(|(_, version)| version.is_empty() || version.contains('/')) {
+        let group_and_version = owner.api_version.split_once('/');
+        let is_malformed = group_and_version
+            .is_some_and(|(_, version)| version.is_empty() || version.contains('/'));
+        if is_malformed {
             let why = "must be <group>/<version> or <version>";
             errors.push(FieldError::invalid(
-                at("apiVersion"),
+                path_of("apiVersion"),
                 &owner.api_version,
                 why,
             ));
         }
         if owner.api_version == "v1" && owner.kind == "Event" {
             errors.push(FieldError::invalid(
-                at("kind"),
+                path_of("kind"),
                 &owner.kind,
                 "/v1, Kind=Event is disallowed from being an owner",
             ));

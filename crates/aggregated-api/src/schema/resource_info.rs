@@ -183,8 +183,8 @@ fn whole_schema(declared: &Value) -> Value {
     whole
 }
 
-/// The schema of a subresource's body, for the OpenAPI documents and for validation. In `metadata` and `status`, which
-/// the server owns, only unknown fields are checked.
+/// Returns the schema of a subresource's body twice: as JSON for the OpenAPI documents, and parsed for validation. In
+/// `metadata` and `status`, which the server owns, validation only looks for unknown fields.
 pub(crate) fn body_schema<B: JsonSchema>(kind: &str) -> Result<(Value, Schema), InvalidResource> {
     let mut schema = SchemaSettings::openapi3()
         .with(|settings| settings.inline_subschemas = true)

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::{Map, Value};
 
+use crate::codec::decode::Path;
 use crate::error::{
     FieldError, FieldErrors, MAX_LIST_BYTES, MAX_QUOTED_BYTES, MAX_REPORTED, abridged,
 };
@@ -46,28 +47,10 @@ impl Type {
 /// The fields that [`Schema::prune`] has removed.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownFields {
-    /// The paths of the first ones.
+    /// The paths of the first [`MAX_REPORTED`] removed fields.
     pub(crate) paths: Vec<String>,
-    /// The number of the others.
+    /// The number of further removed fields.
     pub(crate) omitted: usize,
-}
-
-/// Where a value is in an object. It becomes a text only for a message, so valid fields cost no allocation.
-#[derive(Clone, Copy)]
-enum Path<'a> {
-    Root,
-    Field(&'a Self, &'a str),
-    Item(&'a Self, usize),
-}
-
-impl From<Path<'_>> for String {
-    fn from(path: Path<'_>) -> Self {
-        match path {
-            Path::Root => Self::new(),
-            Path::Field(parent, name) => join(&Self::from(*parent), name),
-            Path::Item(parent, index) => format!("{}[{index}]", Self::from(*parent)),
-        }
-    }
 }
 
 /// A node of a structural schema.
@@ -78,8 +61,8 @@ pub(crate) struct Schema {
     int_or_string: bool,
     preserve_unknown: bool,
     default: Option<Value>,
-    /// The allowed values, from `enum`.
-    options: Option<Vec<Value>>,
+    /// The values that the keyword `enum` allows.
+    allowed_values: Option<Vec<Value>>,
     minimum: Option<f64>,
     maximum: Option<f64>,
     min_length: Option<u64>,
@@ -137,7 +120,7 @@ impl Schema {
                 },
                 "nullable" => parsed.nullable = value == &Value::Bool(true),
                 "default" => parsed.default = Some(value.clone()),
-                "enum" => parsed.options = value.as_array().cloned(),
+                "enum" => parsed.allowed_values = value.as_array().cloned(),
                 "minimum" => parsed.minimum = value.as_f64(),
                 "maximum" => parsed.maximum = value.as_f64(),
                 "minLength" => parsed.min_length = value.as_u64(),
@@ -219,7 +202,8 @@ impl Schema {
                     for name in names {
                         object.remove(&name);
                         if unknown.paths.len() < MAX_REPORTED {
-                            // As in kube-apiserver, a warning quotes a long name whole while there is room for it.
+                            // As in kube-apiserver, a warning quotes even a long name in full, so this limit is higher
+                            // than that of `join`.
                             let field = join_within(&String::from(path), &name, MAX_LIST_BYTES);
                             unknown.paths.push(field);
                         } else {
@@ -229,14 +213,14 @@ impl Schema {
                 }
                 for (name, child) in object.iter_mut() {
                     if let Some(schema) = self.child(name) {
-                        schema.prune_at(child, Path::Field(&path, name), unknown);
+                        schema.prune_at(child, Path::Key(&path, name), unknown);
                     }
                 }
             },
             Value::Array(items) => {
                 if let Some(schema) = &self.items {
                     for (index, item) in items.iter_mut().enumerate() {
-                        schema.prune_at(item, Path::Item(&path, index), unknown);
+                        schema.prune_at(item, Path::Index(&path, index), unknown);
                     }
                 }
             },
@@ -244,6 +228,7 @@ impl Schema {
         }
     }
 
+    /// The schema of the field `name` of an object.
     fn child(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(self.additional.as_deref())
     }
@@ -276,6 +261,8 @@ impl Schema {
         }
     }
 
+    /// Removes the declared fields that are null, unless they are both required and nullable. Then adds the defaults of
+    /// absent fields.
     fn default_object(&self, object: &mut Map<String, Value>) {
         object.retain(|name, value| {
             let keeps_null = |schema: &Self| schema.nullable && self.required.contains(name);
@@ -312,13 +299,13 @@ impl Schema {
                 &type_name(value),
                 &format!(
                     "{} in body must be of type {wanted}: {:?}",
-                    place(path),
+                    name_in_message(path),
                     type_name(value)
                 ),
             ));
             return;
         }
-        if let Some(options) = &self.options
+        if let Some(options) = &self.allowed_values
             && !options.contains(value)
         {
             let supported: Vec<_> = options
@@ -331,31 +318,33 @@ impl Schema {
             Value::Number(number) => self.validate_number(number, path, errors),
             Value::String(text) => errors.extend(self.string_error(text, path)),
             Value::Array(items) => {
-                let count = count(items.len());
+                let count = to_u64(items.len());
                 if let Some(max) = self.max_items.filter(|max| count > *max) {
                     errors.push(FieldError::too_many(path, count, max));
                     return;
                 }
                 if let Some(min) = self.min_items.filter(|min| count < *min) {
-                    let detail =
-                        format!("{} in body should have at least {min} items", place(path));
+                    let detail = format!(
+                        "{} in body should have at least {min} items",
+                        name_in_message(path)
+                    );
                     errors.push(FieldError::invalid(path, &count, &detail));
                 }
                 if let Some(schema) = &self.items {
                     for (index, item) in items.iter().enumerate() {
-                        schema.validate_at(item, Path::Item(&path, index), errors);
+                        schema.validate_at(item, Path::Index(&path, index), errors);
                     }
                 }
             },
             Value::Object(object) => {
                 for name in &self.required {
                     if !object.contains_key(name) {
-                        errors.push(FieldError::required(Path::Field(&path, name), ""));
+                        errors.push(FieldError::required(Path::Key(&path, name), ""));
                     }
                 }
                 for (name, child) in object {
                     if let Some(schema) = self.child(name) {
-                        schema.validate_at(child, Path::Field(&path, name), errors);
+                        schema.validate_at(child, Path::Key(&path, name), errors);
                     }
                 }
             },
@@ -390,14 +379,14 @@ impl Schema {
         if let Some(min) = self.minimum.filter(|min| n < *min) {
             let detail = format!(
                 "{} in body should be greater than or equal to {min}",
-                place(path)
+                name_in_message(path)
             );
             errors.push(FieldError::invalid(path, number, &detail));
         }
         if let Some(max) = self.maximum.filter(|max| n > *max) {
             let detail = format!(
                 "{} in body should be less than or equal to {max}",
-                place(path)
+                name_in_message(path)
             );
             errors.push(FieldError::invalid(path, number, &detail));
         }
@@ -405,7 +394,7 @@ impl Schema {
 
     /// The first error of a string, as in `k8s.io/kube-openapi/pkg/validation/validate`.
     fn string_error(&self, text: &str, path: Path<'_>) -> Option<FieldError> {
-        let length = count(text.chars().count());
+        let length = to_u64(text.chars().count());
         if let Some(max) = self.max_length.filter(|max| length > *max) {
             return Some(FieldError::too_long(path, max));
         }
@@ -417,7 +406,7 @@ impl Schema {
             let pattern = self.pattern.as_ref().filter(|p| !p.is_match(text))?;
             format!("should match '{pattern}'")
         };
-        let detail = format!("{} in body {rule}", place(path));
+        let detail = format!("{} in body {rule}", name_in_message(path));
         Some(FieldError::invalid(path, &text, &detail))
     }
 }
@@ -429,11 +418,11 @@ fn whole_number(value: &Value) -> Option<i64> {
     text.parse().ok()
 }
 
-fn count(n: usize) -> u64 {
+fn to_u64(n: usize) -> u64 {
     u64::try_from(n).unwrap_or(u64::MAX)
 }
 
-/// The path of a field, for messages.
+/// Appends the name of a field to a path. A long name is shortened.
 fn join(path: &str, name: &str) -> String {
     join_within(path, name, MAX_QUOTED_BYTES)
 }
@@ -449,7 +438,7 @@ fn join_within(path: &str, name: &str, max_bytes: usize) -> String {
 }
 
 /// How a message names the value at a path.
-fn place(path: Path<'_>) -> String {
+fn name_in_message(path: Path<'_>) -> String {
     let text = String::from(path);
     if text.is_empty() {
         "value".to_owned()

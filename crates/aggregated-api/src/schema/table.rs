@@ -84,12 +84,17 @@ impl Column {
         })
     }
 
+    /// The value of this column for an object. A date is shown as its age at the time `now`.
     fn cell(&self, object: &Value, now: Timestamp) -> Value {
         let found: Vec<_> = self.path.query(object).into_iter().collect();
         let Some(first) = found.first() else {
             // The object of a watch's bookmark event has no name, so its name is shown as empty.
-            let named = self.definition.format == "name";
-            return if named { Value::from("") } else { Value::Null };
+            let is_name_column = self.definition.format == "name";
+            return if is_name_column {
+                Value::from("")
+            } else {
+                Value::Null
+            };
         };
         match self.definition.ty.as_str() {
             "integer" | "number" | "boolean" => (*first).clone(),
@@ -184,6 +189,7 @@ mod tests {
             "metadata": {"name": "x", "creationTimestamp": "1970-01-01T00:00:00Z"},
             "status": {"active": 0, "conditions": [{"type": "Other", "status": "False"}, {"type": "Bound", "status": "True"}]},
         });
+        let with_definitions = true;
         let table = table(
             MetaVersion::V1,
             &columns,
@@ -191,7 +197,7 @@ mod tests {
             &json!({"resourceVersion": "7"}),
             IncludeObject::Metadata,
             Timestamp::from_second(90).unwrap(),
-            true,
+            with_definitions,
         );
         assert_eq!(
             table["rows"][0]["cells"],
@@ -204,7 +210,7 @@ mod tests {
     #[test]
     fn the_bookmark_after_the_initial_events_always_has_its_annotation() {
         let columns = Column::all(Vec::new()).unwrap();
-        for (annotations, object) in [
+        for (annotations, included_kind) in [
             (json!({}), Value::Null),
             (
                 json!({INITIAL_EVENTS_END: "true"}),
@@ -212,6 +218,7 @@ mod tests {
             ),
         ] {
             let bookmark = json!({"metadata": {"annotations": annotations}});
+            let with_definitions = false;
             let table = table(
                 MetaVersion::V1Beta1,
                 &columns,
@@ -219,11 +226,11 @@ mod tests {
                 &json!({}),
                 IncludeObject::None,
                 Timestamp::UNIX_EPOCH,
-                false,
+                with_definitions,
             );
             assert_eq!(table["apiVersion"], "meta.k8s.io/v1beta1");
             assert_eq!(table["rows"][0]["cells"], json!(["", null]));
-            assert_eq!(table["rows"][0]["object"]["kind"], object);
+            assert_eq!(table["rows"][0]["object"]["kind"], included_kind);
         }
     }
 

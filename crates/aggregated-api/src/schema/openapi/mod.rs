@@ -15,11 +15,13 @@ use super::discovery::{GroupVersionDiscovery, ServedKind};
 pub(super) use shared::add_merge_rules;
 pub(crate) use walk::collapse;
 
+/// The prefix of the definition names of the standard types of `meta.k8s.io`.
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
-const API_VERSION: &str = "Group and version of this representation.";
-const KIND: &str = "Kind of this representation.";
+const API_VERSION_DESCRIPTION: &str = "Group and version of this representation.";
+const KIND_DESCRIPTION: &str = "Kind of this representation.";
 
-/// `reversed.group.version.Kind`, as for CustomResourceDefinitions.
+/// The name of a kind's definition, such as `com.example.crawl.v1.Proxy`. The group is reversed, as for
+/// CustomResourceDefinitions.
 fn definition_name(group: &str, version: &str, kind: &str) -> String {
     let reversed: Vec<_> = group.split('.').rev().collect();
     format!("{}.{version}.{kind}", reversed.join("."))
@@ -84,8 +86,9 @@ fn add_schemas(schemas: &mut Map<String, Value>, gv: &GroupVersionDiscovery, kin
     // Adds what every kind has: `apiVersion`, `kind` and `metadata`.
     let with_standard_fields = |mut schema: Value, kind: &str, metadata: Value| {
         schema["x-kubernetes-group-version-kind"] = gvk(kind);
-        schema["properties"]["apiVersion"] = json!({"type": "string", "description": API_VERSION});
-        schema["properties"]["kind"] = json!({"type": "string", "description": KIND});
+        schema["properties"]["apiVersion"] =
+            json!({"type": "string", "description": API_VERSION_DESCRIPTION});
+        schema["properties"]["kind"] = json!({"type": "string", "description": KIND_DESCRIPTION});
         schema["properties"]["metadata"] = metadata;
         schema
     };

@@ -42,7 +42,7 @@ const LIST_OR_WATCH: Operation = Operation {
     action: "list",
     id: ("list", ""),
     description: "list or watch objects of kind {kind}",
-    query: LIST,
+    query: LIST_PARAMETERS,
     request: Body::Nothing,
     response: ("200", Body::List),
 };
@@ -52,11 +52,11 @@ const CREATE: Operation = Operation {
     action: "post",
     id: ("create", ""),
     description: "create a {kind}",
-    query: WRITE,
+    query: WRITE_PARAMETERS,
     request: Body::Object,
     response: ("201", Body::Object),
 };
-const COLLECTION: [Operation; 3] = [
+const COLLECTION_OPERATIONS: [Operation; 3] = [
     LIST_OR_WATCH,
     CREATE,
     Operation {
@@ -65,7 +65,7 @@ const COLLECTION: [Operation; 3] = [
         action: "deletecollection",
         id: ("delete", "Collection"),
         description: "delete a collection of {kind}",
-        query: DELETE,
+        query: DELETE_PARAMETERS,
         request: Body::Nothing,
         response: ("200", Body::List),
     },
@@ -86,7 +86,7 @@ const REPLACE: Operation = Operation {
     action: "put",
     id: ("replace", ""),
     description: "replace the specified {kind}",
-    query: WRITE,
+    query: WRITE_PARAMETERS,
     request: Body::Object,
     response: ("200", Body::Object),
 };
@@ -100,7 +100,7 @@ const PATCH: Operation = Operation {
     request: Body::Patch,
     response: ("200", Body::Object),
 };
-const SUBRESOURCE: [Operation; 4] = [
+const SUBRESOURCE_OPERATIONS: [Operation; 4] = [
     Operation {
         description: "create {subresource} of the specified {kind}",
         ..CREATE
@@ -118,7 +118,7 @@ const SUBRESOURCE: [Operation; 4] = [
         ..PATCH
     },
 ];
-const OBJECT: [Operation; 4] = [
+const OBJECT_OPERATIONS: [Operation; 4] = [
     READ,
     REPLACE,
     PATCH,
@@ -128,7 +128,7 @@ const OBJECT: [Operation; 4] = [
         action: "delete",
         id: ("delete", ""),
         description: "delete a {kind}",
-        query: DELETE,
+        query: DELETE_PARAMETERS,
         request: Body::DeleteOptions,
         response: ("200", Body::Status),
     },
@@ -154,8 +154,8 @@ const FORCE: Parameter = (
     "boolean",
     "Only for server-side apply: take conflicting fields from their managers.",
 );
-const WRITE: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
-const LIST: &[Parameter] = &[
+const WRITE_PARAMETERS: &[Parameter] = &[DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
+const LIST_PARAMETERS: &[Parameter] = &[
     (
         "allowWatchBookmarks",
         "boolean",
@@ -187,7 +187,7 @@ const LIST: &[Parameter] = &[
     ("timeoutSeconds", "integer", "Duration of a watch."),
     ("watch", "boolean", "Stream changes instead of listing."),
 ];
-const DELETE: &[Parameter] = &[
+const DELETE_PARAMETERS: &[Parameter] = &[
     DRY_RUN,
     (
         "gracePeriodSeconds",
@@ -218,6 +218,7 @@ pub(super) fn add(paths: &mut Map<String, Value>, gv: &GroupVersionDiscovery, ki
         (format!("{base}/{plural}"), "")
     };
     let object = format!("{collection}/{{name}}");
+    // Adds a path with those of `operations` whose verb is in `verbs`. A path without any is left out.
     let mut add =
         |path: &str, operations: &[Operation], endpoint: &Endpoint<'_>, verbs: &[&str]| {
             let served: Vec<_> = operations
@@ -239,8 +240,8 @@ pub(super) fn add(paths: &mut Map<String, Value>, gv: &GroupVersionDiscovery, ki
         scope,
         suffix: String::new(),
     };
-    add(&collection, &COLLECTION, &endpoint, &kind.verbs);
-    add(&object, &OBJECT, &endpoint, &kind.verbs);
+    add(&collection, &COLLECTION_OPERATIONS, &endpoint, &kind.verbs);
+    add(&object, &OBJECT_OPERATIONS, &endpoint, &kind.verbs);
     if info.namespaced {
         let all_namespaces = Endpoint {
             scope: "",
@@ -260,11 +261,11 @@ pub(super) fn add(paths: &mut Map<String, Value>, gv: &GroupVersionDiscovery, ki
             suffix: capitalised(sub.name),
         };
         let path = format!("{object}/{}", sub.name);
-        add(&path, &SUBRESOURCE, &endpoint, &sub.verbs);
+        add(&path, &SUBRESOURCE_OPERATIONS, &endpoint, &sub.verbs);
     }
 }
 
-/// A path with operations.
+/// What the descriptions of all operations at one path have in common.
 struct Endpoint<'a> {
     gv: &'a GroupVersionDiscovery,
     kind: &'a ServedKind,
@@ -272,9 +273,9 @@ struct Endpoint<'a> {
     body: &'a str,
     /// Its group and version, if they differ from `gv`.
     group_version: Option<(&'static str, &'static str)>,
-    /// The part of operation ids before the kind.
+    /// The part of operation ids before the kind: `Namespaced` or nothing.
     scope: &'static str,
-    /// The part of operation ids after the kind.
+    /// The part of operation ids after the kind: the subresource, `ForAllNamespaces` or nothing.
     suffix: String,
 }
 

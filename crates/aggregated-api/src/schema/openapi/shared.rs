@@ -18,7 +18,8 @@ use super::{GroupVersionDiscovery, META};
 
 const AUTOSCALING: &str = "io.k8s.api.autoscaling.v1";
 
-/// The definitions for OpenAPI v3. `DeleteOptions` and `WatchEvent` also belong to each of `versions`.
+/// The shared definitions in the form of OpenAPI v3. `DeleteOptions` and `WatchEvent` are also declared as kinds of each
+/// of `versions`.
 pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Value> {
     let mut generator = SchemaSettings::openapi3()
         .with(|settings| settings.definitions_path = "/components/schemas".into())
@@ -43,20 +44,20 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
     ]);
     let mut definitions = generator.take_definitions(true);
     // Changes the definition of a type of `meta.k8s.io`.
-    let mut complete = |name: &str, change: &dyn Fn(&mut Value)| {
+    let mut amend = |name: &str, change: &dyn Fn(&mut Value)| {
         if let Some(definition) = definitions.get_mut(&format!("{META}.{name}")) {
             change(definition);
         }
     };
-    complete("Status", &|status| require_nothing(status, &["metadata"]));
-    complete("WatchEvent", &complete_event);
+    amend("Status", &|status| require_nothing(status, &["metadata"]));
+    amend("WatchEvent", &complete_event);
     for name in [
         "DeleteOptions",
         "StatusDetails",
         "ObjectMeta",
         "OwnerReference",
     ] {
-        complete(name, &|definition| add_merge_rules(name, definition));
+        amend(name, &|definition| add_merge_rules(name, definition));
     }
     // These types name the groups and versions in which they exist: the core group, and perhaps ours.
     for (kind, our_versions) in [
@@ -70,7 +71,7 @@ pub(super) fn definitions(versions: &[GroupVersionDiscovery]) -> Map<String, Val
                 .iter()
                 .map(|gv| json!({"group": gv.group, "version": gv.version, "kind": kind})),
         );
-        complete(kind, &|definition| {
+        amend(kind, &|definition| {
             definition["x-kubernetes-group-version-kind"] = json!(kinds);
         });
     }
@@ -131,6 +132,7 @@ fn require_nothing(definition: &mut Value, structs: &[&str]) {
     }
 }
 
+/// Adds to the definitions of `Scale` the defaults and the group-version-kind that they have in kube-apiserver.
 fn complete_scale(definitions: &mut Map<String, Value>) {
     if let Some(scale) = definitions.get_mut(&format!("{AUTOSCALING}.Scale")) {
         require_nothing(scale, &["metadata", "spec", "status"]);
@@ -156,7 +158,8 @@ fn complete_event(event: &mut Value) {
     event["required"] = json!(["type", "object"]);
 }
 
-/// Adds Go's zero values as defaults: to strings that are required or elements, and to structs that are elements.
+/// Adds Go's zero values as defaults. Required strings get `""`. So do strings in a list or map, and structs in a list or
+/// map get `{}`.
 fn add_defaults(node: &mut Map<String, Value>) {
     wrap_reference(node);
     let required = node.get("required").cloned().unwrap_or_default();

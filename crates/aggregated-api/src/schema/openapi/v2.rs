@@ -8,10 +8,11 @@ use super::walk::visit;
 /// (`k8s.io/apiserver/pkg/server/routes/openapi.go`).
 pub(super) fn downgrade(schema: &mut Value) {
     visit(schema, &|node| {
-        for unknown in ["nullable", "default", "anyOf", "oneOf", "not"] {
-            node.remove(unknown);
+        for keyword in ["nullable", "default", "anyOf", "oneOf", "not"] {
+            node.remove(keyword);
         }
-        // Clients that validate with v2, such as kubectl for a List, refuse every field that `properties` does not name.
+        // A node that keeps unknown fields must not list its properties. Clients that validate with v2, such as kubectl
+        // for a List, would refuse every field that `properties` does not name.
         let keeps_unknown =
             node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
         if keeps_unknown && node.contains_key("properties") {
@@ -51,12 +52,12 @@ fn downgrade_operation(operation: &mut Map<String, Value>) {
     let body = operation.remove("requestBody");
     if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
         downgrade_parameters(parameters);
-        if let Some((_, mut schema)) = body.as_ref().and_then(content) {
+        if let Some((_, mut schema)) = body.as_ref().and_then(media_types_and_schema) {
             downgrade(&mut schema);
             parameters.push(json!({"name": "body", "in": "body", "schema": schema}));
         }
     }
-    if let Some((media, _)) = body.as_ref().and_then(content) {
+    if let Some((media, _)) = body.as_ref().and_then(media_types_and_schema) {
         operation.insert("consumes".to_owned(), media);
     }
     operation.insert(
@@ -66,7 +67,8 @@ fn downgrade_operation(operation: &mut Map<String, Value>) {
     operation.insert("schemes".to_owned(), json!(["https"]));
     if let Some(Value::Object(responses)) = operation.get_mut("responses") {
         for response in responses.values_mut().filter_map(Value::as_object_mut) {
-            if let Some((_, mut schema)) = content(&Value::Object(response.clone())) {
+            if let Some((_, mut schema)) = media_types_and_schema(&Value::Object(response.clone()))
+            {
                 downgrade(&mut schema);
                 response.remove("content");
                 response.insert("schema".to_owned(), schema);
@@ -76,8 +78,8 @@ fn downgrade_operation(operation: &mut Map<String, Value>) {
 }
 
 /// Media types and schema of a request or response.
-fn content(of: &Value) -> Option<(Value, Value)> {
-    let content = of.get("content")?.as_object()?;
+fn media_types_and_schema(body: &Value) -> Option<(Value, Value)> {
+    let content = body.get("content")?.as_object()?;
     let media = content.keys().collect::<Vec<_>>();
     let schema = content.values().next()?.get("schema")?.clone();
     Some((json!(media), schema))
