@@ -1,7 +1,7 @@
 //! The watch cache: all stored objects in memory. One task applies the changes of the store to it.
 //!
-//! Reads see every acknowledged write, because they wait until the cache has reached the store's revision. Watchers read
-//! the history of their kind and have no queues.
+//! Reads see every acknowledged write, because they wait until the cache has reached the store's revision. Each kind also
+//! has a *history* of its recent changes. All watches of the kind read from it, so they need no queues of their own.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -91,6 +91,7 @@ impl StoreCache {
             writes: TaskTracker::new(),
             store: Arc::clone(&store),
         });
+        // Load the objects page by page.
         loop {
             for record in &listing.records {
                 let entry = Entry::decode(&record.key, &record.value, record.mod_revision)
@@ -116,7 +117,8 @@ impl StoreCache {
         let target = store.revision();
         let batches = store.watch(SERVED_PREFIX, revision);
         drop(tokio::spawn(follow_store(Arc::downgrade(&cache), batches)));
-        // This wait has no timeout, because on a busy node the history takes longer than `CATCH_UP_TIMEOUT`.
+        // Wait until the cache has replayed the history. There is no timeout, because on a busy node that takes longer
+        // than `CATCH_UP_TIMEOUT`.
         let mut reached = cache.revision.subscribe();
         tokio::select! {
             biased;
@@ -143,8 +145,8 @@ impl StoreCache {
         }
     }
 
-    /// Frees the changes up to and including a revision. Watches that resume before it read the store. Those that are
-    /// open and have not sent them yet end with 410.
+    /// Frees the cached changes up to and including `revision`. A watch that later resumes before that revision reads the
+    /// store. A watch that is open and has not sent these changes yet ends with 410.
     pub fn drop_history_until(&self, revision: Revision) {
         for kind in self.kinds.read().values() {
             kind.drop_history_until(revision);
@@ -230,12 +232,15 @@ impl StoreCache {
         }
     }
 
-    /// Returns the size of a namespace in bytes if it may not store more. It may use as much space as is left for all
-    /// others. Half of the store is reserved for history and for the store itself.
+    /// Returns the size of a namespace in bytes if it may not store more, and `None` otherwise.
+    ///
+    /// Objects may take half of the store's capacity, and the other half is for the history and the store itself. Of the
+    /// first half, a namespace may use as much as it leaves free for all other namespaces.
     pub(crate) fn namespace_over_limit(&self, namespace: &str) -> Option<usize> {
-        let most = usize::try_from(self.store.capacity_bytes() / 2).unwrap_or(usize::MAX);
+        let bytes_for_objects =
+            usize::try_from(self.store.capacity_bytes() / 2).unwrap_or(usize::MAX);
         let stored = self.stored_bytes.lock();
-        (!stored.allows(namespace, 0, most)).then(|| stored.held_by(namespace))
+        (!stored.allows(namespace, 0, bytes_for_objects)).then(|| stored.held_by(namespace))
     }
 
     /// Waits until the cache has every write that any replica acknowledged before this call.
@@ -298,7 +303,7 @@ impl<T: Send + 'static> Future for SpawnOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // It is taken, so that it is not spawned after a panic.
+        // The future is taken out while it is polled, so that `drop` does not spawn it if it panics.
         let Some(mut future) = self.0.take() else {
             return Poll::Pending;
         };
@@ -321,6 +326,7 @@ impl<T: Send + 'static> Drop for SpawnOnDrop<T> {
 /// The part of a key that all objects of its kind share: `/registry/<group>/<resource>/`.
 fn kind_prefix(key: &str) -> &str {
     let mut slashes = key.match_indices('/').map(|(at, _)| at);
+    // The prefix ends with the fourth slash.
     slashes.nth(3).map_or(key, |at| &key[..=at])
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Its users are controllers, and strategies, which are the hooks with which a kind customises its requests. Writes
 //! through a [`Collection`] skip validation and admission.
+//!
+//! A write can have [`TxnExtras`]: further conditions and changes that are committed in the same transaction, and a hook
+//! that is called after the commit.
 
 use std::sync::Arc;
 
@@ -150,7 +153,8 @@ impl<T: Object> Collection<T> {
     pub async fn create(&self, mut object: T, extras: TxnExtras) -> Result<Written<T>, ApiError> {
         self.set_system_fields(object.meta_mut());
         let key = self.key_of(&object);
-        self.put(object, key, 0, extras).await
+        let must_not_exist: Revision = 0;
+        self.put(object, key, must_not_exist, extras).await
     }
 
     /// Replaces an object, if its resourceVersion is still the latest. If it has `managedFields`, the changed fields go to
@@ -209,6 +213,7 @@ impl<T: Object> Collection<T> {
         self.kind.counts(namespace)
     }
 
+    /// Stores the object if its key is still at the revision `read_at`.
     async fn put(
         &self,
         mut object: T,
@@ -275,13 +280,13 @@ async fn write(
         on_commit,
     } = extras;
     compares.push(Compare::ModRevision(Arc::clone(&key), read_at));
-    let deletes = value.is_none();
+    let is_deletion = value.is_none();
     ops.push(match value {
         Some(value) => Op::Put(Arc::clone(&key), value),
         None => Op::Delete(Arc::clone(&key)),
     });
-    let puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
-    let compares_for_retry = (deletes && puts).then(|| compares.clone());
+    let has_puts = ops.iter().any(|op| matches!(op, Op::Put(..)));
+    let compares_for_retry = (is_deletion && has_puts).then(|| compares.clone());
     let result = store.txn(compares, ops).await;
     let outcome = match (result, compares_for_retry) {
         // A full etcd rejects every put, but deletions free space. So the object is deleted without the extras, whose
@@ -297,7 +302,7 @@ async fn write(
     Ok(outcome)
 }
 
-/// Marks an object as deleted, because finalizers keep it.
+/// Marks an object as being deleted. It stays in the store until its finalizers are removed.
 pub(super) fn set_deletion_timestamp(meta: &mut ObjectMeta, now: jiff::Timestamp) {
     meta.deletion_timestamp = Some(Time(whole_seconds(now)));
     meta.deletion_grace_period_seconds = Some(0);

@@ -1,5 +1,7 @@
 //! Kinds whose objects are computed for each request, as those of `metrics.k8s.io` and `authorization.k8s.io`. They are
 //! not stored, so they have no resourceVersion and cannot be watched.
+//!
+//! The server's author supplies the code that computes them, as a [`ReadStrategy`] or a [`ReviewStrategy`].
 
 use std::sync::Arc;
 
@@ -83,11 +85,11 @@ impl<T: Object> ComputedResource<T> {
         };
         let value = encode(&mut object).map_err(|error| unencodable(&error))?;
         let metadata = std::mem::take(object.meta_mut());
-        let part = |text: &Option<String>| text.clone().unwrap_or_default();
+        let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
         let key = self
             .version
             .info
-            .key(&part(&metadata.namespace), &part(&metadata.name));
+            .key(&or_empty(&metadata.namespace), &or_empty(&metadata.name));
         Entry::from_encoded(&key.into(), value, 0, metadata)
             .map(Arc::new)
             .map_err(|error| unencodable(&error))
@@ -152,7 +154,8 @@ impl<T: Object> AnyResource for ComputedResource<T> {
             .as_ref()
             .ok_or_else(ApiError::method_not_allowed)?;
         let object = strategy.get(ctx, name).await?;
-        self.entry(object.ok_or_else(|| ApiError::not_found(&self.info().resource, name))?)
+        let object = object.ok_or_else(|| ApiError::not_found(&self.info().resource, name))?;
+        self.entry(object)
     }
 
     async fn list(&self, ctx: &RequestCtx, options: &ListOptions) -> Result<Page, ApiError> {

@@ -14,7 +14,7 @@ use crate::admission::Validation;
 use crate::auth::{Attributes, Authorizer, Decision, User};
 use crate::error::ApiError;
 
-/// Timeout of a [`RequestCtx::new`].
+/// The time until the deadline of a context that [`RequestCtx::new`] makes.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The request that a strategy handles.
@@ -71,8 +71,9 @@ impl RequestCtx {
         }
     }
 
-    /// A value that lasts as long as the request, one for each type. In it, `plan` can note what it must not do again after a
-    /// conflict.
+    /// Returns the request's value of the type `T`, which the first call creates. It lasts as long as the request.
+    ///
+    /// A strategy's `plan` runs again after a conflict, and can use this value to remember what it has already done.
     pub fn kept<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         Arc::clone(self.kept.lock().get_or_insert_default::<Arc<T>>())
     }

@@ -1,4 +1,7 @@
 //! An object in the cache: its JSON, and the fields that selectors use.
+//!
+//! The store keeps an object without its resourceVersion, which is only known after the commit. An [`Entry`] has it
+//! inserted into the JSON, so that responses can send the bytes as they are.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -119,8 +122,8 @@ impl Entry {
         })
     }
 
-    /// The object that [`encode`] has written as `value`. Nothing is parsed, because `metadata` is known. With revision 0
-    /// it gets no resourceVersion.
+    /// Makes the entry for an object that [`encode`] has just turned into `value`. The caller still has its `metadata`,
+    /// so nothing is parsed. With revision 0 the object gets no resourceVersion.
     ///
     /// # Errors
     /// The object has no metadata.
@@ -145,8 +148,8 @@ impl Entry {
         })
     }
 
-    /// The same object with a later revision: that of its deletion, or of the change after which a selector no longer
-    /// matches.
+    /// A copy with a later revision, for a watch's `DELETED` event. The revision is that of the deletion, or of the
+    /// change after which the watch's selector no longer matches.
     pub(crate) fn with_revision(&self, revision: Revision) -> Self {
         self.with_body(
             revision,

@@ -149,11 +149,13 @@ impl State {
     fn add_to_history(&mut self, change: Arc<Change>) {
         self.history_bytes += change.memory();
         self.history.push_back(change);
-        while self.history.len() > 1
-            && (self.history.len() > self.limits.changes || self.history_bytes > self.limits.bytes)
-        {
+        while self.history.len() > 1 && self.history_exceeds_limits() {
             self.pop_oldest();
         }
+    }
+
+    fn history_exceeds_limits(&self) -> bool {
+        self.history.len() > self.limits.changes || self.history_bytes > self.limits.bytes
     }
 
     fn pop_oldest(&mut self) -> Option<Arc<Change>> {
@@ -232,6 +234,7 @@ impl KindCache {
             .partition_point(|change| change.revision <= after);
         let changes: Vec<_> = state.history.range(start..).take(limit).cloned().collect();
         let complete = start + changes.len() == state.history.len();
+        // If `limit` has cut the changes short, the watcher has only reached the last one that it gets.
         let revision = match changes.last() {
             Some(last) if !complete => last.revision,
             _ => state.snapshot.revision.max(after),
@@ -241,10 +244,12 @@ impl KindCache {
 
     pub(super) fn drop_history_until(&self, revision: Revision) {
         let mut state = self.state.write();
-        let old = state
+        let old_changes = state
             .history
             .partition_point(|change| change.revision <= revision);
-        let dropped: Vec<_> = (0..old).filter_map(|_| state.pop_oldest()).collect();
+        let dropped: Vec<_> = (0..old_changes)
+            .filter_map(|_| state.pop_oldest())
+            .collect();
         // The lock is released first, because freeing many objects takes long.
         drop(state);
         drop(dropped);
@@ -346,6 +351,8 @@ mod tests {
             .map(|entry| entry.strong_count() > 0)
             .collect();
         assert_eq!(kept, [false, false, true]);
+        // A watch from revision 3 would miss the dropped change 4. So it gets an error with 4 as the oldest possible
+        // start.
         assert_eq!(kind.changes_after(3, 10).unwrap_err(), 4);
         assert_eq!(kind.changes_after(4, 10).unwrap().changes.len(), 1);
     }

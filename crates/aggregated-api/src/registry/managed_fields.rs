@@ -15,7 +15,7 @@ use super::version::{Version, Versions};
 use crate::apply::{Kind, Managers, Shape, Writer};
 use crate::error::ApiError;
 
-/// The manager of what strategies and controllers of the server write.
+/// The manager's name for changes that the server's own strategies and controllers make.
 const SERVER: &str = "apiserver";
 
 impl<T: Object> Versions<T> {

@@ -10,7 +10,7 @@ use rand::RngExt;
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The number of characters in a generated suffix.
 const SUFFIX_LENGTH: usize = 5;
-/// The number of characters to which a longer `generateName` prefix is cut.
+/// The number of characters to which a longer `generateName` prefix is cut, so that the name has at most 63.
 const MAX_GENERATED_BASE: usize = 58;
 
 /// A random name with a `generateName` prefix.
@@ -61,7 +61,8 @@ pub(super) fn omit_empty(meta: &mut ObjectMeta) {
 pub(super) fn keep_system_fields(new: &mut ObjectMeta, old: &ObjectMeta) {
     new.uid.clone_from(&old.uid);
     new.creation_timestamp.clone_from(&old.creation_timestamp);
-    // The validation refuses an update that tries to begin a deletion, or to change its grace period.
+    // If the update tries to begin a deletion, or to change its grace period, the client's value is left in place so that
+    // the validation refuses it.
     if old.deletion_timestamp.is_some() {
         new.deletion_timestamp.clone_from(&old.deletion_timestamp);
     }

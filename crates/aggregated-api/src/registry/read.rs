@@ -43,7 +43,8 @@ impl dyn StoredResource + '_ {
         self.wait_for(read_at).await?;
         let info = self.info();
         let entry = self.kind_cache().get(&info.key(namespace, name));
-        self.convert(&entry.ok_or_else(|| ApiError::not_found(&info.resource, name))?)
+        let entry = entry.ok_or_else(|| ApiError::not_found(&info.resource, name))?;
+        self.convert(&entry)
     }
 
     /// A page of the objects in `namespace`, or in all namespaces if it is empty.
@@ -133,7 +134,7 @@ impl dyn StoredResource + '_ {
     }
 
     /// Reads the objects of a range at `revision`: those of the page, and one more to know whether there is another page.
-    /// For the first page also returns the number of all objects in the range.
+    /// For the first page of a list without selectors, it also returns the number of all objects in the range.
     async fn objects_at(
         &self,
         revision: Revision,
@@ -173,8 +174,9 @@ impl dyn StoredResource + '_ {
                 }
                 objects.insert(Arc::clone(&record.key), Arc::new(entry));
             }
+            let needs_more = needs_count || selected <= range.limit;
             match listing.records.last() {
-                Some(last) if listing.more && (needs_count || selected <= range.limit) => {
+                Some(last) if listing.more && needs_more => {
                     start = format!("{}\0", last.key);
                 },
                 _ => return Ok((objects, needs_count.then_some(count))),
@@ -183,8 +185,8 @@ impl dyn StoredResource + '_ {
     }
 }
 
-/// The error 410 for a continue token whose revision is compacted. It has a new
-/// token that continues at the same key, but in the latest state.
+/// The error 410 for a continue token whose revision is compacted. The error has a new token that continues at the same
+/// key, but in the latest state, which the revision -1 stands for.
 fn expired_token(token: &ContinueToken) -> ApiError {
     ApiError::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
@@ -192,7 +194,7 @@ fn expired_token(token: &ContinueToken) -> ApiError {
     .continue_token(ContinueToken::new(-1, token.start.clone()).encode())
 }
 
-/// The objects of a page and of all pages after it.
+/// The keys that a list request covers, from the start of its page to the end of the list.
 struct Range<'a> {
     /// Prefix of all keys, also of earlier pages.
     prefix: String,
@@ -240,9 +242,11 @@ impl Range<'_> {
         {
             if self.options.selects_all() {
                 let token = self.options.continue_from.as_ref();
-                let known = token.and_then(|token| token.remaining).or_else(count);
-                page.remaining = known.map(|count| count.saturating_sub(page.entries.len()));
+                let count_with_this_page = token.and_then(|token| token.remaining).or_else(count);
+                page.remaining =
+                    count_with_this_page.map(|count| count.saturating_sub(page.entries.len()));
             }
+            // The next page begins at the smallest key after the last one, which is that key followed by a zero byte.
             let relative = last.key.strip_prefix(&self.prefix).unwrap_or_default();
             let revision = i64::try_from(revision).unwrap_or(i64::MAX);
             let mut token = ContinueToken::new(revision, format!("{relative}\0"));

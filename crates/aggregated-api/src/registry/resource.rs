@@ -102,8 +102,8 @@ impl<T: Object> Resource<T> {
     /// The kind has no status.
     pub fn status(mut self, strategy: Arc<dyn UpdateStrategy<T>>) -> Result<Self, InvalidResource> {
         let versions = &self.collection.versions;
-        let without = versions.all().find(|version| !version.info.has_status);
-        if let Some(version) = without {
+        let without_status = versions.all().find(|version| !version.info.has_status);
+        if let Some(version) = without_status {
             return Err(InvalidResource::Incomplete {
                 kind: version.info.kind.clone(),
                 missing: "status",
@@ -130,7 +130,8 @@ impl<T: Object> Resource<T> {
     ///
     /// Its body is `{"items": [{"name", "subresource", "dryRun", "body"}]}`, and the response has the `code` and the `body`
     /// of each item. The items of one object run in their order. Each is authorized and admitted like its single request,
-    /// except that a user who is authorized without a name is taken to be authorized for all names, as in RBAC.
+    /// with one exception: a user who is authorized for the subresource without an object's name counts as authorized
+    /// for all names, as in RBAC.
     #[must_use]
     pub fn batches(mut self, subresources: &'static [&'static str]) -> Self {
         self.batched = subresources;

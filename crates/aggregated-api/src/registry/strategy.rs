@@ -55,7 +55,8 @@ pub struct TxnExtras {
     /// Changes of internal keys. They must not be under [`SERVED_PREFIX`](crate::store::SERVED_PREFIX). When the store is
     /// full, a deletion is committed without them.
     pub ops: Vec<Op>,
-    /// Dropped when the transaction fails, or when it is committed without `ops`.
+    /// The hook that is called after the commit. It is dropped without a call if the transaction fails, or if it is
+    /// committed without `ops`.
     pub on_commit: Option<Box<dyn CommitHook>>,
 }
 
@@ -80,7 +81,7 @@ pub enum CreatePlan<T> {
         /// What the client gets instead of `object`, such as the same object with a password that is not stored.
         response: Option<Box<T>>,
     },
-    /// Change nothing. For a request that repeats an earlier one.
+    /// Change nothing, and respond with the stored object. This is for a request that repeats an earlier one.
     Existing {
         /// The stored object, which the client gets.
         object: T,
@@ -138,8 +139,9 @@ pub trait CreateStrategy<T: Object>: Send + Sync + 'static {
         subdomain_errors(name)
     }
 
-    /// Adds what `plan` will set and is known already, such as the user who holds the object, to the copy that admission
-    /// policies and webhooks get. It must not add secrets. Pure.
+    /// Completes the copy of the object that admission policies and webhooks get. They run before `plan`, so this adds
+    /// the fields that `plan` will set and that are already known, such as the user who holds the object. It must not add
+    /// secrets. Pure.
     fn complete_for_admission(&self, ctx: &RequestCtx, object: &mut T) {
         let _ = (ctx, object);
     }

@@ -1,7 +1,7 @@
 //! The versions of a kind. Objects are stored in one of them, the hub, which is also the type that strategies get. The
 //! others are used only in requests and responses.
 //!
-//! Objects that were stored in another version can still be read. So another version can become the hub.
+//! Objects that were stored in another version can still be read. So a later release can make another version the hub.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ pub trait Convert<Hub: Object>: Object {
     fn into_hub(self) -> Hub;
 }
 
-/// One version of the kind that is stored as `T`, with its own type erased.
+/// One API version of the kind whose hub is `T`. The version's own Rust type appears only inside the function pointers,
+/// so that all versions fit into one list.
 pub(crate) struct Version<T> {
     pub(crate) info: Arc<ResourceInfo>,
     /// Position among the versions; 0 is the hub.
@@ -149,7 +150,7 @@ impl<T: Object> Versions<T> {
         {
             return Ok(version);
         }
-        let stored: Stored<'_> =
+        let stored: ApiVersionOnly<'_> =
             serde_json::from_slice(&entry.body).map_err(|error| unreadable(entry, &error))?;
         let version = self
             .all()
@@ -199,9 +200,10 @@ impl<T: Object> Versions<T> {
     }
 }
 
+/// Reads only the `apiVersion` of a stored object.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored<'a> {
+struct ApiVersionOnly<'a> {
     #[serde(borrow, default)]
     api_version: Cow<'a, str>,
 }

@@ -25,6 +25,7 @@ use crate::store::Revision;
 const CHANGES_PER_READ: usize = 256;
 /// Shortest duration of a watch without `timeoutSeconds`. The longest is twice as long.
 const MIN_DURATION: Duration = Duration::from_mins(30);
+/// The time between two bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_mins(1);
 /// How long before its end a watch sends the last bookmark.
 const LAST_BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
@@ -39,7 +40,7 @@ pub(crate) enum WatchEvent<'a> {
     Error(&'a ApiError),
 }
 
-/// One watch.
+/// The state of one client's watch.
 pub(crate) struct Watcher {
     resource: Arc<dyn StoredResource>,
     clock: Arc<dyn Clock>,
@@ -47,16 +48,17 @@ pub(crate) struct Watcher {
     /// Prefix of the keys that the client watches.
     prefix: String,
     options: ListOptions,
+    /// Wakes the watch when an object of its kind changes.
     changed: watch::Receiver<()>,
     /// The client has got every event up to this revision.
-    sent: Revision,
+    sent_until: Revision,
     /// An error that is sent as the only event.
     error: Option<ApiError>,
     initial: Option<InitialState>,
     /// Changes that are older than the history in the cache. `None` when all of them are sent.
     store_history: Option<StoreHistory>,
     /// Whether the bookmark after the initial events is still to be sent.
-    initial_bookmark: bool,
+    is_initial_bookmark_due: bool,
     /// When the watch ends, by [`Clock::elapsed`].
     end: Duration,
     /// When the next bookmark is due, by [`Clock::elapsed`].
@@ -88,7 +90,7 @@ impl Watcher {
         let prefix = resource.key_prefix(namespace);
         let mut error = None;
         let mut initial = None;
-        let sent = if options.initial_events {
+        let sent_until = if options.initial_events {
             // As in kube-apiserver, this error is sent as an event.
             error = resource.wait_for(options.read_at).await.err();
             let snapshot = resource.kind_cache().snapshot();
@@ -112,20 +114,20 @@ impl Watcher {
             MIN_DURATION + Duration::from_secs(rand::rng().random_range(0..MIN_DURATION.as_secs()))
         });
         let end = now + duration;
-        let in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent);
+        let in_cache = initial.is_some() || resource.kind_cache().has_history_after(sent_until);
         let store = resource.store_cache().store();
-        let store_history = (!in_cache).then(|| StoreHistory::new(&**store, &prefix, sent));
+        let store_history = (!in_cache).then(|| StoreHistory::new(&**store, &prefix, sent_until));
         Ok(Self {
             store_history,
-            initial_bookmark: options.initial_events && options.bookmarks,
+            is_initial_bookmark_due: options.initial_events && options.bookmarks,
             changed: resource.kind_cache().subscribe(),
             prefix,
-            sent,
+            sent_until,
             error,
             initial,
             end,
             next_bookmark: next_bookmark(now, end),
-            last_bookmark: sent,
+            last_bookmark: sent_until,
             ended: false,
             options,
             resource,
@@ -157,7 +159,7 @@ impl Watcher {
             match self.send_changes(send) {
                 Ok(true) => return,
                 Ok(false) => {},
-                Err(oldest) => return self.fail(&too_old(self.sent, oldest), send),
+                Err(oldest) => return self.fail(&too_old(self.sent_until, oldest), send),
             }
             let now = self.clock.elapsed();
             if now >= self.end {
@@ -165,7 +167,7 @@ impl Watcher {
             }
             if self.options.bookmarks && now >= self.next_bookmark {
                 self.next_bookmark = next_bookmark(now, self.end);
-                if self.sent > self.last_bookmark {
+                if self.sent_until > self.last_bookmark {
                     let ends_initial_events = false;
                     return self.send_bookmark(ends_initial_events, send);
                 }
@@ -185,8 +187,8 @@ impl Watcher {
 
     /// Whether the watch goes on, and has no events to send now.
     pub(crate) fn is_up_to_date(&self) -> bool {
-        let next = self.resource.kind_cache().changes_after(self.sent, 1);
-        let has_started = self.initial.is_none() && !self.initial_bookmark;
+        let next = self.resource.kind_cache().changes_after(self.sent_until, 1);
+        let has_started = self.initial.is_none() && !self.is_initial_bookmark_due;
         has_started && !self.ended && next.is_ok_and(|next| next.changes.is_empty())
     }
 
@@ -200,9 +202,9 @@ impl Watcher {
         ends_initial_events: bool,
         send: &mut impl FnMut(WatchEvent<'_>) -> bool,
     ) {
-        self.last_bookmark = self.sent;
+        self.last_bookmark = self.sent_until;
         send(WatchEvent::Bookmark {
-            revision: self.sent,
+            revision: self.sent_until,
             ends_initial_events,
         });
     }
@@ -212,7 +214,7 @@ impl Watcher {
         let mut sent_any = false;
         if let Some(mut initial) = self.initial.take() {
             let rest = (Bound::Excluded(&initial.after), Bound::Unbounded);
-            let mut after = None;
+            let mut resume_after = None;
             for (key, entry) in initial.snapshot.objects.range::<_, Arc<str>>(rest) {
                 if !key.starts_with(&self.prefix) {
                     break;
@@ -221,18 +223,18 @@ impl Watcher {
                     sent_any = true;
                     let wants_more = send(WatchEvent::Object(ChangeKind::Added, entry));
                     if !wants_more {
-                        after = Some(Arc::clone(key));
+                        resume_after = Some(Arc::clone(key));
                         break;
                     }
                 }
             }
-            if let Some(after) = after {
+            if let Some(after) = resume_after {
                 initial.after = after;
                 self.initial = Some(initial);
             }
         }
-        if !sent_any && self.initial_bookmark {
-            self.initial_bookmark = false;
+        if !sent_any && self.is_initial_bookmark_due {
+            self.is_initial_bookmark_due = false;
             let ends_initial_events = true;
             self.send_bookmark(ends_initial_events, send);
             return true;
@@ -270,7 +272,7 @@ impl Watcher {
                 sent_any = true;
             }
         }
-        self.sent = revision;
+        self.sent_until = revision;
         if self.resource.kind_cache().has_history_after(revision) {
             self.store_history = None;
         }
@@ -288,9 +290,9 @@ impl Watcher {
         let mut sent_any = false;
         loop {
             let cache = self.resource.kind_cache();
-            let new = cache.changes_after(self.sent, CHANGES_PER_READ)?;
+            let new = cache.changes_after(self.sent_until, CHANGES_PER_READ)?;
             for change in &new.changes {
-                self.sent = change.revision;
+                self.sent_until = change.revision;
                 if let Some((kind, entry)) = self.visible_change(change) {
                     sent_any = true;
                     let wants_more = send(WatchEvent::Object(kind, &entry));
@@ -299,7 +301,7 @@ impl Watcher {
                     }
                 }
             }
-            self.sent = new.revision;
+            self.sent_until = new.revision;
             if sent_any || new.changes.is_empty() {
                 return Ok(sent_any);
             }

@@ -16,13 +16,13 @@ use super::{Error, Revision, RevisionTime, Store};
 /// Shortest time for which history is kept. Clients need it to resume watches and to continue paged lists.
 pub const MINIMUM_HISTORY: Duration = Duration::from_mins(5);
 
-/// How many revision times are recorded in the time for which history is kept.
-const TIMES_PER_INTERVAL: u32 = 5;
+/// How often the compactor wakes up during the time `keep`. Each time it compacts, and notes the latest revision.
+const TICKS_PER_KEEP: u32 = 5;
 
-/// Compacts a store. Between `keep` and 1.2 times `keep` of history remain.
+/// Compacts a store, so that between `keep` and 1.2 times `keep` of history remain.
 ///
-/// The store keeps the times of revisions, so that processes that restart often also compact. The wall clock is used
-/// only for the times that earlier processes recorded.
+/// The times of revisions are saved in the store, so that history is also compacted if the process restarts often. The
+/// wall clock is used only for the times that earlier processes recorded.
 #[derive(Debug)]
 pub struct Compactor<S: ?Sized> {
     store: Arc<S>,
@@ -57,7 +57,7 @@ impl<S: Store + ?Sized> Compactor<S> {
                 );
             },
         }
-        let mut ticks = tokio::time::interval(self.keep / TIMES_PER_INTERVAL);
+        let mut ticks = tokio::time::interval(self.keep / TICKS_PER_KEEP);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let now = ticks.tick().await.duration_since(begun);
@@ -67,7 +67,8 @@ impl<S: Store + ?Sized> Compactor<S> {
         }
     }
 
-    /// Compacts the history that is old enough, and records the time of the current revision.
+    /// Compacts the history that is old enough, and records the time of the current revision. `now` is the time since the
+    /// compactor started.
     ///
     /// # Errors
     /// The store is damaged.
@@ -199,6 +200,7 @@ mod tests {
         }
     }
 
+    /// Waits until the compactor has saved the time of this revision.
     async fn until_recorded(store: &RedbStore, revision: Revision) {
         let recorded = tokio::time::timeout(Duration::from_secs(30), async {
             while store
@@ -229,6 +231,7 @@ mod tests {
         let first = put(&store, "one").await;
         compactor.compact_old(Duration::ZERO).await.unwrap();
         let second = put(&store, "two").await;
+        // `first` was noted at second 0, and `second` is noted at second 299. Each is compacted 300 seconds later.
         compactor
             .compact_old(Duration::from_secs(299))
             .await
@@ -252,18 +255,22 @@ mod tests {
     async fn a_process_that_restarts_every_minute_compacts_after_five() {
         let folder = tempfile::tempdir().unwrap();
         let clock = Arc::new(SteppedClock::new(Timestamp::UNIX_EPOCH));
-        let mut reached = Vec::new();
+        let mut revision_of_minute = Vec::new();
         for minute in 0..8 {
             let store = RedbStore::open(folder.path().join("db"), Options::default()).unwrap();
             let store = Arc::new(store);
-            reached.push(put(&store, "value").await);
+            revision_of_minute.push(put(&store, "value").await);
             let shared: Arc<dyn Clock> = Arc::<SteppedClock>::clone(&clock);
             let compactor = Compactor::new(Arc::clone(&store), Duration::ZERO, shared);
             let task = tokio::spawn(compactor.run());
-            until_recorded(&store, reached[minute]).await;
+            until_recorded(&store, revision_of_minute[minute]).await;
             task.abort();
             assert!(task.await.unwrap_err().is_cancelled());
-            let expected = if minute < 5 { 0 } else { reached[minute - 5] };
+            let expected = if minute < 5 {
+                0
+            } else {
+                revision_of_minute[minute - 5]
+            };
             assert_eq!(oldest(&store).await, expected, "in minute {minute}");
             assert_eq!(
                 store.revision_times().await.unwrap().len(),

@@ -1,6 +1,7 @@
-//! Tests of the [`Store`] contract, which every backend runs with [`run`].
+//! The checks that every implementation of [`Store`] must pass. The tests of each backend call [`run`].
 //!
-//! An empty store may begin at any revision. Nothing else may use the backend during a test.
+//! The checks are in the submodules, and this file has their helpers. An empty store may begin at any revision. Nothing
+//! else may use the backend during a check.
 
 #![expect(
     clippy::unwrap_used,
@@ -114,7 +115,7 @@ fn delete(name: &str) -> Op {
     Op::Delete(key(name))
 }
 
-/// Commits without compares.
+/// Commits operations without comparisons, and returns the revision of the transaction.
 async fn commit(store: &dyn Store, ops: Vec<Op>) -> Revision {
     match store
         .txn(Vec::new(), ops)
@@ -159,7 +160,8 @@ fn owned(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Reads a watch until it has delivered everything up to a revision.
+/// Reads a watch until it has delivered everything up to `revision`, and returns the events. Also asserts that they are
+/// in order.
 async fn read_until(
     watch: &mut BoxStream<'static, Result<Batch, Error>>,
     revision: Revision,

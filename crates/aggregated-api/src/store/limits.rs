@@ -2,7 +2,7 @@
 
 use super::{Compare, Error, MAX_OPERATIONS, Op, SERVED_PREFIX};
 
-/// The largest number of keys that are compared pairwise. For so few, that is faster than sorting them.
+/// Up to this number of keys, [`repeated_key`] compares all pairs, which is then faster than sorting them.
 const FEW_KEYS: usize = 8;
 
 /// The key that an operation changes.
@@ -42,6 +42,7 @@ pub(super) fn check(max_bytes: usize, compares: &[Compare], ops: &[Op]) -> Resul
             "key {key:?} is changed more than 1 time"
         )));
     }
+    // Keys under `SERVED_PREFIX` are the objects that clients see.
     let served = ops
         .iter()
         .filter(|op| op_key(op).starts_with(SERVED_PREFIX))

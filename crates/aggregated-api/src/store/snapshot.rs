@@ -38,13 +38,13 @@ impl Snapshot {
 /// Why a snapshot was not restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// Nothing was changed.
+    /// The destination already has data. Nothing was changed.
     #[error("the destination is not empty")]
     NotEmpty,
-    /// Nothing was changed.
+    /// Another process has the destination open, or is restoring into it. Nothing was changed.
     #[error("another process uses the destination")]
     InUse,
-    /// The restore can be repeated.
+    /// The store has failed. The restore can be repeated.
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -60,6 +60,7 @@ pub(super) fn unused_revision(last: Revision, now: Timestamp) -> Revision {
         return microseconds + REVISION_SKIP;
     }
     // The revisions are ahead of the clock, for example because another clock was used for an earlier restore.
+    // The remainder still makes two restores at different times differ.
     last + REVISION_SKIP + microseconds % REVISION_SKIP
 }
 
@@ -73,6 +74,8 @@ mod tests {
 
     #[test]
     fn a_store_that_has_just_skipped_can_be_restored_twice() {
+        // The store skips revisions at second 0, and is backed up 100 transactions later. The backup is restored at
+        // seconds 10 and 20. Each of the three must have room for a million revisions before the next begins.
         let backup = unused_revision(7, at(0)) + 100;
         let first = unused_revision(backup, at(10));
         let second = unused_revision(backup, at(20));
@@ -83,6 +86,7 @@ mod tests {
 
     #[test]
     fn revisions_also_rise_if_the_clock_is_behind() {
+        // The backup's revision comes from a clock that was one day ahead.
         let backup = unused_revision(7, at(86_400));
         let first = unused_revision(backup, at(10));
         assert!(first >= backup + REVISION_SKIP);

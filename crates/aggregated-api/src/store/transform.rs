@@ -63,8 +63,8 @@ impl TransformedStore {
         &self.inner
     }
 
-    /// Writes all stale values again, and returns their number. Call it after a change of the encryption keys. Watches
-    /// see each write as a change.
+    /// Writes every value again that the transformer reports as [stale](RestoredValue::stale), and returns their number.
+    /// Call it after a change of the encryption keys. Watches see each write as a change.
     ///
     /// # Errors
     /// The store fails.
@@ -76,6 +76,7 @@ impl TransformedStore {
                 .inner
                 .list("", None, from.as_deref(), Some(RECORDS_PER_READ))
                 .await?;
+            // The next page begins at the smallest key after the last one.
             from = page.records.last().map(|last| format!("{}\0", last.key));
             let mut stale = Vec::new();
             for record in page.records {
@@ -110,11 +111,11 @@ fn restore(transformer: &dyn ValueTransformer, record: Record) -> Result<Record,
 }
 
 fn restore_batch(transformer: &dyn ValueTransformer, batch: Batch) -> Result<Batch, Error> {
-    let open = |record| restore(transformer, record);
+    let restore_record = |record| restore(transformer, record);
     let events = batch.events.into_iter().map(|event| {
         Ok(Event {
-            current: event.current.map(open).transpose()?,
-            previous: event.previous.map(open).transpose()?,
+            current: event.current.map(restore_record).transpose()?,
+            previous: event.previous.map(restore_record).transpose()?,
             ..event
         })
     });

@@ -1,6 +1,8 @@
 //! Handles a server-side apply, which is a `PATCH` whose body, the manifest, has the fields that the client wants to own.
 //!
 //! It runs as an [`Update`], or as a [`Create`] if the object does not exist. The merging itself is in `crate::apply`.
+//!
+//! A *manager* is a client that owns some fields of an object, as recorded in its `managedFields`.
 
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -23,7 +25,8 @@ pub(crate) struct Manifest {
     pub(crate) force: bool,
 }
 
-/// Runs an apply. `create` makes the operation for a body, if the kind can be created.
+/// Runs a server-side apply. `create` builds the [`Create`] operation for a missing object, and is `None` if clients
+/// cannot create this kind.
 pub(crate) async fn run_apply<'a, T: Object>(
     write: &Write<'_, T>,
     strategy: &dyn UpdateStrategy<T>,
@@ -31,9 +34,10 @@ pub(crate) async fn run_apply<'a, T: Object>(
     part: Part,
     mut manifest: Manifest,
 ) -> Result<WriteResponse, ApiError> {
-    manifest.read_as(&write.version.info, part)?;
+    manifest.check_and_convert(&write.version.info, part)?;
     let create = create.filter(|_| part == Part::Main);
-    // Others may create or delete the object meanwhile.
+    // Another client may create or delete the object in the meantime. Then the choice between update and create is made
+    // again.
     for _ in 0..MAX_ATTEMPTS {
         write.collection.cache.wait_until_fresh().await?;
         let stored_revision = || write.get_stored().ok().map(|stored| stored.revision);
@@ -77,8 +81,9 @@ async fn authorize_create<T: Object>(write: &Write<'_, T>) -> Result<(), ApiErro
 }
 
 impl Manifest {
-    /// Checks kind and version. A `Scale` becomes a manifest of its object, which has only the replicas.
-    fn read_as(&mut self, info: &ResourceInfo, part: Part) -> Result<(), ApiError> {
+    /// Checks the manifest's kind and version. If it is a `Scale`, it is converted to a manifest of the scaled object
+    /// that sets only the replicas.
+    fn check_and_convert(&mut self, info: &ResourceInfo, part: Part) -> Result<(), ApiError> {
         let manifest = &mut self.body.value;
         let api_version = manifest["apiVersion"].as_str().unwrap_or_default();
         let kind = manifest["kind"].as_str().unwrap_or_default();
@@ -124,6 +129,7 @@ impl Manifest {
         live: &Value,
         managers: Managers,
     ) -> Result<(Decoded, Managers), ApiError> {
+        // These are the top-level fields that a write to this part of the object cannot change.
         let ignored: &[&str] = match part {
             Part::Status => &["metadata", "spec"],
             Part::Main | Part::Scale if write.version.info.has_status => &["status"],

@@ -27,7 +27,7 @@ pub(crate) struct Create<'a, T> {
     namespaces: &'a dyn NamespaceLifecycle,
     body: Decoded,
     /// The resourceVersion in the body.
-    given_version: Option<String>,
+    given_resource_version: Option<String>,
     /// Names generated so far; 0 if the client chose the name.
     generated_names: usize,
     /// The validated object, which is kept so that only `plan` has to run again after a conflict.
@@ -46,15 +46,17 @@ impl<'a, T: Object> Create<'a, T> {
             strategy,
             namespaces,
             body,
-            given_version: None,
+            given_resource_version: None,
             generated_names: 0,
             prepared: None,
             applied_by: None,
         }
     }
 
-    /// Makes it the create of an apply. It fails with `AlreadyExists` whenever the name is taken, whatever the strategy
-    /// does for a repeated create, because the apply must then update that object.
+    /// Marks this create as part of a server-side apply, after which `managers` own the fields.
+    ///
+    /// Such a create fails with `AlreadyExists` whenever the name is taken, even if the strategy would accept a repeated
+    /// create. The apply then updates that object.
     pub(super) fn applied_by(mut self, managers: Managers) -> Self {
         self.applied_by = Some(managers);
         self
@@ -62,6 +64,7 @@ impl<'a, T: Object> Create<'a, T> {
 }
 
 impl<T: Object> Operation<T> for Create<'_, T> {
+    /// A create has no old object, which is why the steps below take `()`.
     type Old = ();
     const READS_LATEST: bool = false;
 
@@ -83,7 +86,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
 
     fn prepare(&mut self, write: &Write<'_, T>, new: &mut T, (): &()) -> Result<(), ApiError> {
         let meta = new.meta_mut();
-        self.given_version = meta.resource_version.take();
+        self.given_resource_version = meta.resource_version.take();
         metadata::clear_system_fields(meta);
         meta.managed_fields = self.applied_by.as_ref().and_then(Managers::encode);
         write.body_checks().set_namespace(meta)?;
@@ -142,7 +145,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
 
     async fn plan(&mut self, write: &Write<'_, T>, mut new: T, (): ()) -> Result<Plan, ApiError> {
         // As in kube-apiserver, this is checked last, and the error has no reason.
-        if let Some(given) = self.given_version.take()
+        if let Some(given) = self.given_resource_version.take()
             && parse_uint(&given).is_ok_and(|revision| revision > 0)
         {
             return Err(ApiError::new(
@@ -171,6 +174,7 @@ impl<T: Object> Operation<T> for Create<'_, T> {
             self.prepared = Some(new);
             return Ok(Plan::Again);
         }
+        // The strategy decides what to store. It gets the existing object, because the request may repeat an earlier one.
         let mut exists = existing.is_some();
         let deleting = existing
             .as_ref()
@@ -206,7 +210,8 @@ impl<T: Object> Operation<T> for Create<'_, T> {
                     let managed_fields = &mut response.meta_mut().managed_fields;
                     managed_fields.clone_from(&object.meta().managed_fields);
                 }
-                let transaction = Transaction::put(key, 0, object, extras)?;
+                let must_not_exist = 0;
+                let transaction = Transaction::put(key, must_not_exist, object, extras)?;
                 match response {
                     Some(mut response) => transaction.respond_with_object(encoded(&mut *response)?),
                     None => transaction,

@@ -1,4 +1,7 @@
 //! The steps of a `DELETE`. An object without finalizers is removed, and one with finalizers gets a `deletionTimestamp`.
+//!
+//! [`run`](super::run) calls the steps in order, and again after a conflict. `plan` is the last one, and decides what is
+//! committed. The kind's own rules come from its [`DeleteStrategy`].
 
 use std::sync::Arc;
 
@@ -60,6 +63,7 @@ impl<T: Object> Operation<T> for Delete<'_, T> {
         }
         let meta = object.meta_mut();
         let is_deleting = meta.deletion_timestamp.is_some();
+        // A repeated delete that changes no finalizer has nothing to store.
         if is_deleting && meta.finalizers.as_ref() == Some(&finalizers) {
             return Ok(Plan::Respond(WriteResponse::Stored(old)));
         }

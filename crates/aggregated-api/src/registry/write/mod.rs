@@ -153,7 +153,8 @@ pub(super) trait Operation<T: Object>: Send + Sync {
         std::future::ready(Ok(()))
     }
 
-    /// What the cluster's policies and webhooks get. `None` if they have checked the request before.
+    /// Returns the objects that the cluster's admission policies and webhooks must check, or `None` if they have already
+    /// checked this request.
     fn subject(
         &self,
         write: &Write<'_, T>,
@@ -161,7 +162,7 @@ pub(super) trait Operation<T: Object>: Send + Sync {
         old: &Self::Old,
     ) -> Result<Option<Subject<T>>, ApiError>;
 
-    /// Calls the `plan` of the strategy.
+    /// Decides what is committed, with the help of the strategy's `plan`.
     fn plan(
         &mut self,
         write: &Write<'_, T>,
@@ -169,8 +170,8 @@ pub(super) trait Operation<T: Object>: Send + Sync {
         old: Self::Old,
     ) -> impl Future<Output = Result<Plan, ApiError>> + Send;
 
-    /// The object for `plan` after a conflict. With `None` all steps are repeated, because the new object depends on the
-    /// stored one.
+    /// Returns the object that an earlier attempt has prepared and validated, so that only `plan` runs again. With
+    /// `None`, all steps are repeated, because the new object depends on the stored one.
     fn take_prepared(&mut self) -> Option<T> {
         None
     }
@@ -262,7 +263,7 @@ impl<T: Object> Write<'_, T> {
         ApiError::conflict(self.collection.resource(), name, why).retry_after(1)
     }
 
-    /// The field manager of the request.
+    /// Describes this request for `managedFields`: who writes, when, and through which subresource.
     fn writer<'a>(&'a self, subresource: &'a str) -> Writer<'a> {
         let versions = &self.collection.versions;
         let ctx = self.ctx;

@@ -68,16 +68,16 @@ impl<T: Object, S: SubresourceStrategy<T>> AnySubresource<T> for Subresource<S> 
 
     async fn create(&self, write: &Write<'_, T>, body: Decoded) -> Result<WriteResponse, ApiError> {
         let info = &write.version.info;
-        let mut body = write
+        let mut json = write
             .body_checks()
             .remove_unknown_fields(&self.schema, S::KIND, body)?;
-        self.schema.set_defaults(&mut body);
-        let errors = self.schema.validate(&body);
+        self.schema.set_defaults(&mut json);
+        let errors = self.schema.validate(&json);
         if !errors.is_empty() {
             let group = &info.resource.group;
             return Err(ApiError::invalid(group, S::KIND, write.name, &errors));
         }
-        let body = serde_json::from_value(body).map_err(|e| {
+        let body = serde_json::from_value(json).map_err(|e| {
             ApiError::bad_request(format!(
                 "{} in version {:?} cannot be handled as a {}: {e}",
                 S::KIND,
@@ -92,19 +92,21 @@ impl<T: Object, S: SubresourceStrategy<T>> AnySubresource<T> for Subresource<S> 
             .check_policies(|| subresource_body(write, S::KIND, body).map(Some))
             .await?;
         let result = run(write, CreateSubresource::<T, S> { strategy, body }).await;
+        // If the parent does not exist, the strategy may respond in place of the 404.
         if let Err(error) = &result
             && error.code() == StatusCode::NOT_FOUND
             && write.get_stored().is_err()
         {
-            let response = strategy.respond_without_parent(write.ctx, write.name, body);
-            if let Some(body) = response.await? {
-                return encode_response(write, S::KIND, body);
+            let responding = strategy.respond_without_parent(write.ctx, write.name, body);
+            if let Some(response) = responding.await? {
+                return encode_response(write, S::KIND, response);
             }
         }
         result
     }
 }
 
+/// One request to a subresource, as the [`Operation`] whose steps [`run`] calls.
 struct CreateSubresource<'a, T: Object, S: SubresourceStrategy<T>> {
     strategy: &'a S,
     body: &'a S::Body,

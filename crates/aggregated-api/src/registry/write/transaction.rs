@@ -1,4 +1,7 @@
 //! The last step of a write: the change of one object in the store, and the response after it.
+//!
+//! The step before it, `plan`, builds a [`Transaction`]. If that cannot be committed because the object has changed, the
+//! caller runs `plan` again.
 
 use std::sync::Arc;
 
@@ -99,7 +102,8 @@ impl Transaction {
         }
     }
 
-    /// Deletes an object, then plans again.
+    /// Deletes an object. After the commit the request is planned again, unless [`Self::respond_with`] gives it a
+    /// response.
     pub(super) fn delete(key: Arc<str>, read_at: Revision, extras: TxnExtras) -> Self {
         Self {
             key,

@@ -121,6 +121,7 @@ impl<T: Object> Operation<T> for Update<'_, T> {
             new.meta_mut().managed_fields = managers.encode();
             return Ok(());
         }
+        // For any other update than an apply, record that the client now owns the fields that it has changed.
         let given = new.meta().managed_fields.as_deref();
         let managers = Managers::requested(given, old_meta.managed_fields.as_deref());
         let writer = write.writer(self.part.subresource());
@@ -172,9 +173,12 @@ impl<T: Object> Operation<T> for Update<'_, T> {
         } = old;
         let before = encoded(&mut old)?;
         let mut value = encoded(&mut new)?;
-        // An object that is stored in another version is always written, to convert it.
+        // An unchanged object is not written. The exception is one that is not stored in the kind's storage version, the
+        // hub, because the write converts it.
         let stored_version = write.collection.versions.stored_version(&stored)?;
-        if stored_version.is_hub() && (value == before || has_only_new_times(&new, &old)?) {
+        let can_skip_write =
+            stored_version.is_hub() && (value == before || has_only_new_times(&new, &old)?);
+        if can_skip_write {
             return Ok(Plan::Respond(WriteResponse::Stored(stored)));
         }
         if has_new_spec(&value, &before) {
@@ -331,7 +335,8 @@ pub(super) fn set_field(object: &mut Value, name: &str, value: Option<Value>) {
     }
 }
 
-/// Whether an object differs only in the times of its `managedFields`, as after an apply of a value that is not stored.
+/// Whether `new` differs from `old` only in the times of its `managedFields`. That happens when a client applies a value
+/// that the server does not store.
 fn has_only_new_times<T: Object>(new: &T, old: &T) -> Result<bool, ApiError> {
     let new_fields = new.meta().managed_fields.as_deref();
     let old_fields = old.meta().managed_fields.as_deref();

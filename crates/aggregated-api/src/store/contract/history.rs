@@ -132,7 +132,7 @@ pub(super) async fn pages_at_one_revision_are_one_snapshot(store: Arc<dyn Store>
         commit(&*store, vec![put(&format!("/k/{number}"), "old")]).await;
     }
     let revision = store.revision();
-    let then = pairs(&list(&*store, "/k/", None).await);
+    let before_changes = pairs(&list(&*store, "/k/", None).await);
     commit(
         &*store,
         vec![delete("/k/1"), put("/k/2", "new"), put("/k/25", "new")],
@@ -140,7 +140,10 @@ pub(super) async fn pages_at_one_revision_are_one_snapshot(store: Arc<dyn Store>
     .await;
     commit(&*store, vec![put("/k/2", "newer"), delete("/k/5")]).await;
     for limit in [1, 2, 4, 6] {
-        assert_eq!(in_pages(&*store, "/k/", Some(revision), limit).await, then);
+        assert_eq!(
+            in_pages(&*store, "/k/", Some(revision), limit).await,
+            before_changes
+        );
     }
 }
 
@@ -166,6 +169,7 @@ pub(super) async fn compaction_keeps_the_latest_values_and_newer_history(store: 
     let base = store.revision();
     commit(&*store, vec![put("still", "here")]).await;
     commit(&*store, vec![put("a", "one")]).await;
+    // This is the revision up to which the history is compacted first.
     let middle = commit(&*store, vec![put("a", "two")]).await;
     let deleted = commit(&*store, vec![delete("a")]).await;
     let mut states = Vec::new();
@@ -234,6 +238,7 @@ pub(super) async fn a_long_history_is_compacted_completely(store: Arc<dyn Store>
         commit(&*store, vec![put("/other", "x")]).await;
     }
     compaction.await.unwrap().unwrap();
+    // The 5,000 puts ended at `base + 5000`, which can still be read. A revision before the compacted one cannot.
     assert_eq!(pairs(&list(&*store, "/k/", Some(base + 5000)).await), state);
     assert!(matches!(
         store.list("/k/", Some(base + 4998), None, None).await,

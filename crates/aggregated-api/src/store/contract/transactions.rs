@@ -136,8 +136,7 @@ pub(super) async fn transactions_are_applied_in_the_order_of_their_first_poll(
     for future in &mut futures {
         answers.push(future.now_or_never());
     }
-    let mut last = base;
-    // The last one is waited for first: the order of waiting must not matter.
+    // Wait for them in reverse order, because the order of waiting must not matter.
     let mut outcomes = Vec::new();
     for (answer, future) in answers.into_iter().zip(futures).rev() {
         outcomes.push(match answer {
@@ -145,17 +144,19 @@ pub(super) async fn transactions_are_applied_in_the_order_of_their_first_poll(
             None => future.await,
         });
     }
+    let mut previous_revision = base;
     for outcome in outcomes.into_iter().rev() {
         let Outcome::Committed(revision) = outcome.unwrap() else {
             panic!("conflict")
         };
-        assert_eq!(revision, last + 1);
-        last = revision;
+        assert_eq!(revision, previous_revision + 1);
+        previous_revision = revision;
     }
     assert_eq!(&get(&*store, "a").await.unwrap().value[..], b"199");
 }
 
 pub(super) async fn puts_that_depend_on_each_other_can_be_queued(store: Arc<dyn Store>) {
+    // Each put expects the version that the put before it produces, and all are submitted at once.
     let puts = (0..50u64).map(|version| {
         let compare = Compare::Version(key("a"), version);
         store.txn(vec![compare], vec![put("a", &version.to_string())])
@@ -168,6 +169,7 @@ pub(super) async fn puts_that_depend_on_each_other_can_be_queued(store: Arc<dyn 
 
 pub(super) async fn concurrent_increments_are_never_lost(store: Arc<dyn Store>) {
     let base = store.revision();
+    // 16 tasks increment a counter 10 times each, and retry after a conflict. That makes 160 transactions.
     let increments = (0..16).map(|_| {
         let store = Arc::clone(&store);
         tokio::spawn(async move {
@@ -201,6 +203,7 @@ pub(super) async fn concurrent_increments_are_never_lost(store: Arc<dyn Store>) 
 }
 
 pub(super) async fn a_cancelled_caller_does_not_cancel_its_transaction(store: Arc<dyn Store>) {
+    // One poll submits the transaction. Then its caller goes away.
     let mut abandoned = store.txn(Vec::new(), vec![put("a", "one")]);
     let answer = (&mut abandoned).now_or_never();
     drop((answer, abandoned));
@@ -212,6 +215,7 @@ pub(super) async fn a_cancelled_caller_does_not_cancel_its_transaction(store: Ar
 pub(super) async fn a_transaction_without_operations_waits_for_all_earlier_ones_to_end(
     store: Arc<dyn Store>,
 ) {
+    // Submit 50 transactions with one poll each, and do not wait for them.
     let mut abandoned: Vec<_> = (0..50)
         .map(|n| store.txn(Vec::new(), vec![put(&format!("/k/{n}"), "x")]))
         .collect();
@@ -227,7 +231,7 @@ pub(super) async fn a_transaction_without_operations_waits_for_all_earlier_ones_
 
 pub(super) async fn errors_name_the_limit_that_a_transaction_exceeds(store: Arc<dyn Store>) {
     let base = store.revision();
-    let many = |count: usize| {
+    let puts = |count: usize| {
         (0..count)
             .map(|n| put(&n.to_string(), ""))
             .collect::<Vec<_>>()
@@ -242,16 +246,16 @@ pub(super) async fn errors_name_the_limit_that_a_transaction_exceeds(store: Arc<
         Bytes::from(vec![0; store.max_transaction_bytes()]),
     )];
     let too_many_bytes = format!("{} bytes", store.max_transaction_bytes() + 1);
-    let many_with_repeated_key = many(20).into_iter().chain([delete("7")]).collect();
-    let served = vec![put("/registry/a", ""), put("/x", ""), delete("/registry/b")];
+    let many_with_repeated_key = puts(20).into_iter().chain([delete("7")]).collect();
+    let two_served_objects = vec![put("/registry/a", ""), put("/x", ""), delete("/registry/b")];
     // `named` is a text that the error must contain.
     for (compares, ops, named) in [
-        (Vec::new(), many(MAX_OPERATIONS + 1), "129 operations"),
-        (compares(64), many(65), "129 operations"),
+        (Vec::new(), puts(MAX_OPERATIONS + 1), "129 operations"),
+        (compares(64), puts(65), "129 operations"),
         (Vec::new(), big, &too_many_bytes),
         (Vec::new(), vec![put("a", "one"), delete("a")], "\"a\""),
         (Vec::new(), many_with_repeated_key, "\"7\""),
-        (Vec::new(), served, "2 keys under /registry/"),
+        (Vec::new(), two_served_objects, "2 keys under /registry/"),
     ] {
         match store.txn(compares, ops).await {
             Err(Error::Limit(message)) => assert!(message.contains(named), "{message}"),

@@ -2,6 +2,8 @@
 //!
 //! Each public function is one check, and gets an empty store. The helpers are in the parent module. A watch delivers
 //! batches of events, and a batch without events only reports the revision that the watch has reached.
+//!
+//! In the checks, `base` is the revision of the empty store, so the first transaction has the revision `base + 1`.
 
 use super::{
     Arc, Bytes, Error, Event, Op, Store, StreamExt, commit, delete, get, key, put, read_until,
@@ -156,6 +158,7 @@ pub(super) async fn a_watch_that_is_not_read_delays_nobody_and_misses_nothing(
     let base = store.revision();
     let mut slow = store.watch("/big/", base);
     assert!(slow.next().await.unwrap().unwrap().events.is_empty());
+    // Write 32 MiB while nobody reads the watch. No commit may wait for it.
     let value = Bytes::from(vec![7; 512 * 1024]);
     for n in 0..WRITES {
         let name = format!("/big/{}", n % 3);

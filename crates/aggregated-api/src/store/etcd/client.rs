@@ -61,7 +61,7 @@ pub(super) fn unavailable(message: impl Into<String>) -> Error {
     }
 }
 
-/// A request of a unary call.
+/// The request of a gRPC call that has a single response, unlike a watch.
 pub(super) trait Call: prost::Message + Clone + 'static {
     type Response: prost::Message + Default + HasHeader + 'static;
     const PATH: &'static str;
@@ -157,7 +157,8 @@ impl Client {
         self.current.fetch_max(index + 1, Ordering::Relaxed);
     }
 
-    /// Sends a request and waits for the response.
+    /// Sends a request and waits for the response. If a member fails, the next one is tried, as far as that is safe. For
+    /// an idempotent call, the timeout is divided among the members.
     pub(super) async fn call<C: Call>(&self, request: C) -> Result<C::Response, EtcdError> {
         let members = self.members.current();
         let tries = members.len();
@@ -176,14 +177,14 @@ impl Client {
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!("no response within {timeout:?}")),
             };
-            let failed = match classified(status, &member.url) {
-                Classified::Permanent(failure) => return Err(failure),
-                Classified::TryNextMember(failed) => failed,
+            let failed = match classify_error(status, &member.url) {
+                ErrorClass::Permanent(failure) => return Err(failure),
+                ErrorClass::TryNextMember(failed) => failed,
             };
             self.use_next(index);
-            let unsent = failed.unsent;
+            let may_send_again = C::IDEMPOTENT || failed.unsent;
             last_error = Some(failed.error);
-            if !C::IDEMPOTENT && !unsent {
+            if !may_send_again {
                 break;
             }
         }
@@ -222,9 +223,9 @@ impl Client {
             Err(_) => Status::deadline_exceeded(format!("no response within {:?}", self.timeout)),
         };
         self.use_next(index);
-        Err(match classified(status, &member.url) {
-            Classified::Permanent(failure) => failure.into(),
-            Classified::TryNextMember(failed) => failed.error,
+        Err(match classify_error(status, &member.url) {
+            ErrorClass::Permanent(failure) => failure.into(),
+            ErrorClass::TryNextMember(failed) => failed.error,
         })
     }
 
@@ -261,7 +262,7 @@ async fn unary<C: Call>(channel: Channel, message: C) -> Result<C::Response, Sta
 }
 
 /// Whether it is worth asking another member after an error.
-enum Classified {
+enum ErrorClass {
     /// Every member would return this error, and nothing was changed.
     Permanent(EtcdError),
     /// Another member may succeed. It is unknown whether the call was executed.
@@ -276,31 +277,31 @@ struct MemberFailure {
 }
 
 /// Converts an error of the member at `url`. Many of etcd's errors can only be told apart by their texts.
-fn classified(status: Status, url: &str) -> Classified {
+fn classify_error(status: Status, url: &str) -> ErrorClass {
     let text = status.message();
     let code = status.code();
     let is = |expected_code: Code, phrase: &str| code == expected_code && text.contains(phrase);
     if is(Code::OutOfRange, "has been compacted") {
-        return Classified::Permanent(EtcdError::Compacted);
+        return ErrorClass::Permanent(EtcdError::Compacted);
     }
     if is(Code::OutOfRange, "future revision") {
-        return Classified::Permanent(EtcdError::Future);
+        return ErrorClass::Permanent(EtcdError::Future);
     }
     if is(Code::ResourceExhausted, "database space exceeded") {
-        return Classified::Permanent(EtcdError::Other(Error::NoSpace));
+        return ErrorClass::Permanent(EtcdError::Other(Error::NoSpace));
     }
     if is(Code::InvalidArgument, "too large") || is(Code::InvalidArgument, "too many") {
         let message = format!("{text}; start etcd with at least its default limits");
-        return Classified::Permanent(EtcdError::Other(Error::Limit(message)));
+        return ErrorClass::Permanent(EtcdError::Other(Error::Limit(message)));
     }
     if code == Code::DataLoss {
-        return Classified::Permanent(EtcdError::Other(Error::Corrupt(text.to_owned())));
+        return ErrorClass::Permanent(EtcdError::Other(Error::Corrupt(text.to_owned())));
     }
-    if matches!(code, Code::PermissionDenied | Code::Unauthenticated)
+    let is_access_denied = matches!(code, Code::PermissionDenied | Code::Unauthenticated)
         || is(Code::InvalidArgument, "user name is empty")
-        || is(Code::FailedPrecondition, "user name not found")
-    {
-        return Classified::Permanent(EtcdError::Other(unavailable(format!(
+        || is(Code::FailedPrecondition, "user name not found");
+    if is_access_denied {
+        return ErrorClass::Permanent(EtcdError::Other(unavailable(format!(
             "etcd at {url} denied access ({text}). The common name of the client certificate must be a user of etcd \
              with the role root: etcdctl user grant-role NAME root"
         ))));
@@ -311,7 +312,7 @@ fn classified(status: Status, url: &str) -> Classified {
     } else {
         format!("etcd at {url} did not respond to the call")
     };
-    Classified::TryNextMember(MemberFailure {
+    ErrorClass::TryNextMember(MemberFailure {
         error: Error::Unavailable {
             message,
             source: Some(status.into()),

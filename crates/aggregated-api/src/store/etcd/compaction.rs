@@ -2,6 +2,9 @@
 //!
 //! Every replica runs a compactor. The key `m/compacted` has the revision up to which the history is compacted. Only the
 //! replica that writes a revision to it compacts.
+//!
+//! After etcd was restored from an old snapshot, it would use revisions a second time. So the process that notices this
+//! stores the highest revision that it has seen, and the next process raises etcd's revision above that.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -120,18 +123,21 @@ impl Shared {
         Ok(response.succeeded.then_some(revision))
     }
 
+    /// Notes that the history before `revision` can no longer be read.
     fn raise_oldest(&self, revision: Revision) {
         self.oldest.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// The oldest revision that no replica has compacted, and the current revision.
+    /// Returns the revision up to which the replicas have compacted, according to `m/compacted`, and etcd's current
+    /// revision.
     pub(super) async fn agreed_oldest(&self) -> Result<(Revision, Revision), Error> {
         let compacted = self.meta(COMPACTED).await?;
         self.raise_oldest(compacted.number);
         Ok((self.oldest.load(Ordering::Acquire), compacted.etcd_revision))
     }
 
-    /// The oldest revision that can be read. Other users of etcd can also compact it.
+    /// Finds the oldest revision that can be read. It can be later than [`Self::agreed_oldest`], because other users of
+    /// etcd also compact it.
     pub(super) async fn find_oldest(&self) -> Result<Revision, Error> {
         let (agreed, _) = self.agreed_oldest().await?;
         // etcd reports its compacted revision only to a watch that begins too early.
@@ -146,7 +152,7 @@ impl Shared {
                 command: Some(WatchCommand::Create(create)),
             })
             .await?;
-        let asking = async {
+        let read_compacted_revision = async {
             while let Some(Ok(response)) = connection.responses.next().await {
                 if response.compact_revision > 0 {
                     return unsigned(response.compact_revision);
@@ -157,7 +163,7 @@ impl Shared {
             }
             0
         };
-        let compacted = tokio::time::timeout(self.client.timeout(), asking)
+        let compacted = tokio::time::timeout(self.client.timeout(), read_compacted_revision)
             .await
             .unwrap_or(0);
         Ok(agreed.max(compacted))
@@ -170,7 +176,7 @@ impl Shared {
     pub(super) async fn update_size(&self) -> Result<(), Error> {
         // A status can have an older revision than earlier responses. `Self::call` would mistake that for a restore.
         let status = self.client.call(StatusRequest {}).await?;
-        if version(&status.version).is_some_and(|version| version < OLDEST_ETCD) {
+        if parse_version(&status.version).is_some_and(|version| version < OLDEST_ETCD) {
             let (major, minor, patch) = OLDEST_ETCD;
             return Err(unavailable(format!(
                 "etcd is version {}, whose watches can miss changes or report no progress; use \
@@ -307,7 +313,7 @@ fn number_put(key: Bytes, number: u64, version: Option<i64>) -> TxnRequest {
 }
 
 /// Parses a version such as `3.6.8` or `3.6.0-rc.1`.
-fn version(text: &str) -> Option<(u32, u32, u32)> {
+fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
     let release = text.split(['-', '+']).next()?;
     let mut numbers = release.split('.').map(str::parse);
     let mut next = || numbers.next()?.ok();
@@ -320,11 +326,11 @@ mod tests {
 
     #[test]
     fn versions_are_compared_by_number() {
-        assert_eq!(version("3.6.8"), Some((3, 6, 8)));
-        assert_eq!(version("3.6.0-rc.1"), Some((3, 6, 0)));
-        assert_eq!(version("3.6"), None);
-        assert!(version("3.5.13") >= Some(OLDEST_ETCD));
-        assert!(version("3.5.12") < Some(OLDEST_ETCD));
-        assert!(version("3.5.7") < Some(OLDEST_ETCD));
+        assert_eq!(parse_version("3.6.8"), Some((3, 6, 8)));
+        assert_eq!(parse_version("3.6.0-rc.1"), Some((3, 6, 0)));
+        assert_eq!(parse_version("3.6"), None);
+        assert!(parse_version("3.5.13") >= Some(OLDEST_ETCD));
+        assert!(parse_version("3.5.12") < Some(OLDEST_ETCD));
+        assert!(parse_version("3.5.7") < Some(OLDEST_ETCD));
     }
 }

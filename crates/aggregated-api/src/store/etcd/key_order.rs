@@ -2,6 +2,8 @@
 //!
 //! Such transactions are sent one after the other, in the order of [`KeyOrder::enqueue`]. All others are sent
 //! concurrently, so that etcd can sync them to disk together.
+//!
+//! A transaction signals its end by cancelling a `CancellationToken`, for which the later ones wait.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -45,7 +47,7 @@ pub(super) struct QueuePosition {
     number: u64,
     keys: Vec<Arc<str>>,
     /// The tokens of the earlier transactions for which this one waits.
-    before: Vec<CancellationToken>,
+    predecessors: Vec<CancellationToken>,
     /// This transaction's own token, which is cancelled when it ends.
     done: CancellationToken,
 }
@@ -58,17 +60,17 @@ impl KeyOrder {
         let mut state = self.state.lock();
         let number = state.next_number;
         state.next_number += 1;
-        let mut before = Vec::new();
+        let mut predecessors = Vec::new();
         if ops.is_empty() {
-            before.extend(state.running.values().cloned());
+            predecessors.extend(state.running.values().cloned());
         }
         let mut keys = Vec::with_capacity(ops.len());
         // A change waits for all earlier users of its key, and becomes the one for which later users wait.
         for op in ops {
             let (Op::Put(key, _) | Op::Delete(key)) = op;
             let key_users = state.keys.entry(Arc::clone(key)).or_default();
-            before.extend(key_users.writer.take().map(|(_, done)| done));
-            before.extend(key_users.readers.drain().map(|(_, done)| done));
+            predecessors.extend(key_users.writer.take().map(|(_, done)| done));
+            predecessors.extend(key_users.readers.drain().map(|(_, done)| done));
             key_users.writer = Some((number, done.clone()));
             key_users.users += 1;
             keys.push(Arc::clone(key));
@@ -80,7 +82,7 @@ impl KeyOrder {
                 continue;
             }
             let key_users = state.keys.entry(Arc::clone(key)).or_default();
-            before.extend(key_users.writer.iter().map(|(_, done)| done.clone()));
+            predecessors.extend(key_users.writer.iter().map(|(_, done)| done.clone()));
             key_users.readers.insert(number, done.clone());
             key_users.users += 1;
             keys.push(Arc::clone(key));
@@ -91,7 +93,7 @@ impl KeyOrder {
             key_order: Arc::clone(self),
             number,
             keys,
-            before,
+            predecessors,
             done,
         }
     }
@@ -100,8 +102,8 @@ impl KeyOrder {
 impl QueuePosition {
     /// Waits until the transactions before this one have ended.
     pub(super) async fn wait(&mut self) {
-        for before in self.before.drain(..) {
-            before.cancelled().await;
+        for predecessor in self.predecessors.drain(..) {
+            predecessor.cancelled().await;
         }
     }
 }
@@ -141,8 +143,11 @@ mod tests {
     }
 
     fn can_start(position: &mut QueuePosition) -> bool {
-        // Polling `wait` would change the position.
-        position.before.iter().all(CancellationToken::is_cancelled)
+        // This does not poll `wait`, which would remove the tokens from the position.
+        position
+            .predecessors
+            .iter()
+            .all(CancellationToken::is_cancelled)
     }
 
     #[test]

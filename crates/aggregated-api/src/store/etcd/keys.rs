@@ -1,4 +1,7 @@
-//! Names of the keys in etcd: `<prefix>/d/<key>` for the keys of the store, `<prefix>/m/<name>` for internal ones.
+//! Names of the keys in etcd.
+//!
+//! The keys of the store are at `<prefix>/d/<key>` (data). The numbers that this backend keeps for itself, such as the
+//! last compacted revision, are at `<prefix>/m/<name>` (meta).
 
 use std::sync::Arc;
 
@@ -8,7 +11,7 @@ use super::wire;
 use crate::store::{Error, Record, Revision};
 
 /// The longest prefix, in bytes. The limits on a transaction leave space for such a prefix in each key.
-const MAX_PREFIX: usize = 64;
+const MAX_PREFIX_BYTES: usize = 64;
 
 /// Maps the store's keys to etcd's.
 #[derive(Clone, Debug)]
@@ -20,13 +23,13 @@ pub(super) struct Keys {
 impl Keys {
     /// Checks the prefix. It must begin with a slash, not end with one, and have at most 64 bytes.
     pub(super) fn new(prefix: &str) -> Result<Self, Error> {
-        let has_valid_length = (2..=MAX_PREFIX).contains(&prefix.len());
+        let has_valid_length = (2..=MAX_PREFIX_BYTES).contains(&prefix.len());
         let has_valid_slashes = prefix.starts_with('/') && !prefix.ends_with('/');
         if !has_valid_length || !has_valid_slashes {
             return Err(Error::Unavailable {
                 message: format!(
                     "the etcd prefix {prefix:?} must begin with '/', not end with it, and have at \
-                     most {MAX_PREFIX} bytes"
+                     most {MAX_PREFIX_BYTES} bytes"
                 ),
                 source: None,
             });
@@ -42,7 +45,7 @@ impl Keys {
         joined(&self.data, key)
     }
 
-    /// The key in etcd of an internal key.
+    /// The key in etcd under which the backend keeps its own number `name`.
     pub(super) fn meta(&self, name: &str) -> Bytes {
         joined(&self.meta, name)
     }

@@ -20,10 +20,11 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// connection.
 const CONNECTION_WINDOW: u32 = 256 << 20;
 
+/// One server of the etcd cluster, with our two connections to it.
 pub(super) struct Member {
     pub(super) url: String,
     pub(super) calls: Channel,
-    /// A separate connection, so that large events do not delay the responses of calls.
+    /// The connection for watches. It is separate, so that large events do not delay the responses of calls.
     pub(super) watches: Channel,
 }
 
@@ -49,10 +50,10 @@ fn member(url: &str, tls: Option<&ClientTlsConfig>, timeout: Duration) -> Result
         source: Some(source.into()),
     };
     let scheme = if tls.is_some() { "https" } else { "http" };
-    if url
+    let has_right_scheme = url
         .split_once("://")
-        .is_none_or(|(given, _)| given != scheme)
-    {
+        .is_some_and(|(given, _)| given == scheme);
+    if !has_right_scheme {
         return Err(unavailable(format!(
             "the etcd endpoint {url:?} must begin with {scheme}://, since TLS is {}configured",
             if tls.is_some() { "" } else { "not " }

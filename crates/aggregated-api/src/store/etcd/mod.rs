@@ -49,8 +49,8 @@ use super::{
 };
 
 /// The number of records that one request of a list asks for.
-const PAGE: usize = 1000;
-/// etcd's default quota. Clients cannot ask for the configured one.
+const RECORDS_PER_REQUEST: usize = 1000;
+/// etcd's default limit on the size of its data, in bytes. A client cannot find out the configured limit.
 const DEFAULT_QUOTA: u64 = 2 << 30;
 
 /// How to connect to etcd.
@@ -130,13 +130,14 @@ struct Shared {
     key_order: Arc<KeyOrder>,
     restore_detector: Arc<RestoreDetector>,
     /// The revision that watches should reach soon, because readers wait for it.
-    wanted: tokio::sync::watch::Sender<Revision>,
+    awaited_revision: tokio::sync::watch::Sender<Revision>,
     /// Oldest revision that is known to be readable.
     oldest: AtomicU64,
     size_bytes: AtomicU64,
     /// Whether the last put failed because etcd's quota was exhausted.
     full: AtomicBool,
-    /// It is locked during a request for the current revision, so that only one is under way.
+    /// The result of the last request for the current revision. It stays locked during such a request, so that only one
+    /// is under way.
     reading: tokio::sync::Mutex<RevisionReading>,
     /// The number of callers that have asked for the current revision.
     readers: AtomicU64,
@@ -156,18 +157,19 @@ impl Shared {
     /// Only for linearizable calls, whose responses are never older than earlier ones.
     async fn call<C: Call>(&self, request: C) -> Result<(C::Response, Revision), EtcdError> {
         self.restore_detector.check().map_err(EtcdError::Other)?;
-        let floor = self.restore_detector.last_revision();
+        let seen_before = self.restore_detector.last_revision();
         let response = self.client.call(request).await?;
         match self
             .restore_detector
-            .check_response(response.header(), floor)
+            .check_response(response.header(), seen_before)
         {
             Ok(revision) => Ok((response, revision)),
             Err(why) => Err(EtcdError::Other(self.stop_after_restore(why).await)),
         }
     }
 
-    /// See [`Store::current_revision`]. Callers that arrive during a request share the next one.
+    /// See [`Store::current_revision`]. A caller cannot use a request that was sent before it arrived, because the result
+    /// may be too old. So all callers that arrive during one request share the next one.
     async fn current_revision(&self) -> Result<Revision, Error> {
         let earlier_callers = self.readers.fetch_add(1, Ordering::AcqRel);
         let mut reading = self.reading.lock().await;
@@ -185,9 +187,9 @@ impl Shared {
         *reading = RevisionReading { readers, revision };
         drop(reading);
         self.restore_detector.advance(revision);
-        self.wanted.send_if_modified(|wanted| {
-            let newer = revision > *wanted;
-            *wanted = revision.max(*wanted);
+        self.awaited_revision.send_if_modified(|awaited| {
+            let newer = revision > *awaited;
+            *awaited = revision.max(*awaited);
             newer
         });
         Ok(revision)
@@ -257,7 +259,8 @@ impl Shared {
         })
     }
 
-    /// Reads a list in requests of at most [`PAGE`] records. All requests read at the revision of the first one.
+    /// Reads a list in requests of at most [`RECORDS_PER_REQUEST`] records. All requests read at the revision of
+    /// the first one.
     async fn list(
         &self,
         prefix: &str,
@@ -269,18 +272,20 @@ impl Shared {
         if let Some(from) = from {
             start = start.max(self.keys.data(from));
         }
-        // For etcd the revision 0 means the latest. Before its first revision there were no keys.
-        let mut pinned = at.map(|at| at.max(1));
+        // For etcd the revision 0 means the latest. So we ask for revision 1 instead, at which there were no keys either.
+        let mut read_at = at.map(|at| at.max(1));
         let mut records = Vec::new();
         loop {
-            let wanted = limit.map_or(PAGE, |limit| limit.saturating_sub(records.len()).min(PAGE));
+            let wanted = limit.map_or(RECORDS_PER_REQUEST, |limit| {
+                limit.saturating_sub(records.len()).min(RECORDS_PER_REQUEST)
+            });
             let request = RangeRequest {
                 // An empty range is also sent, so that etcd checks the revision.
                 key: start.clone().min(end.clone()),
                 range_end: end.clone(),
                 // For etcd 0 means no limit.
                 limit: signed(u64::try_from(wanted.max(1)).unwrap_or(u64::MAX)),
-                revision: pinned.map_or(0, signed),
+                revision: read_at.map_or(0, signed),
             };
             // In place of an empty range, ask for a key that never exists.
             let request = if request.key == request.range_end {
@@ -292,10 +297,11 @@ impl Shared {
             } else {
                 request
             };
-            let (response, now) = self.call(request).await?;
-            self.restore_detector.advance(now);
-            let snapshot = *pinned.get_or_insert(now);
+            let (response, etcd_revision) = self.call(request).await?;
+            self.restore_detector.advance(etcd_revision);
+            let snapshot = *read_at.get_or_insert(etcd_revision);
             let revision = at.unwrap_or(snapshot);
+            // With a limit of 0, the one record that was requested only shows whether there are any.
             if wanted == 0 {
                 let more = !response.kvs.is_empty();
                 return Ok(Listing {
@@ -347,7 +353,7 @@ impl EtcdStore {
             keys: Keys::new(&options.prefix)?,
             key_order: Arc::default(),
             restore_detector: Arc::new(RestoreDetector::new()),
-            wanted: tokio::sync::watch::Sender::new(0),
+            awaited_revision: tokio::sync::watch::Sender::new(0),
             oldest: AtomicU64::new(0),
             size_bytes: AtomicU64::new(0),
             full: AtomicBool::new(false),

@@ -17,30 +17,34 @@ pub(super) struct OffsetStore {
     inner: Arc<dyn Store>,
     offset: Revision,
     /// The revision of `inner` at the end of the restore. Earlier ones count as compacted.
-    first: Revision,
+    restored_at: Revision,
 }
 
 impl OffsetStore {
-    pub(super) fn new(inner: Arc<dyn Store>, offset: Revision, first: Revision) -> Self {
+    pub(super) fn new(inner: Arc<dyn Store>, offset: Revision, restored_at: Revision) -> Self {
         Self {
             inner,
             offset,
-            first,
+            restored_at,
         }
     }
 
-    /// Converts a revision to that of `inner`. Returns `None` if it is from before the first one.
+    /// Converts a revision to that of `inner`. Returns `None` if it is from before the end of the restore.
     fn inner_revision(&self, revision: Revision) -> Option<Revision> {
         revision
             .checked_sub(self.offset)
-            .filter(|inner| *inner >= self.first)
+            .filter(|inner| *inner >= self.restored_at)
     }
 
-    /// The error for a revision from before the first one.
+    /// The error for a revision from before the end of the restore.
     async fn compacted(&self, asked: Revision) -> Error {
         // A list without records shows whether `inner` has been compacted further since the restore.
-        let oldest = match self.inner.list("", Some(self.first), None, Some(0)).await {
-            Ok(_) => self.first,
+        let oldest = match self
+            .inner
+            .list("", Some(self.restored_at), None, Some(0))
+            .await
+        {
+            Ok(_) => self.restored_at,
             Err(Error::Compacted { oldest, .. }) => oldest,
             Err(error) => return self.shift_error(error),
         };
@@ -118,8 +122,8 @@ impl Store for OffsetStore {
     async fn txn(&self, mut compares: Vec<Compare>, ops: Vec<Op>) -> Result<Outcome, Error> {
         for compare in &mut compares {
             if let Compare::ModRevision(_, revision @ 1..) = compare {
-                // A revision from before the restore matches no key. It becomes `Revision::MAX`, which does not
-                // either, whereas 0 would match an absent key.
+                // A revision of the original store must match no key, so it becomes `Revision::MAX`. It cannot
+                // become 0, because that would match an absent key.
                 let inner = revision.checked_sub(self.offset).filter(|inner| *inner > 0);
                 *revision = inner.unwrap_or(Revision::MAX);
             }

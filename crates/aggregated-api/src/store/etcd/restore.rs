@@ -19,15 +19,17 @@ const RESTORED: &str = "restored";
 const CONCURRENT_WRITES: usize = 64;
 
 impl EtcdStore {
-    /// Writes a snapshot into an empty prefix, or one in which a restore was interrupted. Its revisions are above all
-    /// that the original store may have reached until `now`, if it is used through [`Self::with_offset`].
+    /// Writes a snapshot into an empty prefix, or into one in which a restore was interrupted.
+    ///
+    /// Afterwards the store must be used through [`Self::with_offset`]. Its revisions are then above all that the
+    /// original store may have reached until `now`.
     ///
     /// # Errors
     /// See [`RestoreError`].
     pub async fn restore(&self, snapshot: &Snapshot, now: Timestamp) -> Result<(), RestoreError> {
         let old_offset = self.shared.meta(OFFSET).await?;
-        let restored = self.shared.meta(RESTORED).await?.number;
-        let was_interrupted = old_offset.number > 0 && restored == 0;
+        let restored_at = self.shared.meta(RESTORED).await?.number;
+        let was_interrupted = old_offset.number > 0 && restored_at == 0;
         let existing = Snapshot::of(self).await?.values;
         if !existing.is_empty() && !was_interrupted {
             return Err(RestoreError::NotEmpty);
@@ -40,6 +42,7 @@ impl EtcdStore {
             .await?
             .ok_or(RestoreError::InUse)?;
 
+        // Remove what an interrupted restore has left, write the snapshot, and read it back.
         let deletes = existing
             .into_iter()
             .map(|(key, _)| (Vec::new(), Op::Delete(key)));
@@ -81,13 +84,17 @@ impl EtcdStore {
         if offset == 0 {
             return Ok(Arc::new(self));
         }
-        let restored = self.shared.meta(RESTORED).await?.number;
-        if restored == 0 {
+        let restored_at = self.shared.meta(RESTORED).await?.number;
+        if restored_at == 0 {
             let message =
                 "a restore into this prefix is not complete: wait for it, or run it again";
             return Err(Error::Corrupt(message.to_owned()));
         }
-        Ok(Arc::new(OffsetStore::new(Arc::new(self), offset, restored)))
+        Ok(Arc::new(OffsetStore::new(
+            Arc::new(self),
+            offset,
+            restored_at,
+        )))
     }
 }
 

@@ -71,7 +71,7 @@ impl RestoreDetector {
         self.ended.cancelled().await;
     }
 
-    /// Checks a response. `floor` is the highest revision that was seen before the request, so the response cannot
+    /// Checks a response. `seen_before` is the highest revision that was seen before the request, so the response cannot
     /// be older. Returns the revision of the response.
     ///
     /// # Errors
@@ -79,27 +79,27 @@ impl RestoreDetector {
     pub(super) fn check_response(
         &self,
         header: Option<ResponseHeader>,
-        floor: Revision,
+        seen_before: Revision,
     ) -> Result<Revision, String> {
         let ResponseHeader {
             cluster_id,
             revision,
         } = header.unwrap_or_default();
         let revision = unsigned(revision);
-        // The first response determines the cluster.
+        // The first response sets the cluster's ID. After that the exchange fails, and its error is the stored ID.
         let exchanged =
             self.cluster
                 .compare_exchange(0, cluster_id, Ordering::Relaxed, Ordering::Relaxed);
-        let known = exchanged.err().unwrap_or(cluster_id);
-        if known != cluster_id {
+        let first_cluster = exchanged.err().unwrap_or(cluster_id);
+        if first_cluster != cluster_id {
             return Err(format!(
-                "etcd's cluster is {cluster_id:x} and was {known:x}; it has been restored or \
+                "etcd's cluster is {cluster_id:x} and was {first_cluster:x}; it has been restored or \
                  replaced, so this process must start again"
             ));
         }
-        if revision < floor {
+        if revision < seen_before {
             return Err(format!(
-                "etcd is at revision {revision} and was at {floor}; it has been restored from an \
+                "etcd is at revision {revision} and was at {seen_before}; it has been restored from an \
                  older snapshot, so this process must start again (restoring with \
                  --bump-revision and --mark-compacted avoids this)"
             ));
@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn a_response_older_than_the_revision_before_its_request_is_an_error() {
         let restore_detector = RestoreDetector::new();
-        let observe = |response, floor| restore_detector.check_response(Some(response), floor);
+        let observe =
+            |response, seen_before| restore_detector.check_response(Some(response), seen_before);
         assert_eq!(observe(header(7, 10), 10).unwrap(), 10);
         assert_eq!(
             observe(header(7, 8), 7).unwrap(),

@@ -1,8 +1,8 @@
 //! Watches of the etcd store. Each has a gRPC stream from etcd, which is opened again when it ends.
 //!
 //! etcd sends only changes under the watched prefix. To find out that there are no changes up to a later revision, a
-//! watch sends a progress request, which etcd answers with the revision that the stream has reached. It does so quickly
-//! if a reader waits for the revision, and otherwise after [`IDLE_PROGRESS_INTERVAL`].
+//! watch sends a progress request, which etcd answers with the revision that the stream has reached. The watch asks
+//! quickly if a reader waits for the revision, and otherwise after [`IDLE_PROGRESS_INTERVAL`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// One watch, between two batches.
+/// The state that a watch keeps from one batch to the next.
 struct Watcher {
     shared: Arc<Shared>,
     prefix: String,
@@ -36,14 +36,15 @@ struct Watcher {
     /// The highest revision that this process has seen in any response of etcd.
     seen: tokio::sync::watch::Receiver<Revision>,
     /// The highest revision for which a reader waits.
-    wanted: tokio::sync::watch::Receiver<Revision>,
+    awaited_revision: tokio::sync::watch::Receiver<Revision>,
     connection: Option<Connection>,
     first_batch_sent: bool,
     ended: bool,
     /// Delay before the next attempt to connect.
     retry_delay: Duration,
-    /// The revision at which the watch was last reopened because `prev_kv` was missing. This prevents endless retries.
-    incomplete_after: Option<Revision>,
+    /// The value of `after` when the stream was last reopened because an event lacked its previous record (`prev_kv`).
+    /// The stream is reopened only once for each such value.
+    reopened_after: Option<Revision>,
 }
 
 struct Connection {
@@ -65,7 +66,7 @@ pub(super) fn stream(
 ) -> impl Stream<Item = Result<Batch, Error>> + Send + 'static {
     let watcher = Watcher {
         seen: shared.restore_detector.subscribe(),
-        wanted: shared.wanted.subscribe(),
+        awaited_revision: shared.awaited_revision.subscribe(),
         shared,
         prefix: prefix.to_owned(),
         after,
@@ -73,7 +74,7 @@ pub(super) fn stream(
         first_batch_sent: false,
         ended: false,
         retry_delay: FIRST_RETRY_DELAY,
-        incomplete_after: None,
+        reopened_after: None,
     };
     futures::stream::unfold(watcher, |mut watcher| async move {
         if watcher.ended {
@@ -91,7 +92,7 @@ pub(super) fn stream(
     })
 }
 
-/// What a watch waits for.
+/// The reason why a watch has stopped waiting.
 enum Woken {
     Response(Option<Result<WatchResponse, tonic::Status>>),
     ProgressDue,
@@ -114,12 +115,13 @@ impl Watcher {
                 }
                 continue;
             };
+            // There are no newer events, so the first batch is empty.
             if !self.first_batch_sent && connection.opened_at <= self.after {
                 return Ok(self.deliver(self.after, Vec::new()));
             }
             let seen = *self.seen.borrow_and_update();
-            let wanted = *self.wanted.borrow_and_update();
-            let interval = if self.after < wanted.max(connection.opened_at) {
+            let awaited_revision = *self.awaited_revision.borrow_and_update();
+            let interval = if self.after < awaited_revision.max(connection.opened_at) {
                 Some(URGENT_PROGRESS_INTERVAL)
             } else if self.after < seen {
                 Some(IDLE_PROGRESS_INTERVAL)
@@ -130,7 +132,7 @@ impl Watcher {
             let woken = tokio::select! {
                 response = next_response(&mut connection.stream) => Woken::Response(response),
                 () = sleep_until(due) => Woken::ProgressDue,
-                Ok(()) = self.wanted.changed() => Woken::NewRevision,
+                Ok(()) = self.awaited_revision.changed() => Woken::NewRevision,
                 Ok(()) = self.seen.changed(), if due.is_none() => Woken::NewRevision,
             };
             match woken {
@@ -270,7 +272,7 @@ impl Watcher {
             return Ok(None);
         }
         if is_progress_report {
-            // This member is behind another one.
+            // The report brings nothing new, for example because this member lags behind the one that was used before.
             if revision <= self.after {
                 return Ok(None);
             }
@@ -284,8 +286,8 @@ impl Watcher {
             let event = match self.event(event) {
                 // A busy etcd can send the first events of a new watch without `prev_kv`. That looks like a
                 // compaction, so the stream is opened once more before the error counts.
-                Err(Error::Compacted { .. }) if self.incomplete_after != Some(self.after) => {
-                    self.incomplete_after = Some(self.after);
+                Err(Error::Compacted { .. }) if self.reopened_after != Some(self.after) => {
+                    self.reopened_after = Some(self.after);
                     self.connection = None;
                     return Ok(None);
                 },
@@ -304,7 +306,7 @@ impl Watcher {
 
     /// Converts an event of etcd to one of the store.
     fn event(&self, event: wire::Event) -> Result<Event, Error> {
-        let put = event.kind() == EventType::Put;
+        let is_put = event.kind() == EventType::Put;
         let previous = event.prev_kv;
         let Some(kv) = event.kv else {
             return Err(Error::Corrupt(
@@ -312,7 +314,7 @@ impl Watcher {
             ));
         };
         let revision = unsigned(kv.mod_revision);
-        let creates_key = put && kv.version == 1;
+        let creates_key = is_put && kv.version == 1;
         if previous.is_none() && !creates_key {
             // The record before the change was compacted while the watch was behind.
             return Err(Error::Compacted {
@@ -324,7 +326,7 @@ impl Watcher {
         Ok(Event {
             revision,
             key: keys.key(&kv.key)?,
-            current: put.then(|| keys.record(kv)).transpose()?,
+            current: is_put.then(|| keys.record(kv)).transpose()?,
             previous: previous.map(|kv| keys.record(kv)).transpose()?,
         })
     }

@@ -1,4 +1,4 @@
-//! The messages of etcd's v3 protocol that this backend uses, without unused fields. They are written by hand, so that a
+//! The messages of etcd's v3 protocol that this backend uses, without unused fields. They are not generated, so that a
 //! build needs no protobuf compiler.
 
 use bytes::Bytes;
@@ -82,7 +82,8 @@ pub(super) enum Request {
     Delete(DeleteRangeRequest),
 }
 
-/// Compares one property of a key for equality, which is the default of a field that is left out.
+/// A condition that one property of a key equals a value. etcd's field for the operator is left out, because equality is
+/// its default.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct Compare {
     #[prost(enumeration = "CompareTarget", tag = "2")]
@@ -171,8 +172,10 @@ pub(super) struct WatchCreateRequest {
     pub(super) range_end: Bytes,
     #[prost(int64, tag = "3")]
     pub(super) start_revision: i64,
+    /// Whether each event includes the key's value before the change.
     #[prost(bool, tag = "6")]
     pub(super) prev_kv: bool,
+    /// Whether etcd may split the events of one revision into several responses.
     #[prost(bool, tag = "8")]
     pub(super) fragment: bool,
 }
@@ -188,6 +191,7 @@ pub(super) struct WatchResponse {
     pub(super) created: bool,
     #[prost(bool, tag = "4")]
     pub(super) canceled: bool,
+    /// If it is above 0, the watch has failed because the history is compacted up to this revision.
     #[prost(int64, tag = "5")]
     pub(super) compact_revision: i64,
     #[prost(string, tag = "6")]

@@ -51,7 +51,7 @@ pub(super) trait Disk: Debug + Send + Sync {
     /// Allocates the space between two offsets of the file.
     fn allocate(&self, from: u64, to: u64) -> io::Result<()>;
 
-    /// Reserves `bytes` if `spare` more bytes are free. Otherwise reserves nothing.
+    /// Creates a reserve of `bytes`. Fails and reserves nothing unless another `spare` bytes are free besides.
     fn hold_reserve(&self, bytes: u64, spare: u64) -> io::Result<()>;
 
     /// Frees the reserved bytes.
@@ -156,15 +156,16 @@ impl Disk for FileDisk {
 
     fn hold_reserve(&self, bytes: u64, spare: u64) -> io::Result<()> {
         let file = open_file(&self.path_with(RESERVE))?;
-        let held = allocate(&file, 0, bytes.saturating_add(spare)).and_then(|()| {
+        // The spare bytes are allocated too, only to prove that they are free.
+        let reserved = allocate(&file, 0, bytes.saturating_add(spare)).and_then(|()| {
             // Truncating the file frees the spare blocks.
             file.set_len(bytes.saturating_add(spare))?;
             file.set_len(bytes)
         });
-        if held.is_err() {
+        if reserved.is_err() {
             self.release_reserve()?;
         }
-        held
+        reserved
     }
 
     fn release_reserve(&self) -> io::Result<()> {
@@ -174,7 +175,7 @@ impl Disk for FileDisk {
     #[cfg(unix)]
     fn used_bytes(&self) -> u64 {
         use std::os::unix::fs::MetadataExt;
-        // Counts blocks, because redb's files are sparse.
+        // Counts blocks, because redb's files are sparse. `stat` reports them in units of 512 bytes.
         std::fs::metadata(&self.path).map_or(0, |metadata| metadata.blocks() * 512)
     }
 
@@ -358,7 +359,7 @@ impl DiskSpace {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Frees the reserve, so that deletions have space.
+    /// Marks the disk as full, and frees the reserve so that deletions have space.
     pub(super) fn set_full(&self) -> io::Result<()> {
         self.full.store(true, Ordering::Relaxed);
         self.disk.release_reserve()
@@ -368,7 +369,8 @@ impl DiskSpace {
         self.sync_failed.load(Ordering::Relaxed)
     }
 
-    /// Ends the full state if there is space for the reserve and for some writes.
+    /// Creates the reserve and ends the full state, if there is space for the reserve and for some writes. Returns
+    /// whether there was.
     pub(super) fn try_recover(&self) -> bool {
         let recovered = self
             .disk

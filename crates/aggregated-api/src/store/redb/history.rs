@@ -106,9 +106,9 @@ pub(super) fn list(
         limit: limit.unwrap_or(usize::MAX),
     };
     let (records, more) = if revision == revisions.revision {
-        page.latest(&read)?
+        page.read_latest(&read)?
     } else {
-        page.past(&read, revision)?
+        page.read_past(&read, revision)?
     };
     Ok(Listing {
         records,
@@ -125,7 +125,7 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    fn latest(&self, read: &ReadTransaction) -> Result<(Vec<Record>, bool), Error> {
+    fn read_latest(&self, read: &ReadTransaction) -> Result<(Vec<Record>, bool), Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let mut records = Vec::new();
         for entry in current.range::<&str>(self.start..).map_err(failure)? {
@@ -145,7 +145,11 @@ impl Page<'_> {
     ///
     /// It walks through `current` and `undo` together, in key order. The record that a key had at `at` is the one that
     /// its first later change replaced. If there was no later change, it is the current record.
-    fn past(&self, read: &ReadTransaction, at: Revision) -> Result<(Vec<Record>, bool), Error> {
+    fn read_past(
+        &self,
+        read: &ReadTransaction,
+        at: Revision,
+    ) -> Result<(Vec<Record>, bool), Error> {
         let current = read.open_table(CURRENT).map_err(failure)?;
         let undo = read.open_table(UNDO).map_err(failure)?;
         let mut current = current.range::<&str>(self.start..).map_err(failure)?;
@@ -156,6 +160,7 @@ impl Page<'_> {
         let mut next_undo = undo.next().transpose().map_err(failure)?;
         let mut records = Vec::new();
         loop {
+            // Take the smallest key that either table has next.
             let in_current = next_current.as_ref().map(|(key, _)| key.value());
             let in_undo = next_undo.as_ref().map(|(key_and_revision, _)| {
                 let (key, _) = key_and_revision.value();
@@ -168,6 +173,7 @@ impl Page<'_> {
                 break;
             }
             let key: Arc<str> = Arc::from(key);
+            // Consume all undo entries of this key, and keep the first one after `at`.
             let mut record = None;
             while let Some((undo_key, bytes)) = &next_undo {
                 let (changed, revision) = undo_key.value();
@@ -187,7 +193,8 @@ impl Page<'_> {
                 }
                 next_current = current.next().transpose().map_err(failure)?;
             }
-            // If the record is newer, its key did not exist at that revision, or has no history.
+            // A record that is newer than `at` is left out. Either its key did not exist at that revision, or it is an
+            // internal key, which has no history.
             if let Some(record) = record.filter(|record| record.mod_revision <= at) {
                 if records.len() == self.limit {
                     return Ok((records, true));
@@ -245,12 +252,12 @@ pub(super) fn events(
                     None => None,
                 },
             };
-            // If the key was created again later, this change deleted it.
+            // If that later record was created after this change, the change was a deletion and has written no record.
             let written = later.filter(|record| record.create_revision <= revision);
-            if written
+            let has_gap = written
                 .as_ref()
-                .is_some_and(|record| record.mod_revision != revision)
-            {
+                .is_some_and(|record| record.mod_revision != revision);
+            if has_gap {
                 return Err(Error::Corrupt(format!(
                     "the history of {key:?} has a gap at revision {revision}"
                 )));

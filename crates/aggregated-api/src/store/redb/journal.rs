@@ -5,9 +5,9 @@
 //! what it lacks from the journal.
 //!
 //! The journal is a file of constant size, because that is faster to sync than a file that grows. Its first block has
-//! the format. Each entry takes one or more of the others, and has the transactions of one batch. After each commit to
-//! the database, entries are written from the start again. Every block has a checksum, even an unused one, so damage
-//! cannot pass as the end of the entries.
+//! the format number, and the other blocks have entries. An *entry* is a batch of transactions that were synced together,
+//! and takes one or more blocks. After each commit to the database, entries are written from the start again. Every
+//! block has a checksum, even an unused one, so damage cannot be mistaken for the end of the entries.
 
 mod block;
 mod entry;
@@ -36,8 +36,8 @@ pub(super) type JournalId = u64;
 pub(super) struct Journal {
     file: Box<dyn StorageBackend>,
     id: JournalId,
-    /// The block at which the next entry begins.
-    end: usize,
+    /// The block at which the next entry begins. Block 0 is the header of the file.
+    next_block: usize,
 }
 
 impl Journal {
@@ -46,7 +46,7 @@ impl Journal {
         let journal = Self {
             file,
             id: rand::random(),
-            end: 1,
+            next_block: 1,
         };
         journal.file.set_len(offset(BLOCKS)?)?;
         journal.file.write(0, &block::file_header(FORMAT))?;
@@ -66,7 +66,7 @@ impl Journal {
 
     /// Whether there is space for an entry.
     pub(super) fn has_space(&self, entry: &Entry) -> bool {
-        self.end + blocks_for(&entry.bytes) <= BLOCKS
+        self.next_block + blocks_for(&entry.bytes) <= BLOCKS
     }
 
     /// Syncs an entry to disk. `previous_revision` is the revision before its first transaction.
@@ -74,27 +74,29 @@ impl Journal {
         if !self.has_space(entry) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let end = self.end + blocks_for(&entry.bytes);
-        let written = self.write(self.end, previous_revision, &entry.bytes);
+        let end = self.next_block + blocks_for(&entry.bytes);
+        let written = self.write(self.next_block, previous_revision, &entry.bytes);
         if let Err(err) = written.and_then(|()| self.file.sync_data()) {
             // The caller now commits the transactions to the database. Erase them here, so that no replay repeats them.
-            (self.end..end).try_for_each(|number| self.write(number, previous_revision, &[]))?;
+            (self.next_block..end)
+                .try_for_each(|number| self.write(number, previous_revision, &[]))?;
             return Err(err);
         }
-        self.end = end;
+        self.next_block = end;
         Ok(())
     }
 
     /// Resets the write position, because the database has all transactions.
     pub(super) fn reset(&mut self) {
-        self.end = 1;
+        self.next_block = 1;
     }
 
-    /// Notes the revision of a commit that went directly to the database, without waiting for the disk.
+    /// Notes the revision of a commit that bypassed the journal and went directly to the database. The note is not
+    /// synced.
     ///
     /// If the last commit is damaged, redb treats it as interrupted and drops it. Only this note then shows the loss.
     pub(super) fn record_commit(&self, revision: Revision) -> io::Result<()> {
-        self.write(self.end, revision, &[])
+        self.write(self.next_block, revision, &[])
     }
 
     /// Reads the transactions after `last_revision`, which is the last revision in the database.
@@ -104,6 +106,7 @@ impl Journal {
             .map_err(|problem| Error::Corrupt(format!("its journal {problem}")))
     }
 
+    /// Writes an entry that begins at the block `first`, without syncing it. An empty `body` marks that block as unused.
     fn write(&self, first: usize, previous_revision: Revision, body: &[u8]) -> io::Result<()> {
         self.file
             .write(offset(first)?, &self.encode(first, previous_revision, body))

@@ -45,7 +45,7 @@ use self::disk_reserve::{Disk, DiskSpace, FileDisk, MemoryDisk};
 pub use self::opening::OpenProgress;
 use self::read_only_disk::ReadOnlyDisk;
 use self::recovery::Recovery;
-use self::tables::{closed, unavailable};
+use self::tables::{unavailable, unavailable_without_cause};
 use self::watch::Window;
 use self::writer::{Command, Submission};
 use super::{
@@ -114,8 +114,10 @@ struct Shared {
     database: RwLock<Option<Database>>,
     /// The last revision in the database. Later ones are only in the journal.
     database_revision: AtomicU64,
-    /// The last revision with published events. Changes wake the watches.
+    /// The last revision that is *published*, which means that it is durable and watches can read its events. A change of
+    /// it wakes the watches.
     published: tokio::sync::watch::Sender<Revision>,
+    /// The queue of the writer. The sender is weak, so that the writer ends when the store is dropped.
     commands: mpsc::WeakUnboundedSender<Command>,
     /// The oldest revision that has not been compacted.
     oldest: AtomicU64,
@@ -124,7 +126,7 @@ struct Shared {
     /// The size of the transactions that wait for the writer.
     queued_bytes: Arc<AtomicUsize>,
     space: Arc<DiskSpace>,
-    /// Why every call fails.
+    /// The reason why the store was closed. Once it is set, every call fails.
     closed: OnceLock<String>,
 }
 
@@ -147,7 +149,7 @@ impl Shared {
     }
 
     fn closed_error(&self) -> Error {
-        closed(
+        unavailable_without_cause(
             self.closed
                 .get()
                 .map_or("it has been closed", String::as_str),
@@ -231,19 +233,19 @@ impl RedbStore {
         let silent: opening::Report = Arc::new(|_| ());
         let open = || ReadOnlyDisk::open(path.to_owned());
         let disk = opening::wait_for_lock(path, options.lock_wait, &silent, open)?;
-        Self::on(Arc::new(disk), options)
+        Self::on_disk(Arc::new(disk), options)
     }
 
     /// A store in memory.
     ///
     /// # Errors
-    /// None is known.
+    /// It is not expected to fail.
     pub fn in_memory(options: Options) -> Result<Self, Error> {
-        Self::on(Arc::new(MemoryDisk::default()), options)
+        Self::on_disk(Arc::new(MemoryDisk::default()), options)
     }
 
     /// A store on a disk that no other process uses.
-    fn on(disk: Arc<dyn Disk>, options: Options) -> Result<Self, Error> {
+    fn on_disk(disk: Arc<dyn Disk>, options: Options) -> Result<Self, Error> {
         let silent: opening::Report = Arc::new(|_| ());
         let space = Arc::new(DiskSpace::new(disk, options.reserve_bytes));
         let (database, recovery) = opening::open(&space, options.cache_bytes, &silent)?;
@@ -358,7 +360,7 @@ impl Store for RedbStore {
             _size: writer::QueuedBytes::new(bytes, &self.shared.queued_bytes),
         };
         if queued > self.queue_bytes {
-            return Err(closed(&format!(
+            return Err(unavailable_without_cause(&format!(
                 "{queued} bytes of transactions wait for the disk already; try again later"
             )));
         }

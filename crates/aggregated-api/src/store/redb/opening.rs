@@ -1,4 +1,7 @@
-//! Opens a database: waits for its lock, checks the file, and creates the tables of a new one.
+//! Opens the database of the embedded store: waits for its lock, checks the file, and creates the tables of a new one.
+//!
+//! Two more files lie beside the database. The *journal* has the latest transactions, and the *reserve* keeps some disk
+//! space free for deletions. `DiskSpace::try_recover` creates the reserve if the disk has room for it.
 
 use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
@@ -12,7 +15,8 @@ use super::disk_reserve::{DiskSpace, JOURNAL, PreallocatingBackend, RESERVE};
 use super::overlay::Overlay;
 use super::recovery::Recovery;
 use super::tables::{
-    CURRENT, FORMAT, LOG, META, META_FORMAT, UNDO, closed, failure, io_failure, unavailable,
+    CURRENT, FORMAT, LOG, META, META_FORMAT, UNDO, failure, io_failure, unavailable,
+    unavailable_without_cause,
 };
 use crate::store::Error;
 
@@ -28,6 +32,7 @@ pub enum OpenProgress {
     Checking,
 }
 
+/// The callback that is told about each slow step.
 pub(super) type Report = Arc<dyn Fn(OpenProgress) + Send + Sync>;
 
 /// Calls `open` until no other process has the file open, at most for the time `wait`.
@@ -71,7 +76,7 @@ fn is_locked(source: &(dyn std::error::Error + Send + Sync + 'static)) -> bool {
     )
 }
 
-/// Opens the database on a disk, or creates it.
+/// Opens the database on a disk, or creates it. Also returns the recovery that must run before the database is used.
 pub(super) fn open(
     space: &Arc<DiskSpace>,
     cache_bytes: usize,
@@ -220,7 +225,7 @@ fn is_new(database: &Database) -> Result<bool, Error> {
         .map_err(failure)?
         .map_or(0, |format| format.value());
     if format > FORMAT {
-        return Err(closed(&format!(
+        return Err(unavailable_without_cause(&format!(
             "its file has format {format}, this version reads up to {FORMAT}; run the version \
              that wrote it, or a newer one"
         )));

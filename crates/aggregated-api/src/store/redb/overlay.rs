@@ -24,18 +24,19 @@ pub(super) struct Overlay(Arc<OverlayState>);
 #[derive(Debug)]
 struct OverlayState {
     inner: Box<dyn StorageBackend>,
-    written: Mutex<Written>,
-    /// Everything goes to `inner` now.
+    changes: Mutex<Changes>,
+    /// Whether the changes have been written back, after which all calls go directly to `inner`.
     written_back: AtomicBool,
 }
 
 /// The changes that are only in memory.
 #[derive(Debug)]
-struct Written {
+struct Changes {
     /// The length that the file has for redb.
     len: u64,
-    /// Bytes of `inner` that are still valid. Fewer than its length if the file was truncated.
-    visible: u64,
+    /// The number of bytes at the start of `inner` that are still valid. It is below the length of `inner` if redb has
+    /// truncated the file.
+    valid_inner_len: u64,
     /// The changed pages, by their numbers.
     pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
 }
@@ -43,14 +44,14 @@ struct Written {
 impl Overlay {
     pub(super) fn new(inner: Box<dyn StorageBackend>) -> io::Result<Self> {
         let len = inner.len()?;
-        let written = Mutex::new(Written {
+        let changes = Mutex::new(Changes {
             len,
-            visible: len,
+            valid_inner_len: len,
             pages: BTreeMap::new(),
         });
         Ok(Self(Arc::new(OverlayState {
             inner,
-            written,
+            changes,
             written_back: AtomicBool::new(false),
         })))
     }
@@ -63,37 +64,40 @@ impl Overlay {
     /// Writes all changes to `inner`. Later calls go to `inner` directly. Can be called again after an error. The
     /// database may not be used during the call.
     ///
-    /// Page 0 has the header and is written last, after the other pages are synced. They are unused in the state before
-    /// the repair, so after a loss of power the file has either the old state or the new one.
+    /// Page 0 has the header and is written last, after the other pages are synced. The old header does not
+    /// refer to those pages, so after a loss of power the file has either the old state or the new one.
     pub(super) fn write_back(&self) -> io::Result<()> {
         let OverlayState {
             inner,
-            written,
+            changes,
             written_back,
         } = &*self.0;
-        let mut written = written.lock();
-        if written.len > inner.len()? {
-            inner.set_len(written.len)?;
+        let mut changes = changes.lock();
+        if changes.len > inner.len()? {
+            inner.set_len(changes.len)?;
         }
-        for (page, bytes) in written.pages.range(1..) {
-            inner.write(page * PAGE, part(bytes, page * PAGE, written.len)?)?;
+        for (page, bytes) in changes.pages.range(1..) {
+            inner.write(
+                page * PAGE,
+                part_within_file(bytes, page * PAGE, changes.len)?,
+            )?;
         }
         inner.sync_data()?;
-        if let Some(bytes) = written.pages.get(&0) {
-            inner.write(0, part(bytes, 0, written.len)?)?;
+        if let Some(bytes) = changes.pages.get(&0) {
+            inner.write(0, part_within_file(bytes, 0, changes.len)?)?;
             inner.sync_data()?;
         }
-        if written.len < inner.len()? {
-            inner.set_len(written.len)?;
+        if changes.len < inner.len()? {
+            inner.set_len(changes.len)?;
         }
-        written.pages.clear();
+        changes.pages.clear();
         written_back.store(true, Ordering::Release);
         Ok(())
     }
 }
 
 /// The part of a page before the end of the file.
-fn part(bytes: &[u8; PAGE_BYTES], start: u64, len: u64) -> io::Result<&[u8]> {
+fn part_within_file(bytes: &[u8; PAGE_BYTES], start: u64, len: u64) -> io::Result<&[u8]> {
     bytes
         .get(..bytes_in_page(start, len)?)
         .ok_or_else(out_of_bounds)
@@ -110,10 +114,10 @@ impl OverlayState {
     }
 
     /// A page of `inner`, filled with zeros after its end.
-    fn inner_page(&self, page: u64, visible: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
+    fn inner_page(&self, page: u64, valid_inner_len: u64) -> io::Result<Box<[u8; PAGE_BYTES]>> {
         let mut bytes = Box::new([0; PAGE_BYTES]);
         let start = page * PAGE;
-        let length = bytes_in_page(start, visible)?;
+        let length = bytes_in_page(start, valid_inner_len)?;
         if let Some(part) = bytes.get_mut(..length).filter(|part| !part.is_empty()) {
             self.inner.read(start, part)?;
         }
@@ -164,22 +168,22 @@ impl StorageBackend for Overlay {
         if self.0.is_written_back() {
             return self.0.inner.len();
         }
-        Ok(self.0.written.lock().len)
+        Ok(self.0.changes.lock().len)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         if self.0.is_written_back() {
             return self.0.inner.read(offset, out);
         }
-        let written = self.0.written.lock();
+        let changes = self.0.changes.lock();
         let length = u64::try_from(out.len()).map_err(io::Error::other)?;
-        if offset.saturating_add(length) > written.len {
+        if offset.saturating_add(length) > changes.len {
             return Err(out_of_bounds());
         }
         let end = offset.saturating_add(length);
-        let mut changed_pages = written.pages.range(offset / PAGE..end.div_ceil(PAGE));
+        let mut changed_pages = changes.pages.range(offset / PAGE..end.div_ceil(PAGE));
         let is_unchanged = changed_pages.next().is_none();
-        if is_unchanged && end <= written.visible {
+        if is_unchanged && end <= changes.valid_inner_len {
             return self.0.inner.read(offset, out);
         }
         for piece in split_by_page(offset, out.len()) {
@@ -189,9 +193,9 @@ impl StorageBackend for Overlay {
                 in_buffer,
             } = piece?;
             let target = out.get_mut(in_buffer).ok_or_else(out_of_bounds)?;
-            let bytes = match written.pages.get(&page) {
+            let bytes = match changes.pages.get(&page) {
                 Some(bytes) => bytes,
-                None => &self.0.inner_page(page, written.visible)?,
+                None => &self.0.inner_page(page, changes.valid_inner_len)?,
             };
             let source = bytes
                 .get(offset_in_page..offset_in_page + target.len())
@@ -205,16 +209,16 @@ impl StorageBackend for Overlay {
         if self.0.is_written_back() {
             return self.0.inner.set_len(len);
         }
-        let mut written = self.0.written.lock();
-        written.len = len;
-        if len < written.visible {
-            written.visible = len;
+        let mut changes = self.0.changes.lock();
+        changes.len = len;
+        if len < changes.valid_inner_len {
+            changes.valid_inner_len = len;
         }
         let first_gone = len.div_ceil(PAGE);
-        written.pages.retain(|page, _| *page < first_gone);
+        changes.pages.retain(|page, _| *page < first_gone);
         // Erase the rest of the last page, so that it reads as zeros if the file grows again.
         let inside = usize::try_from(len % PAGE).map_err(io::Error::other)?;
-        if let Some(rest) = written
+        if let Some(rest) = changes
             .pages
             .get_mut(&(len / PAGE))
             .and_then(|bytes| bytes.get_mut(inside..))
@@ -235,8 +239,8 @@ impl StorageBackend for Overlay {
         if self.0.is_written_back() {
             return self.0.inner.write(offset, data);
         }
-        let mut written = self.0.written.lock();
-        let visible = written.visible;
+        let mut changes = self.0.changes.lock();
+        let valid_inner_len = changes.valid_inner_len;
         for piece in split_by_page(offset, data.len()) {
             let Piece {
                 page,
@@ -244,9 +248,9 @@ impl StorageBackend for Overlay {
                 in_buffer,
             } = piece?;
             let source = data.get(in_buffer).ok_or_else(out_of_bounds)?;
-            let bytes = match written.pages.entry(page) {
+            let bytes = match changes.pages.entry(page) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(self.0.inner_page(page, visible)?),
+                Entry::Vacant(entry) => entry.insert(self.0.inner_page(page, valid_inner_len)?),
             };
             bytes
                 .get_mut(offset_in_page..offset_in_page + source.len())

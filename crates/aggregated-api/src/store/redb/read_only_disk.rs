@@ -13,6 +13,7 @@ use super::overlay::Overlay;
 use super::tables::{failure, io_failure, unavailable};
 use crate::store::Error;
 
+/// The files of a store, each behind an [`Overlay`], which keeps redb's writes in memory and is never written back.
 #[derive(Debug)]
 pub(super) struct ReadOnlyDisk {
     files: FileDisk,
@@ -24,12 +25,11 @@ impl ReadOnlyDisk {
     /// Takes a shared lock on the database, so that no server writes to it while the disk exists.
     pub(super) fn open(path: PathBuf) -> Result<Self, Error> {
         let files = FileDisk::new(path);
+        // The database file itself has no suffix.
         let database = ReadOnlyFile::open(&files.path_with(""))
             .map_err(|err| unavailable("its file cannot be opened", err))?;
-        match database
-            .0
-            .try_lock_shared_range(Bound::Unbounded, Bound::Unbounded)
-        {
+        let ReadOnlyFile(backend) = &database;
+        match backend.try_lock_shared_range(Bound::Unbounded, Bound::Unbounded) {
             Ok(true) | Err(BackendError::Unsupported) => {},
             Ok(false) => return Err(failure(::redb::DatabaseError::DatabaseAlreadyOpen)),
             Err(err) => return Err(unavailable("its file cannot be locked", err)),

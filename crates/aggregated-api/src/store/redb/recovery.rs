@@ -17,8 +17,8 @@ use runtime_kit::clock::SystemClock;
 use super::disk_reserve::{DiskSpace, JOURNAL};
 use super::journal::{self, Journal, JournalId, Replay, UnusableJournal};
 use super::tables::{
-    FORMAT, META, META_COMPACTED, META_FORMAT, META_JOURNAL, META_REVISION, closed, failure,
-    io_failure,
+    FORMAT, META, META_COMPACTED, META_FORMAT, META_JOURNAL, META_REVISION, failure, io_failure,
+    unavailable_without_cause,
 };
 use super::{history, writer};
 use crate::store::snapshot::unused_revision;
@@ -48,20 +48,22 @@ impl Recovery {
                 .map_err(failure)
                 .map(|found| found.map(|number| number.value()))
         };
-        let id = number(META_JOURNAL)?;
-        let exists = space.has_file(JOURNAL);
+        let journal_id = number(META_JOURNAL)?;
+        let journal_exists = space.has_file(JOURNAL);
         let name = space.file_name(JOURNAL);
         let mut bytes = Vec::new();
-        if exists && let Some(file) = space.journal().map_err(io_failure)? {
+        if journal_exists && let Some(file) = space.journal().map_err(io_failure)? {
             bytes = journal::read_file(&*file).map_err(io_failure)?;
         }
-        let last = number(META_REVISION)?.unwrap_or(0);
-        let replay =
-            Replay::read(&bytes, id, last).map_err(|problem| journal_error(&name, &problem))?;
-        let needs_journal = match id {
+        let last_revision = number(META_REVISION)?.unwrap_or(0);
+        let replay = Replay::read(&bytes, journal_id, last_revision)
+            .map_err(|problem| journal_error(&name, &problem))?;
+        // An unreadable journal matters only if it may have had transactions that the database lacks.
+        let needs_journal = match journal_id {
             Some(_) => true,
-            // Closing deletes the journal, so the database may be a restored copy.
-            None if was_closed => exists,
+            // Closing deletes the journal. If one exists anyway, the database may be an older copy that was put beside
+            // it.
+            None if was_closed => journal_exists,
             // A database of format 1 does not say whether it has a journal.
             None => number(META_FORMAT)? == Some(1),
         };
@@ -81,7 +83,8 @@ impl Recovery {
         })
     }
 
-    /// Returns the recovered database and its new journal. The process may crash at any point of this.
+    /// Commits the journal's transactions and starts a new journal. Returns the recovered database and that journal. It
+    /// is safe for the process to crash at any point of this.
     pub(super) fn run(
         self,
         space: &Arc<DiskSpace>,
@@ -178,9 +181,9 @@ fn set_journal(database: &Database, id: JournalId) -> Result<(), Error> {
 
 /// The error for a journal that cannot be used, with its remedy.
 fn journal_error(name: &str, problem: &UnusableJournal) -> Error {
-    let usable = match problem {
+    let usable_bytes = match problem {
         UnusableJournal::Newer(_) => {
-            return closed(&format!(
+            return unavailable_without_cause(&format!(
                 "{name} {problem}; run the version that wrote it, or a newer one"
             ));
         },
@@ -189,6 +192,6 @@ fn journal_error(name: &str, problem: &UnusableJournal) -> Error {
     };
     Error::Corrupt(format!(
         "{name} {problem}. Restore the database and its journal from one backup. Or, to continue without the latest \
-         writes, run `truncate -s {usable}` on the journal"
+         writes, run `truncate -s {usable_bytes}` on the journal"
     ))
 }

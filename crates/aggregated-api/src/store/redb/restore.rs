@@ -25,8 +25,8 @@ impl RedbStore {
     /// Writes a closed database with the content of a snapshot. Its revisions are above all that the original store may
     /// have reached until `now`, and it has no history. Blocks the thread.
     ///
-    /// With `replace`, it takes the place of an existing database, even a damaged one. That stays until the new one is
-    /// complete.
+    /// With `replace`, it takes the place of an existing database, even a damaged one. The old database is kept
+    /// until the new one is complete.
     ///
     /// # Errors
     /// See [`RestoreError`].
@@ -38,6 +38,7 @@ impl RedbStore {
     ) -> Result<(), RestoreError> {
         let disk = FileDisk::new(path.to_owned());
         let check_empty = || {
+            // The database file itself has no suffix.
             for suffix in ["", JOURNAL, RESERVE] {
                 if !replace && has_content(&disk.path_with(suffix))? {
                     return Err(RestoreError::NotEmpty);
@@ -46,29 +47,31 @@ impl RedbStore {
             Ok(())
         };
         check_empty()?;
-        let old = disk
+        let old_file = disk
             .backend()
             .map_err(|err| unavailable("its file cannot be opened", err))?;
-        let locked = old
+        let locked = old_file
             .try_lock_range(Unbounded, Unbounded)
             .map_err(|err| unavailable("its file cannot be locked", err))?;
         if !locked {
             return Err(RestoreError::InUse);
         }
-        // A server may have started and stopped before the lock.
+        // A server may have started and stopped between the first check and the lock.
         check_empty()?;
 
-        let new = disk.path_with(RESTORING);
-        remove_file(&new).map_err(io_failure)?;
-        if let Err(error) = write(&new, snapshot, unused_revision(snapshot.revision, now)) {
-            remove_file(&new).map_err(io_failure)?;
+        let new_path = disk.path_with(RESTORING);
+        remove_file(&new_path).map_err(io_failure)?;
+        if let Err(error) =
+            write_database(&new_path, snapshot, unused_revision(snapshot.revision, now))
+        {
+            remove_file(&new_path).map_err(io_failure)?;
             return Err(error.into());
         }
         // The old journal must go before the rename, because the new database would not open beside it.
         disk.remove_journal().map_err(io_failure)?;
         disk.release_reserve().map_err(io_failure)?;
         disk.sync_folder().map_err(io_failure)?;
-        std::fs::rename(&new, path).map_err(io_failure)?;
+        std::fs::rename(&new_path, path).map_err(io_failure)?;
         Ok(disk.sync_folder().map_err(io_failure)?)
     }
 }
@@ -82,7 +85,7 @@ fn has_content(path: &Path) -> Result<bool, Error> {
 }
 
 /// Writes a snapshot into a new database. Each key gets a revision of its own, after `revision`.
-fn write(path: &Path, snapshot: &Snapshot, mut revision: Revision) -> Result<(), Error> {
+fn write_database(path: &Path, snapshot: &Snapshot, mut revision: Revision) -> Result<(), Error> {
     let database = Database::create(path).map_err(failure)?;
     make_tables(&database)?;
     let write = database.begin_write().map_err(failure)?;

@@ -3,7 +3,8 @@
 //! `current` has the latest record of each key. A change writes the record that it replaces to `undo`, under the key
 //! and the revision of the change, and the changed keys to `log`. Creating a key writes no undo entry. The state of a
 //! key at a revision R is its first undo entry after R, or otherwise its current record. If that record was written
-//! after R, the key did not exist. Internal keys have no undo entries.
+//! after R, the key did not exist. Internal keys, which begin with [`INTERNAL_PREFIX`], have no
+//! undo entries.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 
 use crate::store::{Error, INTERNAL_PREFIX, Record, Revision};
 
-/// Latest record of each key: [`HEADER`] bytes, then the value.
+/// Latest record of each key: its [`Header`], then the value.
 pub(super) const CURRENT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("current");
 /// The record that a change replaced, by key and revision of the change.
 pub(super) const UNDO: TableDefinition<'_, (&str, u64), &[u8]> = TableDefinition::new("undo");
@@ -41,10 +42,10 @@ pub(super) const FORMAT: u64 = 2;
 /// The format of a closed database. It has no journal, so versions that know only format 1 can open it.
 pub(super) const CLOSED_FORMAT: u64 = 1;
 
-/// Bytes before the value: create revision, revision, version.
-const HEADER: usize = 24;
+/// The length of an encoded [`Header`], which is three numbers of 8 bytes.
+const HEADER_BYTES: usize = 24;
 
-/// The numbers of a record.
+/// The revisions and the version of a record, which are stored before its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) create_revision: Revision,
@@ -79,7 +80,7 @@ pub(super) fn has_history(key: &str) -> bool {
 /// Writes a record into `out`, which is cleared first.
 pub(super) fn encode_record(out: &mut Vec<u8>, header: Header, value: &[u8]) {
     out.clear();
-    out.reserve(HEADER + value.len());
+    out.reserve(HEADER_BYTES + value.len());
     out.extend_from_slice(&header.create_revision.to_le_bytes());
     out.extend_from_slice(&header.mod_revision.to_le_bytes());
     out.extend_from_slice(&header.version.to_le_bytes());
@@ -93,7 +94,7 @@ pub(super) fn decode_record(key: &Arc<str>, bytes: &[u8]) -> Result<Record, Erro
         mod_revision,
         version,
     } = Header::read(bytes)?;
-    let value = Bytes::copy_from_slice(bytes.get(HEADER..).unwrap_or_default());
+    let value = Bytes::copy_from_slice(bytes.get(HEADER_BYTES..).unwrap_or_default());
     Ok(Record {
         key: Arc::clone(key),
         value,
@@ -172,7 +173,7 @@ pub(super) fn unavailable(
 }
 
 /// [`Error::Unavailable`] without a cause.
-pub(super) fn closed(message: &str) -> Error {
+pub(super) fn unavailable_without_cause(message: &str) -> Error {
     Error::Unavailable {
         message: message.to_owned(),
         source: None,

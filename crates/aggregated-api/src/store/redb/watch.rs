@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::Shared;
-use super::tables::closed;
+use super::tables::unavailable_without_cause;
 use crate::store::{Batch, Error, Event, Record, Revision};
 
 /// The number of events after which a batch ends.
@@ -51,7 +51,7 @@ impl Commit {
     }
 }
 
-/// The latest commits, limited by their size.
+/// The latest commits, in memory. They may take at most `capacity` bytes.
 #[derive(Debug)]
 pub(super) struct Window {
     commits: RwLock<Commits>,
@@ -132,7 +132,7 @@ impl Window {
     }
 }
 
-/// One watch, between two batches.
+/// The state that a watch keeps from one batch to the next.
 struct Watcher {
     shared: Arc<Shared>,
     prefix: Arc<str>,
@@ -217,8 +217,9 @@ impl Watcher {
                 oldest,
             });
         }
+        // The revision may still exist, because a commit is in the database shortly before the writer announces it. So
+        // the database decides.
         if self.after > revision {
-            // A commit can be read shortly before it is published.
             let after = self.after;
             let shared = Arc::clone(&self.shared);
             blocking(move || shared.read(super::history::revision_range)?.check(after)).await?;
@@ -246,6 +247,6 @@ pub(super) async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(err) if err.is_panic() => std::panic::resume_unwind(err.into_panic()),
-        Err(_) => Err(closed("the process is shutting down")),
+        Err(_) => Err(unavailable_without_cause("the process is shutting down")),
     }
 }

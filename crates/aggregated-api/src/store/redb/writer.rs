@@ -28,13 +28,14 @@ use super::watch::Commit;
 use crate::store::{Compare, Error, Event, Op, Outcome, Revision, RevisionTime};
 
 /// Most transactions in one batch, so that the first callers of a long queue do not wait for all of it.
-const BATCH_TRANSACTIONS: usize = 1024;
+const MAX_BATCH_TRANSACTIONS: usize = 1024;
 
-/// Most operations that are only in the journal. More of them would delay the transactions after them for too long.
-const JOURNAL_OPERATIONS: usize = 1024;
+/// The largest number of operations that may be only in the journal. With more, the checkpoint would delay the next
+/// transactions for too long.
+const MAX_UNCOMMITTED_OPERATIONS: usize = 1024;
 
-/// Bytes of the pages that an operation changes, besides its values.
-const PAGES_PER_OPERATION: usize = 16 << 10;
+/// An estimate of the bytes that redb writes for one operation, not counting its values.
+const PAGE_BYTES_PER_OPERATION: usize = 16 << 10;
 
 /// An entry of the queue.
 pub(super) enum Command {
@@ -51,6 +52,7 @@ pub(super) struct Submission {
     pub(super) compares: Vec<Compare>,
     pub(super) ops: Vec<Op>,
     pub(super) response: oneshot::Sender<Result<Outcome, Error>>,
+    /// Counts the transaction's size as queued for as long as the submission exists.
     pub(super) _size: QueuedBytes,
 }
 
@@ -119,12 +121,13 @@ struct Writer {
     /// The journal entry of the batch that is being applied.
     entry: Entry,
     compaction: Option<Compaction>,
-    /// Bytes of values deleted since the last compaction on a full disk.
+    /// The bytes of the values that were deleted since the last compaction on a full disk. It starts at `usize::MAX`, so
+    /// that the first such compaction is not delayed.
     deleted_bytes: usize,
     buffers: Buffers,
 }
 
-/// The open commit. It has the transactions that are only in the journal.
+/// The open write transaction of redb. It has the store's transactions that are durable only in the journal so far.
 struct Uncommitted {
     write: WriteTransaction,
     operations: usize,
@@ -141,7 +144,7 @@ impl Uncommitted {
             .flat_map(|event| [&event.current, &event.previous]);
         let values = records.flatten().map(|record| record.value.len());
         // redb rounds the pages of a value up to a power of two.
-        self.bytes += values.sum::<usize>() * 2 + events.len() * PAGES_PER_OPERATION;
+        self.bytes += values.sum::<usize>() * 2 + events.len() * PAGE_BYTES_PER_OPERATION;
     }
 }
 
@@ -165,18 +168,18 @@ impl Writer {
     fn run(mut self, mut queue: mpsc::UnboundedReceiver<Command>) {
         let mut commands = Vec::new();
         let mut batch = Vec::new();
-        let mut readers = Vec::new();
+        let mut checkpoint_waiters = Vec::new();
         self.resume_compaction();
         loop {
             // During a compaction there is work to do, so the thread does not wait for commands.
             if self.compaction.is_some() {
-                while commands.len() < BATCH_TRANSACTIONS
+                while commands.len() < MAX_BATCH_TRANSACTIONS
                     && let Ok(command) = queue.try_recv()
                 {
                     commands.push(command);
                 }
             } else {
-                let received = queue.blocking_recv_many(&mut commands, BATCH_TRANSACTIONS);
+                let received = queue.blocking_recv_many(&mut commands, MAX_BATCH_TRANSACTIONS);
                 if received == 0 {
                     self.close();
                     return;
@@ -185,7 +188,7 @@ impl Writer {
             for command in commands.drain(..) {
                 match command {
                     Command::Txn(submission) => batch.push(submission),
-                    Command::Checkpoint(response) => readers.push(response),
+                    Command::Checkpoint(response) => checkpoint_waiters.push(response),
                     Command::Compact(upto, response) => {
                         // Earlier transactions go first, because `upto` may be the revision of one of them.
                         self.process(&mut batch);
@@ -197,9 +200,9 @@ impl Writer {
                 }
             }
             self.process(&mut batch);
-            if !readers.is_empty() {
+            if !checkpoint_waiters.is_empty() {
                 self.checkpoint_or_fail();
-                for response in readers.drain(..) {
+                for response in checkpoint_waiters.drain(..) {
                     send(response, ());
                 }
             }
@@ -208,7 +211,7 @@ impl Writer {
         }
     }
 
-    /// Commits everything to the database, which needs no journal then.
+    /// Commits everything to the database, and then deletes the journal.
     fn close(&mut self) {
         self.checkpoint_or_fail();
         if self.shared.is_closed() || !self.shared.is_database_current() {
@@ -256,6 +259,7 @@ impl Writer {
             }
         }
         let mut applied = self.apply(batch);
+        // If the disk has just become full, remove the history and try again.
         if matches!(applied, Err(Error::NoSpace)) {
             applied = match self.make_room() {
                 // Smaller commits need less space, so that at least deletions succeed.
@@ -268,6 +272,7 @@ impl Writer {
                 Ok(()) => self.apply(batch),
                 Err(err) => Err(err),
             };
+            // After another failed write, the database has to be opened again.
             if matches!(applied, Err(Error::NoSpace))
                 && let Err(err) = self.reopen_full()
             {
@@ -283,13 +288,11 @@ impl Writer {
                     self.shared.published.send_replace(self.revision);
                 }
                 for (submission, result) in batch.drain(..).zip(results) {
-                    respond(
-                        submission,
-                        match result {
-                            TxnResult::Outcome(outcome) => Ok(outcome),
-                            TxnResult::DiskFull => Err(Error::NoSpace),
-                        },
-                    );
+                    let response = match result {
+                        TxnResult::Outcome(outcome) => Ok(outcome),
+                        TxnResult::DiskFull => Err(Error::NoSpace),
+                    };
+                    respond(submission, response);
                 }
             },
             Err(Error::NoSpace) => {
@@ -334,6 +337,7 @@ impl Writer {
         }
         drop(tables);
         uncommitted.count(&events);
+        // If nothing has changed, there is nothing to sync.
         if revision == self.revision {
             self.uncommitted = Some(uncommitted);
             return Ok((results, None));
@@ -380,12 +384,10 @@ impl Writer {
         let Some(journal) = &mut self.journal else {
             return false;
         };
-        // The callers get an answer before the commit, so there must be space for it.
+        // The callers are told of their success before the checkpoint, so the disk must have space for that checkpoint.
         let has_disk_space = self.shared.space.has_free(uncommitted.bytes);
-        if uncommitted.operations > JOURNAL_OPERATIONS
-            || !has_disk_space
-            || !journal.has_space(&self.entry)
-        {
+        let is_checkpoint_due = uncommitted.operations > MAX_UNCOMMITTED_OPERATIONS;
+        if is_checkpoint_due || !has_disk_space || !journal.has_space(&self.entry) {
             return false;
         }
         let written = journal.append(self.revision, &self.entry);
@@ -420,7 +422,8 @@ impl Writer {
         }
     }
 
-    /// Opens the database again after a write without space, and frees the reserve. After an error the store is closed.
+    /// Handles a write that failed on a full disk: frees the reserved space, and opens the database again. If that fails,
+    /// the store is closed.
     fn reopen_full(&mut self) -> Result<(), Error> {
         self.uncommitted = None;
         self.try_reopen_full().map_err(|err| {
@@ -431,7 +434,7 @@ impl Writer {
 
     fn try_reopen_full(&mut self) -> Result<(), Error> {
         if self.shared.space.sync_failed() {
-            return Err(super::closed(
+            return Err(super::unavailable_without_cause(
                 "the disk became full while data was being synced to it",
             ));
         }

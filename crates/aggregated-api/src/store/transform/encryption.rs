@@ -22,14 +22,14 @@ use super::{RestoredValue, ValueTransformer};
 use crate::store::Error;
 
 /// The first bytes of every encrypted value. Plain values are JSON, so they never begin with it.
-const ENCRYPTED: &[u8] = b"enc:";
-const AES_GCM: &str = "enc:aesgcm:v1:";
+const ENCRYPTED_PREFIX: &[u8] = b"enc:";
+const AES_GCM_PREFIX: &str = "enc:aesgcm:v1:";
 /// The number of random bytes in a stored value.
-const SALT: usize = 32;
+const SALT_BYTES: usize = 32;
 /// The length of the authentication tag, in bytes.
-const TAG: usize = 16;
+const TAG_BYTES: usize = 16;
 /// Longest name of a key, in bytes.
-const MAX_NAME: usize = 64;
+const MAX_NAME_BYTES: usize = 64;
 /// Makes the derived keys differ from those of other uses of the same secret.
 const PURPOSE: &[u8] = b"aggregated-api store value v1";
 
@@ -45,6 +45,7 @@ enum Provider {
     Identity,
 }
 
+/// A configured encryption key. `prefix` is the start of each value that it has encrypted.
 struct Key {
     name: String,
     prefix: Bytes,
@@ -81,7 +82,7 @@ impl Encryption {
     }
 
     /// The key that encrypts new values. It is `None` if they are not encrypted.
-    fn writer(&self) -> Option<&Key> {
+    fn write_key(&self) -> Option<&Key> {
         match self.providers.first() {
             Some(Provider::AesGcm(keys)) => keys.first(),
             Some(Provider::Identity) | None => None,
@@ -103,15 +104,15 @@ impl Encryption {
 
 impl ValueTransformer for Encryption {
     fn transform_to_storage(&self, key: &str, value: Bytes) -> Result<Bytes, Error> {
-        match self.writer() {
+        match self.write_key() {
             None => Ok(value),
-            Some(writer) => writer.encrypt(key, &value),
+            Some(write_key) => write_key.encrypt(key, &value),
         }
     }
 
     fn transform_from_storage(&self, key: &str, stored: Bytes) -> Result<RestoredValue, Error> {
-        let writer = self.writer().map(|writer| &writer.name);
-        if !stored.starts_with(ENCRYPTED) {
+        let write_key_name = self.write_key().map(|write_key| &write_key.name);
+        if !stored.starts_with(ENCRYPTED_PREFIX) {
             if !self.reads_plain() {
                 return Err(Error::Unreadable(format!(
                     "{key} is not encrypted, and the encryption configuration does not allow that; \
@@ -120,14 +121,14 @@ impl ValueTransformer for Encryption {
             }
             return Ok(RestoredValue {
                 value: stored,
-                stale: writer.is_some(),
+                stale: write_key_name.is_some(),
             });
         }
-        for known in self.keys() {
-            if let Some(ciphertext) = stored.strip_prefix(&known.prefix[..]) {
+        for encryption_key in self.keys() {
+            if let Some(ciphertext) = stored.strip_prefix(&encryption_key.prefix[..]) {
                 return Ok(RestoredValue {
-                    value: known.decrypt(key, ciphertext)?,
-                    stale: writer != Some(&known.name),
+                    value: encryption_key.decrypt(key, ciphertext)?,
+                    stale: write_key_name != Some(&encryption_key.name),
                 });
             }
         }
@@ -140,15 +141,16 @@ impl ValueTransformer for Encryption {
 
     fn overhead(&self) -> usize {
         // The 1 is the colon after the name of the key.
-        self.writer()
-            .map_or(0, |_| AES_GCM.len() + MAX_NAME + 1 + SALT + TAG)
+        self.write_key().map_or(0, |_| {
+            AES_GCM_PREFIX.len() + MAX_NAME_BYTES + 1 + SALT_BYTES + TAG_BYTES
+        })
     }
 }
 
 /// Describes the key of an encrypted value, for an error message.
 fn describe_key(stored: &[u8]) -> String {
     let name = stored
-        .strip_prefix(AES_GCM.as_bytes())
+        .strip_prefix(AES_GCM_PREFIX.as_bytes())
         .and_then(|rest| rest.split(|&byte| byte == b':').next())
         .and_then(|name| std::str::from_utf8(name).ok());
     match name {
@@ -160,7 +162,7 @@ fn describe_key(stored: &[u8]) -> String {
 impl Key {
     fn new(name: String, secret: &[u8]) -> Self {
         Self {
-            prefix: Bytes::from(format!("{AES_GCM}{name}:")),
+            prefix: Bytes::from(format!("{AES_GCM_PREFIX}{name}:")),
             secret: Salt::new(HKDF_SHA256, &[]).extract(secret),
             name,
         }
@@ -173,30 +175,30 @@ impl Key {
         Ok(LessSafeKey::new(UnboundKey::from(derived)))
     }
 
-    fn encrypt(&self, key: &str, value: &[u8]) -> Result<Bytes, Error> {
-        let salt: [u8; SALT] = rand::random();
+    fn encrypt(&self, store_key: &str, value: &[u8]) -> Result<Bytes, Error> {
+        let salt: [u8; SALT_BYTES] = rand::random();
         let mut ciphertext = value.to_vec();
         self.cipher(&salt)
             .and_then(|cipher| {
-                let aad = Aad::from(key.as_bytes());
+                let aad = Aad::from(store_key.as_bytes());
                 cipher.seal_in_place_append_tag(nonce(), aad, &mut ciphertext)
             })
             .map_err(|Unspecified| {
-                Error::Unreadable(format!("the value of {key} cannot be encrypted"))
+                Error::Unreadable(format!("the value of {store_key} cannot be encrypted"))
             })?;
-        let mut stored = BytesMut::with_capacity(self.prefix.len() + SALT + ciphertext.len());
+        let mut stored = BytesMut::with_capacity(self.prefix.len() + SALT_BYTES + ciphertext.len());
         stored.put_slice(&self.prefix);
         stored.put_slice(&salt);
         stored.put_slice(&ciphertext);
         Ok(stored.freeze())
     }
 
-    fn decrypt(&self, key: &str, ciphertext: &[u8]) -> Result<Bytes, Error> {
+    fn decrypt(&self, store_key: &str, ciphertext: &[u8]) -> Result<Bytes, Error> {
         let value = ciphertext
-            .split_at_checked(SALT)
+            .split_at_checked(SALT_BYTES)
             .and_then(|(salt, ciphertext)| {
                 let mut value = ciphertext.to_vec();
-                let aad = Aad::from(key.as_bytes());
+                let aad = Aad::from(store_key.as_bytes());
                 let cipher = self.cipher(salt).ok()?;
                 let length = cipher.open_in_place(nonce(), aad, &mut value).ok()?.len();
                 value.truncate(length);
@@ -204,7 +206,7 @@ impl Key {
             });
         value.ok_or_else(|| {
             Error::Unreadable(format!(
-                "{key} is encrypted with the key {:?}, but its configured secret does not open it: \
+                "{store_key} is encrypted with the key {:?}, but its configured secret does not open it: \
                  either the secret has changed, and must be restored under this name, or the value \
                  was damaged",
                 self.name

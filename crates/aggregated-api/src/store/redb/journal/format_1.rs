@@ -13,6 +13,7 @@ use super::replay::{Replay, UnusableJournal};
 use crate::store::Revision;
 
 const SALT_BYTES: usize = 16;
+/// The length of an entry's header: its checksum (4 bytes), its length (4) and the previous revision (8).
 const HEADER_BYTES: usize = 16;
 /// The largest number of transactions in one entry.
 const MAX_TRANSACTIONS_PER_ENTRY: u64 = 1024;
@@ -45,7 +46,8 @@ impl Header {
         })
     }
 
-    /// Returns the encoded transactions, if the checksum shows that they are undamaged and follow `revision`.
+    /// Returns the encoded transactions, if the checksum shows that they are undamaged and were written directly after
+    /// `revision`.
     fn body_after<'a>(&self, file: &'a [u8], revision: Revision) -> Option<&'a [u8]> {
         let salt = file.get(..SALT_BYTES)?;
         let body = file.get(self.body.clone())?;
@@ -58,7 +60,8 @@ impl Header {
         (sum == self.checksum).then_some(body)
     }
 
-    /// Whether this is the header of an undamaged entry, whichever revision that follows.
+    /// Whether this is the header of an undamaged entry. The checksum is tested with the header's own
+    /// `previous_revision`, so an old entry that is already in the database counts too.
     fn is_intact(&self, file: &[u8]) -> bool {
         self.body_after(file, self.previous_revision).is_some()
     }
@@ -89,7 +92,8 @@ fn classify_end(file: &[u8], offset: usize, last_revision: Revision) -> JournalE
         };
     };
     if header.is_intact(file) {
-        // This entry follows another revision. Usually it is left from before the last commit to the database.
+        // The entry is undamaged, but does not continue at `last_revision`. Usually it is an old one, which was written
+        // before the last commit to the database.
         return JournalEnd::Clean;
     }
     let looks_like_next_entry = header.previous_revision == last_revision && header.checksum != 0;
@@ -103,6 +107,8 @@ fn classify_end(file: &[u8], offset: usize, last_revision: Revision) -> JournalE
             Some(_) | None => JournalEnd::Unreadable,
         };
     }
+    // The block is probably unused, or the middle of an old entry. It counts as unreadable only if the salt is erased, or
+    // if it is the first entry and names a later revision than the database has.
     let is_salt_erased = file.starts_with(&[0; SALT_BYTES]);
     let is_first_entry_ahead = offset == BLOCK_BYTES && header.previous_revision > last_revision;
     if is_salt_erased || is_first_entry_ahead {

@@ -35,7 +35,7 @@ pub(in crate::store::redb) enum UnusableJournal {
 
 impl Replay {
     /// Reads the transactions after `last_revision`, which is the last revision in the database. `id` is the ID of the
-    /// journal that belongs to the database. A closed database has none, and neither has one of format 1.
+    /// journal that belongs to the database. It is `None` if the database was closed, or has format 1.
     pub(in crate::store::redb) fn read(
         file: &[u8],
         id: Option<JournalId>,
@@ -62,8 +62,8 @@ impl Replay {
                 replay.unreadable_at = Some(number * BLOCK_BYTES);
                 break;
             };
-            // The entries end at a block that is unused or follows another revision. If it is in the middle of an
-            // entry, that entry was never synced, and so not acknowledged.
+            // The entries end at a block that is unused, or that is old and so does not continue at `last_revision`. If
+            // that block is in the middle of an entry, the entry was never synced, and so not acknowledged.
             if block.previous_revision != last_revision || block.payload.is_empty() {
                 break;
             }

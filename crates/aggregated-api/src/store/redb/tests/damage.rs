@@ -169,16 +169,20 @@ fn a_missing_folder_is_an_error_with_its_cause() {
 async fn a_damaged_file_is_refused_and_not_changed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
-    let (sound, closed) = filled(&path).await;
-    let used = sound.iter().rposition(|byte| *byte != 0).unwrap();
+    let (unclosed, closed) = filled(&path).await;
+    let last_used_offset = unclosed.iter().rposition(|byte| *byte != 0).unwrap();
 
+    // Collect damaged files, each with a name: one of another kind, truncated ones, and ones whose header is erased.
     let mut damaged: Vec<(String, Vec<u8>)> =
         vec![("text".to_owned(), b"this is not a database".repeat(1000))];
-    for (state, bytes) in [("open", &sound), ("closed", &closed)] {
-        damaged.push((format!("cut {state}"), bytes[..used / 2].to_vec()));
+    for (state, bytes) in [("open", &unclosed), ("closed", &closed)] {
+        damaged.push((
+            format!("cut {state}"),
+            bytes[..last_used_offset / 2].to_vec(),
+        ));
         damaged.push((
             format!("cut at a page {state}"),
-            bytes[..(used / 2).next_multiple_of(4096)].to_vec(),
+            bytes[..(last_used_offset / 2).next_multiple_of(4096)].to_vec(),
         ));
         damaged.push((
             format!("headless {state}"),
@@ -186,17 +190,17 @@ async fn a_damaged_file_is_refused_and_not_changed() {
         ));
     }
     // Flip a bit of one value in each page that has values. They consist of sevens, which makes them easy to find.
-    let values: Vec<usize> = (0..used)
+    let value_offsets: Vec<usize> = (0..last_used_offset)
         .step_by(4096)
         .filter_map(|page_start| {
-            let page = &sound[page_start..sound.len().min(page_start + 4096)];
+            let page = &unclosed[page_start..unclosed.len().min(page_start + 4096)];
             let sevens_start = page.windows(64).position(|bytes| bytes == [7; 64])?;
             Some(page_start + sevens_start + 32)
         })
         .collect();
-    assert!(values.len() > 10);
-    let mut flipped = sound.clone();
-    for at in &values {
+    assert!(value_offsets.len() > 10);
+    let mut flipped = unclosed.clone();
+    for at in &value_offsets {
         flipped[*at] ^= 0x40;
     }
     damaged.push(("flipped".to_owned(), flipped));
@@ -210,7 +214,7 @@ async fn a_damaged_file_is_refused_and_not_changed() {
         assert!(std::fs::read(&path).unwrap() == bytes, "{name} was changed");
     }
     // Without damage, the same file opens and has its values.
-    std::fs::write(&path, &sound).unwrap();
+    std::fs::write(&path, &unclosed).unwrap();
     let store = open(&path).unwrap();
     let compare = Compare::Version(Arc::from("/k/0"), 1);
     let outcome = store.txn(vec![compare], Vec::new()).await.unwrap();

@@ -20,6 +20,8 @@ use crate::store::{Compare, Error, Op, Outcome, Revision, Store};
 
 /// The size of the simulated disk's blocks, in bytes.
 const BLOCK: u64 = 4096;
+/// The size of the values with which the tests fill the disk.
+const VALUE_BYTES: usize = 50_000;
 
 /// A disk with faults. Its capacity limits only the database, and the journal always has space.
 #[derive(Clone, Debug)]
@@ -31,12 +33,12 @@ struct FaultyDisk {
 /// A file in memory. Clones are the same file.
 #[derive(Clone, Debug)]
 struct FaultyFile {
-    state: Arc<State>,
+    state: Arc<FileState>,
 }
 
-/// What a loss of power can leave of a file.
+/// The content of a file, divided into what is synced and what is not. It determines what a loss of power can leave.
 #[derive(Clone, Debug, Default)]
-struct OnDisk {
+struct SyncedAndPendingWrites {
     /// The content at the last sync, which certainly survives.
     synced: Vec<u8>,
     /// The offset and the bytes of each later write, split into blocks. Each may survive or not.
@@ -44,9 +46,9 @@ struct OnDisk {
 }
 
 #[derive(Debug)]
-struct State {
-    /// What the process sees.
-    seen: InMemoryBackend,
+struct FileState {
+    /// The content that reads return, with all writes, whether they are synced or not.
+    content: InMemoryBackend,
     /// The size of the disk, in bytes.
     capacity: AtomicU64,
     /// Blocks in use.
@@ -54,7 +56,7 @@ struct State {
     /// The bytes that the store's reserve takes.
     reserve: AtomicU64,
     sync_fails: AtomicBool,
-    durable: Mutex<OnDisk>,
+    durable: Mutex<SyncedAndPendingWrites>,
 }
 
 impl FaultyDisk {
@@ -87,8 +89,8 @@ impl FaultyDisk {
 
 impl FaultyFile {
     fn new(capacity: u64) -> Self {
-        let state = Arc::new(State {
-            seen: InMemoryBackend::new(),
+        let state = Arc::new(FileState {
+            content: InMemoryBackend::new(),
             capacity: AtomicU64::new(capacity),
             blocks: Mutex::default(),
             reserve: AtomicU64::new(0),
@@ -99,7 +101,7 @@ impl FaultyFile {
     }
 
     /// Marks the blocks between two offsets as used, and fails if the disk is full.
-    fn take(&self, from: u64, to: u64) -> io::Result<()> {
+    fn allocate_blocks(&self, from: u64, to: u64) -> io::Result<()> {
         let mut blocks = self.state.blocks.lock();
         for block in from / BLOCK..to.div_ceil(BLOCK) {
             if !blocks.contains(&block) {
@@ -114,16 +116,16 @@ impl FaultyFile {
 
     fn free(&self, blocks: &BTreeSet<u64>) -> u64 {
         let used = u64::try_from(blocks.len()).unwrap() * BLOCK;
-        let held = self.state.reserve.load(Ordering::Relaxed);
+        let reserved = self.state.reserve.load(Ordering::Relaxed);
         self.state
             .capacity
             .load(Ordering::Relaxed)
-            .saturating_sub(used + held)
+            .saturating_sub(used + reserved)
     }
 
     fn after_power_loss(&self) -> Self {
         let mut rng = rand::rng();
-        let OnDisk {
+        let SyncedAndPendingWrites {
             synced: mut bytes,
             unsynced,
         } = self.state.durable.lock().clone();
@@ -137,10 +139,10 @@ impl FaultyFile {
         }
         let file = Self::new(u64::MAX);
         file.state
-            .seen
+            .content
             .set_len(u64::try_from(bytes.len()).unwrap())
             .unwrap();
-        file.state.seen.write(0, &bytes).unwrap();
+        file.state.content.write(0, &bytes).unwrap();
         file.state.durable.lock().synced = bytes;
         file
     }
@@ -160,7 +162,7 @@ impl Disk for FaultyDisk {
         self.journal.set_len(0)
     }
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
-        self.database.take(from, to)
+        self.database.allocate_blocks(from, to)
     }
     fn hold_reserve(&self, bytes: u64, spare: u64) -> io::Result<()> {
         self.release_reserve()?;
@@ -185,13 +187,13 @@ impl Disk for FaultyDisk {
 
 impl StorageBackend for FaultyFile {
     fn len(&self) -> io::Result<u64> {
-        self.state.seen.len()
+        self.state.content.len()
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.state.seen.read(offset, out)
+        self.state.content.read(offset, out)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.state.seen.set_len(len)?;
+        self.state.content.set_len(len)?;
         self.state.blocks.lock().split_off(&len.div_ceil(BLOCK));
         // As on a journaling file system, a new length is durable at once.
         self.state
@@ -206,7 +208,7 @@ impl StorageBackend for FaultyFile {
             return Err(io::Error::other("the device is gone"));
         }
         let mut durable = self.state.durable.lock();
-        let OnDisk {
+        let SyncedAndPendingWrites {
             synced: bytes,
             unsynced,
         } = &mut *durable;
@@ -219,8 +221,8 @@ impl StorageBackend for FaultyFile {
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let length = u64::try_from(data.len()).map_err(io::Error::other)?;
-        self.take(offset, offset + length)?;
-        self.state.seen.write(offset, data)?;
+        self.allocate_blocks(offset, offset + length)?;
+        self.state.content.write(offset, data)?;
         let mut durable = self.state.durable.lock();
         let mut offset = offset;
         let mut rest = data;
@@ -260,12 +262,12 @@ async fn put(store: &RedbStore, key: &str, size: usize) -> Result<Revision, Erro
     }
 }
 
-/// Puts until the disk is full; gives the keys that were acknowledged.
+/// Writes values until the disk is full. Returns the keys whose puts were acknowledged.
 async fn fill(store: &RedbStore) -> Vec<String> {
     let mut keys = Vec::new();
     for number in 0..10_000 {
         let key = format!("/k/{number}");
-        match put(store, &key, 50_000).await {
+        match put(store, &key, VALUE_BYTES).await {
             Ok(revision) => {
                 assert_eq!(revision, store.revision());
                 keys.push(key);
@@ -285,7 +287,7 @@ async fn assert_holds(store: &RedbStore, keys: &[String]) {
         listing
             .records
             .iter()
-            .all(|record| record.value.len() == 50_000)
+            .all(|record| record.value.len() == VALUE_BYTES)
     );
     for key in keys {
         assert!(store.get(key).await.unwrap().is_some());
@@ -295,7 +297,7 @@ async fn assert_holds(store: &RedbStore, keys: &[String]) {
 #[tokio::test]
 async fn a_full_disk_refuses_only_puts_until_there_is_space_again() {
     let disk = FaultyDisk::new(16 << 20);
-    let store = RedbStore::on(Arc::new(disk.clone()), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(disk.clone()), OPTIONS).unwrap();
     let mut keys = fill(&store).await;
     assert_holds(&store, &keys).await;
     let revision = store.revision();
@@ -316,6 +318,7 @@ async fn a_full_disk_refuses_only_puts_until_there_is_space_again() {
         "one that puts nothing is decided"
     );
 
+    // A transaction with a deletion is accepted, even if it also has a put.
     let gone = keys.pop().unwrap();
     let delete = vec![
         Op::Delete(Arc::from(&*gone)),
@@ -327,11 +330,16 @@ async fn a_full_disk_refuses_only_puts_until_there_is_space_again() {
     );
     assert_holds(&store, &keys).await;
 
+    // When the disk has grown, puts work again.
     disk.set_capacity(64 << 20);
-    assert_eq!(put(&store, "/k/more", 50_000).await.unwrap(), revision + 2);
+    assert_eq!(
+        put(&store, "/k/more", VALUE_BYTES).await.unwrap(),
+        revision + 2
+    );
     keys.push("/k/more".to_owned());
     assert_holds(&store, &keys).await;
 
+    // The watch has seen both changes, and they survive a restart.
     let mut revisions = Vec::new();
     while revisions.last() != Some(&(revision + 2)) {
         let batch = watch.next().await.unwrap().unwrap();
@@ -339,14 +347,14 @@ async fn a_full_disk_refuses_only_puts_until_there_is_space_again() {
     }
     assert_eq!(revisions, [revision + 1, revision + 2]);
     drop(store);
-    let store = RedbStore::on(Arc::new(disk), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(disk), OPTIONS).unwrap();
     assert_holds(&store, &keys).await;
     assert_eq!(store.revision(), revision + 2);
 }
 
 #[tokio::test]
 async fn deleting_and_compacting_frees_space_on_a_full_disk() {
-    let store = RedbStore::on(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
     let keys = fill(&store).await;
     let (gone, kept) = keys.split_at(keys.len() / 2);
     for key in gone {
@@ -357,7 +365,7 @@ async fn deleting_and_compacting_frees_space_on_a_full_disk() {
     assert_holds(&store, kept).await;
     let mut kept = kept.to_vec();
     for key in &gone[..gone.len() / 2] {
-        put(&store, key, 50_000).await.unwrap();
+        put(&store, key, VALUE_BYTES).await.unwrap();
         kept.push(key.clone());
     }
     assert_holds(&store, &kept).await;
@@ -366,13 +374,14 @@ async fn deleting_and_compacting_frees_space_on_a_full_disk() {
 #[tokio::test]
 async fn large_objects_can_be_deleted_with_little_space() {
     let disk = FaultyDisk::new(256 << 20);
-    let open = || RedbStore::on(Arc::new(disk.clone()), Options::default()).unwrap();
+    let open = || RedbStore::on_disk(Arc::new(disk.clone()), Options::default()).unwrap();
     let store = open();
     let keys: Vec<_> = (0..80).map(|number| format!("/k/{number}")).collect();
     for key in &keys {
         put(&store, key, 250_000).await.unwrap();
     }
     store.compact(store.revision()).await.unwrap();
+    // Shrink the disk until 5 MiB are free, which is a quarter of the size of the objects.
     let used_bytes = (256 << 20) - disk.free_bytes();
     disk.set_capacity(used_bytes + (5 << 20));
     for key in &keys {
@@ -386,16 +395,16 @@ async fn large_objects_can_be_deleted_with_little_space() {
 
 #[tokio::test]
 async fn history_is_removed_before_a_put_is_refused() {
-    let store = RedbStore::on(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
     // These writes add up to about four times the size of the disk.
     for revision in 1..=1200 {
-        assert_eq!(put(&store, "/k/a", 50_000).await.unwrap(), revision);
+        assert_eq!(put(&store, "/k/a", VALUE_BYTES).await.unwrap(), revision);
     }
 }
 
 #[tokio::test]
 async fn everything_can_be_deleted_at_once_on_a_full_disk() {
-    let store = RedbStore::on(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(FaultyDisk::new(16 << 20)), OPTIONS).unwrap();
     let keys = fill(&store).await;
     assert!(store.is_full());
     let deletes = keys
@@ -404,12 +413,12 @@ async fn everything_can_be_deleted_at_once_on_a_full_disk() {
     for deleted in futures::future::join_all(deletes).await {
         assert!(matches!(deleted, Ok(Outcome::Committed(_))), "{deleted:?}");
     }
-    let space = async {
-        while let Err(err) = put(&store, "/k/a", 50_000).await {
+    let until_a_put_succeeds = async {
+        while let Err(err) = put(&store, "/k/a", VALUE_BYTES).await {
             assert!(matches!(err, Error::NoSpace), "{err}");
         }
     };
-    tokio::time::timeout(Duration::from_mins(1), space)
+    tokio::time::timeout(Duration::from_mins(1), until_a_put_succeeds)
         .await
         .unwrap();
     assert!(!store.is_full());
@@ -418,8 +427,8 @@ async fn everything_can_be_deleted_at_once_on_a_full_disk() {
 #[tokio::test]
 async fn a_store_opens_on_a_full_disk() {
     let disk = FaultyDisk::new(16 << 20);
-    let keys = fill(&RedbStore::on(Arc::new(disk.clone()), OPTIONS).unwrap()).await;
-    let store = RedbStore::on(Arc::new(disk), OPTIONS).unwrap();
+    let keys = fill(&RedbStore::on_disk(Arc::new(disk.clone()), OPTIONS).unwrap()).await;
+    let store = RedbStore::on_disk(Arc::new(disk), OPTIONS).unwrap();
     assert_holds(&store, &keys).await;
     let delete = vec![Op::Delete(Arc::from(&*keys[0]))];
     store.txn(Vec::new(), delete).await.unwrap();
@@ -429,7 +438,7 @@ async fn a_store_opens_on_a_full_disk() {
 #[tokio::test]
 async fn after_a_failed_sync_every_call_fails_until_the_store_is_opened_again() {
     let disk = FaultyDisk::new(u64::MAX);
-    let store = RedbStore::on(Arc::new(disk.clone()), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(disk.clone()), OPTIONS).unwrap();
     put(&store, "/k/a", 10).await.unwrap();
     let mut watch = store.watch("", 1);
     assert!(watch.next().await.unwrap().unwrap().events.is_empty());
@@ -449,7 +458,7 @@ async fn after_a_failed_sync_every_call_fails_until_the_store_is_opened_again() 
     assert_eq!(store.revision(), 1);
     drop(store);
     disk.fail_syncs(false);
-    let store = RedbStore::on(Arc::new(disk.after_power_loss()), OPTIONS).unwrap();
+    let store = RedbStore::on_disk(Arc::new(disk.after_power_loss()), OPTIONS).unwrap();
     assert!(store.get("/k/a").await.unwrap().is_some());
 }
 
@@ -461,16 +470,16 @@ async fn acknowledged_writes_survive_a_loss_of_power() {
         if round % 3 == 2 {
             // In every third round, the power also fails while the store repairs its file.
             disk.fail_syncs(true);
-            assert!(RedbStore::on(Arc::new(disk.clone()), OPTIONS).is_err());
+            assert!(RedbStore::on_disk(Arc::new(disk.clone()), OPTIONS).is_err());
             disk = disk.after_power_loss();
         }
-        let store = RedbStore::on(Arc::new(disk.clone()), OPTIONS).unwrap();
+        let store = RedbStore::on_disk(Arc::new(disk.clone()), OPTIONS).unwrap();
         assert!(store.revision() >= acknowledged);
         for number in 0..acknowledged {
             let record = store.get(&format!("/k/{number}")).await.unwrap().unwrap();
             assert_eq!(record.mod_revision, number + 1);
         }
-        // 300 transactions are more than the journal has space for.
+        // Most rounds write one to four keys. Every eighth writes over 300, which is more than the journal has space for.
         let more = if round % 8 == 5 { 300 } else { round % 4 };
         for number in store.revision()..=store.revision() + more {
             acknowledged = put(&store, &format!("/k/{number}"), 3000).await.unwrap();

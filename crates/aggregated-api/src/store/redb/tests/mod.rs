@@ -75,7 +75,8 @@ async fn a_full_queue_refuses_transactions() {
     };
     let store = RedbStore::in_memory(options).unwrap();
     let op = || vec![Op::Put(Arc::from("key"), vec![0; 60].into())];
-    // While this lock is held, the writer cannot finish a transaction. So the third one finds the queue full.
+    // While this lock is held, the writer cannot finish a transaction. Each has 63 bytes, so the third one finds 126
+    // bytes in the queue, which is above the limit.
     let held = store.shared.database.write();
     let mut waiting: Vec<_> = (0..3).map(|_| store.txn(Vec::new(), op())).collect();
     let mut refused = None;

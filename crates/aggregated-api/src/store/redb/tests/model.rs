@@ -30,14 +30,14 @@ impl RandomCompare {
     /// The comparison for a store that is in this state.
     fn for_state(&self, state: &State) -> Compare {
         let record = state.get(KEYS[self.key]);
-        let error = u64::from(!self.holds);
+        let deviation = u64::from(!self.holds);
         let key = Arc::from(KEYS[self.key]);
         if self.by_version {
             let version = record.map_or(0, |record| record.version);
-            Compare::Version(key, version + error)
+            Compare::Version(key, version + deviation)
         } else {
             let revision = record.map_or(0, |record| record.mod_revision);
-            Compare::ModRevision(key, revision + error)
+            Compare::ModRevision(key, revision + deviation)
         }
     }
 }
@@ -90,6 +90,7 @@ type State = BTreeMap<Arc<str>, Record>;
 /// What the store should hold: the state at each revision.
 struct Model {
     states: Vec<State>,
+    /// The revision up to which the history is compacted.
     oldest: Revision,
 }
 
@@ -102,6 +103,8 @@ impl Model {
         &self.states[usize::try_from(revision).unwrap()]
     }
 
+    /// Applies the operations of a transaction, and returns the latest revision. It is a new one only if something
+    /// changed.
     fn apply(&mut self, ops: &[Op]) -> Revision {
         let before = self.states.last().unwrap().clone();
         let mut after = before.clone();
@@ -202,6 +205,8 @@ async fn check_list(store: &RedbStore, model: &Model, prefix: &str, at: Revision
     assert_eq!(listing.records, expected[..expected.len().min(limit)]);
 }
 
+/// Runs the steps on a new store and on the model, and compares them. `window_bytes` limits the events that the store
+/// keeps in memory, so it decides whether watches have to read the database.
 async fn check(steps: Vec<Step>, window_bytes: usize) {
     let folder = tempfile::tempdir().unwrap();
     let options = Options {

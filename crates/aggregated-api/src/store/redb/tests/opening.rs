@@ -21,7 +21,7 @@ fn open(path: &Path) -> (RedbStore, Vec<OpenProgress>) {
     (store.unwrap(), reported)
 }
 
-/// Asserts that the store has all values that [`filled`] wrote.
+/// Asserts that the store has all that [`filled`] wrote: 200 values of 1,000 sevens.
 async fn assert_whole(store: &RedbStore) {
     assert_eq!(store.revision(), 200);
     let listing = store.list("/k/", None, None, None).await.unwrap();

@@ -18,8 +18,8 @@ const JOURNAL: &str = "db.journal";
 const RESERVE: &str = "db.reserve";
 const BLOCK: usize = 4096;
 
-/// Set this variable to try more stores.
-const SEEDS: &str = "STORE_DAMAGE_SEEDS";
+/// The environment variable with the number of random stores to try. The default is 3.
+const SEEDS_VARIABLE: &str = "STORE_DAMAGE_SEEDS";
 
 type Files = BTreeMap<&'static str, Vec<u8>>;
 
@@ -90,7 +90,7 @@ fn put(key: usize, bytes: usize) -> Op {
 
 /// Writes `first` and `last` to a new store. Returns its files as a killed process leaves them, where only the journal
 /// has the `last` writes, and as they are after the store was closed.
-async fn written(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
+async fn killed_and_closed(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path()).unwrap();
     for ops in [first, last] {
@@ -115,11 +115,11 @@ async fn written(first: Vec<Op>, last: Vec<Op>) -> [Snapshot; 2] {
 /// of the journal.
 async fn twenty_writes() -> [Snapshot; 2] {
     let puts = |from| (from..from + 10).map(|key| put(key, 900)).collect();
-    written(puts(0), puts(10)).await
+    killed_and_closed(puts(0), puts(10)).await
 }
 
 impl Snapshot {
-    fn with(&self, file: &str, damage: Damage) -> Self {
+    fn with_damage(&self, file: &str, damage: Damage) -> Self {
         let mut damaged = self.clone();
         let bytes = damaged.files.get_mut(file).unwrap();
         match damage {
@@ -196,11 +196,12 @@ fn random_offset(rng: &mut StdRng, length: usize) -> usize {
 #[tokio::test]
 #[ignore = "group: slow"]
 async fn no_damage_loses_a_write_silently() {
-    let seeds = std::env::var_os(SEEDS).map_or(3, |n| n.to_str().unwrap().parse().unwrap());
+    let seeds =
+        std::env::var_os(SEEDS_VARIABLE).map_or(3, |n| n.to_str().unwrap().parse().unwrap());
     let mut counts = BTreeMap::<Opened, usize>::new();
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let snapshots = written(random_writes(rng), random_writes(rng)).await;
+        let snapshots = killed_and_closed(random_writes(rng), random_writes(rng)).await;
         for (state, snapshot) in ["killed", "closed"].into_iter().zip(snapshots) {
             assert_eq!(snapshot.open(state).await, Opened::Whole);
             for (file, bytes) in &snapshot.files {
@@ -219,7 +220,7 @@ async fn no_damage_loses_a_write_silently() {
                 }
                 for damage in damages {
                     let case = format!("seed {seed}, {state}, {file}, {damage:?}");
-                    let opened = snapshot.with(file, damage).open(&case).await;
+                    let opened = snapshot.with_damage(file, damage).open(&case).await;
                     if *file == RESERVE {
                         assert_eq!(opened, Opened::Whole, "{case}");
                     }
@@ -237,12 +238,15 @@ async fn a_journal_is_read_as_far_as_it_can_be() {
     let [killed, _] = twenty_writes().await;
     let length = killed.files[JOURNAL].len();
     for (damage, expected) in [
+        // Damage to the file's header or to unused blocks loses nothing.
         (Damage::Cut(length - 1), Opened::Whole),
         (Damage::Flip(3, 0), Opened::Whole),
         (Damage::Fill(0, 0), Opened::Whole),
         (Damage::Fill(50 * BLOCK, 1), Opened::Whole),
+        // Later entries prove that the damaged one was acknowledged.
         (Damage::Flip(3 * BLOCK + 100, 0), Opened::Refused),
         (Damage::Fill(BLOCK, 0), Opened::Refused),
+        // No later entry is left, so the store cannot tell whether an acknowledged write is lost.
         (Damage::Flip(10 * BLOCK + 100, 0), Opened::Warned),
         (Damage::Fill(10 * BLOCK, 0), Opened::Warned),
         (Damage::Cut(3 * BLOCK), Opened::Warned),
@@ -250,7 +254,7 @@ async fn a_journal_is_read_as_far_as_it_can_be() {
         (Damage::Remove, Opened::Warned),
     ] {
         let case = format!("{damage:?}");
-        let opened = killed.with(JOURNAL, damage).open(&case).await;
+        let opened = killed.with_damage(JOURNAL, damage).open(&case).await;
         assert_eq!(opened, expected, "{case}");
     }
 }
@@ -265,13 +269,14 @@ async fn a_changed_value_in_a_closed_database_is_refused() {
     assert_eq!(closed.open("flipped").await, Opened::Refused);
 }
 
-/// redb takes a damaged last commit for an interrupted one, and uses the one before it.
+/// redb mistakes a damaged last commit for an interrupted one, and falls back to the commit before it. The second value
+/// here is larger than the journal's 1 MiB, so it is only in that last commit.
 #[tokio::test]
 async fn the_loss_of_a_commit_that_was_too_large_for_the_journal_is_noticed() {
-    let [killed, _] = written(vec![put(0, 10)], vec![put(1, 1_100_000)]).await;
+    let [killed, _] = killed_and_closed(vec![put(0, 10)], vec![put(1, 1_100_000)]).await;
     let mut blocks = killed.files[DATABASE].chunks(BLOCK);
     let at = blocks.position(|block| block == [7; BLOCK]).unwrap() * BLOCK;
-    let damaged = killed.with(DATABASE, Damage::Flip(at, 0));
+    let damaged = killed.with_damage(DATABASE, Damage::Flip(at, 0));
     assert_eq!(damaged.open("flipped").await, Opened::Refused);
 }
 
@@ -286,16 +291,18 @@ async fn the_journal_of_another_database_is_refused() {
 #[tokio::test]
 async fn the_remedies_use_no_revision_again() {
     let [killed, _] = twenty_writes().await;
-    let [_, backup] = written(vec![put(0, 10)], Vec::new()).await;
+    let [_, backup] = killed_and_closed(vec![put(0, 10)], Vec::new()).await;
+    // First remedy: restore an older database, and empty the journal, which does not belong to it.
     let mut restored = killed.clone();
     restored.files.extend(backup.files);
     assert_eq!(restored.open("backup").await, Opened::Refused);
-    let restored = restored.with(JOURNAL, Damage::Cut(0));
+    let restored = restored.with_damage(JOURNAL, Damage::Cut(0));
     assert_eq!(restored.open("empty journal").await, Opened::Warned);
 
+    // Second remedy: start with an empty store.
     let empty = killed
-        .with(DATABASE, Damage::Cut(0))
-        .with(JOURNAL, Damage::Remove)
-        .with(RESERVE, Damage::Remove);
+        .with_damage(DATABASE, Damage::Cut(0))
+        .with_damage(JOURNAL, Damage::Remove)
+        .with_damage(RESERVE, Damage::Remove);
     assert_eq!(empty.open("empty store").await, Opened::Warned);
 }

@@ -15,10 +15,10 @@ use crate::store::redb::tables::{
 use crate::store::{Error, Revision, RevisionTime};
 
 /// The number of revisions whose history is removed in one piece.
-const COMPACTION_PIECE: usize = 1024;
+const REVISIONS_PER_PIECE: usize = 1024;
 
 /// The bytes that must have been deleted before the file is shrunk on a full disk. Shrinking a large file takes long.
-const WORTH_SHRINKING: usize = 2 << 20;
+const MIN_DELETED_BYTES_TO_SHRINK: usize = 2 << 20;
 
 /// A compaction that is not finished.
 pub(super) struct Compaction {
@@ -88,7 +88,7 @@ impl Writer {
         }
         let oldest = self.shared.oldest();
         let upto = if self.shared.space.is_full() {
-            if self.deleted_bytes < WORTH_SHRINKING {
+            if self.deleted_bytes < MIN_DELETED_BYTES_TO_SHRINK {
                 return;
             }
             self.deleted_bytes = 0;
@@ -130,7 +130,7 @@ impl Writer {
         let result = if self.shared.is_closed() {
             Err(self.shared.closed_error())
         } else if self.shared.space.is_full() {
-            // The reserve is only for deletions.
+            // The space that was reserved for a full disk is only for deletions.
             Err(Error::NoSpace)
         } else {
             let checkpoint = self.checkpoint();
@@ -139,6 +139,7 @@ impl Writer {
                 other => other,
             }
         };
+        // Any error except a full disk closes the store.
         if let Err(err) = &result
             && !matches!(err, Error::NoSpace)
             && !self.shared.is_closed()
@@ -191,14 +192,12 @@ impl Writer {
             self.fail(err);
         }
         for waiting in compaction.waiting.drain(..) {
-            send(
-                waiting,
-                match &result {
-                    Ok(()) => Ok(()),
-                    Err(Error::NoSpace) => Err(Error::NoSpace),
-                    Err(_) => Err(self.shared.closed_error()),
-                },
-            );
+            let response = match &result {
+                Ok(()) => Ok(()),
+                Err(Error::NoSpace) => Err(Error::NoSpace),
+                Err(_) => Err(self.shared.closed_error()),
+            };
+            send(waiting, response);
         }
     }
 
@@ -224,7 +223,8 @@ impl Writer {
         let guard = self.shared.database.read();
         let database = guard.as_ref().ok_or_else(|| self.shared.closed_error())?;
         let write = database.begin_write().map_err(failure)?;
-        let mut removed = 0;
+        let mut removed_revisions = 0;
+        // Store the new limit of the history, and remove the times of the revisions up to it.
         let already_compacted = {
             let mut meta = write.open_table(META).map_err(failure)?;
             let already_compacted = meta
@@ -238,28 +238,29 @@ impl Writer {
             }
             already_compacted
         };
+        // Remove the oldest entries of `log`, and the replaced records in `undo` that they name.
         {
             let mut log = write.open_table(LOG).map_err(failure)?;
             let mut undo = write.open_table(UNDO).map_err(failure)?;
             for entry in log
                 .extract_from_if(..=upto, |_, _| true)
                 .map_err(failure)?
-                .take(COMPACTION_PIECE)
+                .take(REVISIONS_PER_PIECE)
             {
                 let (revision, keys) = entry.map_err(failure)?;
                 for key in log_keys(keys.value()) {
                     undo.remove((key?, revision.value())).map_err(failure)?;
                 }
-                removed += 1;
+                removed_revisions += 1;
             }
         }
-        if removed == 0 && already_compacted >= upto {
+        if removed_revisions == 0 && already_compacted >= upto {
             write.abort().map_err(failure)?;
             return Ok(CompactionProgress::Finished);
         }
         write.commit().map_err(failure)?;
         self.shared.oldest.fetch_max(upto, Ordering::AcqRel);
-        if removed == COMPACTION_PIECE {
+        if removed_revisions == REVISIONS_PER_PIECE {
             Ok(CompactionProgress::Unfinished)
         } else {
             Ok(CompactionProgress::Finished)

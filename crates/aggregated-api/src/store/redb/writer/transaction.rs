@@ -19,7 +19,7 @@ pub(super) struct Buffers {
     log: Vec<u8>,
 }
 
-/// The tables of one commit.
+/// The three tables, opened in one write transaction of redb.
 pub(super) struct Tables<'txn, 'buffers> {
     current: Table<'txn, &'static str, &'static [u8]>,
     undo: Table<'txn, (&'static str, u64), &'static [u8]>,
@@ -67,6 +67,7 @@ impl<'txn, 'buffers> Tables<'txn, 'buffers> {
             push_log_key(&mut self.buffers.log, &event.key)?;
             events.push(event);
         }
+        // A transaction that has changed no key gets no revision of its own.
         if self.buffers.log.is_empty() {
             return Ok(Outcome::Committed(*last_revision));
         }

@@ -9,12 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::{Encryption, Key, MAX_NAME, Provider};
+use super::{Encryption, Key, MAX_NAME_BYTES, Provider};
 
 const API_VERSION: &str = "apiserver.config.k8s.io/v1";
 const KIND: &str = "EncryptionConfiguration";
-/// Lengths of secrets, in bytes.
-const LENGTHS: [usize; 3] = [16, 24, 32];
+/// The lengths that a secret may have, in bytes.
+const SECRET_LENGTHS: [usize; 3] = [16, 24, 32];
 
 /// Why an encryption configuration is invalid. Never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,12 +33,13 @@ struct File {
 #[serde(deny_unknown_fields)]
 struct Resources {
     resources: Vec<String>,
-    providers: Vec<Entry>,
+    providers: Vec<ProviderEntry>,
 }
 
+/// An item of `providers`. The last three fields exist only so that the error can say that they are not supported.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct ProviderEntry {
     aesgcm: Option<Keys>,
     identity: Option<Identity>,
     aescbc: Option<IgnoredAny>,
@@ -79,20 +80,20 @@ pub(super) fn parse(text: &str) -> Result<Encryption, ConfigError> {
             "it is {api_version} {kind}, and must be {API_VERSION} {KIND}"
         ));
     }
-    let [entry] = resources.as_slice() else {
+    let [all_resources] = resources.as_slice() else {
         return refused("resources: must have one entry, since all that is stored is encrypted");
     };
-    if entry.resources != ["*.*"] {
+    if all_resources.resources != ["*.*"] {
         return refused(
             "resources[0].resources: must be [\"*.*\"], since all that is stored is encrypted",
         );
     }
-    if entry.providers.is_empty() {
+    if all_resources.providers.is_empty() {
         return refused("resources[0].providers: name at least one provider");
     }
     let mut providers = Vec::new();
     let mut names: Vec<&str> = Vec::new();
-    for (index, entry) in entry.providers.iter().enumerate() {
+    for (index, entry) in all_resources.providers.iter().enumerate() {
         let place = format!("resources[0].providers[{index}]");
         providers.push(provider(&place, entry, &mut names)?);
     }
@@ -103,7 +104,7 @@ pub(super) fn parse(text: &str) -> Result<Encryption, ConfigError> {
 /// because they must be unique in the whole file.
 fn provider<'a>(
     place: &str,
-    entry: &'a Entry,
+    entry: &'a ProviderEntry,
     names: &mut Vec<&'a str>,
 ) -> Result<Provider, ConfigError> {
     let unsupported = [
@@ -130,12 +131,12 @@ fn provider<'a>(
     if keys.is_empty() {
         return refused(format!("{place}.aesgcm.keys: name at least one key"));
     }
-    let mut read = Vec::new();
+    let mut parsed_keys = Vec::new();
     for (index, NamedSecret { name, secret }) in keys.iter().enumerate() {
         let place = format!("{place}.aesgcm.keys[{index}]");
-        if name.is_empty() || name.len() > MAX_NAME || name.contains(':') {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(':') {
             return refused(format!(
-                "{place}.name: must have 1 to {MAX_NAME} bytes, and no colon"
+                "{place}.name: must have 1 to {MAX_NAME_BYTES} bytes, and no colon"
             ));
         }
         if names.contains(&name.as_str()) {
@@ -147,15 +148,15 @@ fn provider<'a>(
                 "{place}.secret: of the key {name:?} is not base64 (standard alphabet, padded)"
             ));
         };
-        if !LENGTHS.contains(&secret.len()) {
+        if !SECRET_LENGTHS.contains(&secret.len()) {
             return refused(format!(
                 "{place}.secret: of the key {name:?} has {} bytes, and must have 32 (or 16, or 24)",
                 secret.len()
             ));
         }
-        read.push(Key::new(name.clone(), &secret));
+        parsed_keys.push(Key::new(name.clone(), &secret));
     }
-    Ok(Provider::AesGcm(read))
+    Ok(Provider::AesGcm(parsed_keys))
 }
 
 /// Reports the line and the cause of a parser error. Leaves out other texts of the parser, which can contain a secret.
@@ -166,7 +167,9 @@ fn unreadable(error: &serde_saphyr::Error) -> ConfigError {
     let named = ["unknown field", "missing field"]
         .into_iter()
         .find_map(|start| {
-            let field = first.split_once(start)?.1.split('`').nth(1)?;
+            // The parser writes, for example: unknown field `label`.
+            let (_, rest) = first.split_once(start)?;
+            let field = rest.split('`').nth(1)?;
             Some(format!("{start} {field:?}"))
         });
     let why = named.unwrap_or_else(|| format!("this is not the YAML of an {KIND}"));

@@ -11,6 +11,7 @@ use crate::store::redb::{Options, RedbStore};
 use crate::store::transform::TransformedStore;
 use crate::store::{Batch, Error, Op, Outcome, Store, contract};
 
+/// Secrets of 32, 24 and 16 bytes, in base64. The tests name their keys `key0` to `key2`.
 const SECRETS: [&str; 3] = [
     "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
     "QUFBQUFBQUFBQUFBQUFBQUFBQUFBQUFB",
@@ -48,7 +49,7 @@ fn with_keys(numbers: &[usize], unencrypted: Unencrypted) -> Encryption {
 }
 
 /// A store that encrypts its values and keeps them in `inner`.
-fn over(inner: &Arc<RedbStore>, encryption: Encryption) -> TransformedStore {
+fn encrypted_store(inner: &Arc<RedbStore>, encryption: Encryption) -> TransformedStore {
     TransformedStore::new(Arc::<RedbStore>::clone(inner), Arc::new(encryption))
 }
 
@@ -58,6 +59,7 @@ async fn put(store: &dyn Store, key: &str, value: &'static str) {
     assert!(matches!(outcome, Outcome::Committed(_)));
 }
 
+/// The value as it is stored, without decryption.
 async fn raw(inner: &RedbStore, key: &str) -> Bytes {
     inner.get(key).await.unwrap().unwrap().value
 }
@@ -81,7 +83,7 @@ async fn an_encrypted_store_fulfils_the_contract() {
             ..Options::default()
         };
         let store = RedbStore::open(folder.path().join(number.to_string()), options).unwrap();
-        over(&Arc::new(store), with_keys(&[0], Unencrypted::Refused))
+        encrypted_store(&Arc::new(store), with_keys(&[0], Unencrypted::Refused))
     })
     .await;
 }
@@ -91,7 +93,7 @@ async fn values_are_encrypted_on_disk_and_every_read_decrypts_them() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     let inner = Arc::new(RedbStore::open(&path, Options::default()).unwrap());
-    let store = over(&inner, with_keys(&[0], Unencrypted::Refused));
+    let store = encrypted_store(&inner, with_keys(&[0], Unencrypted::Refused));
     put(&store, "/registry/g/r/ns/a", "swordfish one").await;
     let first = store.revision();
     put(&store, "/registry/g/r/ns/a", "swordfish two").await;
@@ -179,14 +181,15 @@ fn ciphertexts_are_never_equal_and_belong_to_one_store_key() {
 #[tokio::test]
 async fn keys_can_be_rotated_and_unencrypted_values_are_encrypted() {
     let inner = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
-    let clear = over(&inner, Encryption::none());
+    let clear = encrypted_store(&inner, Encryption::none());
     for n in 0..1200 {
         put(&clear, &format!("/registry/g/r/ns/{n}"), "clear").await;
     }
     assert_eq!(&raw(&inner, "/registry/g/r/ns/7").await[..], b"clear");
     assert_eq!(clear.rewrite_stale().await.unwrap(), 0);
 
-    let first = over(&inner, with_keys(&[0], Unencrypted::Allowed));
+    // Switch encryption on. One value is encrypted by a put, so 1,199 are left to rewrite.
+    let first = encrypted_store(&inner, with_keys(&[0], Unencrypted::Allowed));
     put(&first, "/registry/g/r/ns/7", "changed").await;
     let before = first.get("/registry/g/r/ns/8").await.unwrap().unwrap();
     assert_eq!(first.rewrite_stale().await.unwrap(), 1199);
@@ -196,12 +199,12 @@ async fn keys_can_be_rotated_and_unencrypted_values_are_encrypted() {
     assert_eq!(renewed.value, before.value);
 
     // A rotation has three steps: add the new key, move it to the front, and remove the old one.
-    let both = over(&inner, with_keys(&[0, 1], Unencrypted::Refused));
+    let both = encrypted_store(&inner, with_keys(&[0, 1], Unencrypted::Refused));
     assert_eq!(both.rewrite_stale().await.unwrap(), 0);
-    let second = over(&inner, with_keys(&[1, 0], Unencrypted::Refused));
+    let second = encrypted_store(&inner, with_keys(&[1, 0], Unencrypted::Refused));
     assert_eq!(second.rewrite_stale().await.unwrap(), 1200);
     inner.compact(inner.revision()).await.unwrap();
-    let alone = over(&inner, with_keys(&[1], Unencrypted::Refused));
+    let alone = encrypted_store(&inner, with_keys(&[1], Unencrypted::Refused));
     let records = alone.list("", None, None, None).await.unwrap().records;
     assert_eq!(records.len(), 1200);
     let changed = records
@@ -212,7 +215,7 @@ async fn keys_can_be_rotated_and_unencrypted_values_are_encrypted() {
     // With `identity` as the first provider, the values are decrypted again.
     let clear = config_yaml(&[1], Unencrypted::Refused)
         .replace("  - aesgcm", "  - identity: {}\n  - aesgcm");
-    let clear = over(&inner, Encryption::from_yaml(&clear).unwrap());
+    let clear = encrypted_store(&inner, Encryption::from_yaml(&clear).unwrap());
     assert_eq!(clear.rewrite_stale().await.unwrap(), 1200);
     assert_eq!(&raw(&inner, "/registry/g/r/ns/8").await[..], b"clear");
 }
@@ -223,7 +226,7 @@ async fn rewriting_stale_values_loses_no_concurrent_change() {
     for n in 0..300 {
         put(&*inner, &format!("/k/{n}"), "old").await;
     }
-    let store = over(&inner, with_keys(&[0], Unencrypted::Allowed));
+    let store = encrypted_store(&inner, with_keys(&[0], Unencrypted::Allowed));
     let writing = async {
         for n in 0..300 {
             put(&store, &format!("/k/{n}"), "new").await;
@@ -240,7 +243,7 @@ async fn rewriting_stale_values_loses_no_concurrent_change() {
 async fn errors_for_unreadable_values_say_what_to_do() {
     let inner = Arc::new(RedbStore::in_memory(Options::default()).unwrap());
     put(
-        &over(&inner, with_keys(&[0], Unencrypted::Refused)),
+        &encrypted_store(&inner, with_keys(&[0], Unencrypted::Refused)),
         "/a",
         "value",
     )
@@ -257,7 +260,7 @@ async fn errors_for_unreadable_values_say_what_to_do() {
             "must be restored under this name",
         ),
     ] {
-        let store = over(&inner, encryption);
+        let store = encrypted_store(&inner, encryption);
         let whys = [
             unreadable(store.get("/a").await),
             unreadable(store.list("", None, None, None).await),
@@ -274,7 +277,7 @@ async fn errors_for_unreadable_values_say_what_to_do() {
     }
     put(&*inner, "/clear", "value").await;
     let why = unreadable(
-        over(&inner, with_keys(&[0], Unencrypted::Refused))
+        encrypted_store(&inner, with_keys(&[0], Unencrypted::Refused))
             .get("/clear")
             .await,
     );
@@ -289,16 +292,17 @@ fn errors_for_invalid_configurations_name_the_field_and_contain_no_secret() {
         assert!(good.contains(from), "{from}");
         good.replace(from, to)
     };
-    let again = format!(
+    let repeated_key_name = format!(
         "      - name: key0\n        secret: {}\n  - identity",
         SECRETS[1]
     );
-    let twice = format!("{good}- resources: ['*.*']\n  providers:\n  - identity: {{}}\n");
+    let two_entries = format!("{good}- resources: ['*.*']\n  providers:\n  - identity: {{}}\n");
+    // Each row has an invalid configuration, and a text that its error must contain.
     for (text, named) in [
         (changed("config.k8s.io/v1", "config.k8s.io/v2"), "k8s.io/v2"),
         (changed("kind: E", "kind: F"), "FncryptionConfiguration"),
         (changed("'*.*'", "secrets"), "resources[0].resources"),
-        (twice, "one entry"),
+        (two_entries, "one entry"),
         (changed("aesgcm:", "aescbc:"), "[0]: aescbc is not offered"),
         (changed("aesgcm:", "secretbox:"), "[0]: secretbox is not"),
         (
@@ -311,7 +315,10 @@ fn errors_for_invalid_configurations_name_the_field_and_contain_no_secret() {
         ),
         (changed("name: key0", "name: ''"), "keys[0].name"),
         (changed("name: key0", "name: 'a:b'"), "keys[0].name"),
-        (changed("  - identity", &again), "keys[1].name: another key"),
+        (
+            changed("  - identity", &repeated_key_name),
+            "keys[1].name: another key",
+        ),
         (changed(SECRETS[0], "c2hvcnQ="), "has 5 bytes"),
         (changed(SECRETS[0], "'!!'"), "is not base64"),
         (
