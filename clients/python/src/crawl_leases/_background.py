@@ -81,6 +81,7 @@ def call(function: Callable[..., object], *arguments: object) -> None:
 
 
 def wait(future: concurrent.futures.Future[T], timeout: float | None = None) -> T:
+    """Blocks until the future has its result. If the wait is interrupted or times out, the future is cancelled."""
     try:
         return future.result(timeout)
     except BaseException:

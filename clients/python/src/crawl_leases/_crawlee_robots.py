@@ -1,7 +1,8 @@
 """Reads robots.txt for a crawler of Crawlee, as RFC 9309 says. The npm package has the same rules.
 
 Crawlee itself keeps its first result for the whole crawl. It skips every page after a 5xx, and allows every page after
-a ban, a rate limit or a network error.
+a ban, a rate limit or a network error. So `obey_robots_txt` replaces Crawlee's look-up with `_Files`, which fetches the
+file again until it has a real answer.
 """
 
 import asyncio
@@ -25,7 +26,9 @@ from .errors import LeaseError, PageRefused, UnusableUrl
 
 log = logging.getLogger("crawl_leases")
 
+#: The number of sites whose files are remembered.
 MAX_SITES = 1000
+#: A file with such a line is a real robots.txt.
 USER_AGENT = re.compile(rb"^\W*user-agent\s*:", re.IGNORECASE | re.MULTILINE)
 #: RFC 9309 allows a crawler to keep the file for a day.
 MAX_AGE = 86400.0
@@ -34,15 +37,18 @@ FORBIDDEN_AGE = 3600.0
 #: The pause before the file is fetched again doubles with each failure.
 FIRST_PAUSE = 2.0
 MAX_PAUSE = 30.0
-#: The refusals of the file after which a site's pages are tried. It may forbid just that file and its home page, as a
-#: storage bucket does. A read takes only a moment here, so the pauses have to outlast a short ban.
+#: The refusals of the file after which a site's pages are tried without it. A site may forbid just that file and its
+#: home page, as a storage bucket does. The pauses between that many reads are long enough for a short ban to end.
 REFUSALS_BEFORE_TRIAL = 4
 
 
 @dataclass
 class _Site:
+    """What is known about the robots.txt of one origin."""
+
     url: URL
     expires_at: float
+    #: Crawlee's parsed file. It is None until it has been read.
     file: Any = None
     error: LeaseError | None = None
     has_worked: bool = False

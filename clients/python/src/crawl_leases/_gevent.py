@@ -21,6 +21,7 @@ READABLE = 1
 
 
 def is_active() -> bool:
+    """Whether gevent has patched this program's threads or sockets."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and any(map(monkey.is_module_patched, ("threading", "socket")))
 
@@ -43,7 +44,7 @@ def original_subprocess() -> Any:
 
 
 def wait_until_readable(file: int, seconds: float | None) -> None:
-    """Lets gevent's own loop of this thread run meanwhile."""
+    """Waits for the file descriptor, at most for `seconds`. This thread's gevent loop runs meanwhile."""
     gevent = sys.modules["gevent"]
     hub = gevent.get_hub()
     with gevent.Timeout(seconds, False), closing(hub.loop.io(file, READABLE)) as watcher:

@@ -1,4 +1,8 @@
-"""The client that has sent a request of httpx. It has the cookies and the `auth` for a repetition."""
+"""Remembers the httpx client that has sent a request, so that a retry gets fresh cookies and a new signature.
+
+Our transport retries below the client, which would otherwise add both. "The jar" is the client's store of cookies. An
+`auth` counts as a signer unless it only adds a fixed password.
+"""
 
 from contextlib import closing
 from dataclasses import dataclass
@@ -30,6 +34,7 @@ class Caller:
             return None
         header = sent.headers.get("cookie")
         own = renewal.own_cookies(header, _cookies_for(sent, call.client)) if header else []
+        # In these two cases, the program has chosen the header Cookie itself, so a retry leaves it as it is.
         lacks_jar = call.is_built_by_program and not header and _cookies_for(sent, call.client)
         has_own_header = own and not call.has_own_cookies
         is_signer = type(call.auth) not in (httpx.Auth, httpx.BasicAuth, httpx.NetRCAuth)
@@ -61,7 +66,7 @@ class Caller:
         with closing(self.auth.auth_flow(unsigned)) as flow:
             signed = next(flow)
         signed.extensions = request.extensions | signed.extensions
-        # A body that grows now has both signatures.
+        # If the body has grown, `auth` has added a second signature to the first one, so this copy is unusable.
         has_same_size = signed.headers.get("content-length") == request.headers.get("content-length")
         return (signed, str(signed.url)) if has_same_size and signed.method == request.method else None
 

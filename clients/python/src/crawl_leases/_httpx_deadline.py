@@ -9,7 +9,10 @@ from ._page.deadline import running_deadline
 
 
 class ShrinkingTimeouts(dict[str, Any]):
-    """The extension `timeout`. Each step of a request looks its timeout up when it begins."""
+    """A value for a request's extension `timeout`, whose entries never reach beyond the deadline.
+
+    That works because each step of a request, such as "connect" or "read", looks its timeout up when it begins.
+    """
 
     def get(self, step: str, default: Any = None) -> Any:
         return running_deadline.get().shorten(super().get(step, default))

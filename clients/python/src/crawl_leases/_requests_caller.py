@@ -1,4 +1,8 @@
-"""The session that has sent a request of requests. It has the cookies and the `auth` for a repetition."""
+"""Remembers the `requests.Session` that has sent a request, so that a retry gets fresh cookies and a new signature.
+
+Our adapter retries below the session, which would otherwise add both. "The jar" is the session's store of cookies. An
+`auth` counts as a signer unless it only adds a fixed password.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -39,12 +43,12 @@ class Caller:
         request, first = call
         auth: Any = session.auth if request.auth is None else request.auth
         is_first = (sent.method, sent.url) == (first.method, first.url)
-        has_header = (
+        program_has_set_header = (
             is_first and header and any(name.lower() == "cookie" for name in (*request.headers, *session.headers))
         )
         return cls(
             session=ref(session),
-            own_cookies=None if has_header else own,
+            own_cookies=None if program_has_set_header else own,
             auth=auth if is_first and _is_signer(auth) else None,
             has_lasting_signature=False,
         )
@@ -68,7 +72,7 @@ class Caller:
         signed.hooks = {event: [] for event in request.hooks}
         signed.prepare_auth(self.auth)
         signed.hooks = request.hooks
-        # A body that grows now has both signatures.
+        # If the body has grown, `auth` has added a second signature to the first one, so this copy is unusable.
         has_same_size = signed.headers.get("Content-Length") == request.headers.get("Content-Length")
         return (signed, signed.url or "") if has_same_size else None
 

@@ -1,4 +1,9 @@
-"""The connections of requests through one exit. They show how far each request has got."""
+"""`ExitAdapter`, which has the connections of the library requests through one exit.
+
+Its connections keep the page's deadline, and note how far each request has got. So an error can be given a
+`TunnelFailure`, which says that the request has not passed the proxy. Its argument is the head of the proxy's answer:
+empty if none has come, and None if the proxy is unreachable.
+"""
 
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -61,7 +66,7 @@ class _WatchedResponse(HTTPResponse):
         except BaseException:
             self.close()
             raise
-        has_tunnel = head.split()[1:2] == [b"200"]
+        has_tunnel = head.split()[1:2] == [b"200"]  # The second word is the status, if there is one.
         progress.failure = None if has_tunnel else TunnelFailure(head)
 
 

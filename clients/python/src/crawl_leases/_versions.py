@@ -70,4 +70,5 @@ def warn_if_untested(library: str) -> None:
 
 
 def _numbers(version: str) -> list[int]:
+    """Returns the major and the minor number of a version."""
     return [int(number) for number in re.findall(r"\d+", version)[:2]]

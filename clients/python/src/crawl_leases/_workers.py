@@ -1,5 +1,6 @@
-"""Runs cleanups when a worker of multiprocessing ends. It runs no `atexit` function, and `with Pool()` sends it
-SIGTERM.
+"""Runs cleanups, such as the release of leases, when a worker process of multiprocessing ends.
+
+Such a worker runs no `atexit` function, and the end of `with multiprocessing.Pool()` sends it SIGTERM.
 """
 
 import os

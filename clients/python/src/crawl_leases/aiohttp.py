@@ -61,6 +61,8 @@ class _InvalidURL(UnusableUrl, aiohttp.InvalidUrlClientError):
 
 
 class _Aiohttp(Library[_Request, ClientResponse, _Transport]):
+    """What `Adapter`, which does the leasing and the retries, needs of aiohttp. `Library` describes each method."""
+
     dialect = "aiohttp"
     network_errors = (aiohttp.ClientConnectionError, aiohttp.ClientResponseError, aiohttp.ClientPayloadError)
 
@@ -216,7 +218,7 @@ def _failure_to_connect(error: Exception, request: ClientRequest, proxy: URL) ->
 
 
 def _can_resend(body: object, *, from_files: bool) -> bool:
-    """Whether the body can be sent again. aiohttp rewinds a file itself, and knows no size of one that it cannot."""
+    """Whether the body can be sent again. aiohttp rewinds a file itself, and one that it cannot rewind has no size."""
     if isinstance(body, aiohttp.MultipartWriter):
         return all(_can_resend(part, from_files=from_files) for part, *_ in body)
     if isinstance(body, aiohttp.IOBasePayload):

@@ -36,7 +36,7 @@ C = TypeVar("C", bound=AbstractHttpCrawler[Any, Any, Any])
 
 #: The size of the headers with which impit imitates a browser.
 BROWSER_HEADER_BYTES = 400
-#: Web servers mostly use a level of gzip between 1 and 6.
+#: The level of gzip with which we estimate a body's size on the wire. Web servers mostly use one between 1 and 6.
 USUAL_COMPRESSION = 4
 #: The default of ImpitHttpClient.
 MAX_REDIRECTS = 20
@@ -52,7 +52,10 @@ class _InvalidURL(UnusableUrl, impit.InvalidURL):
 
 
 class _Crawlee(Library[Hop, HttpResponse, _Transport]):
-    """Sends requests with impit, and follows redirects. Each response and error gets its request as `lease_hop`."""
+    """Sends requests with impit, Crawlee's HTTP library, and follows redirects. `Library` describes each method.
+
+    A `Hop` is one request in a chain of redirects. Each response and error gets its hop as the attribute `lease_hop`.
+    """
 
     dialect = "crawlee"
     has_own_queue = True

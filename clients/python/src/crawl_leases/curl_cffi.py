@@ -23,6 +23,8 @@ from .errors import ConfigurationError
 
 
 class _Leases:
+    """What both sessions share. It follows redirects, and `Adapter` gets the lease and the retries for each request."""
+
     def __init__(self, library: CurlLibrary[Any], pool: str | None, arguments: dict[str, Any]) -> None:
         """Takes the options of all adapters out of `arguments`."""
         options = {name: arguments.pop(name) for name in Options.__annotations__ if name in arguments}
@@ -57,6 +59,7 @@ class _Leases:
 
 
 def _refuse(*_: object, **__: object) -> NoReturn:
+    """Replaces the methods of a session that would send without a proxy."""
     raise ConfigurationError(
         "the session's own curl handle has no proxy: use curl_options for options, and lease() for a WebSocket"
     )

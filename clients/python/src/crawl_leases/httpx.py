@@ -147,7 +147,8 @@ async def _read_raw_async(response: httpx.Response) -> bytes:
 
 
 def _load(response: httpx.Response, raw: bytes, started: float) -> None:
-    """Gives the response its `content` for a rule. A program that streams it can still read the raw body."""
+    """Gives the response its `content` for the user's rule. A program that streams it can still read the raw body."""
+    # These attributes describe a response that nobody has read yet. For a stream, they are restored afterwards.
     unread = vars(response) | {"stream": httpx.ByteStream(raw)}
     vars(response).update(unread)
     response.read()
@@ -163,6 +164,8 @@ def _replay(response: httpx.Response, raw: bytes) -> bytes | None:
 
 
 class _Httpx(Library[httpx.Request, httpx.Response, T]):
+    """What `Adapter`, which does the leasing and the retries, needs of httpx. `Library` describes each method."""
+
     dialect = "httpx"
     network_errors = (httpx.NetworkError, httpx.TimeoutException, httpx.ProxyError, httpx.RemoteProtocolError)
 

@@ -61,7 +61,9 @@ class _MeteredFile:
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._file, name)
-        return (lambda *size: self._meter.chunk(found(*size))) if name in ("read", "read1", "readline") else found
+        if name in ("read", "read1", "readline"):
+            return lambda *size: self._meter.chunk(found(*size))
+        return found
 
 
 class _SharedStream:
@@ -107,6 +109,8 @@ def _read_body(response: Response) -> bool:
 
 
 class _Requests(Library[_Request, Response, _Transport]):
+    """What `Adapter`, which does the leasing and the retries, needs of requests. `Library` describes each method."""
+
     blocks = True
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ChunkedEncodingError)
 

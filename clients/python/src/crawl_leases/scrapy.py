@@ -136,12 +136,12 @@ class LeaseMiddleware:
         self._crawl: Crawl | None = None
         pace = _switch(crawler, "CRAWL_LEASES_PACE")
         self._pace = pace
-        has_setting = settings.get("CRAWL_LEASES_KNOWN_BLOCKS") is not None
+        has_known_blocks_setting = settings.get("CRAWL_LEASES_KNOWN_BLOCKS") is not None
         self._downloads = Downloads(
             crawler,
             lambda: self._pool,
             pace=pace,
-            known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_setting else None,
+            known_blocks=_switch(crawler, "CRAWL_LEASES_KNOWN_BLOCKS") if has_known_blocks_setting else None,
         )
         self._log = CrawlLog()
         self._advice = Advice(crawler, self._log)
@@ -297,6 +297,7 @@ class LeaseMiddleware:
         return self._downloads.slots.place_of(request, urlparse_cached(request).hostname or "")
 
     def _page(self, request: Request, wanted: Wanted) -> Page:
+        """Returns the page of the request's earlier attempts, or a new one. The first call also creates the pool."""
         if self._crawl is None:
             slots = self._downloads.slots
             pool = Pool(
@@ -357,6 +358,8 @@ class LeaseMiddleware:
         if self._stop.gives_up(request) or page.is_out_of_time:
             return None
         started = monotonic()
+        # This future ends when the wait is over, or when the request is held back. A request that is held back waits on
+        # without counting in CONCURRENT_REQUESTS.
         taken_or_held: Future[None] = _background.Future()
 
         def wake(_: object = None) -> None:
@@ -588,6 +591,7 @@ class LeaseMiddleware:
         return _TimeoutError(page.expire())
 
     def _give_up(self, request: Request, page: Page, outcome: Outcome) -> None:
+        """Ends a page that has failed for good, and decides whether Scrapy's RetryMiddleware may still retry it."""
         self._count("gave_up")
         self._mark_block(request, page, outcome)
         if outcome.looks_like_success:

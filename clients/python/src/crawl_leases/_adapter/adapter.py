@@ -187,7 +187,7 @@ class Adapter(Generic[Request, Response, Transport]):
         """Returns the last response of a page, after its retries.
 
         `can_resend` says that the request's body can be sent again, and `is_stream` that no rule can read the body of
-        the response.
+        the response. `on_give_up` is called if the page has failed for good, so that the library does not retry it.
         """
         crawl = self._crawl()
         with self._raising_url_errors(url, on_give_up):
@@ -201,6 +201,7 @@ class Adapter(Generic[Request, Response, Transport]):
             page = chain.add_hop(page, call)
         elif redirect:
             page.share_deadline(redirect.page)
+        # Each round is one attempt. The loop ends with the response or the error that the program gets.
         kept: _KeptRefusal | None = None
         response: Response | Exception
         resumed = None
@@ -214,6 +215,7 @@ class Adapter(Generic[Request, Response, Transport]):
                     attempted = await self._attempt(page, call, resumed, is_repeated=is_repeated)
                 is_repeated = True
             if attempted is None:
+                # The deadline has passed. The program gets the last refusal if there is one, and otherwise a timeout.
                 message = page.expire()
                 if kept is None:
                     on_give_up()
@@ -232,6 +234,8 @@ class Adapter(Generic[Request, Response, Transport]):
             elif not tries_again:
                 if not (outcome.result == Result.OK and outcome.redirect):
                     break
+                # This is a redirect. If an earlier run through the chain has had its hop, we follow it ourselves.
+                # Otherwise the library gets the redirect, and calls us again.
                 may_restart = call.method in SAFE_METHODS and call.can_resend
                 chain = chain or RedirectChain(page, call, restarts=self._retries if may_restart else 0)
                 chain.follow(page, ticket, outcome.redirect)
@@ -245,6 +249,7 @@ class Adapter(Generic[Request, Response, Transport]):
                 call = next_call
             if kept is None or kept.attempted is not attempted:
                 await self._discard(response)
+        # The page has ended. Raise its error, or return its response and remember a redirect for the next call.
         raises = self._raises_for(outcome)
         # A program that answers a challenge with a status such as 200 may then ask its library for a retry.
         may_be_answered = outcome.block and outcome.looks_like_success

@@ -16,5 +16,6 @@ def url_of(page_url: str) -> str:
 
 
 def keeps_header(name: str | bytes) -> bool:
+    """Whether the request for the front page copies this header from the request for the page."""
     text = (name.decode("latin-1") if isinstance(name, bytes) else name).lower()
     return not (text in _PAGE_HEADERS or text.startswith(_PAGE_PREFIXES))

@@ -1,4 +1,8 @@
-"""The interface between `Adapter` and an HTTP library."""
+"""The interface between `Adapter` and an HTTP library.
+
+The module for each library, such as requests.py or httpx.py, has a subclass of `Library`. "The program" is the user's
+code that calls the library, and "the jar" is the library's store of cookies.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
@@ -92,7 +96,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
         return response
 
     def mark(self, response: Response, block: str | None) -> None:
-        """The program gets this response, and `block` is the name of the known block that it shows."""
+        """Labels the response that the program gets with `block`, the name of the known block page that it is."""
         response.lease_block = block  # type: ignore[attr-defined]
 
     def final_url(self, response: Response) -> str | None:
@@ -116,7 +120,7 @@ class Library(ABC, Generic[Request, Response, Transport]):
         raise NotImplementedError("only a browser needs no such request")
 
     def replace_request(self, hop: Request, earlier: Request, response: Response) -> None:
-        """The library has asked for `hop`, but gets the response to a request from before the redirect."""
+        """Called if the library has asked for `hop`, but gets the response to the retry of the `earlier` request."""
 
     def is_streaming(self, response: Response) -> bool:
         """Whether the body is still on its way, so that its transport and its exit must stay."""

@@ -1,8 +1,10 @@
-"""Gives a request that is repeated the present cookies of its jar, and a new signature.
+"""Brings a request up to date before a retry: it gets the present cookies of its jar, and `auth` signs it again.
 
-requests and httpx tell a transport neither their jar nor their `auth`, so we read both from the calling frames.
-Handing every refusal with a new cookie to the program would need no private name, but bans set cookies too, and a
-program without retries would lose those pages. So we do that only if no jar is in reach.
+These are the parts that requests and httpx have in common. Those libraries tell a transport neither their jar nor
+their `auth`, so we read both from the calling frames.
+
+If we find no jar, a refusal that sets a new cookie may be returned to the program instead, so that the library stores
+the cookie. That is only a last resort: bans set cookies too, and a program without retries would lose those pages.
 
 The jar gets no cookie from another exit than that of a login, because it might replace the login. Nor does it get
 those of a known block page that is retried, which mark the visitor and would carry the ban to other exits.
@@ -52,7 +54,7 @@ def sign_again(url: str, sign: Callable[[str], tuple[Request, str] | None]) -> R
     if not doubled:
         return request
     parts = urlsplit(url)
-    query = "&".join(it for it in parts.query.split("&") if it.partition("=")[0] not in doubled)
+    query = "&".join(parameter for parameter in parts.query.split("&") if parameter.partition("=")[0] not in doubled)
     signed = sign(parts._replace(query=query).geturl())
     if signed is None:
         return None

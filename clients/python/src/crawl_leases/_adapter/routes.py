@@ -78,14 +78,14 @@ class Routes(Generic[Response, Transport]):
 
     def enter(self, name: str, ticket: Ticket, hosts: int) -> tuple[Route[Response, Transport], list[Transport]]:
         """Counts a request on this route. Returns the route, and the transports that are no longer kept."""
-        kept = _routes_to_keep(ticket, hosts)
+        most_routes = _routes_to_keep(ticket, hosts)
         unused = []
         with self._lock:
             route = self._routes[name] = self._routes.get(name) or self._open(ticket)
             self._routes.move_to_end(name)
             route.requests += 1
             for age, (key, old) in enumerate(reversed(list(self._routes.items()))):
-                if (age >= kept or old.is_spent) and self._is_idle(old):
+                if (age >= most_routes or old.is_spent) and self._is_idle(old):
                     del self._routes[key]
                     unused.append(old.transport)
         return route, unused
@@ -141,6 +141,7 @@ def _has_own_route(ticket: Ticket) -> bool:
 
 
 def _routes_to_keep(ticket: Ticket, hosts: int) -> int:
+    """Returns how many routes stay open in a crawl that has visited this number of hosts."""
     if _has_own_route(ticket):
         return MAX_ROUTES + ticket.places_of_site
     leases = ticket.leases_of_site

@@ -2,13 +2,13 @@
 
 The names of `headers` are in lower case or ignore it.
 
-A small page that has a defence's HTML tag unescaped, for example in a comment, is taken for a block page. So is one
-that keeps an empty `<div id="px-captcha">` ready, unless that tag says that it is hidden. Yandex's captcha is known
-only by a header, which a library that follows redirects itself may hide.
+`find_block` compares a response with the rows of table.py. A row names statuses, and a header or texts in the body.
+Below status 400, such a text must include an HTML tag, which an article about the defence would have escaped. A body of
+up to 32 KiB is searched whole, because the texts can come late. That costs nearly 3 % of a crawler's processor time.
 
-Below status 400, a marker in the body must include an HTML tag, which an article about the defence would have escaped.
-A body of up to 32 KiB is searched whole, because markers can come late. That costs nearly 3 % of a crawler's processor
-time.
+There are known mistakes. A small page that has a defence's HTML tag unescaped, for example in a comment, is taken for a
+block page. So is one that keeps an empty `<div id="px-captcha">` ready, unless that tag says that it is hidden.
+Yandex's captcha is known only by a header, which a library that follows redirects itself may hide.
 """
 
 import zlib
@@ -47,6 +47,7 @@ class _Sign(NamedTuple):
     """One way to recognise a block. A response must match all fields that are not empty."""
 
     block: Block
+    #: The name of a header, and a text that its value must contain.
     header: str
     value: str
     #: The start of an opening tag, without its `<`.

@@ -1,6 +1,10 @@
 """Notices a block that neither the table nor the user's settings know: some exits keep getting the same status,
 redirect or body, while other exits get pages. No I/O. The caller of `UnknownBlocks` holds a lock.
 
+"The table" is the list of known block pages in table.py. Each response is reduced to a `Look`. If one exit keeps
+getting the same look, `UnknownBlocks.add` returns a `Suspicion`, whose warning offers the user a rule: a function that
+recognises this answer as a ban.
+
 A block page goes unnoticed if its body starts with a changing token that is not hexadecimal, or if each redirect has
 another path. Real pages that differ only in numbers can be mistaken for one.
 """
@@ -27,7 +31,9 @@ MAX_SAMPLES = 4
 #: The bytes at the start of two bodies that are compared, without the path of the URL and without numbers and IDs.
 COMPARED_BYTES = 2048
 HEX_DIGITS = b"0123456789abcdefABCDEF"
+#: The longest `Location` that a warning quotes.
 MAX_LOCATION_CHARS = 200
+#: The bounds for the length of a marker, which is the text by which the suggested rule recognises a body.
 MIN_MARKER_BYTES = 4
 MAX_MARKER_BYTES = 60
 
@@ -52,6 +58,7 @@ class Look(NamedTuple):
     target: str = ""
     #: The body of a page, if it is small.
     body: bytes | None = None
+    #: A hash of the start of that body, without the URL's path and without hexadecimal digits.
     fingerprint: int = 0
 
     @property
@@ -183,7 +190,7 @@ class UnknownBlocks:
         return look is not None and look is not UNREAD and look.key in self._warned.values()
 
     def add(self, exit: str, url: str, look: Look | None) -> Suspicion | None:
-        """Returns a suspicion once for each status, once for a redirect and once for a body."""
+        """Counts a response. Returns a suspicion at most once for each status, for a redirect and for a body."""
         if look and look.target:
             _remember(self._targets, look.target, self._targets.get(look.target, 0) + 1, MAX_TARGETS)
         elif look and 300 <= look.status < 400:
@@ -236,13 +243,13 @@ class UnknownBlocks:
 
     def _is_usual(self, kind: _Kind) -> bool:
         """Whether this body is the site's ordinary one. Of two bodies that keep coming, the rarer is the block."""
-        same = sum(streak.kind is kind for streak in self._streaks.values())
+        exits_with_kind = sum(streak.kind is kind for streak in self._streaks.values())
         keys = {UNREAD.key, *self._samples}
         rivals = [
             streak.kind for streak in self._streaks.values() if streak.kind is not kind and streak.kind.key in keys
         ]
-        steady = sum(rival.pages >= ANSWER_STREAK and not rival.ended for rival in rivals)
-        return steady > 0 and len(self._streaks) <= 2 * same
+        has_steady_rival = any(rival.pages >= ANSWER_STREAK and not rival.ended for rival in rivals)
+        return has_steady_rival and len(self._streaks) <= 2 * exits_with_kind
 
     def _find_marker(self, body: bytes, key: object, earlier: bytes | None) -> bytes | None:
         """Returns a text that this body and the `earlier` one of its kind have, and that other bodies lack.

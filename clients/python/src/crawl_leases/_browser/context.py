@@ -40,7 +40,7 @@ REFUSED_OPTIONS = {
 
 class LeasedContext(Adapter[Navigation, SiteResponse, None]):
     def __init__(self, pool: str | None, arguments: dict[str, Any], *, blocks: bool) -> None:
-        """`arguments` has the options of the adapters, and those of `new_context`."""
+        """`arguments` has the options of the adapters and of `new_context`. `blocks` is true for the sync API."""
         for name in REFUSED_OPTIONS.keys() & arguments.keys():
             raise ConfigurationError(f"leave out {name}, because {REFUSED_OPTIONS[name]}")
         self._context_options = {name: it for name, it in arguments.items() if name not in Options.__annotations__}

@@ -39,6 +39,8 @@ def may_pass(outcome: Outcome) -> bool:
 
 
 class Documents:
+    """Inside its `with` block, it records the responses to the navigations of a page's main frame."""
+
     def __init__(self, page: Any) -> None:
         self._page = page
         #: The URL of the last navigation, and the last response to one. If an error status has no body, Chromium fails

@@ -44,7 +44,7 @@ class Navigation:
 
 @dataclass(eq=False)
 class SiteResponse:
-    """A response as a rule sees it."""
+    """A response as the user's `rule` function sees it."""
 
     url: str
     status: int
@@ -101,13 +101,14 @@ def _url_error_class(library_error: type[Exception]) -> type[UnusableUrl]:
 
 def _in_time(options: dict[str, Any]) -> dict[str, Any]:
     """Returns the options of a navigation, with a timeout that ends by the deadline."""
-    left = running_deadline.get().shorten()
+    seconds_left = running_deadline.get().shorten()
     timeout = options.get("timeout")
     if timeout is None:
         timeout = DEFAULT_TIMEOUT
-    if left is None or 0 < timeout < 1000 * left:
+    # Playwright counts in milliseconds, and takes 0 for no limit.
+    if seconds_left is None or 0 < timeout < 1000 * seconds_left:
         return options
-    return options | {"timeout": 1000 * left}
+    return options | {"timeout": 1000 * seconds_left}
 
 
 class Browser(Library[Navigation, SiteResponse, None]):

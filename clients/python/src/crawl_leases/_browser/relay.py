@@ -1,7 +1,7 @@
 """A proxy on loopback that passes a browser's connections on to a leased exit. It runs in the background loop.
 
 A context cannot change its proxy, and Playwright turns the cache off if a proxy has a password. The relay also sees the
-bytes on the wire, and what the proxy answers to a CONNECT.
+bytes on the wire, and what the proxy answers to a CONNECT. A `Ticket` names a lease and its exit.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ REQUEST_LINE = re.compile(rb"CONNECT (?P<tunnel>\S+) |[A-Z]+ (?:http|ws)://(?P<s
 CONTENT_LENGTH = re.compile(rb"(?im)^content-length: *(\d+)")
 #: After a request with one of these headers, the connection is no longer read as HTTP.
 OPEN_ENDED = re.compile(rb"(?im)^(upgrade|transfer-encoding):")
+#: The errors that mean that a connection has broken, or has sent something that is not HTTP.
 BROKEN = (OSError, EOFError, ValueError, asyncio.LimitOverrunError)
 
 
@@ -81,6 +82,7 @@ class Relay:
         task.add_done_callback(lambda _: self._connections.pop(browser, None))
 
     async def _serve(self, from_browser: StreamReader, browser: StreamWriter) -> None:
+        """Connects one connection of the browser to the exit, and keeps `failures` up to date at each step."""
         head = await from_browser.readuntil(END_OF_HEAD)
         if not (line := REQUEST_LINE.match(head)):
             return
@@ -102,7 +104,7 @@ class Relay:
             try:
                 answer = await from_proxy.readuntil(END_OF_HEAD)
                 status = answer.partition(b" ")[2]
-                # A browser would ask its user for the password.
+                # The browser does not get the proxy's refusal, because after a 407 it would ask for a password.
                 if status.startswith(b"407") or (is_tunnel and not status.startswith(b"2")):
                     self.failures[host] = TunnelFailure(answer)
                     browser.write(b"HTTP/1.1 503 No Tunnel" + END_OF_HEAD if is_tunnel else b"")

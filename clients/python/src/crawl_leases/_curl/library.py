@@ -23,6 +23,7 @@ from ..errors import ApiError, UnusableUrl
 from .request import Request
 
 T = TypeVar("T")
+#: What curl has to tell us about each response, besides what the user has asked for.
 INFOS = (CurlInfo.COOKIECHANGES, CurlInfo.NUM_CONNECTS, CurlInfo.OS_ERRNO)
 
 
@@ -64,7 +65,7 @@ def _shortened(timeout: Any) -> Any:
     if not isinstance(timeout, tuple):
         return shorten(timeout or None)
     total = shorten(sum(timeout) or None)
-    connect = min(timeout[0], total)
+    connect = min(timeout[0], total)  # The pair has the timeouts for connecting and for reading.
     return connect, total - connect
 
 
@@ -74,6 +75,7 @@ class CurlLibrary(Library[Request, Response, T]):
     network_errors = (exceptions.ConnectionError, exceptions.Timeout, exceptions.ProxyError, exceptions.HTTPError)
 
     async def _send(self, session: Any, handle: _Handle, exit: Exit, request: Request, meter: Meter) -> Response:
+        """Sends the request with the attempt's own `session`, which first gets the user's settings and the proxy."""
         vars(session).update(request.settings, discard_cookies=True, raise_for_status=False)
         session.cookies = request.settings["cookies"].jar
         # Without NOPROXY, the variable no_proxy could make the request leave directly.

@@ -112,7 +112,7 @@ class Request:
         headers = Headers(self.settings["headers"])
         url = urlsplit(self.url)
         headers.update(self.arguments.get("headers"))
-        # curl_cffi gives a cookie without a domain the host of the request, and adds ".local" to one without a dot.
+        # curl_cffi gives a cookie without a domain the host of the request, and adds ".local" to a host without a dot.
         morsels = self.settings["cookies"].get_cookies_for_curl(CurlRequest(self.url, headers, self.method))
         hosts = (f".{url.hostname}", f".{url.hostname}.local")
         matching = [it for it in morsels if any(host.endswith(f".{it.hostname.lstrip('.')}") for host in hosts)]
@@ -126,6 +126,7 @@ class Request:
         return headers
 
     def keep_cookies(self, response: Any) -> None:
+        """Stores the cookies of the response in the session's jar, and in a hop's own copy of that."""
         changes = response.infos[CurlInfo.COOKIECHANGES]
         if self.jar is not None:
             self.jar.update_cookies_from_curl_changes(changes)

@@ -25,7 +25,7 @@ from .reasons import QUOTA_EXCEEDED, QUOTA_WORDS_OF_OLD_SERVERS
 log = logging.getLogger("crawl_leases")
 
 GROUP_VERSION = "leases.crawl.example.com/v1alpha1"
-#: Tells the server that the last totals of a lease come before its delete.
+#: The label that names this client on its leases. It tells the server that a lease's last counts precede its delete.
 CLIENT_LABEL = "crawl.example.com/client"
 #: The seconds that one request may take.
 REQUEST_TIMEOUT = 30
@@ -47,6 +47,7 @@ MAX_DELAY = 3.0
 TEMPORARY = frozenset({429, 500, 502, 503, 504})
 #: Status codes with which a role, an admission policy or a webhook denies a request.
 DENIED = frozenset({400, 403, 422})
+#: The seconds to wait after NoProxyAvailable, if the server names no time.
 DEFAULT_RETRY_AFTER = 5
 #: The status codes that a report may have. Some sites answer with others, such as 999.
 HTTP_STATUS = range(100, 600)
@@ -314,11 +315,15 @@ def was_not_served(error: object) -> bool:
 
 
 def is_denial(error: object) -> bool:
+    """Whether a role, an admission policy or a webhook has refused the request."""
     return isinstance(error, ApiError) and error.status in DENIED
 
 
 def is_outage(error: BaseException) -> bool:
-    """Without lease-apiserver, kube-apiserver responds with 503. Without kube-apiserver, nothing responds."""
+    """Whether the API is unavailable for now.
+
+    Without lease-apiserver, kube-apiserver responds with 503. Without kube-apiserver, nothing responds.
+    """
     return isinstance(error, ApiUnreachable) or (isinstance(error, ApiError) and error.status in TEMPORARY)
 
 

@@ -30,6 +30,8 @@ class Response:
 
 
 class WatchRefused(ConnectionError):
+    """`Http.lines` has got another status than 200."""
+
     def __init__(self, response: Response) -> None:
         super().__init__(f"status {response.status}")
         self.response = response
@@ -54,6 +56,7 @@ class Connection:
         self.reusable = False
         self._writer.write(request)
         await self._writer.drain()
+        # Interim responses, such as 100 Continue, are skipped.
         status = 100
         while status < 200:
             head = await self._reader.readuntil(b"\r\n\r\n")

@@ -1,6 +1,7 @@
 """Reads and merges kubeconfig files. Errors name the field and never quote the file, which has tokens and keys.
 
-Version 37 of the package `kubernetes` ignores impersonation, so with it a crawler would get more rights than kubectl.
+We do not use the package `kubernetes` for this. Its version 37 ignores impersonation, so a crawler would get more
+rights than kubectl has with the same file.
 """
 
 import base64
@@ -75,6 +76,7 @@ class Kubeconfig:
         self.current_context = next(filter(None, (file.get("current-context", str) for file in self._files)), "")
 
     def entry(self, kind: str, name: str) -> Section:
+        """Returns the context, cluster or user with this name. `kind` is one of those three words."""
         for file in self._files:
             found = [item for item in file.sections(f"{kind}s") if item.get("name", str) == name]
             if len(found) > 1:

@@ -8,7 +8,8 @@ A state has at most one task, which ends when the state does. Reports and delete
 repeated during an outage.
 
 A turn is the time at which the pace lets a request start. An offer is a report that lets the server exchange the
-lease's exit, or give it to a crawler that waits; that exchange is called rotation.
+lease's exit, or give it to a crawler that waits; that exchange is called rotation. In the methods of `Holding`,
+`used` is the exit that a request went through, which the lease may have left by now.
 """
 
 import asyncio
@@ -126,7 +127,7 @@ class Holding:
     ) -> None:
         self._api = api
         self._wanted = wanted
-        #: One for each site that uses the lease.
+        #: The callbacks for a change of the lease, one for each site that uses it.
         self._listeners = [on_change]
         #: Seconds for which a change of the exit waits for the end of an outage.
         self._patience = max(patience, wanted.wait)
@@ -149,7 +150,7 @@ class Holding:
         self._unsent: dict[asyncio.Future[Any], Sender | None] = {}
         #: The exit and the result of the last report, so that many threads report one ban once.
         self._reported: tuple[Exit, str] | None = None
-        #: For the exits that the lease has left, as long as a request remembers them.
+        #: The senders of the exits that the lease has left, for as long as a request refers to the exit.
         self._senders: WeakKeyDictionary[Exit, Sender] = WeakKeyDictionary()
 
     async def acquire(self) -> None:
@@ -221,7 +222,7 @@ class Holding:
 
     @property
     def exit(self) -> Exit:
-        """Raises an exception while there is none."""
+        """The present exit, or the one that is being replaced. Raises an exception while there is none."""
         match self.state:
             case Bound(exit=exit) | Changing(previous=Exit() as exit):
                 return exit
@@ -447,10 +448,10 @@ class Holding:
             self._task.cancel()
         if pacer := self.pacer:
             pacer.stop()
-        if isinstance(left := self.state, Bound):
-            self._senders[left.exit] = left.sender
-            left.sender.leave()
-            self._send_late_counts(left.sender)
+        if isinstance(previous := self.state, Bound):
+            self._senders[previous.exit] = previous.sender
+            previous.sender.leave()
+            self._send_late_counts(previous.sender)
         self.state = state
         self._task = _background.keep_running(work) if work else None
         self._on_change()
@@ -616,7 +617,7 @@ class Holding:
     def _send(
         self, sender: Sender, spec: Spec, gap: float, what: str, level: int = logging.DEBUG, *, is_last: bool = False
     ) -> Message:
-        """Repeats a report for as long as it can have an effect."""
+        """Sends a report, and repeats it while it can have an effect. If it fails, the log calls it `what`."""
 
         def end(_: object) -> None:
             del self._unsent[message]
@@ -674,6 +675,7 @@ class Holding:
         return list(self._unsent)
 
     async def _flush(self) -> None:
+        """Waits until the server has all reports and deletes. Raises an exception if an outage prevents that."""
         if self._unsent:
             _, unsent = await asyncio.wait(self._hurry(), timeout=self._patience)
             if unsent:

@@ -258,6 +258,7 @@ class _Lease:
         return caller.exit
 
     def _take_turn(self, caller: _Caller, name: str) -> Exit:
+        """Returns the exit for a request. Only `Proxy` waits for the turn here, because a property cannot await."""
         return self._current()
 
     def _begin_request(self, caller: _Caller) -> None:
@@ -299,6 +300,7 @@ class _Lease:
             return self._current()
 
     def _replace(self, result: str, **details: float | None) -> "Future[Exit]":
+        """Reports `result` on the exit that the caller has used, and asks for another one."""
         caller = self._caller()
         if caller.uses_browser and caller.exit and not self._held().has_exit(caller.exit):
             log.warning(

@@ -27,10 +27,11 @@ class MoveWarnings:
         self._last_failure = answer
 
     def expect_move(self) -> None:
+        """Logs the next move only at the level DEBUG, unless a request works before it."""
         self._warns_of_next_move = False
 
     def tell_of_move(self, message: str) -> None:
-        """While the retries of a page search for an exit that works, only the first move is worth a warning."""
+        """Logs a move. While a page's retries search for an exit that works, only the first move is a warning."""
         cause = f". Its last request had failed: {self._last_failure}" if self._last_failure else ""
         text = f"SessionMoved: {message} ({self._target or 'no site'}){cause}"
         if self._warns_of_next_move:

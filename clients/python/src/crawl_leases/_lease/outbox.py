@@ -127,5 +127,6 @@ def _item_of(sender: Sender, message: Message) -> Item:
 
 def _next_attempt(failures: int, jitter: float, failure: MessageAnswer) -> float:
     """Returns the time of the next attempt: after an exponential backoff, or later if the server asks for that."""
-    delay = jitter * min(FIRST_DELAY * 2.0 ** min(failures - 1, 10), MAX_DELAY)
+    doublings = min(failures - 1, 10)  # The bound keeps the power from overflowing.
+    delay = jitter * min(FIRST_DELAY * 2.0**doublings, MAX_DELAY)
     return monotonic() + max(delay, getattr(failure, "retry_after", 0.0))

@@ -1,7 +1,8 @@
 """Says when the requests of one lease may start, and counts them for its reports. No I/O: the time is an argument.
 
 The server sets the rate. A turn is the time at which that rate lets a request start. After a refusal, the exit pauses,
-which means that it sends nothing for some seconds, and the server hears of that in a report.
+which means that it sends nothing for some seconds, and the server hears of that in a report. The main class is
+`Timekeeper`, which the `Pacer` of pacer.py calls. Leases under a ceiling each get a share of its rate.
 
 docs/reference/protocol.md says what a client does, and testing/pace-cases.json has the cases that this client and the
 one in Rust must pass.
@@ -30,7 +31,9 @@ MAX_BACKOFF = 16.0
 
 def pause_after(refusals: int, retry_after: float | None) -> float:
     """The pause begins at one second and doubles with each refusal, unless the site asks for more."""
-    return max(min(2.0 ** min(refusals - 1, 10), LONGEST_DOUBLED_PAUSE), retry_after or 0)
+    doublings = min(refusals - 1, 10)  # The bound keeps the power from overflowing.
+    doubled_pause = min(2.0**doublings, LONGEST_DOUBLED_PAUSE)
+    return max(doubled_pause, retry_after or 0)
 
 
 @dataclass(frozen=True)
@@ -203,7 +206,11 @@ class Timekeeper:
         return max(turn, self.granted + interval, self._gate.turn) if pace.under_ceiling else turn
 
     def start(self, now: float, *, counts_pages: bool = False) -> None:
-        """A request takes its turn. A program that counts pages may need a second request to judge the first."""
+        """Records that a request takes its turn. After a pause, further requests wait briefly for its result.
+
+        Without `counts_pages`, only the first request after a pause has that effect, because the program may need a
+        second request to judge the first.
+        """
         if self.is_doubtful and (counts_pages or self._last_turn < self._refused_until):
             self._probed_until = now + PROBE_SECONDS
         self._last_turn = now
@@ -252,7 +259,7 @@ class Timekeeper:
     # --- Responses -----------------------------------------------------------------------------
 
     def succeed(self, started: float, now: float) -> None:
-        """The request that began at `started` got a response that is no refusal."""
+        """Counts a response that is no refusal. `started` is when its request began."""
         self._count_response(started, now)
         self._late_successes += 1
         if self.is_doubtful and self._belongs_to_last_refusal(started, now):
@@ -302,6 +309,7 @@ class Timekeeper:
         self.is_doubtful = True
 
     def _count_response(self, started: float, now: float) -> None:
+        """Notes the time of a response. Before the first report, a gap without requests restarts the counts."""
         if self._reported_held_back is None and started > self._last_response + IDLE_GAP:
             self._counted_since = started
             self._successes = 0
@@ -352,7 +360,7 @@ class Timekeeper:
         return {name: value for name, value in fields.items() if value is not None} | {"pace": counts}
 
     def report_failed(self, now: float) -> None:
-        """The counts are dropped. A refusal is reported again, unless its pause is over by then."""
+        """Schedules another report after a backoff. The counts are lost, but a refusal is repeated in its pause."""
         self.report_due = now + min(2.0 ** min(self._failed_reports, 10), MAX_BACKOFF)
         self._failed_reports += 1
         if self.refusal is None and self.report_due < self._refused_until:

@@ -2,6 +2,9 @@
 
 The timekeepers in pace.py compute those times. This module does the waiting, sends their reports, and passes on the
 pace in each answer. It runs in the background loop.
+
+A timekeeper is doubtful while its exit has paused and has not worked since. Under a ceiling, each lease of a site gets
+a share of the rate, which may be 0.
 """
 
 import asyncio
@@ -122,7 +125,7 @@ class Pacer:
             await self._wait_for_change(self.keeper.paused_until)
 
     def hold_back(self, host: str | None) -> None:
-        """A request waits for its turn."""
+        """Notes for the next report that a request has had to wait for its turn."""
         self.turns.hold_back(host, monotonic())
         self._plan_report()
 
@@ -211,6 +214,7 @@ class Pacer:
         self._holder.pace_changed()
         self._warn_without_share(pace)
         if pace is not None and not had_pace:
+            # The site has just got a limit, so this process's other leases ask for their paces too.
             for other in self._site.pacers:
                 if other.keeper.pace is None and other._reporting is None:
                     other.report_soon()

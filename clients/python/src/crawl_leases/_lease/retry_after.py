@@ -4,11 +4,12 @@ import math
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
+#: A longer wait is cut to this number of seconds, which is one day.
 MAX_RETRY_AFTER = 86_400
 
 
 def retry_after_seconds(retry_after: float | str | None, now: datetime | None = None) -> int | None:
-    """`Retry-After` is a number of seconds or a date. Anything else is ignored."""
+    """Returns the whole seconds to wait. The header has seconds or a date, and anything else yields None."""
     if retry_after is None:
         return None
     try:
@@ -16,7 +17,8 @@ def retry_after_seconds(retry_after: float | str | None, now: datetime | None = 
     except (ValueError, OverflowError):
         try:
             date = parsedate_to_datetime(str(retry_after))
-            value = (date.replace(tzinfo=date.tzinfo or UTC) - (now or datetime.now(UTC))).total_seconds()
+            date = date.replace(tzinfo=date.tzinfo or UTC)
+            value = (date - (now or datetime.now(UTC))).total_seconds()
         except (ValueError, TypeError, OverflowError):
             return None
     return min(max(0, round(value)), MAX_RETRY_AFTER) if math.isfinite(value) else None

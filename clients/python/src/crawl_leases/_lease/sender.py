@@ -46,14 +46,17 @@ class Message(asyncio.Future[MessageAnswer]):
         """`spec` is None for a renewal, and a function is called when the batch leaves. A batch that leaves up to
         `early` seconds before `due` takes the message along. It is repeated for `patience` seconds."""
         super().__init__()
+        #: The function that makes the spec when the batch leaves. It is None once it has been called.
         self.build = spec if callable(spec) else None
         self.spec: Spec = {} if spec is None or callable(spec) else spec
         self.is_renewal = spec is None
+        #: The seconds after the previous batch before this message may cause the next one.
         self.gap = gap
         self.due = due
         self.earliest = due - early
         self.expires = max(due, monotonic()) + patience
         self.dry_run = dry_run
+        #: Whether it is the last report before the lease is released.
         self.is_last = is_last
         self.attempts = 0
         self.sequence = 0

@@ -4,6 +4,9 @@ sends the renewals that make up for a slow batch or a denied report.
 A sender counts its lease's requests as running totals, which an old server ignores. So the counts that such a server
 lacks go with the messages as increments. They are then taken out of the totals, or the server would count them again
 after its upgrade.
+
+The outbox calls `send` and `send_denied_counts`. A `Message` is one report or renewal, and its `Sender` has all
+messages about one exit of one lease. A report is denied if RBAC does not allow it.
 """
 
 import asyncio
@@ -56,6 +59,7 @@ async def send(api: Api, batch: list[tuple[Sender, Message]], *, with_counts: bo
         return await _report(api, sender, message)
 
     answers: dict[Message, MessageAnswer] = {}
+    # Once the API server has proved unreachable, all remaining messages get that error without being sent.
     unreachable: list[LeaseError] = []
     places = asyncio.Semaphore(MAX_REQUESTS)
     of_sender: dict[Sender, list[Message]] = {}
@@ -71,6 +75,7 @@ async def send_denied_counts(api: Api, batch: list[tuple[Sender, Message]], answ
     That renewal follows only an ordinary one, or the last report on an exit. No report may be on its way, or the counts
     could arrive twice.
     """
+    # For each sender with reports in the batch, this says whether all of them were denied.
     is_denied: dict[Sender, bool] = {}
     # For each sender, this has the position of the message that the extra renewal follows.
     occasions: dict[Sender, int] = {}

@@ -19,7 +19,10 @@ _HOST_NAME = re.compile(r"[a-z0-9._:-]{1,253}")
 
 
 class Turns:
-    """In all methods, the host None stands for the target of the lease, which has only the lease's own timekeeper."""
+    """Finds the timekeepers that apply to a request, and passes each call on to them.
+
+    In all methods, the host None stands for the target of the lease, which has only the lease's own timekeeper.
+    """
 
     def __init__(self, own: Timekeeper) -> None:
         self.own = own
@@ -101,6 +104,7 @@ class Turns:
             counts = {key: host_spec["pace"].pop(key) for key in ("successes", "milliseconds", "heldBack")}
             spec["pace"].setdefault("hosts", []).append(counts | {"name": name, "refused": bool(keeper.reported)})
             if keeper.reported:
+                # This host's refusal becomes the result of the report, which keeps the counts collected so far.
                 evidence = {key: value for key, value in host_spec["pace"].items() if key in ("evidence", "mayMove")}
                 spec = host_spec | {"pace": spec["pace"] | evidence}
         return spec

@@ -1,4 +1,4 @@
-"""What the caller asks of a lease."""
+"""`Wanted`, which describes the lease that a caller asks for, and the checks of the user's settings that go into it."""
 
 import math
 from collections.abc import Mapping
@@ -88,18 +88,24 @@ class Wanted:
 
 def source_of(pool: str | None, selector: object, names: tuple[str, str] = ("pool", "selector")) -> Source:
     """Checks the pool and the selector, and returns the one that is set. Errors call them by `names`."""
+    pool_option, selector_option = names
     if pool and not isinstance(pool, str):
-        raise ConfigurationError(f"{names[0]} must be the name of a pool, not {pool!r}. For labels, use {names[1]}")
+        raise ConfigurationError(
+            f"{pool_option} must be the name of a pool, not {pool!r}. For labels, use {selector_option}"
+        )
     if selector is None:
         return pool or None
     if not isinstance(selector, Mapping) or not all(isinstance(it, str) for pair in selector.items() for it in pair):
-        raise ConfigurationError(f'{names[1]} must map labels to strings, such as {{"geo": "eu"}}, not {selector!r}')
+        raise ConfigurationError(
+            f'{selector_option} must map labels to strings, such as {{"geo": "eu"}}, not {selector!r}'
+        )
     if pool and selector:
-        raise ConfigurationError(f"{names[0]} and {names[1]} exclude each other: leave out one of them")
+        raise ConfigurationError(f"{pool_option} and {selector_option} exclude each other: leave out one of them")
     return pool or tuple(sorted(selector.items())) or None
 
 
 def split_source(source: Source) -> tuple[str | None, Labels | None]:
+    """Returns the pool and the selector, of which at most one is set."""
     return (source, None) if isinstance(source, str) else (None, source)
 
 
@@ -128,11 +134,12 @@ def whole_seconds(name: str, seconds: float) -> int:
 
 @lru_cache(1000)
 def wanted_for(source: Source, site: str, session: str | None, ttl: int, pace: bool = False) -> Wanted:
+    """Returns the lease that an adapter needs for a request to this host or domain."""
     if not site:
         message = "spec.target needs the host of the URL, which has none: begin it like https://example.com/"
         raise ApiError(422, "Invalid", message, fields={"spec.target"})
     pool, labels = split_source(source)
-    target = f"[{site}]" if ":" in site else site
+    target = f"[{site}]" if ":" in site else site  # An IPv6 address needs brackets.
     return Wanted(pool, target, labels, ("http", "https"), ttl, wait=60, name=None, session=session, pace=pace)
 
 

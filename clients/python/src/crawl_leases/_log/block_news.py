@@ -1,4 +1,7 @@
-"""Tells the user and the server which known block a site answers with. The caller holds the lock of the crawl."""
+"""Warns the user of the known block page that a site answers with, and says when the server should hear of it.
+
+A block's `name` is its key in `BLOCKS`. The callers are in `_page/news.py`, and hold the lock of the crawl.
+"""
 
 import logging
 import math
@@ -32,7 +35,8 @@ BROWSER_ADVICE = {
 
 
 def advice_for(name: str, *, in_browser: bool) -> str:
-    return (ADVICE | BROWSER_ADVICE if in_browser else ADVICE)[BLOCKS[name].helps]
+    advice = ADVICE | BROWSER_ADVICE if in_browser else ADVICE
+    return advice[BLOCKS[name].helps]
 
 
 class BlockNews:
@@ -51,7 +55,10 @@ class BlockNews:
         self._worked_from = -math.inf
 
     def extend_streak(self, worked_from: float) -> bool:
-        """Counts a block page, and returns whether no page has come for long. An outage does not count as such time."""
+        """Counts a block page, and returns whether only block pages have come for BLOCKED_SECONDS.
+
+        `worked_from` is the start of the host's last good request. A new value or a long gap begins a new streak.
+        """
         now = monotonic()
         if worked_from != self._worked_from or now > self._last + LONGEST_GAP:
             self._since = now

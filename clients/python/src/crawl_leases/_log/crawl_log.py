@@ -19,6 +19,7 @@ from .site_log import FEW_REQUESTS, NO_PAGES, Counts, Failure, Problem, SiteLog,
 
 log = logging.getLogger("crawl_leases")
 
+#: The interval between the routine lines. The code calls it a minute.
 LINE_SECONDS = 60.0
 #: The seconds after which a page that still waits says why.
 LONG_WAIT = 10
@@ -28,8 +29,9 @@ FEW_LINES = 5
 #: The number of sites that are remembered. The total also counts those that were forgotten.
 MAX_SITES = 1000
 
-#: The logs whose summary is due when their process ends, with its ID.
+#: The logs whose summary is due when their process ends, each with the ID of that process.
 _unfinished: dict["CrawlLog", int] = {}
+#: The log that the adapters of a process share, by process ID.
 _shared: dict[int, "CrawlLog"] = {}
 
 
@@ -41,6 +43,7 @@ class CrawlLog:
         self._earlier_requests = 0
         self._needs_summary = True
         self._has_warned_of_logins = False
+        #: By host, the setting of Scrapy that holds it back.
         self._settings: dict[str | None, str] = {}
         self._reset()
 
@@ -143,7 +146,7 @@ class CrawlLog:
                 self._write(line, is_problem=(has_failed or not self._total.pages) and not has_own_warning)
 
     def wait(self, host: str, reason: str | None) -> None:
-        """Requests get no proxy for this reason. Without one, they have not ended for a long time."""
+        """Notes why the host's requests get no proxy. A `reason` of None says only that they have been stalled."""
         with self._lock:
             site, minute = self._site(host, monotonic())
             site.wait(reason, monotonic())

@@ -34,11 +34,13 @@ MANY_FAILED = 0.25
 MANY_HELD_BACK = 0.2
 #: The refusals in a row after which an exit counts as banned. One is enough if it has never worked.
 BANNED = 2
+#: The most statuses or block names that a line lists.
 MAX_NAMES = 5
 #: How far a failed request has come. Other kinds are responses of the site, and have the depth RESPONSE.
 DEPTH = {Kind.PROXY_ERROR: 0, Kind.NO_TUNNEL: 1, Kind.NO_RESPONSE: 1}
 RESPONSE = 2
 
+#: The verdict for each kind of limit that can hold a crawl back.
 AT_LIMIT = {
     "SitePerExit": "The site limits each proxy, so only more proxies make the crawl faster.",
     "SiteTotal": "The site limits all proxies together, so more proxies would not help.",
@@ -296,7 +298,7 @@ class DepthStreak(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """What makes a line news."""
+    """Identifies a problem of a site, so that the log does not announce the same one twice."""
 
     state: State
     reason: str
@@ -331,7 +333,7 @@ class SiteLog:
         return self.minute
 
     def end_minute(self, problem: Problem) -> None:
-        """`problem` is what the line of that minute has named."""
+        """Closes the minute's counts. Its line has named `problem`, so the next minute does not announce that."""
         self.minute = None
         self.announced = {problem}
 
@@ -364,9 +366,10 @@ class SiteLog:
         self.note_attempt(exit)
         self.last_proxy = failure.proxy
         depth = DEPTH.get(failure.kind, RESPONSE)
-        if any(key < depth and it.length >= SUSPECT_STREAK for key, it in self._streaks.items()):
+        shallower = [streak for its_depth, streak in self._streaks.items() if its_depth < depth]
+        if any(streak.length >= SUSPECT_STREAK for streak in shallower):
             self._streaks.pop(depth, None)
-        self._streaks = {key: it for key, it in self._streaks.items() if key >= depth}
+        self._streaks = {its_depth: streak for its_depth, streak in self._streaks.items() if its_depth >= depth}
         if not self.total.pages or self._concerns_site(exit, failure, started):
             streak = self._streaks.get(depth) or DepthStreak(now, now, 0, failure, ExitsSeen())
             self._streaks[depth] = DepthStreak(
@@ -414,11 +417,15 @@ class SiteLog:
         banned = len(bans)
         status_state, status_verdict = counts.judge_statuses(self.total) or (None, "")
         state = state_of(failure) if failure else self._state(counts, banned, status_state, has_setting=bool(setting))
+
+        # The line begins with the figures.
         figures = counts.figures(self.ended if is_summary else now, is_summary=is_summary, quotes_error=not failure)
         if counts.limit and counts.limit.by.endswith("PerExit"):
             figures.append(f"limit {_rounded(counts.limit.rate)}/s for each proxy")
         if banned and not failure:
             figures.append(f"{banned} of {len(self._exits)} banned ({bans[-1].name})")
+
+        # The verdict follows, with further sentences where they apply.
         verdict = status_verdict if state is status_state else self._verdict(state, counts, outage, bans)
         is_learned = state is State.AT_LIMIT and counts.limit is not None and counts.limit.by.startswith("Site")
         origin = RATE_OF_OTHERS if is_learned and not self.total.refused else ""
@@ -486,6 +493,7 @@ def _through_one_exit(verdict: str, tried: ExitsSeen) -> str:
 
 
 def _remember(exits: dict[str, T], exit: str, value: T) -> None:
+    """Stores the value for this exit, and forgets the oldest entry beyond MAX_EXITS."""
     exits.pop(exit, None)
     exits[exit] = value
     if len(exits) > MAX_EXITS:

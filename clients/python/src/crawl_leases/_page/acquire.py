@@ -90,8 +90,8 @@ class Acquire:
         may_avoid_exits = progress.failures or progress.avoided_exits or record.suspects
         if progress.takes_any_exit or not may_avoid_exits:
             return None
-        latest = {failure.ticket.exit.name: failure for failure in progress.failures}
-        exits = {name for name, failure in latest.items() if not failure.clears_exit} | progress.avoided_exits
+        last_failures = {failure.ticket.exit.name: failure for failure in progress.failures}
+        exits = {name for name, failure in last_failures.items() if not failure.clears_exit} | progress.avoided_exits
         with self._crawl.lock:
             exits |= record.exits_to_avoid(monotonic())
         preferred = self._redirected.exit.name if self._redirected and progress.repeats_hop else None
@@ -143,6 +143,7 @@ class _LongWait:
         error = acquiring.exception()
         if self._step.is_fallback:
             if error or not (acquiring.result() or self._has_given_up):
+                # The fallback pool has granted no lease, so the page goes on with another pool.
                 self._fallback.end_wait(self._memory, error)
                 _background.call(self.poll)
                 return

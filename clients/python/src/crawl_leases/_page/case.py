@@ -2,7 +2,9 @@
 
 A page is one URL with all attempts to fetch it, and the judge decides what follows each attempt. It gets a `Case` and
 returns a `Ruling`. A control request repeats a page that has worked, to test an exit. A comparison sends the same
-request through other exits.
+request through other exits. A `Ticket` is the right to send one request through a lease.
+
+`kind_of` and `attempt_of` translate a case for the rule for failures in `_rule`, which says who is at fault.
 """
 
 import random
@@ -80,8 +82,9 @@ class Progress(NamedTuple):
     failed_at: float = 0.0
     #: The exits that it avoids without blaming them.
     avoided_exits: frozenset[str] = frozenset()
-    #: Before these times, the page tries no exit at all, and none that it has already tried.
+    #: Before this time, the page makes no attempt.
     waits_until: float = 0.0
+    #: Before this time, it does not return to an exit that it has already tried.
     not_before: float = 0.0
     #: Whether its retry should come before new pages, because an exit gets more requests until it has decided.
     is_urgent: bool = False
@@ -167,6 +170,7 @@ def kind_of(ticket: Ticket, outcome: Outcome) -> Kind:
 def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> Attempt:
     """Gathers what the rule for failures needs to know. `outcome` is that of the case or of its control request."""
     ticket = case.ticket
+    tunnel_failures = (failure for failure in case.progress.failures if failure.outcome.no_tunnel)
     return Attempt(
         ticket.exit.name,
         kind_of(ticket, outcome),
@@ -195,9 +199,7 @@ def attempt_of(case: Case, outcome: Outcome, *, has_fallback: bool = False) -> A
         may_repeat=case.sent.may_repeat,
         is_post=case.sent.method not in IDEMPOTENT,
         is_impatient=case.crawl.is_impatient,
-        exit_serves_others=any(
-            case.crawl.pool.has_worked_since(it.ticket, it.at) for it in case.progress.failures if it.outcome.no_tunnel
-        ),
+        exit_serves_others=any(case.crawl.pool.has_worked_since(it.ticket, it.at) for it in tunnel_failures),
         dead_hosts=case.crawl.dead_hosts,
         jitter=random.random(),
     )

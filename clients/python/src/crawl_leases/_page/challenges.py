@@ -5,6 +5,9 @@ exit is challenged, the challenge is a refusal like any other. If other exits ge
 answer it through its own exit. The forwarder does the same in fleet/turns/challenge.rs.
 
 The test asks for a page that has worked, so a challenge on a single path counts as a forbidden page.
+
+`Page` calls these functions. A `Case` is the attempt that got the challenge, and its `ticket` describes the lease that
+it used. `Steps` is a generator that asks the HTTP library's adapter to send the requests of the test.
 """
 
 from typing import Any
@@ -22,7 +25,7 @@ def is_retried(case: Case, host: str | None) -> Steps[bool]:
     if not case.sent.may_repeat or case.sent.in_browser:
         return False
     if case.wanted.session is None and not ticket.has_login:
-        return False  # The rule retries it anyway.
+        return False  # The crawl keeps no exit, so the rule for failures retries the challenge anyway.
     raises_for_blocks = case.crawl.raise_option is None
     if ticket.has_login and raises_for_blocks and not ticket.has_posted:
         return True  # The program would get an exception, and has no login to lose.
@@ -31,6 +34,7 @@ def is_retried(case: Case, host: str | None) -> Steps[bool]:
     all_answers = yield from ask_other_exits(case, anonymous(request), host, _is_good, ticket.exit.next_pools)
     answers = [answer.outcome for answer in all_answers if answer.outcome.has_passed_proxy]
     if not answers:
+        # No test has reached the site, so the page is retried until it has failed SUSPECT_STREAK times.
         return len(case.progress.failures) + 1 < SUSPECT_STREAK
     return answers[-1].result == Result.OK or not any(answer.is_challenge for answer in answers)
 

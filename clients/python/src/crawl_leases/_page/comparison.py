@@ -8,7 +8,7 @@ Without a page that has worked, the front page comes before the one that has fai
 only once.
 
 These functions are generators that yield the steps of steps.py. A `Case` is the attempt that has failed, and a `Ticket`
-is the right to send one request through a lease.
+is the right to send one request through a lease. `Page` calls `finds_better_exit` after a streak of failures.
 """
 
 import logging
@@ -159,7 +159,7 @@ def ask_other_exits(
     own = _wanted_for_tests(case)
     exits_by_pool = {own: TESTED_EXITS} | {own.in_pool(name): 1 for name in pools}
     answers: list[ExitAnswer] = []
-    # They are held to the end, so that the server grants another exit each time.
+    # The tickets are held to the end, so that the server grants another exit each time.
     tickets: list[Ticket] = []
     try:
         for wanted, exits in exits_by_pool.items():

@@ -1,4 +1,8 @@
-"""What the pages of a crawler share: its settings, its pool, and what is known about each host."""
+"""What the pages of a crawler share: its settings, its pool, and what is known about each host.
+
+The adapter of an HTTP library creates one `Crawl`, and passes it to each `Page`. Its `Pool` is the crawler's own set of
+leases, and not a ProxyPool.
+"""
 
 import math
 from collections import OrderedDict
@@ -35,6 +39,7 @@ class Crawl:
         """`patience` is the time for which the program wants to wait for an exit that the site accepts."""
         self.retries = retries
         self.patience = patience
+        #: The seconds within which each page has to end, with all its retries.
         self.deadline = deadline
         #: Whether the program waits for each call, and has not said for how long.
         self.is_impatient = is_impatient
@@ -42,6 +47,7 @@ class Crawl:
         #: When each host that has never worked was first given up. The oldest comes first.
         self._dead_hosts: OrderedDict[HostMemory, float] = OrderedDict()
         self.pool = pool
+        #: It is called with the cause that was found for each failure, so that the adapter can count those.
         self.on_verdict = on_verdict
         #: The name by which the user sets the status codes of bans.
         self.banned_status_option = banned_status_option

@@ -17,10 +17,11 @@ WARN_AGAIN_AFTER = 60.0
 
 
 class PoolRecord:
-    """When the pages of a host have come through each pool."""
+    """When a page of the host last loaded through each ProxyPool. That shows whether the host refuses a whole pool."""
 
     def __init__(self) -> None:
         self._came_at: dict[str | None, float] = {}
+        #: For each silent pool, when a fallback pool first served a page in its place.
         self._rescued_since: dict[str | None, float] = {}
 
     def note_page(self, pool: str | None) -> None:
@@ -42,11 +43,15 @@ class PoolRecord:
 
 class HostMemory:
     def __init__(self, patience: float) -> None:
-        #: The records of the rule for failures, and of the rule for a crawl without pacing.
+        """`patience` is the user's limit, in seconds, for the wait of a page while the host fails."""
+        #: How the host has treated each exit, and its circuit breaker.
         self.host = Host(patience)
+        #: The evidence for bans in a crawl with `pace=False`.
         self.record = SiteRecord()
         self.pools = PoolRecord()
+        #: The known block pages that the user and the server have been told of.
         self.blocks = BlockNews()
+        #: Compares responses, to find block pages that are not in our table.
         self.unknown_blocks = UnknownBlocks()
         self._told_at: dict[str, float] = {}
 

@@ -28,6 +28,8 @@ class GoodPage:
 
 
 class GoodPages:
+    """The latest pages that have worked. Each `key` stands for one host, as one pool and session see it."""
+
     def __init__(self) -> None:
         self._pages: OrderedDict[object, deque[GoodPage]] = OrderedDict()
 
@@ -57,6 +59,8 @@ class GoodPages:
 
 
 class RefusedPaths:
+    """The pages whose last request has failed, each as its host and path."""
+
     def __init__(self) -> None:
         self._paths: OrderedDict[str, None] = OrderedDict()
 

@@ -38,6 +38,7 @@ def level_of_loss(case: Case, *, is_common: bool = False) -> int:
 
 
 def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
+    """Counts a good response, and warns if two logins share its exit. `is_page` is False for a control request."""
     ticket = case.ticket
     address = case.address
     is_page = is_page and not (address.is_robots_txt or outcome.redirect)
@@ -60,6 +61,7 @@ def count_success(case: Case, outcome: Outcome, *, is_page: bool) -> None:
 
 
 def count_failure(case: Case, outcome: Outcome, *, is_retry: bool = False, is_last: bool = False) -> None:
+    """Counts a failed request for the log. `is_last` says that its page gets no further attempt."""
     ticket = case.ticket
     address = case.address
     name = outcome.block or str(outcome.status)
@@ -148,7 +150,7 @@ def note_working_pool(case: Case) -> None:
 
 
 def report_block(case: Case, name: str) -> None:
-    """Lets `px why` show the name. This report pauses nothing, and starts no cooldown."""
+    """Tells the server the name of a block page, for `kubectl px why`. That starts neither a pause nor a cooldown."""
     exit = case.ticket.exit
     is_due = case.memory.blocks.claim_report(exit.name, name)
     if is_due and exit.has_full_counts:

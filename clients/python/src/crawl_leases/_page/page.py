@@ -6,6 +6,9 @@ may first test the exit with a page that has worked. A hop is a page to which a 
 
 A generator covers only one attempt. In Scrapy, a retry passes through the scheduler and may never come back, and a
 refused redirect can reopen a page that has ended. So what lasts between attempts is a value, `Progress`.
+
+The judge applies the rule for failures in `_rule`, which says who is at fault. A comparison sends the same request
+through other exits, to see whether the crawl should move. `Wanted` describes the kind of lease that a page needs.
 """
 
 import logging
@@ -110,7 +113,7 @@ class Page:
         self.crawl.pool.finish(ticket)
 
     def move(self, wanted: Wanted) -> None:
-        """Its next attempts need another kind of lease."""
+        """Makes the page's next attempts use another kind of lease."""
         self.wanted = wanted
         self._memory = self.crawl.memory_of(wanted, self.address.origin)
 
@@ -125,7 +128,7 @@ class Page:
     # --- The deadline --------------------------------------------------------------------------
 
     def share_deadline(self, first: "Page") -> None:
-        """This page is a hop of the other one."""
+        """Gives this hop the deadline of `first`, the page at which its redirects began."""
         self.deadline = first.deadline
 
     @property
@@ -134,7 +137,11 @@ class Page:
         return max(monotonic(), self.progress.waits_until) >= self.deadline.end
 
     def cut_off(self, ticket: Ticket) -> None:
-        """The deadline has ended an attempt. If its proxy hangs, no retry will find that out, so the lease moves on."""
+        """Ends an attempt that the deadline has interrupted.
+
+        If it took more than half of the allowed time, its proxy may hang, and no retry will find that out. So the
+        crawl leaves that exit, unless it has a session or a login there.
+        """
         if monotonic() > ticket.started + self.deadline.seconds / 2:
             news.count_cut_off(self.crawl, self.address.hostname, ticket)
             if self.wanted.session is None and not ticket.has_login:
@@ -161,7 +168,7 @@ class Page:
         pool.finish(ticket)
 
     def expire(self) -> str:
-        """The page ends for its deadline. Returns the message of the error."""
+        """Counts the page as having missed its deadline, and returns the message of the error."""
         self.crawl.log.expire(self.address.hostname, self.deadline.began)
         seconds = self.deadline.seconds
         reason = self._reason_for_wait()
@@ -169,7 +176,7 @@ class Page:
         return f"{message}, because {reason}" if reason else message
 
     def tell_of_long_wait(self) -> None:
-        """Any thread may call this while the page waits."""
+        """Logs once why the page has been waiting for LONG_WAIT seconds. Any thread may call this."""
         if self._has_told_of_wait or monotonic() < self.deadline.began + LONG_WAIT:
             return
         self._has_told_of_wait = True
@@ -192,22 +199,28 @@ class Page:
     # --- Redirects -----------------------------------------------------------------------------
 
     def redirects_to_refusal(self, method: str, outcome: Outcome) -> bool:
-        """A POST does not count, because a login leads to a page that was forbidden until then."""
+        """Whether this response redirects to a page that was refused before.
+
+        A POST does not count, because a login leads to a page that was forbidden until then.
+        """
         return self.crawl.refused_paths.is_target_of(outcome) and method in SAFE_METHODS
 
     def follow_redirect(self, ticket: Ticket | None) -> None:
-        """A redirect leads to this page. The ticket is None if a cache had the redirect."""
+        """Marks this page as a hop. `ticket` got the redirect to it, and is None if a cache had the redirect."""
         self._is_hop = True
         self._redirected = ticket
         self.progress = self.progress._replace(repeats_hop=False)
 
     def note_own_redirect(self, ticket: Ticket | None) -> None:
-        """The library has followed a redirect within the attempt of this ticket. None says that it has met none."""
+        """Notes that the library itself has followed a redirect with `ticket`, or, for None, that it has not."""
         if ticket is not None or not self._is_hop:
             self._redirected = ticket
 
     def reopen(self, exit: str | None, refused: "Page | None") -> None:
-        """The redirect that this exit got has led to a refusal. The retry avoids the exit, but does not blame it."""
+        """Prepares a retry of this page, because its redirect has led to the page `refused`.
+
+        The retry avoids `exit`, which got the redirect, but does not blame it.
+        """
         log.debug("retrying %s, because it was redirected to a page that is refused", self.address.url)
         self.progress = self.progress._replace(
             retries=self.progress.retries + 1,
@@ -221,7 +234,7 @@ class Page:
             self._fallback.take_over(refused._fallback)
 
     def blame(self, ticket: Ticket, refusal: Outcome) -> None:
-        """The page has come without the redirect that this exit got, and that has led to this refusal."""
+        """Blames the exit of `ticket`: it was redirected to `refusal`, and a retry got the page without that detour."""
         with self.crawl.lock:
             self._judge_for(ticket).blame(self.crawl, self._memory, ticket, refusal)
 
@@ -336,7 +349,7 @@ class Page:
     def _decide_in_own_pool(self, case: Case, judge: Judge, final: Final, control: Outcome | None) -> Ruling:
         if final.repeat is not None and _can_serve_as_control(case):
             self.crawl.good_pages.add(case.control_key, GoodPage(self.address.url, final.repeat))
-        last = control or case.outcome
+        last = control or case.outcome  # The latest response through this exit.
         if case.retries_challenge and not case.progress.failures:
             last = replace(last, is_challenge=False)  # If further pages fail here too, the crawl leaves its exit.
         self.crawl.pool.feedback.update_login(case.ticket, last, final.sign, has_page=case.memory.host.has_served_page)

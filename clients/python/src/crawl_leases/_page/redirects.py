@@ -14,6 +14,7 @@ from .._pool import Ticket
 from .._responses.outcome import Outcome, Result
 from .page import Page
 
+#: The HTTP library's type for a request.
 R = TypeVar("R")
 
 
@@ -30,6 +31,7 @@ class RedirectChain(Generic[R]):
 
     def __init__(self, page: Page, request: R, *, restarts: int) -> None:
         """`restarts` is the number of different hops that may cause a restart. A block page may keep changing paths."""
+        #: The page and the request at which the chain begins.
         self.first = page, request
         self._restarts = restarts
         self._pages: dict[tuple[str, ...], Page] = {(): page}
@@ -78,7 +80,7 @@ class RedirectChain(Generic[R]):
         """Goes back to the first URL. Each page on the way avoids the exit that got its redirect."""
         self._refused_hops.add(self._path)
         for step in self._followed:
-            # Another exit would get the login form.
+            # A crawl with a login stays on its exit, because another exit would get the login form.
             stays = step.ticket is not None and step.ticket.has_login
             avoided_exit = step.ticket.exit.name if step.ticket and not stays else None
             step.page.reopen(avoided_exit, self._pages.get(self._path))
@@ -93,6 +95,7 @@ class RedirectChain(Generic[R]):
         if outcome.result != Result.OK or not outcome.looks_like_success:
             return False
         for step, refusal in self._suspects:
+            # Compare the redirects that have now led to the page with those that had led to the refusal.
             taken = self._path[: len(step.path)]
             has_reached_same_page = taken[: len(step.path) - 1] == step.path[:-1]
             was_redirected_alike = taken == step.path

@@ -55,8 +55,9 @@ class Confirm(NamedTuple):
 
 
 class Final(NamedTuple):
-    """The driver's last word on an attempt."""
+    """The driver's answer to `Confirm`: what it knows once nothing can change the response any more."""
 
+    #: What the request and its response show about a login.
     sign: LoginSign
     #: It makes a control request out of the page's request, if the library can send that again.
     repeat: Callable[[], Any] | None

@@ -53,6 +53,7 @@ class UnpacedJudge(Judge):
         exit = case.ticket.exit
         retries = case.progress.retries
         refusals = [failure for failure in _earlier(case) if failure.outcome.result in REFUSALS]
+        # Neither a ban of the exit nor a blackout explains these refusals, so they speak against the page.
         unexplained = sum(not (it.control in REFUSALS or it.evidence.site_refuses_all) for it in refusals)
         self._evidence = Evidence(
             case.outcome,
@@ -80,7 +81,7 @@ class UnpacedJudge(Judge):
         return outcome.is_served
 
     def blame(self, crawl: Crawl, memory: HostMemory, ticket: Ticket, refusal: Outcome) -> None:
-        """One page proves no ban."""
+        """Does nothing, because one page proves no ban."""
 
     def fallback_attempts(self, case: Case, *, is_pool_silent: bool) -> int:
         if case.outcome.result == Result.BANNED and is_pool_silent:
@@ -94,9 +95,9 @@ class UnpacedJudge(Judge):
         is_cleared = False
         if is_served:
             is_cleared = record.succeed(case.ticket.exit.name, case.address.section)
-            left = record.swap_left(None)
-            if isinstance(left, _Failure):
-                _witness(case, left)
+            refusal_of_left_exit = record.swap_left(None)
+            if isinstance(refusal_of_left_exit, _Failure):
+                _witness(case, refusal_of_left_exit)
         last_by_exit = {failure.ticket.exit: failure for failure in _earlier(case)}
         for failure in last_by_exit.values():
             if is_served or failure.streaks is None:
@@ -129,9 +130,9 @@ class UnpacedJudge(Judge):
         elif verdict == Verdict.UNDECIDED:
             progress = _keep_undecided(case, failure, blackout)
 
-        is_free = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
-        retries = progress.retries if is_free else progress.retries + 1
-        # A site that is down needs time.
+        uses_no_retry = is_last or blackout in (Blackout.RECENT, Blackout.OF_BANS)
+        retries = progress.retries if uses_no_retry else progress.retries + 1
+        # After an error, only the first retry comes before new pages, because a site that is down needs time.
         is_urgent = bool(progress.failures) and (outcome.result != Result.ERROR or retries == 1)
         # Without a retry, nothing will show whose error page it was.
         is_unexplained = outcome.result == Result.ERROR and verdict == Verdict.UNDECIDED and gives_up
@@ -164,7 +165,7 @@ def _witness(success: Case, failure: _Failure) -> None:
         if proven_errors == MAX_ERRORS:
             _replace_exit(failed, failure.outcome)
     elif is_other_exit and not failure.evidence.is_robots_txt:
-        # The exit of this rate limit cannot pause.
+        # The failure was a rate limit. The exit cannot pause, so it is reported like a banned one.
         _log(failed, Verdict.BANNED_EXIT, reason)
         _ban(failed)
 
@@ -186,6 +187,7 @@ def _was_left_for_ban(success: Case, failure: _Failure) -> bool:
 
 
 def _record_refusal(case: Case, failure: _Failure) -> tuple[_Failure, Blackout]:
+    """Adds a refusal to the site's record. Returns the failure with what that shows, and the site's blackout."""
     record = case.memory.record
     exit = case.ticket.exit.name
     section = case.address.section
@@ -230,6 +232,7 @@ def _refuses_exit(case: Case, failure: _Failure) -> bool:
 
 
 def _falls_back(case: Case, failure: _Failure, fallback: FallbackOffer, *, is_last: bool) -> bool:
+    """Whether the page tries the fallback pools next. `is_last` says that its own pool gets no further attempt."""
     if is_last:
         return case.wanted.session is None or fallback.is_pool_silent
     # An early attempt tells a site that is closed from one that is down.

@@ -1,4 +1,7 @@
-"""How many leases a site may have, and how many requests each of them takes at a time. A `Member` is one lease."""
+"""How many leases a site may have, and how many requests each of them takes at a time. A `Member` is one lease.
+
+A lease's pacer throttles it to the rate that the server has set, and pauses its exit after a refusal.
+"""
 
 import math
 from dataclasses import dataclass
@@ -41,6 +44,7 @@ class Capacity:
         if member.pacer is None or member.visit.standing is not Standing.WORKING:
             return 1
         if member.rate < math.inf:
+            # A site that has refused overlapping requests seems to limit the connections of each address.
             limits_connections = now < member.visit.overlap_refused_at + OVERLAP_SECONDS
             return min(most, math.ceil(member.usual_overlap)) if limits_connections else most
         if not may_share:

@@ -66,7 +66,10 @@ class RefusalCookies:
         return LoginSign.of(method, login, {} if is_refusal else {"set-cookie": set_cookie})
 
     def hand_over(self, host: str, request_headers: Mapping[str, str], set_cookie: str) -> bool:
-        """Returns whether a refusal sets a cookie that the request has lacked, but only once for each name."""
+        """Returns whether a refusal sets a cookie that the request has lacked, so that the library should get it.
+
+        This is True only once for each host and name.
+        """
         sent = dict(map(name_and_value, sent_cookies(request_headers.get("cookie") or "")))
         received = dict(map(name_and_value, _SET_COOKIE.findall(set_cookie)))
         with self._lock:

@@ -75,7 +75,7 @@ class Feedback:
             use_of(ticket).visit.note_comparison(now)
 
     def suspect(self, ticket: Ticket) -> None:
-        """A response that looked good has turned out to be a failure."""
+        """Marks the exit as having failed, because a request has turned out to be a failure after all."""
         with self._lock:
             use_of(ticket).visit.fail(was_refused=ticket.was_refused)
 
@@ -96,7 +96,7 @@ class Feedback:
         use_of(ticket).member.hold(is_held)
 
     def expect_move(self, ticket: Ticket) -> None:
-        """The session has nothing to lose yet, so its next move is worth no warning."""
+        """Suppresses the warning about the session's next change of exit, because it has no login to lose yet."""
         use_of(ticket).member.holding.move_warnings.expect_move()
 
     # --- The login -----------------------------------------------------------------------------

@@ -41,6 +41,8 @@ class LoginSign(Enum):
 
 
 class Login:
+    """What the requests to one site have shown about a login. A `Member` is one of the site's leases."""
+
     def __init__(self) -> None:
         self.sign = LoginSign.NONE
         #: Whether the crawl has received a cookie and not sent it back. Later cookies then no longer suggest a login.
@@ -75,7 +77,11 @@ class Login:
         self.has_posted = True
 
     def count_challenge(self, *, is_raised: bool) -> bool:
-        """Returns whether the crawl keeps its exit for this challenge. A mere visitor's cookies are no reason."""
+        """Counts a challenge, and returns whether the crawl keeps its exit so that the program can answer it.
+
+        `is_raised` says that the program gets an exception in place of the challenge, and so cannot answer it. A crawl
+        that has sent a POST always keeps its exit.
+        """
         self._challenges += 1
         return self.has_posted or not (is_raised or self._challenges > IGNORED_CHALLENGES)
 

@@ -3,6 +3,8 @@
 Its holding keeps the lease alive, and its visit records how the site has treated the present exit. Its pacer gives out
 turns, which are the times at which the pace lets requests start, and pauses the exit after a refusal. To rotate, the
 lease offers its exit to the server, which may exchange it or give it to another crawler.
+
+The pacer has a keeper for each host, which holds that host's pace and pause.
 """
 
 import math

@@ -2,6 +2,8 @@
 
 A denial is the server's reason for granting no lease. A site is in line if it waits for the crawler's other sites to
 release a slot, without asking the server. A broad crawl is one with many sites.
+
+`Pool` calls the `log_` functions once a second. They pass their texts to callbacks, which decide what is logged.
 """
 
 import re
@@ -136,7 +138,7 @@ def may_wait_for_domain(site: Site, now: float) -> bool:
 
 
 def log_borrowers(domains: dict[Site, str], on_limit: OnLimit) -> None:
-    """These hosts wait for the leases that other hosts of their domains are using."""
+    """Tells the log that these hosts wait for the leases that other hosts of their domains are using."""
     for position, (site, domain) in enumerate(domains.items()):
         limit = f"the leases that the hosts of {domain} share. {MORE_FOR_DOMAIN}"
         on_limit(site.wanted.host, limit)
@@ -145,6 +147,7 @@ def log_borrowers(domains: dict[Site, str], on_limit: OnLimit) -> None:
 
 
 def _quota(denial: LeaseError | None) -> str:
+    """Describes the quota that the server's denial names."""
     if found := re.search(r"exceeded quota: (.+?), requested: .*=(\d+)", str(denial)):
         name, leases = found.groups()
         return f"a quota of {leases} leases. Ask the owner of the fleet to raise it ({name})"

@@ -194,7 +194,7 @@ class Pool:
         site = self._sites.get(wanted)
         return site is not None and (site.is_held_back or site.has_given_way)
 
-    # --- Their parts in the background loop ----------------------------------------------------
+    # --- What those methods do in the background loop ------------------------------------------
 
     def _enqueue(self, wanted: Wanted, waiter: Waiter) -> None:
         if self.is_closed:
@@ -284,7 +284,7 @@ class Pool:
             self._next_update = asyncio.get_running_loop().call_at(wake_at, self._update)
 
     async def _tick(self) -> None:
-        """Does what only time causes, also for the sites without waiting requests."""
+        """Checks all sites every TICK_SECONDS: releases idle leases, logs waits, and ends those that have given up."""
         logged_at = -math.inf
         while self._sites:
             await asyncio.sleep(TICK_SECONDS)
@@ -305,6 +305,7 @@ class Pool:
             self._update_soon()
 
     def _tell_log(self, now: float) -> None:
+        """Tells the log why sites wait. Those that only wait for the crawler's other sites are reported together."""
         line = []
         borrowers = {}
         lenders = self._lenders()
@@ -334,13 +335,13 @@ class Pool:
             wake_at = min(wake_at, plan.wake_at)
             if plan.demand is Demand.ANOTHER_LEASE:
                 wanting.append(site)
-        own = self._lenders()
-        others = Lenders(self._sites_of_other_pools(), self._domains)
+        own_lenders = self._lenders()
+        other_adapters = Lenders(self._sites_of_other_pools(), self._domains)
         for site in sorted(wanting, key=lambda site: site.queue.last_progress):
-            is_served = self._borrow(site, own) or self._share(site, others)
+            is_served = self._borrow(site, own_lenders) or self._share(site, other_adapters)
             if is_served:
                 wanting.remove(site)
-        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), own):
+        for site in self._slots.admit(wanting, len(self._leasing.unconfirmed), own_lenders):
             self._leasing.create(site)
         return wake_at
 

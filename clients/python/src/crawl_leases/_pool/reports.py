@@ -1,6 +1,7 @@
 """Passes the counts and the reports of requests on to their leases, which live in the background loop.
 
-A `Ticket` is what a request knows about its lease, and `Use` is the pool's own view of that ticket.
+A `Ticket` is what a request knows about its lease, and `Use` is the pool's own view of that ticket. A `Member`
+is a site's use of a lease, and its `holding` sends the reports to the server.
 """
 
 import asyncio
@@ -83,7 +84,7 @@ class Reports:
             self.count_result(use, "OK", ended)
 
     def count_result(self, use: Use, result: str | None, ended: float) -> asyncio.Future[Any] | None:
-        """Returns the report that this result causes, if any."""
+        """Counts a finished request, whose `result` is "OK", "Error" or unknown. Returns the report that it causes."""
         if result == "OK":
             self._slots.note_success(use.site.wanted.source, use.exit, use.started, ended)
             use.visit.add_page(ended - use.started)
@@ -106,6 +107,10 @@ class Reports:
             use.pacer.refuse(use.host, replace(refusal, may_move=False) if use.member.is_shared else refusal)
 
     def _replace(self, site: Site, member: Member, exit: Exit, report: Mapping[str, Any]) -> None:
+        """Reports on `exit`, and gets the site another one.
+
+        After the result "OK", a shared lease keeps the exit for its other users, and only this site leaves it.
+        """
         self.flush()
         if member not in site.supply.members and member.holding.has_exit(exit):
             return  # The site has already left this lease to others.

@@ -86,7 +86,8 @@ def _best(allowed: list[Member], tried: Tried, host: str | None, ready: list[Mem
     if members and all(member.paused_until(host) > longest_wait_until for member in members):
         members = _working_refusers(tried, ready) or members
     members = _prefer(members, lambda it: it.paused_until(host) <= monotonic())
-    if not tried.with_error and all(it.pacer and not it.exit.is_fixed for it in members):
+    are_all_paced_gateways = all(it.pacer and not it.exit.is_fixed for it in members)
+    if not tried.with_error and are_all_paced_gateways:
         # A new address of a gateway is as likely to work as one that has had its requests.
         return members
     # Above its rate, a limiter without a burst accepts only the requests that follow a refusal.

@@ -60,7 +60,7 @@ class Rotation:
     def __init__(
         self, policy: Policy, max_leases: int, on_change: Callable[[], None], on_move: Callable[[], None]
     ) -> None:
-        """`on_move` hears that a crawl has lost the only exit that it needs."""
+        """`on_change` asks the pool for an update. `on_move` is called when a crawl with one exit has to leave it."""
         self._policy = policy
         self._max_leases = max_leases
         self._on_change = on_change
@@ -79,7 +79,9 @@ class Rotation:
         self._round_at = -math.inf
         #: How many leases the crawl may have, with the extra ones.
         self.most_leases = max_leases
+        #: When an exit last went to another crawler.
         self._gave_way_at = -math.inf
+        #: Whether the crawl spreads its requests over several exits.
         self._spreads = False
 
     @property

@@ -73,7 +73,9 @@ class Lenders:
     def of(self, needy: Site) -> list[Held]:
         """Returns the leases that the site may get. If it has one already, it gets only those of logins."""
         own = {member.holding for member in needy.supply.ready}
-        return [it for it in self._candidates(needy) if not own or (it.is_kept and it.member.holding not in own)]
+        if not own:
+            return list(self._candidates(needy))
+        return [held for held in self._candidates(needy) if held.is_kept and held.member.holding not in own]
 
     def domain_of(self, site: Site) -> str | None:
         """Returns its domain if other hosts have leases for that."""
@@ -155,11 +157,13 @@ def _has_login_on(site: Site, holding: Holding) -> bool:
 
 
 def _can_move(member: Member, needy: Site) -> bool:
+    """Whether the lease may pass from its present host to the needy one."""
     can_name_host = member.pacer is None or member.pacer.turns.can_name(needy.wanted.host)
     return can_name_host and member.works and _may_skip_server(member)
 
 
 def _can_share(member: Member) -> bool:
+    """Whether a second adapter may use the lease too."""
     return not member.holding.rotates or _may_skip_server(member)
 
 

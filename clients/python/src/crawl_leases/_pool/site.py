@@ -1,7 +1,8 @@
 """Matches the waiting requests of one site with its leases, and says when the site needs more or fewer of them.
 
 Each lease is a `Member`, and a visit is its time on one exit. A turn is the time at which its pace lets a request
-start. The kept lease is the one through which the crawl may have logged in.
+start. The kept lease is the one through which the crawl may have logged in. The site's `supply` has its leases, its
+`queue` has the waiting requests, and its `spread` says whether those stay on one exit.
 
 A site knows nothing of the other sites. `plan` returns what it needs, and the pool carries that out under its lock.
 """
@@ -78,8 +79,8 @@ class Site:
         self.announced = wanted
         if rotation is not None:
             self.announced = replace(wanted, crawl=uuid.uuid4().hex, needed_leases=rotation.needed_leases)
-        #: Its host and all parents of that, one of which is its registrable domain.
         labels = wanted.host.removesuffix(".").split(".")
+        #: Its host and all parents of that, one of which is its registrable domain.
         self.possible_domains = [".".join(labels[first:]) for first in range(len(labels))]
         self.supply = Supply()
         self.queue = Queue()
@@ -92,7 +93,7 @@ class Site:
         self._last_demand = monotonic()
 
     def plan(self, forecast: Forecast) -> Plan:
-        """Gives the free places to waiting requests. The site grows while some are left."""
+        """Assigns leases with room to waiting requests, and says which leases to release and whether to add one."""
         supply = self.supply
         queue = self.queue
         plan = Plan(unneeded=supply.refresh())
@@ -140,7 +141,7 @@ class Site:
         return member
 
     def remove_leases_of_retries(self) -> list[Member]:
-        """Retries may have leased more than the maximum. Returns the leases to release."""
+        """Removes and returns the idle leases that retries have taken beyond the site's maximum."""
         if self.queue.retries:
             return []
         members = self.supply.members
@@ -293,6 +294,7 @@ class Site:
         return Use(self, member, member.exit, member.visit, member.pacer, now, host, overlaps)
 
     def _needs_lease(self, ready: list[Member], kept: Member | None, *, waits_for_turn: bool) -> bool:
+        """Whether another lease would help a retry, a waiting request, or requests that share a lease."""
         if any(map(self.may_grow_for, self.retries_without_exit)):
             return True
         members = self.supply.members

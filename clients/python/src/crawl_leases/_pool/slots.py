@@ -57,6 +57,7 @@ class Scope(NamedTuple):
 class Full(NamedTuple):
     """What a crawler knows about a scope that has had no lease for one of its sites."""
 
+    #: Until this time, the scope is assumed to be full.
     until: float = 0.0
     #: How many leases this crawler has had at a time, and the denial if a quota has stopped it there.
     slots: int = 1
@@ -70,6 +71,7 @@ class Slots:
         self._full: dict[Scope, Full] = {}
         #: The sites that want another lease, in the order in which they have asked.
         self._queue: list[Site] = []
+        #: When the next site of a crawl with many sites may leave the line and ask the server.
         self._next_test = -math.inf
         #: By pool: when it last granted a lease.
         self._granted_at: dict[Source, float] = {}
@@ -206,13 +208,14 @@ class Slots:
                     continue
                 rivals = is_stuck
                 if member is site.kept:
-                    # The other hosts of its domain use it together with the login.
-                    rivals = {it: rivals[it] for it in rivals if not lenders.could_serve(Held(site, member), it)}
+                    # The other hosts of its domain can share this lease, so they do not need its slot.
+                    held = Held(site, member)
+                    rivals = {other: stuck for other, stuck in is_stuck.items() if not lenders.could_serve(held, other)}
                 if now >= member.last_used + self._idle_seconds(site, member, rivals, now):
                     yield site, member
 
     def _idle_seconds(self, site: Site, member: Member, is_stuck: dict[Site, bool], now: float) -> float:
-        """Returns how long this lease may stay without a request."""
+        """Returns how long this lease may stay idle. The keys of `is_stuck` are the sites that need a slot."""
         is_kept = member is site.kept
         has_waiters = bool(site.queue.waiters)
         if now < member.visit.keep_until:

@@ -1,4 +1,7 @@
-"""Whether a crawl stays on one exit, through which it may have logged in, or spreads its requests over several."""
+"""Whether a crawl stays on one exit, through which it may have logged in, or spreads its requests over several.
+
+Each `Site` has one `Spread`, which chooses the lease for its next request. A `Member` is one of the site's leases.
+"""
 
 import logging
 from enum import Enum, auto
@@ -53,7 +56,8 @@ class Spread:
         """Changes the mode if the next request makes the crawl a parallel one. Call it just before that starts."""
         if self._mode is Mode.ONE_EXIT and self._needs_several(members, waiting):
             self._mode = Mode.SEVERAL_EXITS
-        if self._mode is Mode.SEVERAL_EXITS and self.login.sign is LoginSign.SENT and self._is_parallel(members, 1):
+        sends_login = self.login.sign is LoginSign.SENT
+        if self._mode is Mode.SEVERAL_EXITS and sends_login and self._is_parallel(members, waiting=1):
             self._mode = Mode.ANY_EXIT
             if self.login.has_posted:
                 log.warning(

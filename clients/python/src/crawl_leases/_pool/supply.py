@@ -1,6 +1,7 @@
 """The leases that a site has, the one that it is asking for, and the server's reason if it gets no more.
 
-Each lease is a `Member`, whose `Holding` keeps it alive. The server's reason is called a denial.
+Each lease is a `Member`, whose `Holding` keeps it alive. The server's reason is called a denial. Each `Site`
+has one `Supply`.
 """
 
 import math
@@ -64,6 +65,7 @@ class Supply:
 
     @property
     def taken_slots(self) -> int:
+        """The number of slots that its leases occupy or are about to get."""
         if self.denial is None or self.is_at_quota:
             return len(self.members) + (0 if self.incoming is None else 1)
         return len(self.ready)  # A lease that waits for the end of a cooldown takes no slot.
@@ -101,7 +103,7 @@ class Supply:
         self.forget_denial()
 
     def remove(self, members: list[Member]) -> list[Member]:
-        """Returns its argument, because the caller has to release these leases."""
+        """Removes these leases, and returns them, because the caller has to release them."""
         if members:
             self.last_left = members[-1].holding
             self.members = [member for member in self.members if member not in members]
@@ -127,7 +129,7 @@ class Supply:
     # --- Denials -------------------------------------------------------------------------------
 
     def deny(self, denial: LeaseError | None) -> None:
-        """Stores the server's reason. An outage is none."""
+        """Stores the server's reason. An outage of the API does not count as a denial, and clears the last one."""
         self.denial = None if denial and is_outage(denial) else denial
         self.denied_at = monotonic()
 

@@ -76,10 +76,12 @@ class Spares:
     """Counts the leases that were idle at the start of every recent request."""
 
     def __init__(self) -> None:
+        #: The fewest idle leases that any request has found since `_since`.
         self._fewest = math.inf
         self._since = monotonic()
 
     def observe(self, free: list[Member]) -> None:
+        """Call this at the start of a request, with the leases that had room for it."""
         if self._fewest:
             self._fewest = min(self._fewest, sum(not member.requests for member in free))
 

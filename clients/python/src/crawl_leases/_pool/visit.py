@@ -21,6 +21,7 @@ PAGE_WEIGHT = 0.1
 class Standing(Enum):
     """Whether any request of a visit has worked, and whether its last one has failed."""
 
+    # Each value is (has_worked, has_failed).
     NEW = False, False
     WORKING = True, False
     SUSPECT = True, True
@@ -87,7 +88,8 @@ class Visit:
 
     def add_page(self, seconds: float) -> None:
         """Adds the time of a page to the moving average. The first page sets it."""
-        self.page_seconds += (seconds - self.page_seconds) * (PAGE_WEIGHT if self.page_seconds else 1)
+        weight = PAGE_WEIGHT if self.page_seconds else 1
+        self.page_seconds += (seconds - self.page_seconds) * weight
 
     def note_request_without_retries(self) -> None:
         self.can_retry = False

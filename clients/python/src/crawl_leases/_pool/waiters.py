@@ -1,4 +1,7 @@
-"""The requests that wait for a lease of one site."""
+"""The requests that wait for a lease of one site.
+
+`Pool.acquire` adds a `Waiter` to the site's `Queue`. It gets a ticket, which is the right to send one request.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -16,7 +19,9 @@ from .retry_exits import Tried
 class Waiter:
     #: The exits through which its page has failed. It is None for a first attempt.
     tried: Tried | None
+    #: It is polled, and returns True once the request no longer wants to wait.
     gives_up: Callable[[], bool]
+    #: The request's host, if the leases serve several.
     host: str | None = None
     #: Whether it can be sent again. A request that cannot, such as a POST, must not test a bad exit.
     can_retry: bool = True
@@ -44,6 +49,7 @@ class Queue:
 
     @property
     def retries(self) -> list[Tried]:
+        """What each waiting retry has tried. The retries are at the front of the queue."""
         retries = []
         for waiter in self.waiters:
             if waiter.tried is None:

@@ -1,4 +1,8 @@
-"""The private and the undocumented names of aiohttp that we use."""
+"""The private and the undocumented names of aiohttp that we use.
+
+Each `Feature` checks that such names exist, and its text says what the user loses if they do not. A rule is the user's
+function that judges responses.
+"""
 
 import asyncio
 from collections.abc import Callable

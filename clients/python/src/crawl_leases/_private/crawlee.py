@@ -1,4 +1,7 @@
-"""The private names of Crawlee that we use."""
+"""The private names of Crawlee that we use.
+
+The `Feature` checks that such names exist, and its text says what the user loses if they do not.
+"""
 
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,4 +1,7 @@
-"""The private names of httpx that we use."""
+"""The private names of httpx that we use.
+
+Each `Feature` checks that such names exist, and its text says what the user loses if they do not.
+"""
 
 import io
 from typing import Any, NamedTuple
@@ -37,6 +40,8 @@ def is_streamed() -> bool:
 
 
 class Call(NamedTuple):
+    """A running call of `Client.send`, as its local variables and those of its caller show it."""
+
     client: Any
     #: The first request, which a redirect or `auth` may follow with others.
     request: httpx.Request

@@ -1,4 +1,7 @@
-"""The private names of requests that we use."""
+"""The private names of requests that we use.
+
+The `Feature` is turned off if such a name is missing, and its text says what the user then loses.
+"""
 
 from requests import PreparedRequest, Request, Session
 
@@ -16,9 +19,10 @@ def running_session() -> Session | None:
 
 
 def running_request(sent: PreparedRequest) -> tuple[Request, PreparedRequest] | None:
-    """Returns the request of the program's call, before and after its preparation. `sent` may be a later hop.
+    """Returns the request of the program's call, before and after its preparation.
 
-    It returns None if the program has prepared the request itself.
+    `sent` is that request, or one that follows its redirect. It returns None if the program has prepared the request
+    itself.
     """
     if not RENEWING.is_on or (frame := calling_frame("requests.sessions", "request")) is None:
         return None

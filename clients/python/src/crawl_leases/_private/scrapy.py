@@ -1,4 +1,8 @@
-"""The private names of Scrapy that we use."""
+"""The private names of Scrapy that we use.
+
+Each `Feature` checks that such names exist, and its text says what the user loses if they do not. If a name is missing,
+`check` warns and returns false, and `require` raises an error.
+"""
 
 import sys
 from collections.abc import Callable, Collection
@@ -39,7 +43,8 @@ def is_from_aiohttp_connector(exception: BaseException) -> bool:
     aiohttp = sys.modules.get("aiohttp")
     if aiohttp is None or not WATCHING_AIOHTTP.check(aiohttp, "BaseConnector.connect.__code__"):
         return False
-    frames = (frame for it in (exception, exception.__cause__) if it for frame, _ in walk_tb(it.__traceback__))
+    errors = filter(None, (exception, exception.__cause__))
+    frames = (frame for error in errors for frame, _ in walk_tb(error.__traceback__))
     return any(frame.f_code is aiohttp.BaseConnector.connect.__code__ for frame in frames)
 
 

@@ -1,4 +1,7 @@
-"""The private names of scrapy-playwright that we use, with attributes of its handler that it does not document."""
+"""The private names of scrapy-playwright that we use, with attributes of its handler that it does not document.
+
+Each `Feature` checks that such names exist, and its text says what the user loses if they do not.
+"""
 
 import asyncio
 from collections.abc import Awaitable

@@ -1,4 +1,7 @@
-"""The private names of Twisted that we use, and those of the endpoints that Scrapy builds on it."""
+"""The private names of Twisted that we use, and those of the endpoints that Scrapy builds on it.
+
+Each `Feature` checks that such names exist, and its text says what the user loses if they do not.
+"""
 
 from collections.abc import Callable
 from typing import Any

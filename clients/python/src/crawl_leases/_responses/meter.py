@@ -15,6 +15,7 @@ BUFFERED_BYTES = 128_000
 #: A longer Content-Length is not believed. The server would refuse a renewal with an absurd number of bytes.
 MAX_LENGTH_DIGITS = 11
 
+#: The connections whose TLS handshake has been counted.
 _known_connections: WeakSet[object] = WeakSet()
 
 
@@ -61,6 +62,6 @@ def header_bytes(headers: Iterable[tuple[Sized, Sized]]) -> int:
 
 
 def content_length(headers: Mapping[str, str]) -> int:
-    """Returns 0 if it is unknown."""
+    """Returns the value of Content-Length, or 0 if that is missing or implausible."""
     length = headers.get("content-length") or ""
     return int(length) if length.isascii() and length.isdigit() and len(length) <= MAX_LENGTH_DIGITS else 0

@@ -95,7 +95,10 @@ class Outcome:
 
     @property
     def was_turned_away(self) -> bool:
-        """Whether a POST may be sent again. A wrong match must not make the site carry one out twice."""
+        """Whether the site has refused the request without carrying it out, so that even a POST may be sent again.
+
+        A known block counts only with status 403 or 429, because an ordinary page might be mistaken for a block page.
+        """
         if self.block:
             return self.status in (BANNED_STATUS, RATE_LIMITED_STATUS)
         return self.result in REFUSALS and not self.may_be_outage
@@ -163,6 +166,7 @@ class StatusCodes:
                 "known blocks are recognised only with pacing: leave out either known_blocks=True or pace=False (in "
                 "Scrapy, CRAWL_LEASES_KNOWN_BLOCKS or CRAWL_LEASES_PACE)"
             )
+        # A list of the user decides about the codes in it, and also about the default code that it replaces.
         lists = {BANNED_STATUS: banned, RATE_LIMITED_STATUS: rate_limited}
         explicit = {code for usual, codes in lists.items() if codes is not None for code in (usual, *codes)}
         banned = {BANNED_STATUS} if banned is None else banned

@@ -25,7 +25,10 @@ class TunnelFailure(Exception):
     """A request has not passed its proxy. This is the cause of a library's exception, or is recorded in it."""
 
     def __init__(self, head: bytes | None) -> None:
-        """`head` has the status line and the headers as far as they have come. None means an unreachable proxy."""
+        """`head` has the status line and the headers of the proxy's answer, as far as they have come.
+
+        It is empty if the proxy has opened no tunnel and its answer is unknown, and None if it is unreachable.
+        """
         super().__init__("the proxy is unreachable" if head is None else "the proxy has opened no tunnel")
         self.head = head
 
@@ -56,6 +59,7 @@ def find_failure(causes: Sequence[BaseException]) -> TunnelFailure | None:
     recorded: TunnelFailure | None = vars(causes[0]).pop("lease_tunnel_failure", None)
     if recorded:
         return recorded
+    # The innermost cause is read first.
     for depth, cause in reversed(list(enumerate(causes))):
         if isinstance(cause, TunnelFailure):
             return cause

@@ -1,7 +1,10 @@
 """Tells whether a request has passed its proxy, and quotes what the proxy has answered.
 
-Over plain HTTP, a site's own 402 looks like that of the proxy until another page has come through that exit. A
-vendor's 503 at its limit on connections can look like a dead host, so a crawl of many hosts can lose a few pages to it.
+`NetworkError` reads the exception of an HTTP library, and `control_connect` tests a proxy. No quote shows its password.
+
+Two cases cannot be told apart at once. Over plain HTTP, a site's own 402 looks like that of the proxy until another
+page has come through that exit. And a vendor's 503 at its limit on connections can look like a dead host, so a crawl
+of many hosts can lose a few pages to it.
 """
 
 import asyncio
@@ -83,6 +86,7 @@ class NetworkError:
         hide_password(error, exit)
         texts = [self.head or "", *(f"{cause} {cause!r}" for cause in self._causes)]
         is_unfit = len(self._reason) > MAX_ANSWER or not self._reason.isprintable()
+        # `_hide` changes a text only if that has the password, apart from decoding it.
         if is_unfit or any(_hide(text, exit) != unquote(text) for text in texts):
             error.args = (answer,)
             error.__cause__ = None
@@ -112,6 +116,7 @@ def _with_causes(error: BaseException) -> list[BaseException]:
 
 
 def names_proxy(headers: Mapping[str, str]) -> bool:
+    """Whether the headers show that a proxy has written this response, and not the site."""
     return any(name in headers and text in headers[name] for name, text in AUTHORS.items())
 
 

@@ -8,7 +8,10 @@ MAX_BACKOFF = 16.0
 
 def backoff(failures: int) -> float:
     """The seconds to wait after the last of the `failures`: none after the first two, and then 1, 2, 4, 8 and 16."""
-    return 0.0 if failures < 3 else min(2.0 ** min(failures - 3, 10), MAX_BACKOFF)
+    if failures < 3:
+        return 0.0
+    doublings = min(failures - 3, 10)  # The bound keeps the power from overflowing.
+    return min(2.0**doublings, MAX_BACKOFF)
 
 
 @dataclass(frozen=True)

@@ -66,6 +66,7 @@ class HostStreak:
     """The failures of a host since its last success."""
 
     failures: int = 0
+    #: How many different pages have failed.
     pages: int = 0
     time: Stopwatch = field(default_factory=Stopwatch)
     last_response: LastResponse = LastResponse.NONE
@@ -81,6 +82,8 @@ class HostStreak:
 
 @dataclass
 class _Probes:
+    """The schedule of the probes while the breaker has tripped."""
+
     #: An attempt that began before this time is no probe.
     since: float
     failures: int = 0
@@ -144,6 +147,7 @@ class Breaker:
             probes.next_at = failed.ended  # This probe has not reached the host.
             return
         probes.failures += 1
+        # `backoff` gives no delay for the first two failures. Adding 2 makes even the first failed probe cause one.
         delay = PAUSED_PROBE_SECONDS if pauses_exit else max(backoff(probes.failures + 2), failed.asked_pause)
         probes.since = failed.ended
         probes.next_at = failed.ended + delay

@@ -56,7 +56,7 @@ class Fallbacks:
         return self.rescue_pages(now) or self._for_streak.take_probe(now)
 
     def admit_last(self, owner: Owner, attempt: Attempt, *, is_second_time: bool) -> bool:
-        """Whether a page falls back before it is given up."""
+        """Whether a page falls back before it is given up. `owner` is who is at fault for its last failure."""
         now = attempt.ended
         if owner is not Owner.HOST:
             if attempt.has_session:
@@ -92,12 +92,14 @@ class Fallbacks:
         self._for_blocks.failures += int(was_blocked)
         if self._breaker.streak.failures:
             self._for_streak.failures += 1
+            # `backoff` gives no delay for the first two failures. Adding 2 makes even the first one delay the probe.
             self._for_streak.next_probe = now + backoff(self._for_streak.failures + 2)
 
     def end_streak(self) -> None:
         self._for_streak = _Ration()
 
     def _seems_to_refuse_pool(self) -> bool:
+        """Whether the host's failures since its last success suggest that it refuses all exits of the page's pool."""
         streak = self._breaker.streak
         has_served = self._breaker.success >= Success.RESPONSE
         is_refused_from_start = not (has_served or streak.is_busy)

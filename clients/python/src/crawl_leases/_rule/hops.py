@@ -25,6 +25,8 @@ class Restart(Enum):
 
 
 class Hops:
+    """Counts the free retries of one page's hop. `limit` is the user's number of retries."""
+
     def __init__(self, limit: int) -> None:
         self._limit = min(HOP_RETRIES, limit)
         self._retries = 0
@@ -49,9 +51,11 @@ class Hops:
 
     def free_delay(self, attempt: Attempt) -> float:
         """Returns the seconds before a free retry."""
+        # `backoff` gives no delay for the first two failures. Adding 2 makes even the first retry wait.
         return max(backoff(self._retries + 2), attempt.asked_pause)
 
     def _take_retry(self, limit: int) -> Restart:
+        """Uses one free retry of the hop. After `limit` of them, the chain starts again at its first URL."""
         if self._retries >= limit:
             return Restart.FIRST_URL
         self._retries += 1

@@ -2,6 +2,9 @@
 
 An exit is blamed once it is clear that it has caused a failure, and not the page. A cut is a request that got no
 response, because of a closed connection or a timeout.
+
+The rule for failures in retry.py reads and updates these records. Times are seconds of a monotonic clock, and minus
+infinity means never.
 """
 
 import math
@@ -14,6 +17,7 @@ from .slowdown import Slowdown
 
 #: The seconds for which a host remembers how it has treated its exits.
 MEMORY = 60.0
+#: With records of more exits than this, the host forgets those that are older than MEMORY.
 MAX_EXITS = 256
 
 
@@ -159,22 +163,23 @@ class Host:
             self._slowdown.fail(attempt)
 
     def note_page(self, strikes: int, *, is_robots_txt: bool) -> None:
+        """Records a page that has loaded after this number of strikes."""
         self.longest_search = max(self.longest_search, strikes)
         if not is_robots_txt:
             self.breaker.note_success(Success.PAGE)
 
     def note_better_exit(self) -> None:
-        """The failures so far were those of one exit, and say nothing about the host."""
+        """Forgets the host's streak of failures, because a test has shown that one exit has caused it."""
         self._end_streak()
 
     def note_bad_page(self, status: int | None) -> None:
         self.bad_status = status
 
     def blame(self, attempt: Attempt, now: float) -> None:
-        """The exit has caused this failure, and not the page."""
+        """Records that the exit has caused this failure, and not the page."""
         self._refuses_by_cuts |= attempt.kind is Kind.NO_RESPONSE
         exit = self.exit(attempt.exit)
-        # An exit that has worked since does not pause.
+        # If the exit has worked since, the blame is dated before that success, so that `is_blamed` stays false.
         exit.blamed_at = max(exit.blamed_at, attempt.ended if exit.worked_from > attempt.ended else now)
         if exit.has_worked or attempt.is_gateway:
             self._flaky_at = now

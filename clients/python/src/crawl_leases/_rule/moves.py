@@ -3,6 +3,9 @@
 A crawl keeps its exit if it has a session or may have logged in, because a move could cost the login. Such a crawl
 moves only on evidence: after a streak of failures, the same anonymous request fails through its exit and works through
 another one. We call that test a comparison.
+
+In each function, `attempt` is the request that has just failed, and `host` is the record of all attempts at its host.
+The attempt's `tie` says what the crawl would lose with its exit. An error page has an unusual 4xx status, such as 451.
 """
 
 from .._lease.pace import MAX_PAUSE

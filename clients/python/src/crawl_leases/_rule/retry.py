@@ -27,6 +27,7 @@ class _Evidence(NamedTuple):
     """What the records have said about an attempt before it was added to them."""
 
     blames_exit: bool
+    #: Whether other pages work, which speaks against this page.
     others_work: bool
     is_last_strike: bool
 
@@ -217,6 +218,7 @@ class Retries:
             if host.streak.is_busy:
                 return Finding.BUSY_HOST
             is_new_ban = attempt.kind is Kind.FORBIDDEN and (is_new_exit or attempt.is_gateway)
+            # The more dead hosts a crawl has met, the sooner it stops searching for an exit that this one accepts.
             has_searched = host.streak.failures * (1 + attempt.dead_hosts) >= BREAKER_FAILURES
             if is_new_ban and not (has_searched or host.has_served):
                 return Finding.SEARCH_FOR_EXIT
@@ -256,6 +258,7 @@ class Retries:
         return self._failures <= self._limit or self._time.seconds < seconds
 
     def _delay(self, host: Host, attempt: Attempt, retry: Retry) -> float | None:
+        """Returns the seconds until the next attempt, or None if there is none. `Retry` describes each case."""
         random_pause = 1 + 2 * attempt.jitter
         host_backoff = max(backoff(self._tries + 1), attempt.asked_pause if self._tries > 1 else 0)
         return {

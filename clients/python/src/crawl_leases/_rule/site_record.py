@@ -31,6 +31,7 @@ MEMORY_SECONDS = 120.0
 MAX_FRESH_EXITS = 5
 #: If the last sign of a ban is at most BAN_WAVE successes ago, the site is banning one exit after the other.
 BAN_WAVE = 50
+#: The number of streaks of refusals that are remembered.
 MAX_STREAKS = 1000
 
 
@@ -82,7 +83,7 @@ class SiteRecord:
         self._next_probe = 0.0
 
     def succeed(self, exit: str, section: str) -> bool:
-        """Returns whether the exit was suspected of a ban until now."""
+        """Records a success, which ends the exit's streaks. Returns whether it was suspected of a ban until now."""
         self.successes += 1
         self._forget_refusals()
         if not self._streaks:
@@ -145,10 +146,12 @@ class SiteRecord:
     def refusals_needed(self) -> int:
         """The consecutive refusals that indicate a ban. They grow with the crawl, so that errors do not add up."""
         # Each accident yields an estimate of the share of random refusals since then. The highest one counts.
+        # The 5 extra requests keep a very recent accident from yielding a share near 1.
         shares = ((count + 1) / (self.successes - at + 5) for count, at in enumerate(self._accidents))
         share = min(0.5, max(shares, default=0))
         if not share:
             return MIN_REFUSALS
+        # The shortest streak that random refusals are unlikely to cause: share ** length <= chance.
         chance = ACCEPTED_CHANCE / (self.successes + 1)
         return max(MIN_REFUSALS, math.ceil(math.log(chance, share)))
 
@@ -159,7 +162,7 @@ class SiteRecord:
         return is_recent and any(streak.witnesses for (_, section), streak in self._streaks.items() if section is None)
 
     def may_report_without_proof(self, exit: str) -> bool:
-        """One exit may be reported although no other exit can confirm the ban. This one is then that exit."""
+        """Whether this exit may be reported although no other can confirm its ban. Only the first to ask may be."""
         self._doubtful_exit = self._doubtful_exit or exit
         return self._doubtful_exit == exit
 
@@ -170,7 +173,7 @@ class SiteRecord:
         return earlier
 
     def close_case(self, exit: str) -> None:
-        """The exit is reported. Refusals that were on their way prove nothing more."""
+        """Forgets the streaks of an exit that is being reported, so that late responses cannot report it again."""
         self.suspects.pop(exit, None)
         sections = [section for name, section in self._streaks if name == exit]
         for section in sections:
@@ -190,7 +193,8 @@ class SiteRecord:
     @property
     def wants_fresh_exit(self) -> bool:
         """Whether the site may have banned only the exits that this crawler has used."""
-        return list(self.suspects.values()).count(False) < MAX_FRESH_EXITS
+        never_worked = sum(not has_worked for has_worked in self.suspects.values())
+        return never_worked < MAX_FRESH_EXITS
 
     def exits_to_avoid(self, now: float) -> set[str]:
         return set(self.suspects) if self.blackout(now) != Blackout.NONE and self.wants_fresh_exit else set()

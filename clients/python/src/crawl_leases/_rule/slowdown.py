@@ -1,4 +1,7 @@
-"""Spaces the requests to an overloaded host through a gateway, for which the server learns no rate."""
+"""Spaces the requests to an overloaded host through a gateway, for which the server learns no rate.
+
+Each `Host` has one `Slowdown`. It tells that of every success and failure, and asks it before each attempt.
+"""
 
 import math
 
@@ -30,6 +33,7 @@ class Slowdown:
         if not (is_overload and attempt.is_gateway):
             return
         self._overloads += 1
+        # A request that began before the last slowdown does not show whether that was enough.
         if self._overloads >= SUSPECT_STREAK and attempt.started > self._slowed_at:
             self._interval = min(max(2 * self._interval, SHORTEST_INTERVAL), LONGEST_INTERVAL)
             self._slowed_at = attempt.ended

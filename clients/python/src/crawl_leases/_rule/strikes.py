@@ -1,6 +1,8 @@
 """A strike is a failure that may be due to the page or to its exit. This module says how many of them a page gets.
 
 A page is bad, and is given up, after its last strike. A strike stops counting if its exit turns out to be at fault.
+`Retries` in retry.py keeps one `Strikes` for each page. A host is flaky if it has recently refused a good page to an
+exit that had worked, or to a gateway.
 """
 
 from .attempt import Attempt, Kind
@@ -27,6 +29,7 @@ class Strikes:
     """The strikes of one page."""
 
     def __init__(self, limit: int, used: int, *, is_robots_txt: bool) -> None:
+        """`limit` is the user's number of retries, and `used` those that another process has spent."""
         self._limit = limit
         self._used = used
         self._is_robots_txt = is_robots_txt
@@ -49,15 +52,15 @@ class Strikes:
         """Whether this attempt would be the page's last strike."""
         if not attempt.may_repeat:
             return True
-        free = self._free(host, attempt)
+        free_strikes = self._free_strikes(host, attempt)
         if attempt.asks_to_wait:
             most = ROBOTS_TXT_RATE_LIMITED_STRIKES if self._is_robots_txt else RATE_LIMITED_STRIKES
-            return len(self.recent) + 1 >= most + free
-        if self.used_retries(host) >= self._limit + free:
+            return len(self.recent) + 1 >= most + free_strikes
+        if self.used_retries(host) >= self._limit + free_strikes:
             return True
         enough = self._enough_with_status(host, attempt)
-        same = sum(strike.status == attempt.status for strike in self._counted(host)) + 1
-        return enough is not None and same >= enough
+        with_same_status = sum(strike.status == attempt.status for strike in self._counted(host)) + 1
+        return enough is not None and with_same_status >= enough
 
     def have_others_worked(self, host: Host, attempt: Attempt) -> bool:
         """Whether the exit of the last strike has served another page since, which speaks against this page."""
@@ -88,7 +91,7 @@ class Strikes:
             return self.recent
         return [it for it in self.recent if it.is_gateway or it.ended > host.exit(it.exit).blamed_at]
 
-    def _free(self, host: Host, attempt: Attempt) -> int:
+    def _free_strikes(self, host: Host, attempt: Attempt) -> int:
         """Returns how many refusals use no retry, because the page may just have met banned addresses of a gateway."""
         if not (attempt.is_gateway and host.is_flaky(attempt.ended)):
             return 0

@@ -51,6 +51,7 @@ class Advice:
                 delay,
                 1 / delay,
             )
+        # The log names a setting once that has held back HELD_BACK_REQUESTS requests. Then the count begins anew.
         key = host if host in self._counts or len(self._counts) < FEW_LINES else None
         if key not in self._counts:
             self._counts[key] = -math.inf, Counter()
@@ -79,7 +80,7 @@ class Advice:
         """Returns the settings that limit this request's exit, as text for the log, or None if something else does."""
         downloader = self._crawler.engine.downloader
         settings = self._crawler.settings
-        # Older versions of Scrapy take the time of day.
+        # `lastseen` comes from the monotonic clock, or from the time of day in older versions of Scrapy.
         is_delayed = slot.delay and any(0 <= now - slot.lastseen < slot.delay for now in (monotonic(), time()))
         if not is_delayed:
             is_busy = load.works and (load.has_waiters or downloader.needs_backout())

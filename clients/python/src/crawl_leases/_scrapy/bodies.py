@@ -13,7 +13,7 @@ from scrapy.responsetypes import responsetypes
 from .. import _background
 from .._blocks.known import MAX_BODY_BYTES
 
-#: Key in `meta`, and the attribute of its response.
+#: The key in `meta` that makes Scrapy write a body to a file, and the attribute of the response that names the file.
 BODY_FILE = "body_file"
 
 

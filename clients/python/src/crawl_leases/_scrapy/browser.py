@@ -54,7 +54,7 @@ class BrowserContexts:
             )
 
     def enter(self, handler: Any, request: Request, ticket: Ticket) -> dict[str, Any]:
-        """Returns what `meta` needs during the download. `leave` must follow."""
+        """Returns the keys of `meta` that put the request into the context of its exit. `leave` must follow."""
         if handler not in self._requests:
             follow_reloads(handler, self._may_pass)
             if self._limit:
@@ -63,13 +63,13 @@ class BrowserContexts:
         self._count += 1
         name = self._names.setdefault((handler, key), f"{key}#{self._count}")
         requests = self._requests.setdefault(handler, {})
-        requests[name] = requests.pop(name, 0) + 1
+        requests[name] = requests.pop(name, 0) + 1  # This also moves the context to the end.
         page = request.meta.get(PAGE)
         if page is not None and not page.is_closed() and page.context is not private.open_contexts(handler).get(name):
             log.warning("%s gets a new page, because playwright_page has another exit. Set lease_account", request)
             self.close_page(handler, request)
         self._close_surplus(handler)
-        proxy = {key: Secret(value) for key, value in ticket.exit.playwright.items()}
+        proxy = {option: Secret(value) for option, value in ticket.exit.playwright.items()}
         return {CONTEXT: name, ARGUMENTS: {**self._arguments_of(request), "proxy": proxy}}
 
     def leave(self, handler: Any, request: Request) -> None:

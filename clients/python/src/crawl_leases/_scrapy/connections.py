@@ -1,4 +1,8 @@
-"""Watches and closes the connections of Scrapy's default download handler."""
+"""Watches and closes the connections of Scrapy's default download handler.
+
+"Pool" here is Twisted's pool of connections. It has a timer for each idle connection, and `reset(0)` on that timer
+closes the connection.
+"""
 
 from collections import Counter
 from collections.abc import Callable

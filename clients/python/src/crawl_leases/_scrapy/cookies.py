@@ -1,4 +1,8 @@
-"""Gives Scrapy's jar the cookies of refusals. Their retries leave before its middleware has seen the response."""
+"""Stores the cookies of refusals in Scrapy's cookie jar, and tells whether a request suggests a login.
+
+We retry a refused request before Scrapy's CookiesMiddleware has seen the response, so the retry would lack the cookies
+that the refusal has set. `RefusalCookies` remembers those cookies, because sending them back is no sign of a login.
+"""
 
 from scrapy import Request
 from scrapy.crawler import Crawler

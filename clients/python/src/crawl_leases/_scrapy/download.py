@@ -90,7 +90,7 @@ def _status_codes(settings: BaseSettings, name: str) -> set[int] | None:
 
 
 class Downloads:
-    """Knows the lease of each request that is being downloaded."""
+    """Knows the lease of each request that is being downloaded. A rule is the function in CRAWL_LEASES_RULE."""
 
     def __init__(self, crawler: Crawler, pool: Callable[[], Pool], *, pace: bool, known_blocks: bool | None) -> None:
         self._pool = pool
@@ -226,6 +226,7 @@ class Downloads:
         return False
 
     def _add_login(self, request: Request) -> None:
+        """Gives the request the proxy's password and its timeout, just before the download handler gets it."""
         if (download := self.active.get(request)) is None:
             return
         # The cache was skipped, but it may store the response.
@@ -296,6 +297,7 @@ class Downloads:
                 self._without_keep_alive.add(exit.proxy_uid)
 
     def _remove_login(self, request: Request) -> None:
+        """Takes the password out of the request after the download, and keeps a failed response out of the cache."""
         tunnels = self.connections.take_new_tunnels(request)
         if (download := self.active.get(request)) is None:
             return

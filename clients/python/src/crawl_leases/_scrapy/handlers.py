@@ -1,4 +1,4 @@
-"""Which of Scrapy's download handlers use a proxy."""
+"""Finds the download handler that will send a request, and checks that it would not bypass the leased proxy."""
 
 import logging
 from contextlib import suppress
@@ -93,6 +93,7 @@ class Handlers:
     def _check(self, name: str) -> None:
         if name not in self._paths or (handler := load_object(self._paths[name])) in self._allowed:
             return
+        # A subclass of a known handler is trusted, unless it overrides a method that sends requests.
         for kind in getattr(handler, "__mro__", ()):
             if _path(kind) in KNOWN:
                 return

@@ -59,7 +59,7 @@ class Redirects:
         return origin.chain.add_hop(new, request) if origin else new
 
     def follow(self, request: Request, page: Page, ticket: Ticket | None, target: str, *, may_retry: bool) -> None:
-        """The response to this request is a redirect."""
+        """Records that this request was redirected to `target`. The first redirect of a page begins its chain."""
         if (origin := self._origin(request)) is None:
             may_retry &= request.method in SAFE_METHODS
             key = uuid.uuid4().hex
@@ -69,7 +69,7 @@ class Redirects:
             if len(self._origins) > MAX_ORIGINS:
                 self._origins.popitem(last=False)
         elif origin.dead_ends:
-            # Any of its redirects may be the cached ban.
+            # The cache may hold the redirect that has led to the refusal, so the next hop bypasses it.
             request.meta[REFRESH] = True
         origin.chain.follow(page, ticket, target)
 
@@ -134,8 +134,9 @@ class Redirects:
         if origin is None:
             return None
         _, first_request = origin.chain.first
-        first = first_request.url
-        return origin if first in urls or (first == request.url and origin.chain.is_at_start) else None
+        is_hop = first_request.url in urls
+        is_first_request = first_request.url == request.url and origin.chain.is_at_start
+        return origin if is_hop or is_first_request else None
 
     def _retry(self, origin: _Origin, urls: set[str], refusal: Outcome) -> Request:
         """Restarts the chain, and returns its first request for the scheduler."""

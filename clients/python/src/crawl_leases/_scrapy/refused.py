@@ -27,6 +27,7 @@ class RefusedPages:
         settings = crawler.settings
         self.raises_for_blocks = settings.get(SETTING) is not None and settings.getbool(SETTING)
         chosen = [settings.getbool(name) for name in (OWN_BANS_SETTING, SETTING) if settings.get(name) is not None]
+        #: The spider's choice for bans that are no known block pages, or None. OWN_BANS_SETTING wins over SETTING.
         self._setting = chosen[0] if chosen else None
         self._has_warned = False
 
@@ -46,7 +47,8 @@ class RefusedPages:
         if request.callback is NO_CALLBACK:
             # The request comes from a part of Scrapy, such as a media pipeline, which would store the ban page.
             return True
-        methods = (value for kind in type(self._crawler.spider).__mro__ for value in vars(kind).values())
+        spider_classes = type(self._crawler.spider).__mro__
+        methods = (value for spider_class in spider_classes for value in vars(spider_class).values())
         is_used = any(map(_uses_page_refused, [request.errback, *methods]))
         if not self._has_warned:
             self._has_warned = True

@@ -1,4 +1,8 @@
-"""If a refused page of scrapy-playwright reloads itself, the response that follows counts."""
+"""Makes scrapy-playwright wait if a refused page reloads itself, and return the response that follows.
+
+The script of a challenge does that once the browser has passed it. `Documents` records each response that a browser
+page shows, and the handler is scrapy-playwright's download handler.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -41,6 +45,7 @@ def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) 
         return response
 
     async def follow(request: Request, page: Any, spider: Any, documents: Documents) -> Response:
+        """Downloads the page, and reads it again after each reload, at most MAX_RELOADS times."""
         reading = download(request, page, spider)
         shown = None
         reloads = 0
@@ -71,6 +76,7 @@ def follow_reloads(handler: Any, may_pass: Callable[[Request, Response], bool]) 
 
 
 async def _read(request: Request, page: Any, document: Any) -> Response:
+    """Builds Scrapy's response from the document that the page shows after a reload."""
     await page.wait_for_load_state()
     headers = Headers(await document.all_headers())
     headers.pop("Content-Encoding", None)

@@ -22,9 +22,11 @@ class BuiltInRetries:
         crawler.signals.connect(self._wrap_middleware, signal=signals.spider_opened)
 
     def forbid(self, request: Request) -> None:
+        """Keeps RetryMiddleware from retrying this request at all."""
         self._forbidden.add(request)
 
     def count_as_used(self, request: Request, retries: int) -> None:
+        """Makes RetryMiddleware act as if it had already retried this request that often."""
         self._used[request] = retries
 
     def _wrap_middleware(self) -> None:

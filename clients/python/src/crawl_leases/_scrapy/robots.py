@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 
 from .._private import scrapy as private
 
-#: Key in `meta`.
+#: The key in `meta` that makes RobotsTxtMiddleware ignore a request.
 DONT_OBEY = "dont_obey_robotstxt"
 
 
@@ -24,13 +24,16 @@ def hide_own_robots_txt(crawler: Crawler) -> None:
 
 
 def _fetch_hidden(fetch: Callable[..., "Deferred[Any]"], request: Request, *spider: object) -> "Deferred[Any]":
+    """Wraps the downloader's `fetch`, and sets DONT_OBEY on a request for robots.txt while that is being fetched."""
+
     def reveal(result: object) -> object:
         request.meta.pop(DONT_OBEY, None)
         if isinstance(result, Request):
             result.meta.pop(DONT_OBEY, None)
         return result
 
-    is_robots_txt = request.url.split("/", 3)[3:] == ["robots.txt"]
+    after_host = request.url.split("/", 3)[3:]  # The parts before it are "https:", "" and the host.
+    is_robots_txt = after_host == ["robots.txt"]
     if not is_robots_txt or request.meta.get(DONT_OBEY):
         return fetch(request, *spider)
     request.meta[DONT_OBEY] = True

@@ -85,6 +85,7 @@ def _is_allowed_redirect(request: Request) -> bool:
 
 
 def _admit_redirect(request: Request) -> None:
+    """Lets an allowed redirect pass the duplicates filter, and uses up its entry in the list."""
     if _is_allowed_redirect(request):
         # Copies of the request share the list.
         allowed = list(request.meta[ALLOWED_REDIRECTS])

@@ -2,6 +2,8 @@
 
 A rotating gateway has only one slot. With one for each lease, the settings of a new Scrapy project would send 16
 requests a second instead of one.
+
+These slots are Scrapy's queues for downloads, and have nothing to do with the slots of a proxy.
 """
 
 from typing import NamedTuple
@@ -15,7 +17,7 @@ from .._lease.exit import Exit
 from .._pool import Ticket
 from .._private import scrapy as private
 
-#: Key in `meta`.
+#: The key in `meta` with which a request chooses its slot.
 SLOT = "download_slot"
 #: This is in the name of each slot of an exit.
 THROUGH = " through "
@@ -41,7 +43,7 @@ class Slots:
         self._crawler = crawler
         self._slot_settings = settings.getdict("DOWNLOAD_SLOTS")
         self._concurrency = settings.getint("CONCURRENT_REQUESTS_PER_DOMAIN")
-        #: The slots that have taken over from that of the exit before, with that exit.
+        #: For each slot that has taken over the delay of its lease's previous exit, that previous exit.
         self._inherited: WeakValueDictionary[str, Exit] = WeakValueDictionary()
         self._has_delay = settings.getbool("AUTOTHROTTLE_ENABLED") or settings.getfloat("DOWNLOAD_DELAY") > 0
         # The scheduler has a queue for each slot.

@@ -70,7 +70,8 @@ class Stop:
         waiting_since = self._waiting_since.setdefault(_host(request), monotonic())
         if monotonic() < waiting_since + self._seconds:
             return False
-        # A large file or a long DOWNLOAD_DELAY may keep a working proxy busy.
+        # A large file or a long DOWNLOAD_DELAY may keep a working proxy busy. So the stop gives up only if every
+        # running download uses an exit that has just failed, and is a retry or a test of that exit.
         downloads = self._downloads.active.copy().values()
         return all(it.ticket.standing.has_failed and (it.page is None or it.page.progress.failures) for it in downloads)
 

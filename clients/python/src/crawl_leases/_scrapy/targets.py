@@ -1,7 +1,8 @@
 """Chooses the kind of lease for a request.
 
-All hosts of a domain share their leases, and any proxy will do. Only if that turns out not to work for a request, do
-such requests get leases of their own, which then compete with the others for exits.
+At first, all hosts of a domain share their leases, and any proxy will do. That can fail in two ways: a proxy's lists
+of targets may exclude a host, or the download handler may be unable to use an https:// proxy. The requests concerned
+then get leases of their own, which compete with the others for exits. `Wanted` describes a kind of lease.
 """
 
 import logging

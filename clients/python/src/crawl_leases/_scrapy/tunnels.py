@@ -1,4 +1,8 @@
-"""Finds out why a download handler of Scrapy has not got through a proxy."""
+"""Finds out why a download handler of Scrapy has not got through a proxy.
+
+The result is a `TunnelFailure`, which is attached to Scrapy's exception. Its argument is the head of the proxy's
+answer: empty if the proxy has opened no tunnel and its answer is unknown, and None if the proxy is unreachable.
+"""
 
 import re
 from typing import Any, NoReturn
@@ -32,11 +36,12 @@ class ProxyConnection:
 
         self._opening = self._endpoint.connect(factory)
         if self._is_watched and (seconds := connect_timeout(self._endpoint)):
-            # This ends just before Scrapy's own timeout, whose error would not say that no tunnel stood.
+            # This ends just before Scrapy's own timeout, whose error would not say that no tunnel was opened.
             self._opening.addTimeout(seconds, reactor, _time_out)
         return self._opening.addErrback(self._explain)
 
     def _watch(self, protocol: Any) -> Any:
+        """Hooks into the connection to the proxy, to record its answer to the CONNECT and to notice if it closes."""
         data_received = protocol.dataReceived
         connection_lost = protocol.connectionLost
 

@@ -1,6 +1,7 @@
 """Keeps requests that wait from using up CONCURRENT_REQUESTS, so that they hold up no page that could be fetched.
 
-A slot here is one of Scrapy's downloader slots. While its `needs_backout` is true, no request leaves the scheduler.
+A request may wait for a lease, for its turn or for a retry. No request leaves Scrapy's scheduler while the downloader's
+`needs_backout` is true, so we wrap that method. A slot here is one of Scrapy's downloader slots.
 """
 
 from collections import deque
@@ -116,6 +117,7 @@ class Waiting:
             downloader.total_concurrency = concurrency
 
     def _behind_robots_txt(self) -> set[_Place]:
+        """Returns the places of the requests that wait for their host's robots.txt, and stops counting their size."""
         hosts = set(self._without_robots_txt)
         requests = [request for request in self._places if urlparse_cached(request).netloc in hosts]
         for request in requests:
@@ -123,6 +125,7 @@ class Waiting:
         return {self._places[request] for request in requests}
 
     def _next_request_has_room(self, waiting: set[_Place]) -> bool:
+        """Whether the request that the scheduler would hand out next belongs to a slot that may get another one."""
         # Only the default scheduler prefers the emptiest slot. Another one may give us a request of any site.
         if (names := private.scheduled_slots(self._crawler)) is None:
             return all(self._has_room(place.neighbours, waiting) for place in waiting)
