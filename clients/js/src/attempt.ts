@@ -1,6 +1,7 @@
 // Describes the result of one attempt at a page, and has the functions that interpret it. It sends nothing.
 //
-// A "rule" is the user's function that recognises bans. A `Turn` is an answer of the forwarder.
+// The loop in turns.ts calls them after each request. A "rule" is the user's function that recognises bans. A `Turn`
+// is an answer of the forwarder. `R` is the HTTP library's request, and `T` its response.
 import type { Block } from "./block-table.js";
 import { adviceFor } from "./block-warnings.js";
 import { BLOCK_HEADER } from "./blocks.js";
@@ -17,20 +18,20 @@ const BAD_CERTIFICATE =
   /^(\w+_)?CERT(_\w+)? |^UNABLE_TO_VERIFY_LEAF|InvalidCertificate\(|net::ERR_CERT_|SEC_ERROR_[A-Z]|SSL_ERROR_BAD_CERT/;
 /** A code such as ECONNRESET, which is safe to quote. */
 const ERROR_CODE = /^[A-Z_\d]{5,60}$/;
-/** These statuses say nothing against an exit: the page is missing, or the program has asked to get them itself. */
+/** The statuses that are no sign of an unknown ban: the page is missing, or the program handles the refusal itself. */
 const ORDINARY_ERRORS = [403, 404, 410, 429];
 
 /** A response, in the same form for all libraries. */
 export interface Reply<T> extends Omit<SiteResponse, "text"> {
-  /** It is missing for a download that is still running. */
+  /** The whole body. It is missing for a download that is still running. */
   body?: Buffer | string;
   /** The lines of `Set-Cookie`. A browser handles them itself. */
   setCookies?: string[];
   /** What a browser shows. The rule gets this in place of the body. */
   rendered?: string;
-  /** A browser has followed redirects to `url`, which may be that of a block page. */
+  /** Whether a browser has followed redirects to `url`, which may be that of a block page. */
   wasRedirected?: boolean;
-  /** A browser has not passed this challenge, so it counts like any other block. */
+  /** Whether a browser has failed to pass this challenge, which then counts like any other block. */
   hasFailedChallenge?: boolean;
   /** The library's own response. */
   value: T;
@@ -84,7 +85,10 @@ export function parseRetryAfter(header: string): number | undefined {
   return seconds >= 0 && seconds < 2 ** 31 ? Math.ceil(seconds) : undefined;
 }
 
-/** Returns the cookies that a refusal may ask for. A known block page sets its cookies for other reasons. */
+/**
+ * Returns the new cookies that a refusal sets, because the site may serve a request that sends them back. The cookies
+ * of a known block page are left out, because it sets them for other reasons.
+ */
 export function askedCookies(request: PageRequest, { reply, isGood, block }: Attempt<unknown>) {
   if (!reply || isGood || block) return [];
   return isRefusal(reply.status) ? newCookies(request.headers, reply.setCookies) : [];
@@ -102,7 +106,7 @@ export function isRejectedReplay(
   return mayHaveArrived && isNewRejection && isSigned(request);
 }
 
-/** Returns the code of an error as text. `fetch` has it in the cause. */
+/** Returns the code of an error as text. The errors of `fetch` have their code in `cause`. */
 function codeOf(error: unknown): string {
   const { code, cause } = (error ?? {}) as { code?: unknown; cause?: { code?: unknown } };
   return `${cause?.code ?? code}`;

@@ -1,8 +1,12 @@
-// Tells the user about known blocks, in the words of the forwarder's log. It works with every version of the forwarder.
+// Warns the user when a site answers with a known block page, and says what helps against it.
+//
+// The warnings have the same words as the forwarder's log. The client writes them itself, so that they appear with
+// every version of the forwarder. A block's "reach" says which pages and exits it is known to affect.
 import { ADVICE, type Block } from "./block-table.js";
 import { crawlLog, warn } from "./crawl-log.js";
 import { Recent } from "./recent.js";
 
+/** The most warnings that are remembered, each for one host and block. */
 const MAX_HOSTS = 4096;
 /**
  * The words for how far a block is known to reach, from the least to the most. With `page`, a block page was not
@@ -15,7 +19,7 @@ const REACH = {
   everyExit: " through every exit that was tried",
 };
 const EXTENTS = Object.keys(REACH);
-/** The advice for a program that is a browser already, and so cannot be told to take one. */
+/** The advice for a program that already uses a browser, and so must not be told to use one. */
 const BROWSER_ADVICE = {
   ...ADVICE,
   browser: "Your browser has not passed it, so ask the site for access or for an API.",
@@ -44,7 +48,7 @@ export function warnOfBlock(host: string, block: Block, reach: keyof typeof REAC
   warn(`${host} answers with ${title} (${name})${where}. ${adviceFor(block, inBrowser)}`);
 }
 
-/** Says once how a session can get this challenge without any further request. */
+/** Warns once that a challenge of a session is retried, and says how the program can get the challenge at once. */
 export function warnOfRetriedChallenge(host: string, { name }: Block, status: number): void {
   const key = `${host} ${name} retried`;
   if (warned.has(key)) return;

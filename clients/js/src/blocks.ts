@@ -7,12 +7,15 @@ import type { SiteResponse } from "./options.js";
 /** This header names the block in a response that the program gets. */
 export const BLOCK_HEADER = "px-block";
 
+/** The part of a response that arrives before its body. */
 export type Head = Pick<SiteResponse, "status" | "headers">;
 
+/** Whether this block is one that a browser can pass. */
 export function isChallenge(block: Block | undefined): boolean {
   return block?.helps === "browser";
 }
 
+/** Whether a response is an error or may be HTML. The bodies of other responses are not searched. */
 function mayBeBlockPage({ status, headers }: Head): boolean {
   return status >= 400 || /^text\/html/i.test(`${headers["content-type"] ?? "text/html"}`);
 }

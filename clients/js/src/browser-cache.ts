@@ -6,7 +6,7 @@
 const MAX_CACHE_BYTES = 128 * 2 ** 20;
 const MAX_FILE_BYTES = MAX_CACHE_BYTES / 8;
 /**
- * The kinds of files that are cached. Documents are missing, because one from a cache would say nothing about the exit.
+ * The kinds of files that are cached. HTML documents are not, because a cached one would not show that the exit works.
  */
 const RESOURCE_TYPES = ["Script", "Stylesheet", "Font", "Image"];
 /** A file that names no lifetime stays fresh for this share of its age, as in browsers (RFC 9111, section 4.2.2). */
@@ -15,6 +15,7 @@ const SHARE_OF_AGE = 0.1;
 const DROPPED_HEADERS = /^(content-(encoding|length)|transfer-encoding|set-cookie)$/i;
 
 type Header = { name: string; value: string };
+/** The fields that we read from the events of the DevTools domain `Network`. */
 type Received = { requestId: string; headers: Record<string, string> };
 
 /** The event `Fetch.requestPaused` of the DevTools protocol. It comes before a request, and again before its response. */
@@ -28,6 +29,7 @@ interface Paused {
   responseHeaders?: Header[];
 }
 
+/** A connection that speaks the DevTools protocol with one page. */
 interface DevTools {
   send(method: string, parameters: object): Promise<{ body: string; base64Encoded: boolean }>;
   on<Event>(name: string, listener: (event: Event) => unknown): unknown;
@@ -39,28 +41,30 @@ interface ChromiumPage {
   context(): { newCDPSession(page: unknown): Promise<DevTools> };
 }
 
+/** A response in the cache. */
 interface File {
   headers: Header[];
   /** In Base64. */
   body: string;
+  /** Until when the file is served without asking the site, in milliseconds since 1970. */
   freshUntil: number;
   /** The values of the request's headers on which the response depends. */
   variant: string;
 }
 
-/** Scripts, styles, fonts and images that a site allows to be shared. Each exit has its own. */
+/** Keeps the scripts, styles, fonts and images that a site allows to be shared, separately for each exit. */
 export class BrowserCache {
   /** The file that was used least recently comes first. */
   readonly #files = new Map<string, File>();
   #bytes = 0;
 
-  /** Serves the page from the files of its present exit. Browsers other than Chromium go without. */
+  /** Answers a page's requests from the files of its present exit. It fails for browsers other than Chromium. */
   async attach(browserPage: object, exit: () => string): Promise<void> {
     const page = browserPage as ChromiumPage;
     const tools = await (page.createCDPSession?.() ?? page.context().newCDPSession(page));
-    /** The stale files about which the site is being asked, by request. */
+    /** The expired files for which a conditional request is on its way, by the ID of that request. */
     const stale = new Map<string, File>();
-    // Only this event shows the header Set-Cookie.
+    // These are the requests whose response sets a cookie. Only the following event shows the header Set-Cookie.
     const withCookie = new Set<string>();
     tools.on("Network.responseReceivedExtraInfo", ({ requestId, headers }: Received) => {
       if (lowerCase(headers)["set-cookie"]) withCookie.add(requestId);
@@ -80,13 +84,14 @@ export class BrowserCache {
         const file = this.#files.get(key);
         if (!file || file.variant !== variantOf(file.headers, sent)) return ["continueRequest"];
         if (Date.now() < file.freshUntil) return serve(this.#store(key, file));
-        // With an Origin, a further header would need the site's permission.
+        // A request with an Origin gets no conditional header, because CORS would need the site's permission for that.
         const conditions = sent.origin ? [] : conditionsOf(file.headers);
         if (conditions.length === 0) return ["continueRequest"];
         stale.set(requestId, file);
         const usual = Object.entries(request.headers).map(([name, value]) => ({ name, value }));
         return ["continueRequest", { headers: [...usual, ...conditions] }];
       }
+      // The response has come. It either confirms the expired file, or may be stored as a new one.
       if (staleFile && status === 304) {
         const freshUntil = Date.now() + 1000 * lifetime({ ...byName(staleFile.headers), age: "0", ...byName(headers) });
         return serve(this.#store(key, { ...staleFile, freshUntil }));
@@ -129,6 +134,7 @@ export class BrowserCache {
   }
 }
 
+/** Headers by their names in lower case. */
 type Fields = Record<string, string | undefined>;
 
 function sizeOf(key: string, { body, headers }: File): number {

@@ -1,13 +1,16 @@
-// Follows the documents that a tab of Playwright or Puppeteer loads.
+// Follows the HTML documents that a tab of Playwright or Puppeteer loads.
+//
+// A challenge often replaces itself with the real page after `goto` has returned. browser.ts uses this module to wait
+// for that next document, and to read its text.
 import { setTimeout as sleep } from "node:timers/promises";
 
 /** The time between two looks at a page that is loading. */
 export const POLL_MS = 20;
 /** The time that a refused page with a script gets to ask for its next document. */
 const RELOAD_MS = 8000;
-/** The time that this document then gets to arrive. */
+/** The time that a document gets to arrive after the page has asked for it. */
 const LOAD_MS = 30_000;
-/** Without a script or a refresh, a page cannot reload itself. */
+/** Matches a script or a refresh tag. Without either, a page cannot reload itself. */
 const MAY_RELOAD = /<script|\sonload=|http-equiv=["']?refresh/i;
 
 export interface BrowserResponse {
@@ -27,7 +30,7 @@ export interface BrowserPage {
 export class Documents {
   /** The last response to a navigation. For an error status without a body, Chromium fails `goto`, and shows it only here. */
   latest: BrowserResponse | null = null;
-  /** The last of them that the browser has read to its end. A redirect or a download is never read. */
+  /** The last response that the browser has read to its end. A redirect or a download is never read. */
   parsed: BrowserResponse | null = null;
   /** The URL of the last navigation or redirect. */
   requestedUrl?: string;
@@ -54,13 +57,14 @@ export class Documents {
     });
   }
 
+  /** Forgets the earlier documents before a new attempt begins. */
   forget(): void {
     this.latest = null;
     this.parsed = null;
     this.requestedUrl = undefined;
   }
 
-  /** The text that the site has sent. It is empty while it is still coming, and once the page has been replaced. */
+  /** Returns the body of a response. It is empty while the body is still coming, or once the page has been replaced. */
   async source(response: BrowserResponse | null): Promise<string> {
     if (!response || response !== this.parsed) return "";
     return (response as BrowserResponse & { text(): Promise<string> }).text().catch(() => "");

@@ -33,15 +33,16 @@ export function isNetworkError(error: unknown): boolean {
   return /net::ERR_(?!ABORTED|BLOCKED)|NS_ERROR_/.test(`${error}`);
 }
 
+/** What the caller of `takeTurns` provides for one page. */
 interface Hooks extends Pick<Sender<Navigation, unknown>, "defer" | "isOfCrawler"> {
   /** Runs before each attempt, with the proxy user name of its turn. */
   prepare(user: string): unknown;
   cache: BrowserCache;
-  /** It is set for a session that is no account, and whose program wants no block page, not even a challenge. */
+  /** Whether a failed challenge is retried. It is set with the option `raiseRefused`, unless `session` is given. */
   retriesChallenges?: boolean;
   /**
-   * The page's place among those that may load at a time. Only the first navigation leaves it while it waits, because
-   * the later ones belong to a handler.
+   * The page's share of the crawler's concurrency. Only the first navigation gives it up while it waits for a turn,
+   * because later navigations come from the program's request handler.
    */
   place?: Place;
 }
@@ -53,11 +54,13 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
   const closed = new AbortController();
   const events = page as BrowserPage & NodeJS.EventEmitter;
   const documents = new Documents(events);
+  /** The exit of the present attempt, which selects the files of the cache. */
   let exit = "";
   /** The URL of the last attempt of the present `goto`. */
   let shown: string | undefined;
   // Only Chromium offers what the cache needs.
   const caching = hooks.cache.attach(page, () => exit).catch(() => {});
+  /** Converts the browser's response into a `Reply`. */
   const read = async (value: BrowserResponse | null): Promise<Reply<BrowserResponse | null>> => {
     const head = { status: value?.status() ?? 304, headers: value?.headers() ?? {} };
     const body = needsBody(head) ? await documents.source(value) : "";
@@ -66,7 +69,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
     const wasRedirected = page.url() !== new URL(shown ?? "about:blank").href;
     return { url: page.url(), ...head, body, rendered, value, wasRedirected };
   };
-  /** If a refused page reloads itself, the response that follows counts. */
+  /** Waits while a refused page reloads itself, and returns the last response. */
   const follow = async (first: BrowserResponse | null, options?: GotoOptions) => {
     let value = first;
     for (let reloads = 0; ; reloads++) {
@@ -93,7 +96,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
     if (!/^https?:/i.test(url)) return goto(url, options);
     shown = undefined;
     const send = async ({ url }: Navigation, user: string, exitName: string) => {
-      // Otherwise a URL with a fragment would only scroll, and an old error page would look like a new one.
+      // The tab is cleared, or else a URL with a fragment would only scroll, and an old error page would look new.
       if (shown || page.url().startsWith("chrome-error:")) await goto("about:blank");
       await Promise.all([hooks.prepare(user), caching]);
       shown = url;
@@ -113,7 +116,8 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
       checkRedirect();
       return follow(documents.parsed ?? value, options);
     };
-    // If the document has come, a timeout is the fault of something else that the page loads.
+    // An error is "local" if it says nothing about the exit or the site. That includes a timeout after the document
+    // has come, which is the fault of something else that the page loads.
     const isLocal = (error: Error) => {
       if (error.name === "TimeoutError") return documents.latest?.status() === 200;
       return !isNetworkError(error) && error.name !== "LeaseError";
@@ -137,7 +141,7 @@ export function takeTurns(page: BrowserPage, turns: Turns<Navigation>, hooks: Ho
 
 /**
  * Whether a response is an outage or a rate limit, which no reload will mend. Many ordinary error pages have a script,
- * but no challenge comes in this way.
+ * and waiting for them to reload would waste time.
  */
 function asksToWait({ status, headers }: Reply<unknown>): boolean {
   return [500, 502, 504].includes(status) || "retry-after" in headers;

@@ -65,12 +65,15 @@ export function withCookieHeader(headers: Headers, cookie: string): Headers {
   return { ...headers, [name]: cookie };
 }
 
-/** Gives the headers of an earlier request the new values of the cookies that it shares with the request `sent`. */
+/**
+ * Returns the `headers` of an earlier request with updated cookies. The response to a request with the headers `sent`
+ * has set `cookies`. Only a cookie that had the same value in both requests is replaced.
+ */
 export function withNewValues(headers: Headers, sent: Headers | undefined, cookies: Cookie[]): Headers {
-  const shared = cookiesOf(sent).map(format);
+  const sentCookies = cookiesOf(sent).map(format);
   const own = cookiesOf(headers);
   const successorOf = (old: Cookie) => {
-    if (!shared.includes(format(old))) return undefined;
+    if (!sentCookies.includes(format(old))) return undefined;
     return cookies.find(({ name }) => name === old.name);
   };
   if (!own.some(successorOf)) return headers;
@@ -84,8 +87,8 @@ const namesFromRefusals = new WeakMap<object, Set<string>>();
 export function noteCookiesOfRefusal(jar: object, sent: Headers, lines: string[]): void {
   const names = namesFromRefusals.get(jar) ?? new Set();
   namesFromRefusals.set(jar, names);
-  const known = cookiesOf(sent).map(({ name }) => name);
-  for (const { name } of newCookies(sent, lines)) if (!known.includes(name)) names.add(name);
+  const sentNames = cookiesOf(sent).map(({ name }) => name);
+  for (const { name } of newCookies(sent, lines)) if (!sentNames.includes(name)) names.add(name);
 }
 
 /** Whether this header, which comes from this jar, has a cookie that is not from a refusal. */
@@ -93,7 +96,7 @@ export function mayHaveLogin(jar: object | undefined, header: string | undefined
   return parseHeader(header).some(({ name }) => !(jar && namesFromRefusals.get(jar)?.has(name)));
 }
 
-/** A refusal that the program has got because of its cookies. */
+/** A refusal that was passed to the program, so that it can store the cookies. */
 interface Offer {
   at: number;
   exit: string;
@@ -152,6 +155,7 @@ export class HostCookies {
       const isHopeless = !hasHostServed && attempts >= ATTEMPTS_WITHOUT_JAR;
       if (lastOffer.returnedAt === undefined && !isHopeless) return false;
     } else {
+      // A further offer needs a program with a jar, and a last offer that has helped or was long ago.
       const mayOfferAgain =
         lastOffer?.returnedAt && (lastOffer.hasHelped || seconds() > lastOffer.at + TRY_AGAIN_SECONDS);
       const isDue = !lastOffer || mayOfferAgain;

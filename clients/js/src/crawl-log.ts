@@ -20,7 +20,7 @@ export const LONG_WAIT = 10;
 const FEW_LINES = 5;
 /** The number of sites that are remembered. The total also counts those that were forgotten. */
 const MAX_SITES = 1000;
-/** The seconds for which the line for leases counts as moving after a site has got one. */
+/** After a waiting site has got its lease, the queue of sites that wait for leases counts as moving for this long. */
 const MOVING_SECONDS = 10;
 
 type Write = (line: string, isProblem: boolean) => void;
@@ -50,15 +50,17 @@ export class CrawlLog {
   readonly #sites = new Recent<string, SiteLog>(MAX_SITES);
   readonly #total = new Counts(Infinity);
   #minute = new Counts(Infinity);
+  /** Whether a failing proxy has been named in this minute. */
   #hasNamedProxy = false;
+  /** The number of new problems that were announced in this minute. */
   #announcements = 0;
-  /** The hosts for which a long wait was explained, each with whether that page had failed. */
+  /** The long waits that were explained. A key is an own limit, or a host and whether its page had failed. */
   readonly #longWaits = new Set<string>();
   /** Ends each minute. It is missing while the crawl is idle. */
   #timer?: NodeJS.Timeout;
   #isOver = false;
   /** The limit of the pool for which a site has last waited, and when it got its lease. */
-  #line?: { limit: OwnLimit; movedAt: number };
+  #leaseQueue?: { limit: OwnLimit; movedAt: number };
 
   /**
    * Counts a request that has worked. `exit` is missing if the address may change. Redirects, robots.txt and control
@@ -79,6 +81,7 @@ export class CrawlLog {
       counts.succeed(exit, proxy, limit, isPage, status);
   }
 
+  /** Counts a request that has failed, and writes a line at once if it shows a new problem. */
   fail(host: string, started: number, exit: string | undefined, failure: Failure): void {
     const [site, minute] = this.#site(host, started);
     site.fail(exit, failure, started, seconds());
@@ -113,15 +116,15 @@ export class CrawlLog {
     for (const counts of [minute, site.total, this.#minute, this.#total]) {
       counts.ownLimits.add(limit, Math.max(started, counts.since), seconds());
     }
-    if (isOfPool(limit)) this.#line = { limit, movedAt: seconds() };
+    if (isOfPool(limit)) this.#leaseQueue = { limit, movedAt: seconds() };
   }
 
   /**
-   * The limit for which many sites are waiting in line, while they get their leases one after the other. None of them
-   * then has a problem of its own.
+   * The limit of the pool that makes many sites queue for their leases, as long as that queue moves. Such a wait is
+   * not reported as a problem of each site.
    */
   get limitOfLine(): OwnLimit | undefined {
-    const { limit, movedAt = 0 } = this.#line ?? {};
+    const { limit, movedAt = 0 } = this.#leaseQueue ?? {};
     return this.#sites.size > FEW_LINES && seconds() < movedAt + MOVING_SECONDS ? limit : undefined;
   }
 
@@ -133,8 +136,9 @@ export class CrawlLog {
   }
 
   /**
-   * Explains why a page has waited for LONG_WAIT seconds. The first page of a host speaks for the others. A wait among
-   * pages that arrive is no problem. If the page knows no `cause`, it waits for whatever limits its site or the crawl.
+   * Explains why a page has waited for LONG_WAIT seconds. Only the first such page of a host gets a line. The line is a
+   * warning only if the page has failed or no page has arrived yet. Without a `cause`, it names the own limit that
+   * holds back the site or the crawl.
    */
   tellOfLongWait(host: string, cause: string | undefined, advice: string, hasFailed: boolean): void {
     const counts = this.#sites.get(host)?.total;
@@ -153,7 +157,7 @@ export class CrawlLog {
     return Boolean(this.#sites.get(host)?.keepsRefusing);
   }
 
-  /** A control request has failed. It does not count as a request, but its exit has been tried. */
+  /** Records a failed control request. It does not count as a request, but its exit counts as tried. */
   noteFailedControl(host: string, exit: string | undefined): void {
     this.#sites.get(host)?.tried.add(exit);
   }
@@ -199,8 +203,8 @@ export class CrawlLog {
   }
 
   /**
-   * Writes the line of a site that has a new problem. A new problem does not wait for the end of the minute. A block
-   * has a warning of its own.
+   * Writes the line of a site that has a new problem, without waiting for the end of the minute. Block pages are left
+   * out, because they have a warning of their own.
    */
   #announce(site: SiteLog, minute: Counts): void {
     const failure = site.outage()?.last;
@@ -220,12 +224,13 @@ export class CrawlLog {
       const { state, line } = site.describe(counts, seconds());
       return { site, state, line, rank: STATES.indexOf(state), requests: counts.requests };
     });
-    rows.sort((a, b) => {
-      const byName = a.site.host < b.site.host ? -1 : 1;
-      return a.rank - b.rank || b.requests - a.requests || byName;
+    rows.sort((first, second) => {
+      const byName = first.site.host < second.site.host ? -1 : 1;
+      return first.rank - second.rank || second.requests - first.requests || byName;
     });
     let shown = rows;
     if (rows.length > FEW_LINES) {
+      // Many sites get one line with their total, and only the worst of them keep a line of their own.
       const problems = rows.filter(({ state }) => isProblem(state)).length;
       const until = isSummary ? Math.max(...sites.map(({ ended }) => ended)) : seconds();
       const hosts = rows.length === MAX_SITES ? `at least ${rows.length} hosts` : `${rows.length} hosts`;
@@ -259,7 +264,7 @@ export class CrawlLog {
 }
 
 /**
- * Returns a key for a site's problem, so that each is announced once. A reason whose numbers have changed is no news.
+ * Returns a key for a site's problem, so that each is announced once. The key ignores the numbers in a reason.
  */
 function problemOf(site: SiteLog, state: State): string {
   const reason = site.waitsFor?.replace(/\d/g, "") ?? "";

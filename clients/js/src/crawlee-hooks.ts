@@ -90,9 +90,10 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
   const mark = ({ request }: Context, status: number) => {
     retriedByUs.set(request, { status, loadedUrl: request.loadedUrl });
   };
-  /** The requests whose hooks are running again. */
+  /** The requests whose hooks are running again for a renewal. A request stays in this set if one of them throws. */
   const interrupted = new WeakSet<object>();
   let hasHadResponse = false;
+  /** Sets the timeouts, and checks robots.txt unless this is a renewal. */
   const beforeProgramsHooks: Hook = (context, options = "page" in context ? context.gotoOptions : undefined) => {
     const isBrowser = "page" in context;
     // Crawlee would send the payload only with the first attempt.
@@ -102,7 +103,7 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
     );
     context.extendTimeout?.(UNLIMITED_MS / 1000);
     if (options) {
-      // Crawlee 4 replaces a timeout that equals its own.
+      // A browser gets one more millisecond, because Crawlee 4 replaces a timeout that equals its own.
       options.timeout = isBrowser ? timeoutMs + 1 : { request: timeoutMs };
       Object.assign(options, renewals.mark(context));
     }
@@ -111,16 +112,19 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
     if (retriedByUs.get(context.request)?.status === NAVIGATING) interrupted.add(context.request);
     return undefined;
   };
+  /** Records that the program's hooks have passed, so that a later error comes from our own attempts. */
   const beforeNavigation: Hook = (context) => {
     if (renewals.isRenewal(context)) interrupted.delete(context.request);
     else mark(context, NAVIGATING);
   };
+  /** Records that the navigation has got a response. */
   const afterNavigation: Hook = (context) => {
     const { status, isBlock } = outcomeOf(context);
     retriedByUs.delete(context.request);
     hasHadResponse = true;
     return isBlock ? undefined : robots?.afterResponse(context.request, status);
   };
+  /** Records a refusal that has outlasted our retries. */
   const afterProgramsHooks: Hook = (context) => {
     const { status, isBlock } = outcomeOf(context);
     // Crawlee itself fails a page with a status such as 401 or 999, and would queue it again.
@@ -132,12 +136,14 @@ export function hooks(given: Hooks, timeoutMs: number, renewals: Renewals, robot
     async errorHandler(context, error) {
       if (error === RUN_ENDED) return;
       if (error instanceof LeaseError && FATAL_REASONS.includes(error.reason)) throw error;
-      // The pool or the permission is wrong. Later in a crawl, it is rather one host that is not allowed.
+      // A refused lease ends the crawl only before the first response, when the pool or the permission must be wrong.
+      // Later, it more likely means that one host is not allowed.
       if (error instanceof LeaseError && error.reason === "LeaseRefused" && !hasHadResponse) throw error;
       const { request } = context;
       const wasInterrupted = interrupted.delete(request);
       const marked = wasInterrupted ? undefined : retriedByUs.get(request);
       retriedByUs.delete(request);
+      // The rest decides whether we have given the page up, in which case Crawlee must not retry it.
       // A browser may also have crashed, or waited too long for an image.
       const isOurs = error instanceof LeaseError || error instanceof DOMException;
       const isOfExitOrSite = isOurs || marked?.status || isNetworkError(error);

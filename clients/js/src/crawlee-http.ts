@@ -28,9 +28,10 @@ import { proxyCheck } from "./proxy-probe.js";
 import { toResponse } from "./response.js";
 import { Turns } from "./turns.js";
 
-/** The time that `sendRequest` has without us, whatever the timeout for navigations is. */
+/** Crawlee's own timeout for `sendRequest`, which does not depend on the timeout for navigations. */
 const SEND_REQUEST_MS = 60_000;
 
+// The names of these types end in the version of Crawlee that they describe.
 type OnRedirect = (response: GotResponse, next: object) => void;
 export type Client3 = Record<"stream" | "sendRequest", (request: object) => Promise<GotResponse>>;
 
@@ -77,8 +78,9 @@ export interface Crawl {
   /** Whether the program has a rule for bans. */
   hasRule: boolean;
   newPlace(): Place | undefined;
+  /** Runs Crawlee's hooks again, to build the request for a retry. */
   renewals: Renewals;
-  /** It aborts when the present run ends. */
+  /** Aborts the waiting pages when the present run ends. */
   runEnd: AbortController;
 }
 
@@ -143,7 +145,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       if (isDownload(reply)) return true;
       return streamsText && reply.status < 300 && !needsBody(reply);
     };
-    // With throwHttpErrors, only the error of the last response is for the program.
+    // With the option throwHttpErrors, got throws for each refusal. Only the error of the last one reaches the program.
     const httpErrors = new WeakMap<GotResponse, Error>();
     const send = async (
       request: GotRequest,
@@ -219,6 +221,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
       return { url, status: statusCode, headers, text: `${body}` };
     },
     async stream(request: GotRequest, onRedirect?: OnRedirect) {
+      // If Crawlee has only built this request for a retry, it is handed to `renew` instead of being sent.
       const take = request[ORIGIN]?.take;
       if (take) {
         take(request);
@@ -239,7 +242,7 @@ export function wrapClient3(client: Client3, options: LeaseOptions, crawl: Crawl
 }
 
 /**
- * Wraps the client of Crawlee 4. The clients of Crawlee 4 always follow redirects themselves, so these share one turn.
+ * Wraps the client of Crawlee 4. It always follows redirects itself, so a page and its redirects share one turn.
  */
 export function wrapClient4(
   client: Client4,

@@ -12,7 +12,7 @@ type Limits = Record<"minConcurrency" | "maxConcurrency" | "desiredConcurrency",
 type Pool = Limits & { currentConcurrency: number; notify?(): unknown };
 type Statistics = { state: { requestsFinished: number; requestsFailed: number } };
 
-/** Crawlee 3 has the first name of each pair, and Crawlee 4 the second. */
+/** A crawler's task pool and statistics. Crawlee 3 has the first name of each pair, and Crawlee 4 the second. */
 export interface TaskCounter {
   autoscaledPool?: Pool;
   concurrencySystem?: Pool;
@@ -22,9 +22,9 @@ export interface TaskCounter {
 
 /** The tasks of one of Crawlee's pools. */
 class Tasks {
-  /** The pages that have left their places. */
+  /** The number of pages that have left their places. */
   away = 0;
-  /** The pages that load nothing: they are away, have lent their places, or wait in the line for one. */
+  /** The number of pages that load nothing: they are away, have lent their places, or wait to get one back. */
   idle = 0;
   /** How much we have added to the pool's limits. */
   #added = 0;
@@ -43,7 +43,7 @@ class Tasks {
     if (added === 0 && this.#added === 0) return;
     const max = this.#ownLimit("maxConcurrency");
     const min = this.#ownLimit("minConcurrency");
-    // Crawlee 4 keeps the last of them between the other two, so they are set in this order.
+    // Crawlee 4 keeps desiredConcurrency between the other two limits, so it is set last.
     this.#written = { maxConcurrency: max + added, minConcurrency: min + added, desiredConcurrency: desired + added };
     this.#added = added;
     Object.assign(this.pool, this.#written);
@@ -67,7 +67,8 @@ class Tasks {
     if (present === written) return before;
     // The program has set this limit.
     if (name !== "desiredConcurrency") return present;
-    // Crawlee scales by a share of the limit, and our addition must not make its steps larger.
+    // Crawlee's autoscaling has changed the limit by some percentage. The same percentage is applied to the limit
+    // without our addition, so that the addition does not make the steps larger.
     const scaled = (before * present) / written;
     return Math.max(1, present > written ? Math.ceil(scaled) : Math.floor(scaled));
   }
@@ -76,7 +77,7 @@ class Tasks {
 /** Each run has a new pool, and crawlers of Crawlee 4 may share one. */
 const tasksOfPools = new WeakMap<Pool, Tasks>();
 
-/** Returns a source of places for the navigations of a crawler. Each begins in the place of its task. */
+/** Returns a function that creates the `Place` of one navigation. A page has its place from the start, as a task. */
 export function crawleePlaces(crawler: TaskCounter, maxRequestsPerCrawl?: number): () => Place | undefined {
   return () => {
     const pool = crawler.autoscaledPool ?? crawler.concurrencySystem;

@@ -1,14 +1,17 @@
 // The protected names of Crawlee that we use because no public hook exists. Each is checked when a crawler is created.
+//
+// In this file, `loss` is the part of a message that says what goes wrong if Crawlee lacks the name.
 import { warn } from "./crawl-log.js";
 import { check } from "./options.js";
 
+/** The losses about which the user has been warned. */
 const warnings = new Set<string>();
 
 function explain(crawler: object, name: string, loss: string): string {
   return `this ${crawler.constructor.name} has no ${name}, so ${loss}. Upgrade crawl-leases, or install Crawlee 3.18`;
 }
 
-/** Returns a member without which requests would leave without a proxy. */
+/** Returns a member of the crawler, and throws if it is missing, because requests would then use no proxy. */
 function required(crawler: object, name: string, loss: string) {
   const member = Reflect.get(crawler, name);
   check(member, explain(crawler, name, loss));

@@ -5,16 +5,16 @@
 import type { Context } from "./crawlee-hooks.js";
 import type { GotRequest } from "./got.js";
 
-/** Our first hook adds this key to got's options, and Crawlee passes it on to the HTTP client. */
+/** The key of a request's `Origin`. Our first hook adds it to the options, which Crawlee passes to the HTTP client. */
 export const ORIGIN = Symbol("origin");
 
 /**
- * Where a navigation comes from. The context is held weakly, because a request may be kept for long to test exits with,
- * and must not hold on to its parsed document.
+ * The Crawlee request, session and context from which an HTTP request was built. The context is held weakly, because
+ * the request may be kept for long to test exits with, and the context contains the parsed document.
  */
 export interface Origin extends Pick<Context, "request" | "session"> {
   context: WeakRef<Context>;
-  /** It is set if the request must not be sent, but only be passed to this function. */
+  /** Receives the request of a renewal. If this is set, the HTTP client calls it and sends nothing. */
   take?(request: GotRequest): void;
 }
 
@@ -26,10 +26,10 @@ export class Renewals {
   navigate?: (context: Context) => Promise<void>;
   /** For the context of each renewal, the function that takes its request. */
   readonly #takers = new WeakMap<Context, Origin["take"]>();
-  /** The context of the latest real navigation, which stands in for one that has been collected. */
+  /** The context of the latest real navigation, which replaces a context that has been garbage collected. */
   #latest?: Context;
 
-  /** Returns what our first hook adds to got's options. */
+  /** Returns what our first hook adds to the options of got, which is the HTTP library of Crawlee 3. */
   mark(context: Context): { [ORIGIN]?: Origin } {
     if (!this.navigate) return {};
     const { request, session } = context;

@@ -11,16 +11,16 @@ import { BadUrlError, LeaseError } from "./forwarder.js";
 import type { LeaseOptions, SiteResponse } from "./options.js";
 
 const MAX_SITES = 1000;
-/** RFC 9309 allows a crawler to keep the file for a day. */
+/** How long a file is kept. RFC 9309 allows a day. */
 const MAX_AGE_MS = 86_400_000;
-/** A file that seems forbidden may still have met a ban, so it is fetched again sooner. */
+/** How long a file counts as forbidden. It is fetched again sooner, because the refusal may have been a ban. */
 const FORBIDDEN_AGE_MS = 3_600_000;
 /** The pause before the file is fetched again doubles with each failure. */
 const FIRST_PAUSE_MS = 2000;
 const MAX_PAUSE_MS = 30_000;
 /**
- * The refusals of the file after which a site's pages are tried. It may forbid just that file and its home page, as a
- * storage bucket does.
+ * The number of refusals of the file after which the pages are tried anyway. A site may forbid just that file and its
+ * home page, as a storage bucket does.
  */
 const REFUSALS_BEFORE_TRIAL = 2;
 
@@ -28,9 +28,11 @@ type Rule = LeaseOptions["rule"];
 type File = { isAllowed(url: string, userAgent?: string): boolean };
 type Page = { url: string; method: string; retryCount: number };
 
+/** What we know about the robots.txt of one site. */
 interface Site {
   url: string;
   expiresAt: number;
+  /** The first attempt to read the file, and the repeated one that is under way. All pages share them. */
   firstRead?: Promise<void>;
   nextRead?: Promise<void>;
   file?: File;
@@ -89,7 +91,7 @@ export class RobotsFiles {
     this.#trials.delete(page);
     if (!site || status >= 400) return;
     site.hasWorked = true;
-    // An error would make Crawlee send the request again.
+    // Only a GET is checked, because an error would make Crawlee send the request again.
     if (page.method === "GET") await this.#obey(site, page);
   }
 
@@ -136,7 +138,7 @@ export class RobotsFiles {
         const homePage = await this.#getUnlessBanned(home).catch(() => {});
         if (homePage) site.hasWorked = true;
       }
-      // A refusal is final only if the site has worked before it.
+      // A refusal of the file is final only if the site had already worked when we asked for the file.
       const { hasWorked } = site;
       const response = await this.#getUnlessBanned(site.url);
       site.error = undefined;

@@ -1,10 +1,13 @@
 // The adapter for Crawlee 3 and 4. It wraps the crawler's HTTP client or its browser pages, so that each request waits
 // for a "turn", which is the forwarder's permission to send it through one exit.
 //
-// We retry inside Crawlee's navigation. Crawlee asks a `ProxyConfiguration` too early to throttle a request, retries
-// through the queue would use up `maxRequestRetries`, and a client of our own would lose Crawlee's browser headers. The
-// client is tried on loopback first, because one that ignores its proxy raises no error. A POST becomes a GET after a
-// 301 or a 302, or programs of earlier releases would submit their forms twice.
+// We throttle and retry inside Crawlee's navigation, because the other ways do not work:
+// - Crawlee asks a `ProxyConfiguration` too early to throttle a request.
+// - Retries through the queue would use up `maxRequestRetries`.
+// - An HTTP client of our own would lose Crawlee's browser headers.
+//
+// Crawlee's client is first tried on loopback, because a client that ignores its proxy raises no error.
+// A POST becomes a GET after a 301 or a 302. Otherwise programs of earlier releases would submit their forms twice.
 
 import { type EventEmitter, setMaxListeners } from "node:events";
 import { type BrowserPage, type Navigation, takeTurns } from "./browser.js";
@@ -38,11 +41,12 @@ import { Turns } from "./turns.js";
 
 /** The time for which the lock of a request in the queue is prolonged. */
 const LOCK_SECONDS = 60;
-/** The most waiting pages of a browser in whose stead new ones may start. Each of them keeps a context open. */
+/** The most browser pages that may wait for a turn while new pages start instead. Each keeps a context open. */
 const MAX_WAITING_TABS = 20;
 /** These crawlers send requests that take no turn or use no proxy. JSDOM, for example, loads frames and styles itself. */
 const UNSUPPORTED = ["AdaptivePlaywrightCrawler", "JSDOMCrawler", "StagehandCrawler"];
 const USE_ANOTHER = "Use CheerioCrawler, HttpCrawler or PlaywrightCrawler of Crawlee 3.18 or 4";
+/** The browser pools that a crawler of ours already uses. */
 const leasedPools = new WeakSet<BrowserPool>();
 
 // These types have the parts of Crawlee 3 and 4 that the adapter uses.
@@ -78,6 +82,7 @@ export function leaseCrawler<O, C, Configuration = never>(
   crawlerOptions?: NoInfer<O>,
   configuration?: NoInfer<Configuration>,
 ): C {
+  // Refuse the crawlers and options with which a request could bypass the forwarder.
   const given: Options = crawlerOptions ?? {};
   check(!given.proxyConfiguration, "leave out proxyConfiguration, because the crawler uses the forwarder");
   check(type.name !== "BasicCrawler", `BasicCrawler is not supported. ${USE_ANOTHER}`);
@@ -98,6 +103,7 @@ export function leaseCrawler<O, C, Configuration = never>(
     "leave out useIncognitoPages: each page needs its own context",
   );
 
+  // Create the crawler with our hooks, and wrap its HTTP client and its browser pages.
   const get = (url: string) => leased.getFile(url, given.ignoreTlsErrors ?? true);
   const { respectRobotsTxtFile: respect } = given;
   const userAgent = typeof respect === "object" ? respect?.userAgent : undefined;
@@ -126,6 +132,8 @@ export function leaseCrawler<O, C, Configuration = never>(
   if (isCrawlee3 && !crawler.browserPool) renewals.navigate = findNavigation(crawler);
   if (isBrowser || crawler.browserPool) leasePages(crawler.browserPool, new Turns(options, MAX_WAITING_TABS), newPlace);
   if (robots) replaceRobotsFiles(crawler, (url) => robots.find(url));
+
+  // Wrap the handling of each request, the download of URL lists, and the whole run.
   const forwarder = new Forwarder(options);
   aroundEachRequest(crawler, async (context: Context, handle) => {
     const { request } = context;
@@ -148,7 +156,7 @@ export function leaseCrawler<O, C, Configuration = never>(
     // Each request checks this too, but then the whole queue would fail page by page.
     await leased.checkProxy("https:", "http:");
     return run(...parameters).finally(() => {
-      // Crawlee refuses a second call during a run, which goes on.
+      // If Crawlee has only refused a second call of `run`, the first run goes on, and its pages must keep waiting.
       if (crawler.running) return;
       crawl.runEnd.abort(RUN_ENDED);
       crawl.runEnd = newRunEnd();
@@ -185,14 +193,14 @@ function leasePages(pool: BrowserPool, turns: Turns<Navigation>, newPlace: () =>
   leasedPools.add(pool);
   const relays = new Map<string, Relay>();
   const cache = new BrowserCache();
-  // The lists may come from options that another crawler uses too.
+  // The lists of hooks are copied, because they may come from options that another crawler uses too.
   pool.prePageCreateHooks = [...pool.prePageCreateHooks];
   pool.postPageCreateHooks = [...pool.postPageCreateHooks];
   pool.prePageCreateHooks.push(async (id, _, options) => {
     check(options, "the browser pool needs useIncognitoPages, because each page has its own exit");
     const relay = await openRelay(turns.forwarder);
     relays.set(id, relay);
-    // Puppeteer has other names. Without them, it would connect directly, at least to addresses on this machine.
+    // `proxy` is for Playwright, and the other two for Puppeteer. "<-loopback>" proxies even local addresses.
     Object.assign(options, { proxy: { server: relay.url }, proxyServer: relay.url, proxyBypassList: ["<-loopback>"] });
   });
   pool.postPageCreateHooks.push((page) => {

@@ -1,14 +1,17 @@
-// What in a request shows a login or works only once, and how to send a request without that.
+// Recognises the login and the one-time signature of a request, and builds copies of the request without them.
+//
+// The loop in turns.ts sends such copies through other exits to compare them, so the site must not see the account.
 
 const LOGIN_HEADER = /^(cookie|authorization)$/i;
 const SIGNATURE_NAME = /nonce|signature|^dpop$/i;
-/** These headers belong to one body or one page. */
+/** The headers that describe one body or one page, and so do not fit a request for another page. */
 const PAGE_HEADER = /^(content-|if-)|^((repr-)?digest|expect|range|trailer|transfer-encoding|upgrade)$/i;
 
+/** What the requests of all libraries have in common. */
 export interface PageRequest {
   url: string;
   method: string;
-  /** A browser chooses its headers itself. */
+  /** They are missing for a browser, which chooses its headers itself. */
   headers?: Record<string, string>;
 }
 

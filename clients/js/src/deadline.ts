@@ -1,9 +1,9 @@
-// The time by which a page ends, with all its waits, retries and redirects.
+// Implements the option `deadline`, which limits the time for a page with all its waits, retries and redirects.
 
-/** A timer of Node.js cannot wait any longer. */
+/** The longest delay that a timer of Node.js supports. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
-/** Converts seconds into the milliseconds of a timer, which would fire at once if they were too many. */
+/** Converts seconds into a timer's delay. It is capped, because a timer with a longer delay would fire at once. */
 export function timerMs(seconds: number): number {
   return Math.min(Math.ceil(1000 * seconds), MAX_TIMER_MS);
 }
@@ -26,7 +26,7 @@ export class Deadline {
     return Boolean(this.signal?.aborted);
   }
 
-  /** Fails at the deadline, even if the work cannot be aborted. */
+  /** Returns the result of `work`, but rejects at the deadline, even if the work cannot be aborted. */
   race<T>(work: Promise<T>): Promise<T> {
     const { signal } = this;
     if (!signal) return work;

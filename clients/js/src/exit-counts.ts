@@ -1,7 +1,11 @@
-// Keeps track of the exits behind a count, so that the log says no more than they have shown.
-// It is a port of `exit_counts.py`. The name of an exit is missing at a gateway, which counts as several exits.
+// Records through which exits the requests to a site went. The crawl's log needs this so that it does not blame the
+// site, or all proxies, for a problem that only one exit has had.
+//
+// An exit's name is `undefined` at a gateway, which counts as several exits. This is a port of `exit_counts.py` of the
+// Python client.
 import { Recent } from "./recent.js";
 
+/** The most exits that are remembered for one site. */
 export const MAX_EXITS = 256;
 
 /** The exits through which some requests went. It only tells one exit from several. */
@@ -48,7 +52,7 @@ export class PagesByExit {
     this.#exits.set(exit, record);
   }
 
-  /** Returns the exit that has got this status `count` times. */
+  /** Returns an exit that has got this status `count` times. If that is the total, no other exit has got the status. */
   exitWith(status: number, count: number): ExitPages | undefined {
     return [...this.#exits.values()].find(({ errors }) => errors[status] === count);
   }

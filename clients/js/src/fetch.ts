@@ -22,7 +22,7 @@ const ENDLESS = /^(text\/event-stream|multipart\/x-mixed-replace)/i;
 /** The log names the option `stream` when a body reaches LARGE_BODY_BYTES, or has been arriving for SLOW_BODY_MS. */
 const LARGE_BODY_BYTES = 100 * 2 ** 20;
 const SLOW_BODY_MS = 30_000;
-/** undici 8 would offer HTTP/2, where it repeats some requests by itself, and so without a turn. */
+/** Turns HTTP/2 off. With it, undici 8 would repeat some requests by itself, and so without a turn. */
 const HTTP_1 = { allowH2: false };
 /** The codes with which undici rejects a request before it sends anything. */
 const INVALID_REQUEST = /^UND_ERR_(INVALID_ARG|NOT_SUPPORTED|REQ_CONTENT_LENGTH_MISMATCH)$/;
@@ -60,8 +60,10 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
   const tunnelTimeout = options.deadline ? timeouts.headersTimeout : undefined;
   const secureContext = createSecureContext(tls);
   const pools = new Map<string, { pool: undici.Dispatcher; idle: NodeJS.Timeout }>();
+  /** Whether the user has been told of the option `stream`. */
   let hasNamedStream = false;
 
+  /** Reads a whole body into memory, and warns once if a body is large or slow. */
   async function readBody({ body, url }: undici.Response): Promise<Buffer> {
     const chunks: Uint8Array[] = [];
     const start = performance.now();
@@ -82,7 +84,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
 
   /** Opens a pool of connections to one origin, through the forwarder with this user name. */
   function openPool(user: string, { protocol, origin, host, hostname, port }: URL): undici.Dispatcher {
-    // Many proxies allow no tunnel to port 80.
+    // Plain HTTP is sent as ordinary proxy requests, because many proxies allow no tunnel to port 80.
     if (protocol === "http:") {
       return new undici.Pool(forwarder.origin, timeouts).compose((dispatch) => (request, handler) => {
         const given = Object.entries(request.headers as object).filter(
@@ -102,11 +104,12 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     return new undici.Pool(origin, { ...timeouts, ...HTTP_1, connect });
   }
 
+  /** Returns the pool for this user name and origin, and restarts the timer that closes it. */
   function poolFor(user: string, url: URL): undici.Dispatcher {
     const key = `${url.origin} ${user}`;
-    const known = pools.get(key);
-    const pool = known?.pool ?? openPool(user, url);
-    clearTimeout(known?.idle);
+    const existing = pools.get(key);
+    const pool = existing?.pool ?? openPool(user, url);
+    clearTimeout(existing?.idle);
     // A pool that is closed still finishes its requests.
     const close = () => {
       pools.delete(key);
@@ -116,6 +119,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     return pool;
   }
 
+  /** Sends one request without following redirects, and reads the body unless it is streamed. */
   async function send(
     { url, ...request }: HttpRequest,
     user: string,
@@ -139,7 +143,7 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
     check(!init.dispatcher, "leave out dispatcher, because every request goes through the forwarder");
     // The classes of undici and those of Node.js do not recognise each other.
     const isUndici = input instanceof undici.Request || init.body instanceof undici.FormData;
-    // Any option would reset the referrer of a Request.
+    // The referrer is copied, because the constructor resets it if it gets any options.
     const { referrer, referrerPolicy } = input as Request;
     const RequestClass = isUndici ? (undici.Request as typeof Request) : Request;
     const given = new RequestClass(input, {
@@ -149,7 +153,8 @@ export function leaseFetch({ concurrency = 16, timeout = 60, tls, ...options }: 
       signal: null,
     });
     const source = init.signal ?? (input as Request).signal;
-    // Thousands of requests may share the caller's signal, and Node.js would warn about the number of its listeners.
+    // Each request gets a signal of its own that follows the caller's. Thousands of requests may share that one, and
+    // Node.js would warn about the number of its listeners.
     const signal = source ? AbortSignal.any([source]) : undefined;
     if (!/^https?:/.test(given.url)) return fetchLocally(given, signal);
     const { cache, credentials, integrity, mode } = given;

@@ -11,7 +11,7 @@ import type { OwnLimit } from "./own-limits.js";
 import type { Limit } from "./site-log.js";
 
 const DEFAULT_URL = "http://127.0.0.1:3128";
-/** The sidecar's variables name this port, on which a browser would not send its user name. */
+/** The forwarder's port that asks for no user name, so a browser would send none. The sidecar's variables name it. */
 const URL_WITHOUT_AUTH = "http://127.0.0.1:3129";
 const LOOPBACK = /^http:\/\/([^/]*@)?(localhost|127[.\d]+|\[::1\]):\d+\/?$/;
 /** Requests to this host are for the forwarder itself. */
@@ -38,7 +38,7 @@ export class LeaseError extends Error {
     super(`${[reason, ...causes].join(" ")}: ${details}`);
   }
 
-  /** Programs of earlier releases catch a bad URL as a `LeaseError`. */
+  /** Makes a `BadUrlError` count as a `LeaseError` too, because programs of earlier releases catch it as one. */
   static override [Symbol.hasInstance](value: unknown): boolean {
     // biome-ignore lint/complexity/noThisInStatic: A subclass inherits this method, and has its own instances.
     const { prototype } = this;
@@ -77,7 +77,9 @@ export function forwarderError(headers: Record<string, unknown>): LeaseError | u
 /** The forwarder's answer, which says what the client does next for a page. */
 export interface Turn {
   action: "Fetch" | "Retry" | "Follow" | "Control" | "Wait" | "Stop";
+  /** Identifies the turn in the report that ends it. */
   id: string;
+  /** The proxy user name that leads to this turn's exit. */
   user: string;
   exit: string;
   exitIP: string | null;
@@ -89,9 +91,9 @@ export interface Turn {
   bottleneck?: OwnLimit;
   /** Why the request that was just reported has got no response. */
   failure?: { answer: string; kind: "ProxyError" | "NoTunnel" | "NoResponse" };
-  /** The exit is one of a fallback pool, so its page is no good for control requests. */
+  /** Whether the exit belongs to a fallback pool. Its page must then not be used for control requests. */
   fallback?: boolean;
-  /** The request is the hop of a redirect, which the forwarder can retry without the requests before it. */
+  /** Whether the request follows a redirect, and the forwarder can retry it without the requests before it. */
   hop?: boolean;
   /** The forwarder asks whether the client can carry out an anonymous control request. */
   anonymousControl?: boolean;
@@ -128,7 +130,7 @@ export class Forwarder {
   hasAnswered = false;
   /** Whether we know its version of the protocol. An error is an answer too, but only a turn names that. */
   knowsProtocol = false;
-  /** A forwarder before 0.5.0 refuses newer fields such as `wait`, and names no protocol. */
+  /** The forwarder's version of the protocol. One before 0.5.0 names none, and refuses newer fields such as `wait`. */
   #protocol = 1;
   readonly #agent = new Agent({ keepAlive: true, timeout: IDLE_MS });
 
@@ -220,6 +222,7 @@ export class Forwarder {
     }
   }
 
+  /** Returns the error that says that no forwarder is running. */
   #missing(): LeaseError {
     const remedy = "Start one with `kubectl px connect --pool NAME`, or set the option forwarder";
     return new LeaseError("NoForwarder", `no forwarder answers at ${this.origin}. ${remedy}`);

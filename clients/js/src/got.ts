@@ -1,7 +1,7 @@
 // Does what the HTTP library got would do by itself: it follows redirects, parses JSON and provides streams.
 //
-// Crawlee 3 uses the options, responses and errors of got. We call it once for each attempt and each redirect, so these
-// features of it are switched off, and have to behave here as they do there.
+// Crawlee 3 uses the options, responses and errors of got. We call got once for each attempt and each redirect, with
+// these features switched off. So this file has to imitate them exactly.
 import { PassThrough, Readable, Stream } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import type { Reply } from "./attempt.js";
@@ -22,7 +22,7 @@ const STREAM_PROPERTIES = [
 ];
 
 export interface GotRequest extends HttpRequest {
-  /** Only the first request of a navigation has this. */
+  /** Where in Crawlee the request was built, so that a retry can build it again. A redirect's request has none. */
   [ORIGIN]?: Origin;
   cookieJar?: { getCookieString(url: string): Promise<string>; setCookie(line: string, url: string): Promise<unknown> };
   followRedirect?: boolean | ((response: GotResponse) => boolean);
@@ -119,9 +119,9 @@ export function parseBody(response: GotResponse, { responseType, parseJson = JSO
 }
 
 /**
- * Returns a stream that stands in for that of got, and has its `body` if we have read that. It holds back an error
- * until it is read. Otherwise Crawlee would wait for ever for a download that has broken off while we were reporting
- * its response to the forwarder.
+ * Returns a stream that replaces got's `source`. It yields `body` if we have already read the source. An error is held
+ * back until somebody reads the stream. Otherwise Crawlee would wait for ever for a download that has broken off
+ * while we were reporting its response to the forwarder.
  */
 export function unreadStream(source: Readable, body?: Buffer | string): Readable {
   let content = source;

@@ -1,5 +1,6 @@
 // The options that all adapters take, and their checks.
 
+/** What a "rule" can say about a response. A rule is the user's function that recognises bans. */
 export const RESULTS = ["OK", "Banned", "RateLimited", "Error"] as const;
 export type Result = (typeof RESULTS)[number];
 
@@ -16,7 +17,7 @@ export interface LeaseOptions {
   pool?: string;
   /** The labels of the proxies, such as `{ geo: "eu" }`, instead of a pool. It needs a forwarder of version 0.6.0. */
   selector?: Record<string, string>;
-  /** An account, which keeps its exit. */
+  /** The name of a sticky session, such as an account. All its requests use the same exit. */
   session?: string;
   /** The host that leases are taken for, whatever host a request goes to. Name it for a browser context. */
   site?: string;
@@ -37,6 +38,7 @@ export interface LeaseOptions {
 /** A label as `key=value`. The forwarder checks the rest of its syntax. */
 const LABEL = /^[\w./-]+=[\w.-]*$/;
 
+/** Throws a `TypeError` with this problem unless the condition holds. */
 export function check(isValid: unknown, problem: string): asserts isValid {
   if (!isValid) throw new TypeError(`crawl-leases: ${problem}`);
 }

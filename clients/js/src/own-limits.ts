@@ -1,4 +1,5 @@
-// Finds out which of our own limits holds a crawl back, and names the setting that lifts it. Times are in seconds.
+// Finds out which "own limit" slows a crawl down, so that the log can name the setting to change. An own limit comes
+// from the pool, the forwarder or the client, and not from the site. Times are in seconds.
 //
 // A `Turn` is the forwarder's permission to send one request, and says what that request has waited for.
 import type { Turn } from "./forwarder.js";
@@ -28,7 +29,7 @@ export function isOfPool({ by }: OwnLimit): boolean {
   return by === "Slots" || by === "Quota" || by === "LeaseAPI";
 }
 
-/** Whether the crawl would not use further proxies. */
+/** Whether this limit caps the number of exits that the crawl uses, so that more proxies would not help. */
 export function limitsExits({ by }: OwnLimit): boolean {
   return by === "Session" || by === "LeasesPerSite";
 }
@@ -44,6 +45,7 @@ export function limitOf({ bottleneck, limit }: Turn, hasSession: boolean): OwnLi
 
 /** Adds up for how long each limit has held requests back. */
 export class OwnLimits {
+  /** For each limit, the total time for which requests have waited, and when the last wait ended. */
   readonly #times = new Map<string, { limit: OwnLimit; seconds: number; until: number }>();
 
   /** Records a wait from `from` until `now`. The time in which several requests have waited counts once. */
@@ -54,7 +56,7 @@ export class OwnLimits {
 
   /** Returns the limit that has mattered most in a crawl of `duration` seconds, if any has. */
   worst(duration: number): OwnLimit | undefined {
-    const [worst] = [...this.#times.values()].sort((a, b) => b.seconds - a.seconds);
+    const [worst] = [...this.#times.values()].sort((first, second) => second.seconds - first.seconds);
     return worst && worst.seconds > Math.max(FEW_SECONDS, MUCH_TIME * duration) ? worst.limit : undefined;
   }
 }

@@ -1,10 +1,11 @@
 // The types of the loop in turns.ts: what it needs of a library, and what it knows about the page that it loads.
 //
-// A "page" is one URL with all its attempts and redirects, and a "hop" is a request that follows a redirect. A "turn"
-// is the forwarder's permission to send one request. A "control request" is one for a page that has worked before,
-// which tests an exit. It is "anonymous" if it has no login. A "restart" is a new first turn after an error of the
-// forwarder. A `Place` is the page's right to be one of those that load at a time. `R` is the library's request, and
-// `T` its response.
+// - A "page" is one URL with all its attempts and redirects, and a "hop" is a request that follows a redirect.
+// - A "turn" is the forwarder's permission to send one request.
+// - A "control request" tests an exit with a page that has worked before. It is "anonymous" if it has no login.
+// - A "restart" is a new first turn after an error of the forwarder.
+// - A `Place` is the page's share of the limit on concurrent pages.
+// - `R` is the library's request, and `T` its response.
 import type { Attempt, Reply } from "./attempt.js";
 import type { Block } from "./block-table.js";
 import type { PageRequest } from "./credentials.js";
@@ -12,11 +13,12 @@ import type { Deadline } from "./deadline.js";
 import type { Turn } from "./forwarder.js";
 import type { Place } from "./places.js";
 
-/** The time in which a restart does not count if the page has had no response, because its proxies may be down. */
+/** For this long, a page that gets no response may restart without limit, because its proxies may be down. */
 const OUTAGE_MS = 300_000;
 
 /** What the loop needs of a library in order to load one page. */
 export interface Sender<R, T> {
+  /** Sends one request. `user` is the proxy user name that leads to the turn's exit. */
   send(request: R, user: string, exit: string, deadline?: AbortSignal): Promise<Reply<T>>;
   signal?: AbortSignal;
   browser?: boolean;
@@ -25,7 +27,7 @@ export interface Sender<R, T> {
   isOfCrawler?: boolean;
   /** Returns the request that follows a redirect. `chain` has the requests so far, and ends with that of the reply. */
   follow?(chain: R[], reply: Reply<T>): Promise<R | undefined> | R | undefined;
-  /** Completes an anonymous request, if it takes more than its URL and headers to send no login and store no cookie. */
+  /** Removes what else could add a login to an anonymous request or store its cookies, such as a jar or hooks. */
   isolate?(request: R): R;
   /** Who can send back the cookies of a refusal: the library at our next attempt, or only the program above us. */
   jar?: "Library" | "Program";
@@ -35,7 +37,7 @@ export interface Sender<R, T> {
   renew?(request: R): Promise<R> | R;
   /** Whether `renew` runs the hooks that have signed this request. */
   signsAgain?(request: R): boolean;
-  /** If `send` follows redirects, a refusal does not show that a POST has had no effect. */
+  /** Whether `send` follows redirects itself. A refusal then does not show that a POST has had no effect. */
   followsRedirects?: boolean;
   /** Recognises errors that say nothing about the exit or the site. They are thrown at once. */
   isLocal?(error: unknown): boolean;
@@ -83,15 +85,15 @@ export interface PageState<R extends PageRequest, T> {
   /** Whether the page has ended its turn without asking for another one. */
   hasGivenBackTurn: boolean;
   /**
-   * The requests up to the one at which a retry begins, which then follows the later redirects anew. But if the action
-   * after a failure is `Follow`, only the hop that has failed is repeated.
+   * The chain of requests that ends with the one at which a retry begins. The retry follows the later redirects anew.
+   * But if the forwarder's action after a failure is `Follow`, only the hop that has failed is repeated.
    */
   start: R[];
   /** The requests so far, ending with the one that is sent next. */
   next: R[];
   /** The last attempt that has failed. */
   refused?: Attempt<T> & { chain: R[] };
-  /** Whether a POST has been sent again since that refusal, which then no longer says what has happened. */
+  /** Whether a POST has been sent again since `refused`. It may have been carried out, so `refused` is out of date. */
   isRefusalStale: boolean;
   hasControlFailed: boolean;
   attempts: number;
@@ -120,8 +122,9 @@ export interface Exchange<R, T> {
   /** Whether an earlier attempt at the page has failed. */
   followsFailure: boolean;
   attempt: Attempt<T>;
-  /** Whether the response is a challenge that can still be answered. In a session, it is for the program to answer. */
+  /** Whether the response is a challenge that can still be answered. */
   challenge?: boolean;
+  /** Whether the program has to answer that challenge, which is the case in a session. */
   isForProgram?: boolean;
 }
 

@@ -15,7 +15,10 @@ export interface Place {
 /** The pages that wait for a place, in their order, as the functions that wake them. */
 type Line = Set<() => void>;
 
-/** Returns a source of places, of which each host has `concurrency`. Pages that have had a place before come first. */
+/**
+ * Returns a function that creates the `Place` of one page. Each host has `concurrency` places. A page is "returning" if
+ * it has had a place before, and otherwise "arriving". Returning pages are admitted first.
+ */
 export function hostPlaces(concurrency: number): () => Place {
   const hosts = new Map<string, { running: number; lent: number; returning: Line; arriving: Line }>();
   /** Gives a free place of this host to the next page. Only a returning page may take one that is lent. */
@@ -32,6 +35,7 @@ export function hostPlaces(concurrency: number): () => Place {
     if (host.running + host.lent === 0) hosts.delete(name);
   }
   return () => {
+    /** The host whose place this page has, and whether the page uses the place or has lent it. */
     let held: { name: string; as: "running" | "lent" } | undefined;
     let isReturning = false;
     /** Changes the place that this page holds, and passes the old one on. */

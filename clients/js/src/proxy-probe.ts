@@ -8,6 +8,7 @@ const TIMEOUT_MS = 30_000;
 /** This is 127.0.0.1, spelled so that it matches no entry of `NO_PROXY`. */
 const TARGET_HOST = "[::ffff:127.0.0.1]";
 
+/** Sends a request for `url` with the client that is being tested, and tells it to use `proxyUrl`. */
 type Send = (url: string, proxyUrl: string, signal: AbortSignal) => Promise<unknown>;
 
 /**
@@ -33,8 +34,8 @@ export function proxyCheck(client: object, send: Send): (...protocols: string[])
 }
 
 /**
- * Sends one request, and returns whether it came as one to a proxy. One server is both the proxy and the site. A
- * request to a proxy is a CONNECT, or has a whole URL.
+ * Sends one request, and returns whether the client has used the proxy. One local server is both the proxy and the
+ * site. It recognises a proxy request by the method CONNECT, or by a whole URL in place of the path.
  */
 async function usesProxy(protocol: string, send: Send): Promise<boolean> {
   const server = createServer();

@@ -1,4 +1,4 @@
-/** A map that forgets the entry that has not been set for the longest time. */
+/** A map with at most `limit` entries. When it is full, it drops the entry that was set least recently. */
 export class Recent<K, V> extends Map<K, V> {
   constructor(readonly limit: number) {
     super();

@@ -24,6 +24,7 @@ export function redirected<R extends HttpRequest>(
   url: URL,
   { rewritesMethod = request.method === "POST", keepsCredentials = url.origin === new URL(request.url).origin } = {},
 ): R {
+  // A 303 turns every method but HEAD into a GET. A 301 or a 302 does so only with `rewritesMethod`.
   const becomesGet = status === 303 ? request.method !== "HEAD" : status < 303 && rewritesMethod;
   const isDropped = (name: string) => {
     const describesBody = /^content-/i.test(name);

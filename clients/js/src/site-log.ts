@@ -1,8 +1,9 @@
 // Counts the requests to one site, and describes its state in a line for the log. Times are in seconds.
 //
 // A line has the figures and a "verdict", which is a sentence with advice. A "streak" is a run of failures without a
-// success in between. A "control request" is one for a page that has worked before, which tests an exit. This is a port
-// of `site_log.py` of the Python client, and both pass testing/log-cases.json.
+// success in between, and its "depth" says how far those requests have come. A "control request" is one for a page that
+// has worked before, which tests an exit. This is a port of `site_log.py` of the Python client, and both pass
+// testing/log-cases.json.
 import { ExitsSeen, type LoneStatus, MAX_EXITS, PagesByExit } from "./exit-counts.js";
 import { describeLimit, limitsExits, OwnLimits } from "./own-limits.js";
 import { Recent } from "./recent.js";
@@ -40,6 +41,7 @@ const DEPTH = {
   Busy: RESPONSE,
 };
 
+/** The verdict for a crawl that runs at its rate limit, by the kind of that limit. */
 const AT_LIMIT: Record<string, string> = {
   SitePerExit: "The site limits each proxy, so only more proxies make the crawl faster.",
   SiteTotal: "The site limits all proxies together, so more proxies would not help.",
@@ -105,6 +107,7 @@ export function isProblem(state: State): boolean {
   return state !== "atLimit" && state !== "healthy";
 }
 
+/** The rate to which a lease is throttled. `by` is the kind of limit, such as `SitePerExit`. */
 export interface Limit {
   by: string;
   requestsPerSecond: number;
@@ -209,7 +212,7 @@ export class Counts {
       .slice(0, MAX_NAMES);
   }
 
-  /** It is missing unless most pages are error pages. */
+  /** The most frequent error status. It is missing unless most pages are error pages. */
   get usualErrorStatus(): number | undefined {
     return this.pages >= FEW_REQUESTS && 2 * this.errorPages > this.pages ? this.errorStatuses[0] : undefined;
   }
@@ -218,7 +221,10 @@ export class Counts {
   judgeStatuses(total: Counts): { state: State; verdict: string } | undefined {
     for (const status of this.errorStatuses) {
       const lone = this.#loneStatus(status, total);
-      if (lone && Math.min(lone.errors, lone.otherPages) >= FEW_REQUESTS && 2 * lone.errors > lone.pages) {
+      if (!lone) continue;
+      const hasEnoughPages = Math.min(lone.errors, lone.otherPages) >= FEW_REQUESTS;
+      const isUsualForExit = 2 * lone.errors > lone.pages;
+      if (hasEnoughPages && isUsualForExit) {
         return { state: "loneStatus", verdict: verdictOf("loneStatus", lone, true, this.tried) };
       }
     }
@@ -272,7 +278,7 @@ interface DepthStreak {
 
 export class SiteLog {
   readonly total: Counts;
-  /** It is missing if the site has not been busy in this minute. */
+  /** The counts of this minute. They are missing if the site has not been busy in it. */
   minute?: Counts;
   /** Why its requests get no proxy, and when that was last so. */
   waitsFor?: string;
@@ -330,15 +336,15 @@ export class SiteLog {
     this.#streaks.fill(undefined, 0, endsOutage ? depth + 1 : depth);
     const { kind, isRetry, lacksControl } = failure;
     const lacksTunnel = kind === "ProxyError" || kind === "NoTunnel";
-    const mayBePage = isRetry && !lacksControl && !lacksTunnel;
+    const mayBePagesFault = isRetry && !lacksControl && !lacksTunnel;
     const failedAt = this.#failedAt.get(exit ?? "") ?? now;
     // At the end of a crawl, only bad pages and banned exits may be left. They say nothing about the whole site.
-    const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePage);
+    const concernsSite = kind === "ProxyError" || (Math.min(started, failedAt) >= this.#workedFrom && !mayBePagesFault);
     if (!this.total.pages || concernsSite) {
       const { since = now, length = 0, exits = new ExitsSeen() } = this.#streaks[depth] ?? {};
       this.#streaks[depth] = { since, until: now, length: length + 1, last: failure, exits: exits.add(exit) };
     }
-    if (!exit || mayBePage) return;
+    if (!exit || mayBePagesFault) return;
     this.#failedAt.set(exit, failedAt);
     if (kind !== "Forbidden" || isRetry) return;
     // An exit that has never worked counts as banned at once.
@@ -355,7 +361,7 @@ export class SiteLog {
   /** Returns the failures if the site gets no page any more. `isOver` says that the crawl has ended. */
   outage(isOver = false): DepthStreak | undefined {
     const { pages, lost, requests, limit } = this.total;
-    for (const streak of this.#streaks.flatMap((it) => it ?? [])) {
+    for (const streak of this.#streaks.flatMap((streak) => streak ?? [])) {
       const { since, until, length, last } = streak;
       // Proxies that fail soon count as unhealthy, so the wait for another one belongs to their outage.
       const seconds = (last.kind === "ProxyError" ? this.ended : until) - since;
@@ -377,11 +383,13 @@ export class SiteLog {
     const banned = bans.length;
     const ofStatuses = counts.judgeStatuses(this.total);
     const state = failure ? stateOf(failure) : this.#state(counts, banned, ofStatuses?.state);
+    // The line begins with the figures.
     const until = isSummary ? this.ended : now;
     const figures = counts.figures(until, isSummary, !failure);
     const { by = "", requestsPerSecond = 0 } = counts.limit ?? {};
     if (by.endsWith("PerExit")) figures.push(`limit ${rounded(requestsPerSecond)}/s for each proxy`);
     if (banned && !failure) figures.push(`${banned} of ${this.#exits.size} banned (${bans.at(-1)?.name})`);
+    // The verdict of the state follows.
     const otherExitsHelp = banned > 0 && 2 * banned <= this.#exits.size;
     const usualBlock = 2 * counts.blocked > counts.refused && !otherExitsHelp && counts.block;
     const block = state === "mostlyBanned" ? bans.at(-1)?.block : usualBlock;
@@ -394,6 +402,7 @@ export class SiteLog {
     const tried = outage ? this.tried : counts.tried;
     let verdict =
       state === ofStatuses?.state ? ofStatuses.verdict : verdictOf(state, facts, failedThrough.isOne, tried);
+    // A crawl without a problem may get a more specific verdict, such as the setting of ours that slows it down.
     const own = counts.ownLimits.worst(until - counts.since);
     const lacksExits = state === "atLimit" && own && limitsExits(own);
     const isHealthy = state === "healthy" || lacksExits;
@@ -406,6 +415,7 @@ export class SiteLog {
     } else if (state === "manyExpired" && own) {
       verdict += ` The speed is limited by ${describeLimit(own)}.`;
     }
+    // Further remarks end the line.
     const isAtLearnedRate = state === "atLimit" && by.startsWith("Site");
     const origin = isAtLearnedRate && !this.total.refused && RATE_OF_OTHERS;
     const suspicion = counts.isSuspect && state !== "suspect" && VERDICTS.suspect;

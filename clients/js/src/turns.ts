@@ -97,7 +97,7 @@ function countSuccess({ turn, address, host, started, attempt }: Exchange<unknow
   crawlLog.succeed(host, started, address, turn.limit, isPage, attempt.reply?.status, proxyOf(turn));
 }
 
-/** Whether a page only waits until other sites of the crawl have had their leases. */
+/** Whether this error only means that the page's site is queueing for a lease behind other sites of the crawl. */
 function isInLine({ reason, causes }: LeaseError): boolean {
   const isShortage = ["QuotaExceeded", "LeaseAPIUnavailable"].includes(reason) || causes.includes("AtCapacity");
   return isShortage && Boolean(crawlLog.limitOfLine);
@@ -316,7 +316,7 @@ export class Turns<R extends PageRequest> {
       testsProxy ||= answer.action === "Control" && answer.failure?.kind === "ProxyError";
       if (answer.action === "Control") return;
       page.countFailure = undefined;
-      // The proxy works, so its error was the page's own 402.
+      // The control request has shown that the proxy works, so the 402 came from the site, and is no failure.
       if (testsProxy && !page.hasControlFailed) return;
       const isNeverLost = page.behind || isForProgram || isRobotsTxt(request);
       const isLost = answer.action === "Stop" && !isNeverLost;
@@ -501,20 +501,20 @@ export class Turns<R extends PageRequest> {
     const deadline = new Deadline(asking.target, COMPARISON_SECONDS);
     const comparing = { ...asking, deadline, signal: anySignal(sender.signal, deadline.signal) };
     const requests = new Map<string, R>();
-    let open = turn;
+    let latestTurn = turn;
     try {
-      open = await this.#ask(comparing, { id: open.id, ...report, control }, offered);
-      while (open.action === "Control") {
-        const test = this.#anonymousRequest(request, open, sender, requests);
-        const attempt = await this.#attempt(test, open, sender, deadline);
+      latestTurn = await this.#ask(comparing, { id: latestTurn.id, ...report, control }, offered);
+      while (latestTurn.action === "Control") {
+        const test = this.#anonymousRequest(request, latestTurn, sender, requests);
+        const attempt = await this.#attempt(test, latestTurn, sender, deadline);
         await attempt.reply?.discard?.();
-        open = await this.#ask(comparing, { id: open.id, ...attempt.report });
+        latestTurn = await this.#ask(comparing, { id: latestTurn.id, ...attempt.report });
       }
     } catch {
-      // The next error pages cause another comparison.
+      // A failed comparison is ignored, because the next error pages cause another one.
     }
     deadline.clear();
-    if (open.action !== "Stop") await this.forwarder.turn({ id: open.id }).catch(() => {});
+    if (latestTurn.action !== "Stop") await this.forwarder.turn({ id: latestTurn.id }).catch(() => {});
   }
 
   /**
@@ -580,7 +580,7 @@ export class Turns<R extends PageRequest> {
     const start = performance.now();
     while (true) {
       if (error) {
-        // Of all that we send, only the host comes from outside.
+        // An invalid request means a bad host, because that is the only field that comes from the program.
         const isBadHost = error instanceof LeaseError && error.reason === "InvalidRequest";
         if (isBadHost) throw new BadUrlError(`the forwarder refuses ${target} (${(error as LeaseError).message})`);
         if (!(error instanceof LeaseError && TEMPORARY_REASON.test(error.reason))) throw error;
@@ -590,7 +590,7 @@ export class Turns<R extends PageRequest> {
         if (isPermanent || performance.now() - start >= 1000 * patience) throw error;
         asking.obstacle = isInLine(error) ? undefined : error.message;
         if (asking.obstacle && this.forwarder.hasAnswered) crawlLog.wait(target, asking.obstacle);
-        // A page in the line must be back when its lease comes.
+        // A page that only queues for a lease skips the pause, so that it is asking when its lease comes.
         const mayHurry = !asking.obstacle && performance.now() > askedAt + ASK_AGAIN_MS;
         if (!mayHurry) await this.#stepAside(asking, () => pause(ASK_AGAIN_MS, signal));
       }
@@ -607,7 +607,8 @@ export class Turns<R extends PageRequest> {
   async #ask(asking: Asking, fields: object, newFields: object = {}, onAnswer?: (turn: Turn) => void): Promise<Turn> {
     const { target, signal } = asking;
     const started = seconds();
-    // Only an answer shows whether the forwarder knows `idempotent`, so a first POST gives back an unknown turn.
+    // Only an answer shows whether the forwarder knows the field `idempotent`. So before a first POST, we get an answer
+    // by ending a turn that does not exist.
     if (!asking.idempotent && !this.forwarder.knowsProtocol) await this.forwarder.turn({ id: "none" }, signal);
     let turn = await this.forwarder.turn(fields, signal, { idempotent: asking.idempotent, ...newFields, wait: true });
     onAnswer?.(turn);

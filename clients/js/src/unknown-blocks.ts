@@ -1,5 +1,6 @@
 // Notices a block that neither the table nor the user's rule knows: some exits keep getting the same status, redirect or
-// body, while other exits get pages. It is a port of `_blocks/unknown.py` of the Python client.
+// body, while other exits get pages. It then warns the user, and proposes a "rule", which is a function that recognises
+// the ban. This is a port of `_blocks/unknown.py` of the Python client.
 import { createHash } from "node:crypto";
 import { MAX_BODY_BYTES } from "./block-table.js";
 import { type Head, smallBody } from "./blocks.js";
@@ -25,7 +26,7 @@ const LOGIN_ADVICE =
 /** What a response looks like, as far as we compare it with others. Those with the same key look the same. */
 interface Look {
   key: string;
-  /** It is 0 if the response cannot be compared. */
+  /** The HTTP status, or 0 if the response cannot be compared. */
   status: number;
   /** The URL that a redirect names, without its query, and the host and path to which it leads. */
   location?: string;
@@ -75,14 +76,16 @@ function lookOf(url: string, { status, headers }: Head, whole?: Buffer | string)
   if (!body) return { key: "", status: 0 };
   const { pathname } = new URL(url);
   const start = body.toString("latin1", 0, 2 * COMPARED_LENGTH);
-  const steady = (pathname === "/" ? start : start.replaceAll(pathname, "")).replace(/[\da-f]+/gi, "");
+  // A block page may quote the path and an ID, so the path and all hexadecimal digits are removed before hashing.
+  const withoutPath = pathname === "/" ? start : start.replaceAll(pathname, "");
+  const steady = withoutPath.replace(/[\da-f]+/gi, "");
   const hash = createHash("sha256").update(steady.slice(0, COMPARED_LENGTH), "latin1").digest("base64");
   return { key: `${status} ${hash}`, status, body };
 }
 
 /** Writes a text of the site as a string of JavaScript that is safe to print. */
 function quote(text: string): string {
-  return JSON.stringify(text).replace(/[^ -~]/g, (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  return JSON.stringify(text).replace(/[^ -~]/g, (char) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
 /** Returns what an exit keeps getting, and a rule that matches it. */
@@ -99,7 +102,7 @@ function describe({ status, location, isFollowed, body }: Look, marker: string):
   return ["the same body for different URLs", `({ status, text }) => status === ${status} && ${test}`];
 }
 
-/** The user gets one warning for each topic. */
+/** Returns the topic of an answer: "body", "redirect" or its status. The user gets one warning for each topic. */
 function topicOf({ body, target, status }: Look): string {
   if (body) return "body";
   return target ? "redirect" : `${status}`;
@@ -131,7 +134,8 @@ export class UnknownBlocks {
     const redirects = this.#targets.size ? this.#targets.get(hostAndPath(url)) : undefined;
     if (target) this.#targets.set(target, (this.#targets.get(target) ?? 0) + 1);
     else if (redirects || (status >= 300 && status < 400)) {
-      // If many redirects lead to this URL, it may be the block page.
+      // This answer is not compared. The target of several redirects does not even count as a page, because it may be
+      // the block page.
       if (status === 304 || (redirects === 1 && status < 300)) this.#pages++;
       return;
     }

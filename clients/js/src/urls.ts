@@ -1,7 +1,9 @@
-// Which URLs can be leased. The rules for names are those of crates/crawl-api/src/target.rs.
+// Checks that a proxy can be leased for the host of a URL. The rules for host names are those of
+// crates/crawl-api/src/target.rs.
 import { BadUrlError, CONTROL_HOST } from "./forwarder.js";
 import { check } from "./options.js";
 
+/** One part of a host name between two dots. */
 const LABEL = /^(?!-)[\w-]{1,63}(?<!-)$/;
 const MAX_NAME_LENGTH = 253;
 

@@ -12,6 +12,7 @@ const { blocks } = JSON.parse(readFileSync("../../config/known-blocks.json"));
 
 test("the block pages of the table match, and its good pages do not", () => {
   for (const { name, blockPages, goodPages } of blocks) {
+    // A block page must also be found at the end of the largest body that is searched.
     const padded = blockPages.map((page) => ({ ...page, body: page.body.padStart(32 * 1024) }));
     for (const page of [...blockPages, ...padded]) assert.equal(findBlock(page)?.name, name);
     for (const page of goodPages) assert.equal(findBlock(page), undefined, name);

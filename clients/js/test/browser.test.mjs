@@ -6,6 +6,7 @@ import { BrowserSession } from "../dist/index.js";
 
 test("only a proxy on loopback is taken for the forwarder", () => {
   const byDefault = { server: "http://127.0.0.1:3128", username: "session=a", password: "x" };
+  // Each row has the value of HTTPS_PROXY, and the proxy that the session must use.
   for (const [variable, expected] of [
     // On the sidecar's port without authentication, a browser would not send its user name.
     ["http://127.0.0.1:3129", byDefault],

@@ -15,12 +15,14 @@ for (const library of ["fetch", "crawlee"]) {
     const maxWaitingPages = 3;
     const pages = 20;
     const turns = new Turns({ forwarder: "http://127.0.0.1:1" }, maxWaitingPages);
+    // These count the pages that have asked for a turn, the answers "Wait", and the running and finished pages.
     let begun = 0;
     let polls = 0;
     let running = 0;
     let ended = 0;
     let isHostDown = true;
-    // This forwarder makes all pages wait, and picks the first page as the probe after the others have long waited.
+    // This fake forwarder makes all pages wait. After 100 such answers, it picks the first page as the probe, whose
+    // next turn has the ID "ready". A call without an ID begins a page, and one without a target is its last report.
     turns.forwarder.turn = async ({ id, target }) => {
       if (id === undefined) {
         id = `page ${begun}`;
